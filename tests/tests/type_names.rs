@@ -49,6 +49,8 @@ fn a_name_stands_for_one_type() {
 fn defined_type(line: &str) -> Option<&str> {
     let code = line.trim_start();
     let code = match code.strip_prefix("pub") {
+        // A visibility such as `pub(in crate::api)` contains a space.
+        Some(code) if code.starts_with('(') => code.split_once(") ")?.1,
         Some(code) => code.split_once(' ')?.1,
         None => code,
     };
@@ -66,6 +68,7 @@ fn defined_type(line: &str) -> Option<&str> {
 #[test]
 fn every_kind_of_type_is_seen() {
     assert_eq!(defined_type("pub(crate) struct A<T>(T);"), Some("A"));
+    assert_eq!(defined_type("pub(in crate::api) struct F(u8);"), Some("F"));
     assert_eq!(defined_type("    enum B {"), Some("B"));
     assert_eq!(defined_type("type C = u8;"), Some("C"));
     assert_eq!(defined_type("    type Error = D;"), None);

@@ -7,12 +7,12 @@ use serde_json::{Map, Value};
 use sluice_actors::{Compression, ProduceRequest, ProducerRecord};
 use sluice_types::{Format, TopicName};
 
-use crate::api::produce::input::parse_schema;
 use crate::http::error::Problem;
 use crate::http::input::FORMATS;
 use crate::http::input::fields::{FieldErrors, Fields, same_meaning};
 use crate::http::input::json::{error_reason, parse_scalar, unreadable_body};
 use crate::http::input::json_visitor::{AnyJson, JsonVisitor};
+use crate::http::input::schema_ref::parse_schema;
 
 const TOPIC: &str = "topic";
 const VALUE: &str = "value";

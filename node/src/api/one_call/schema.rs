@@ -7,8 +7,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 pub(in crate::api) use crate::api::openapi::schema::{ApiFormat, ApiTopicName};
-use crate::api::openapi::schema::{ApiGroupId, ApiOffset, Base64};
-use crate::api::produce::schema::{ProduceFormat, SchemaName};
+use crate::api::openapi::schema::{ApiGroupId, ApiOffset, Base64, ProduceFormat, SchemaName};
 
 /// The version of Sluice, and the most important paths.
 #[derive(ToSchema)]

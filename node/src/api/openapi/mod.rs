@@ -65,8 +65,8 @@ use crate::http::route::{PortKind, Route};
     ),
     components(schemas(
         schema::ApiProblem,
-        produce::schema::SchemaName,
-        produce::schema::ProduceFormat,
+        schema::SchemaName,
+        schema::ProduceFormat,
         produce::schema::ApiCompression,
         one_call::schema::MessageLimit
     ))

@@ -11,8 +11,7 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use sluice_actors::{
-    Compression, InvalidSchemaRef, ProduceRequest, ProducerHeaders, ProducerRecord, SchemaRef,
-    read_headers,
+    Compression, ProduceRequest, ProducerHeaders, ProducerRecord, SchemaRef, read_headers,
 };
 use sluice_types::{Format, Partition, Timestamp};
 
@@ -20,6 +19,7 @@ use crate::http::error::Problem;
 use crate::http::input::fields::{FieldErrors, display_value, parse_integer};
 use crate::http::input::json::{parse_scalar, unreadable_body};
 use crate::http::input::json_visitor::{AnyJson, JsonVisitor, NULL};
+use crate::http::input::schema_ref::parse_schema;
 use crate::http::input::{FORMATS, Query};
 
 /// How the records of a request are written to Kafka.
@@ -71,20 +71,6 @@ impl ProduceOptions {
             is_async: is_async.unwrap_or(false),
         }
     }
-}
-
-/// Parses the name or the id of a schema. It is accepted only with the format `avro`, which the
-/// option `needed` sets.
-pub(crate) fn parse_schema(
-    text: &str,
-    format: Option<Format>,
-    needed: &str,
-) -> Result<SchemaRef, String> {
-    if format != Some(Format::Avro) {
-        return Err(format!("can only be used if {needed} is avro"));
-    }
-    let schema = text.parse();
-    schema.map_err(|error: InvalidSchemaRef| error.to_string())
 }
 
 /// Parses the body. Returns the records in their order.

@@ -8,31 +8,8 @@ use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::api::openapi::schema::ApiOffset;
-pub(in crate::api) use crate::api::openapi::schema::ApiTopicName;
-
-/// How a key or value is written to Kafka. `json`: the JSON text exactly as it was sent; `string`:
-/// the text of a JSON string; `binary`: the bytes that a JSON string has in base64; `avro`: the
-/// value in Avro, after the id of its schema.
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-#[schema(default = "json")]
-pub(in crate::api) enum ProduceFormat {
-    Json,
-    String,
-    Binary,
-    Avro,
-}
-
-/// A schema in the schema registry: a subject, whose latest version is used, or an id. 1 to 512
-/// characters, without control characters. A name of digits only is an id.
-#[derive(Serialize, ToSchema)]
-#[schema(
-    min_length = 1,
-    max_length = 512,
-    pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$"
-)]
-pub(in crate::api) struct SchemaName(String);
+use crate::api::openapi::schema::ProducedRecord;
+pub(in crate::api) use crate::api::openapi::schema::{ApiTopicName, ProduceFormat, SchemaName};
 
 /// How batches of records are compressed.
 #[derive(Serialize, ToSchema)]
@@ -150,30 +127,4 @@ pub(in crate::api) struct ProduceOutcome {
     /// The cause, as a sentence, if the status is `failed`.
     #[schema(required = false)]
     error: String,
-}
-
-/// The result of a record: where it was written, or its `error`.
-#[derive(ToSchema)]
-pub(in crate::api) struct ProducedRecord {
-    #[schema(minimum = 0, required = false)]
-    partition: i32,
-    /// The offset of the record. `null` in one rare case: Kafka has recognised a repeated batch,
-    /// but not returned its offset.
-    #[schema(required = false, nullable)]
-    offset: ApiOffset,
-    /// The timestamp of the record, in milliseconds since 1970-01-01 UTC.
-    #[schema(required = false, nullable)]
-    timestamp: i64,
-    #[schema(required = false)]
-    error: ApiRecordError,
-}
-
-/// Why a record was not written. With the code `outcome_unknown`, it may have been written.
-#[derive(ToSchema)]
-#[schema(as = RecordError)]
-pub(in crate::api) struct ApiRecordError {
-    /// One of the error codes of this API.
-    code: String,
-    /// A text for people: what is wrong, and what to do.
-    detail: String,
 }

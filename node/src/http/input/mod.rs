@@ -7,6 +7,7 @@ pub(crate) mod fields;
 pub(crate) mod json;
 pub(crate) mod json_visitor;
 pub(crate) mod query;
+pub(crate) mod schema_ref;
 #[cfg(test)]
 pub(crate) mod test_inputs;
 pub(crate) mod topics;

@@ -4,7 +4,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::access::ApiAccessMode;
-use crate::api::produce::schema::ProducedRecord;
+use super::common::ProducedRecord;
 
 /// The process works.
 #[derive(ToSchema)]

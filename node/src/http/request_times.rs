@@ -18,6 +18,10 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much longer than its waiting time a poll can take.
 const POLL_GRACE: Duration = Duration::from_secs(5);
 
+/// How much longer this node waits for a part of a request than the node with that part waits for
+/// Kafka.
+const PART_RETURN_TIME: Duration = Duration::from_millis(100);
+
 /// How long a request can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeLimit {
@@ -49,6 +53,18 @@ pub(crate) enum TimeLimit {
 /// So the error of the innermost wait arrives before the next one gives up. A request that is not a
 /// poll waits for an owner until `work_deadline`. The entry node and the owner compute the same
 /// limits, because the entry node sends the time that has passed.
+///
+/// A request that finishes messages of a queue has one part for each node that holds some of them:
+///
+/// ```text
+/// received_at                     deadline of the work   part_deadline()   remote_deadline
+///      |                                   |                    |                 |
+///      |- each node waits for Kafka       -|------ 100 ms ------|                 |
+///      |- this node waits for the results of the parts         -|- at the latest -|
+/// ```
+///
+/// `POST /consume` does not use `wait_deadline`, because the end of its wait moves while its session
+/// joins the group: see `api/one_call/wait_window.rs`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestTimes {
     /// When the client's request arrived at the entry node.
@@ -86,6 +102,12 @@ impl RequestTimes {
             remote_deadline: client_deadline - margin(40, 100),
             client_deadline,
         }
+    }
+
+    /// Returns until when this node waits for the results of the parts of a request, whose work must
+    /// end at `deadline`.
+    pub(crate) fn part_deadline(&self, deadline: Deadline) -> Instant {
+        (deadline.instant() + PART_RETURN_TIME).min(self.remote_deadline)
     }
 
     /// Computes the limits that apply until the input of the request has been parsed.

@@ -24,16 +24,13 @@ use sluice_queues::{Action, Outcome};
 use sluice_raft::agent::{Prober, TcpProber};
 use sluice_raft::liveness::ProbeResult;
 use sluice_types::{GroupId, NodeName};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::http::context::RequestContext;
 use crate::http::forwarding::forward_part;
 use crate::ownership::{self, NodeProcess, Owner};
 use crate::peer::{PeerAnswer, PeerError};
 use crate::queues::Receipt;
-
-/// How much longer this node waits for another one than that node for Kafka.
-const RETURN_TIME: Duration = Duration::from_millis(100);
 
 /// The answer to a request with receipts.
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,7 +54,7 @@ pub(super) async fn settle(
         let receipts: Vec<&Receipt> = part.iter().map(|(_, receipt)| *receipt).collect();
         let settling = settle_at_node(request, queue, node, &receipts, action, deadline);
         // One node must not delay the results of all others.
-        let settled = timeout_at(answer_deadline(request, deadline), settling).await;
+        let settled = timeout_at(request.times().part_deadline(deadline), settling).await;
         settled.unwrap_or_default()
     });
     let results = join_all(settling).await;
@@ -190,13 +187,8 @@ async fn forward(
         }
     };
     let path = format!("/api/queues/{queue}/{path}");
-    let end = answer_deadline(request, deadline);
+    let end = request.times().part_deadline(deadline);
     forward_part(request, owner, &path, Bytes::from(body.to_string()), end).await
-}
-
-/// Returns until when this node waits for the results of others, which have until `deadline`.
-fn answer_deadline(request: &RequestContext, deadline: Deadline) -> Instant {
-    (deadline.instant() + RETURN_TIME).min(request.times().remote_deadline)
 }
 
 #[cfg(test)]
@@ -207,6 +199,7 @@ mod tests {
     use actix_web::http::header::HeaderValue;
     use actix_web::test::TestRequest;
     use actix_web::{App, HttpResponse, HttpServer, web};
+    use tokio::time::Instant;
 
     use super::Outcome::{Confirmed, Expired, NotConfirmed};
     use super::*;

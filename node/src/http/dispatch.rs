@@ -7,13 +7,19 @@
 //!   check the rights: what the client wants is known, and nothing has happened
 //!     |
 //!     v
-//!   find the place, for example the running session <--------------------------------+
+//!   find the target, for example the running session <-------------------------------+
 //!     +-- on this node: run the handler ----> answer                                  |
 //!     |                                  +--> the session ended or moved meanwhile ---+
 //!     +-- on another node: forwarding.rs ---> answer                                  |
 //!                                        +--> that node could not serve it -----------+
 //! ```
 //! A forwarded request passes the same steps on its owner, but is not forwarded again.
+//!
+//! There are two exceptions:
+//! - Routing a subscribe or a `POST /consume` creates the session if it does not exist, because the
+//!   owner is known only when the registry has accepted the session.
+//! - A request that finishes messages of a queue can have several targets. Its handler runs on the
+//!   entry node, and routes by the receipts (`api/queues/settle.rs`).
 
 use std::pin::pin;
 
@@ -49,16 +55,16 @@ pub(crate) trait Input: Sized {
 /// The input of a request that only one node can serve.
 pub(crate) trait RoutedInput: Input {
     /// What the handler needs on that node, for example the running session.
-    type Place;
+    type Target;
 
-    /// Finds the place, or returns the error [`OnOtherNode`](ownership::Error::OnOtherNode).
-    async fn find_place(
+    /// Finds the target, or returns the error [`OnOtherNode`](ownership::Error::OnOtherNode).
+    async fn find_target(
         &self,
         request: &mut RequestContext,
-    ) -> Result<Self::Place, ownership::Error>;
+    ) -> Result<Self::Target, ownership::Error>;
 
-    /// Returns the answer if there is no place for the request.
-    fn answer_without_place(
+    /// Returns the answer if there is no target for the request.
+    fn answer_without_target(
         &self,
         error: ownership::Error,
         _request: &RequestContext,
@@ -107,37 +113,37 @@ pub(crate) async fn serve_here<I: Input>(
 /// Serves a request that only one node can serve. If that is not this node, forwards it.
 pub(crate) async fn serve_at_owner<I: RoutedInput>(
     mut request: RequestContext,
-    run: impl AsyncFn(&RequestContext, &I, &I::Place) -> Result<Reply, HandlerError>,
+    run: impl AsyncFn(&RequestContext, &I, &I::Target) -> Result<Reply, HandlerError>,
 ) -> Result<Reply, Problem> {
     let input: I = parse(&mut request).await?;
     let end = request.times().client_deadline;
     let mut forwarding = Forwarding::default();
-    // The last place is kept until the next one is found, so that a session does not expire while a
+    // The last target is kept until the next one is found, so that a session does not expire while a
     // request waits for it.
-    let mut last_place = None;
+    let mut last_target = None;
     let result = loop {
-        let found = match timeout_at(end, input.find_place(&mut request)).await {
+        let found = match timeout_at(end, input.find_target(&mut request)).await {
             Ok(Ok(found)) => found,
             Ok(Err(ownership::Error::OnOtherNode(owner))) => {
-                last_place = None;
+                last_target = None;
                 // Boxed, because the future is large, and most requests are not forwarded.
                 match Box::pin(forwarding.forward(&mut request, owner)).await? {
                     Forwarded::Answered(reply) => break Ok(reply),
                     Forwarded::NotServed => continue,
                     Forwarded::TimedOut => {
                         let error = ownership::Error::OwnerUnavailable;
-                        break input.answer_without_place(error, &request);
+                        break input.answer_without_target(error, &request);
                     }
                 }
             }
             Ok(Err(ownership::Error::Misdirected { epoch })) => {
                 return Ok(Reply::misdirected(epoch));
             }
-            Ok(Err(error)) => break input.answer_without_place(error, &request),
+            Ok(Err(error)) => break input.answer_without_target(error, &request),
             Err(_) => break Err(request.timeout_problem()),
         };
-        let place = last_place.insert(found);
-        match timeout_at(end, run(&request, &input, place)).await {
+        let target = last_target.insert(found);
+        match timeout_at(end, run(&request, &input, target)).await {
             Ok(Ok(reply)) if reply.may_send() => break Ok(reply),
             // Another node owns the session by now.
             Ok(Ok(_)) if request.routed().is_forwarded() => return Ok(Reply::misdirected(None)),

@@ -112,10 +112,10 @@ impl Input for ConsumeOnce {
 }
 
 impl RoutedInput for ConsumeOnce {
-    type Place = LocalSession;
+    type Target = LocalSession;
 
     /// Finds the shared session, or creates it.
-    async fn find_place(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
+    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
         let work_deadline = request.times().work_deadline;
         let mut is_id_taken = false;
         loop {
@@ -150,7 +150,7 @@ impl RoutedInput for ConsumeOnce {
         }
     }
 
-    fn answer_without_place(
+    fn answer_without_target(
         &self,
         error: Error,
         request: &RequestContext,

@@ -46,9 +46,9 @@ impl Input for StatusOf {
 }
 
 impl RoutedInput for StatusOf {
-    type Place = NodeProcess;
+    type Target = NodeProcess;
 
-    async fn find_place(&self, request: &mut RequestContext) -> Result<NodeProcess, Error> {
+    async fn find_target(&self, request: &mut RequestContext) -> Result<NodeProcess, Error> {
         let (deadline, routed) = (request.times().work_deadline, request.routed());
         let ownership = &request.state().ownership;
         ownership
@@ -56,7 +56,7 @@ impl RoutedInput for StatusOf {
             .await
     }
 
-    fn answer_without_place(&self, error: Error, _: &RequestContext) -> Result<Reply, Problem> {
+    fn answer_without_target(&self, error: Error, _: &RequestContext) -> Result<Reply, Problem> {
         Err(match error {
             Error::OwnerUnavailable => Problem::new(
                 Code::OwnerUnavailable,

@@ -61,9 +61,9 @@ impl Input for Consume {
 }
 
 impl RoutedInput for Consume {
-    type Place = LocalSession;
+    type Target = LocalSession;
 
-    async fn find_place(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
+    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
         let deadline = request.times().wait_deadline;
         request.find_session(&self.id, deadline).await
     }
@@ -71,7 +71,7 @@ impl RoutedInput for Consume {
     /// Returns an answer without records if the session had no owner for as long as the client
     /// wanted to wait. It has the cursor that the client has sent, and generation 0, because the
     /// assignment is not known.
-    fn answer_without_place(
+    fn answer_without_target(
         &self,
         error: Error,
         request: &RequestContext,

@@ -41,9 +41,9 @@ impl Input for Describe {
 }
 
 impl RoutedInput for Describe {
-    type Place = SessionView;
+    type Target = SessionView;
 
-    async fn find_place(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
+    async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
         let ownership = &request.state().ownership;
         ownership.find_entry(&self.0, request.routed()).await
     }
@@ -65,9 +65,9 @@ impl Input for Delete {
 }
 
 impl RoutedInput for Delete {
-    type Place = SessionView;
+    type Target = SessionView;
 
-    async fn find_place(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
+    async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
         let (deadline, routed) = (request.times().work_deadline, request.routed());
         let ownership = &request.state().ownership;
         ownership.find_to_delete(&self.0, deadline, routed).await

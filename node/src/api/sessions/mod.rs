@@ -73,9 +73,9 @@ impl<P: Input> Input for ToSession<P> {
 }
 
 impl<P: Input> RoutedInput for ToSession<P> {
-    type Place = LocalSession;
+    type Target = LocalSession;
 
-    async fn find_place(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
+    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
         let deadline = request.times().wait_deadline;
         request.find_session(&self.id, deadline).await
     }

@@ -87,11 +87,11 @@ impl Input for Subscribe {
 }
 
 impl RoutedInput for Subscribe {
-    type Place = SubscribeResult;
+    type Target = SubscribeResult;
 
     /// Creates the session too: whether a node can have it is known only when the registry has
     /// accepted it.
-    async fn find_place(&self, request: &mut RequestContext) -> Result<SubscribeResult, Error> {
+    async fn find_target(&self, request: &mut RequestContext) -> Result<SubscribeResult, Error> {
         let (id, spec, from) = (&self.id, &self.spec, &self.resume_from);
         let deadline = request.times().work_deadline;
         let ownership = &request.state().ownership;

@@ -1,4 +1,4 @@
-//! The access rules: who may read and write which topics, in which groups.
+//! The access rules decide who may read and write which topics, in which groups.
 //!
 //! ```text
 //!   credential --> principal --> roles --> rights --> decision

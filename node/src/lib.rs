@@ -1,4 +1,4 @@
-//! One Sluice node: the HTTP API in front of Apache Kafka.
+//! Runs one Sluice node: the HTTP API in front of Apache Kafka.
 //!
 //! [`app`] creates the parts of a node and connects them. [`cli`] runs it as a process. [`http`]
 //! parses a request, finds the node for it with [`ownership`], and runs its handler in [`api`]

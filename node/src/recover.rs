@@ -1,4 +1,4 @@
-//! `sluice recover`: creates a new cluster from one node, after a majority was lost.
+//! `sluice recover` creates a new cluster from one node, after a majority was lost.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

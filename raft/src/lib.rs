@@ -1,4 +1,4 @@
-//! The session registry: it stores which node owns which session, and what the next owner needs to
+//! The session registry stores which node owns which session, and what the next owner needs to
 //! continue the session. It also has the configurations of all queues.
 //!
 //! [`Command`]s change the registry. Raft applies them in the same order on every node. A node uses

@@ -1,4 +1,4 @@
-//! A group connection has a session's Kafka consumer, and tracks the commits that it sends.
+//! A group connection has a member's Kafka consumer, and tracks the commits that it sends.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

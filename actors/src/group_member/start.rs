@@ -1,4 +1,4 @@
-//! The session decides at every assignment, after it has joined the group, where each partition
+//! The member decides at every assignment, after it has joined the group, where each partition
 //! starts.
 
 use std::ops::RangeInclusive;

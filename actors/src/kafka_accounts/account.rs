@@ -1,4 +1,4 @@
-//! The Kafka clients that requests with the same identity share.
+//! Holds the Kafka clients that requests with the same identity share.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

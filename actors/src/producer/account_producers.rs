@@ -1,4 +1,4 @@
-//! The producers of one Kafka account, two for each compression codec.
+//! Holds the producers of one Kafka account, two for each compression codec.
 //!
 //! ```text
 //!   fewer than 8 open requests -----------> Linger::Configured   sends each record at once

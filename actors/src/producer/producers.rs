@@ -1,4 +1,4 @@
-//! The producers of a node.
+//! Writes records to Kafka with the producers of a node.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;

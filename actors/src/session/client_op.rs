@@ -1,5 +1,5 @@
-//! Operations that a client requests, or the node. They wait in a queue until the session can run
-//! them.
+//! Defines the operations that a client or the node requests. They wait in a queue until the
+//! session can run them.
 
 use sluice_types::Partitions;
 use tokio::sync::oneshot;

@@ -1,4 +1,4 @@
-//! Access control: who sends a request, and what they may do. The rules are those of the crate
+//! Checks who sends a request, and what they may do. The rules are those of the crate
 //! `sluice-access`.
 //!
 //! ```text

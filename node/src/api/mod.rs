@@ -1,4 +1,4 @@
-//! The HTTP API: one folder for each part of it, and the table of all routes.
+//! Serves the HTTP API. Each part of it has a folder, and one table lists all routes.
 //!
 //! ```text
 //! routes.rs    which handler serves which URL

@@ -1,4 +1,4 @@
-//! The audit log: who did what, from where, and whether it was allowed.
+//! Writes the audit log: who did what, from where, and whether it was allowed.
 //!
 //! ```text
 //!   http/request_record.rs -- the end of each request --> log.rs

@@ -1,4 +1,4 @@
-//! `[access]`: the rules for who may do what.
+//! Defines `[access]`: the rules for who may do what.
 
 use std::path::PathBuf;
 

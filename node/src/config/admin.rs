@@ -1,4 +1,4 @@
-//! `[admin]`: the port for operators.
+//! Defines `[admin]`: the port for operators.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! `[audit]`: the log of who did what.
+//! Defines `[audit]`: the log of who did what.
 
 use std::fmt;
 use std::path::PathBuf;

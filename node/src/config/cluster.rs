@@ -1,4 +1,4 @@
-//! `[cluster]`: the identity of this node, and the cluster that it belongs to.
+//! Defines `[cluster]`: the identity of this node, and the cluster that it belongs to.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `[http.cors]`: the web pages of other origins that can use the client port.
+//! Defines `[http.cors]`: the web pages of other origins that can use the client port.
 
 use actix_web::http::header::HeaderValue;
 use toml::Value;

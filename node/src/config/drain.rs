@@ -1,4 +1,4 @@
-//! `[drain]`: how a node shuts down.
+//! Defines `[drain]`: how a node shuts down.
 
 use std::time::Duration;
 

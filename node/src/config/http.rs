@@ -1,4 +1,4 @@
-//! `[http]`: the port for clients.
+//! Defines `[http]`: the port for clients.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! `[kafka]`: the connection to Kafka.
+//! Defines `[kafka]`: the connection to Kafka.
 
 use std::collections::BTreeMap;
 use std::fmt;

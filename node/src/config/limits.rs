@@ -1,4 +1,4 @@
-//! `[limits]`: the limits of one node.
+//! Defines `[limits]`: the limits of one node.
 
 use std::num::NonZeroUsize;
 

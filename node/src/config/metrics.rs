@@ -1,4 +1,4 @@
-//! `[metrics]`: the labels of the metrics.
+//! Defines `[metrics]`: the labels of the metrics.
 
 use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;

@@ -1,4 +1,4 @@
-//! The configuration: a TOML file, environment variables that override its keys, and some flags.
+//! Reads the configuration: a TOML file, environment variables that override its keys, and flags.
 //!
 //! All values are read and checked before the node opens a port, and all errors are reported
 //! together. The structs in this module contain only valid values.

@@ -1,4 +1,4 @@
-//! `[schema_registry]`: the schema registry for Avro.
+//! Defines `[schema_registry]`: the schema registry for Avro.
 
 use reqwest::Url;
 use sluice_actors::{SchemaRegistryConfig, SchemaRegistryCredentials, check_certificates};

@@ -1,4 +1,4 @@
-//! `[http.tls]`, `[admin.tls]` and `[cluster.tls]`: the certificates of the three ports.
+//! Defines `[http.tls]`, `[admin.tls]` and `[cluster.tls]`: the certificates of the three ports.
 
 use std::path::PathBuf;
 

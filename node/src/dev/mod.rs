@@ -1,4 +1,4 @@
-//! `sluice dev`: runs one node or several with an embedded broker, to try out the API.
+//! `sluice dev` runs one node or several with an embedded broker, to try out the API.
 //!
 //! ```text
 //!   --nodes 1    this process: broker, node

@@ -1,4 +1,4 @@
-//! `sluice registry`: exports the sessions and queues of a cluster to a file, and creates a new
+//! `sluice registry` exports the sessions and queues of a cluster to a file, and creates a new
 //! cluster from it.
 
 mod file;

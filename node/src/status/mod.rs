@@ -1,4 +1,4 @@
-//! `sluice status`: prints whether the cluster is healthy, and its nodes.
+//! `sluice status` prints whether the cluster is healthy, and its nodes.
 //!
 //! ```text
 //! admin_port.rs  asks a node for the state of the cluster

@@ -1,4 +1,4 @@
-//! The Raft state machine: it applies the commands of the log to the replica.
+//! The Raft state machine applies the commands of the log to the replica.
 //!
 //! Its state is in memory. A restart restores it from the snapshot and the log entries after that.
 

@@ -1,4 +1,4 @@
-//! The positions of a session change when an answer is built, delivered or lost.
+//! The positions of a member change when an answer is built, delivered or lost.
 
 use std::time::Duration;
 

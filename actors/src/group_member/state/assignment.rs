@@ -1,4 +1,4 @@
-//! The session gets partitions and loses them: from its group, or by a manual assignment.
+//! The member gets partitions and loses them: from its group, or by a manual assignment.
 
 use sluice_types::{Offsets, Partitions};
 

@@ -1,4 +1,4 @@
-//! What the session has to commit, and what is committed.
+//! The member tracks which offsets it has to commit, and which are committed.
 
 use sluice_types::Offsets;
 

@@ -1,4 +1,4 @@
-//! Cursors carry the positions of a session to its client and back.
+//! Cursors carry the positions of a member to the client and back.
 
 use sluice_types::{Offset, Offsets, TopicPartition};
 

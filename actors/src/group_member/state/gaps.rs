@@ -1,8 +1,8 @@
-//! The session skips offsets without records: transaction markers, aborted records, and records
+//! The member skips offsets without records: transaction markers, aborted records, and records
 //! that compaction has removed.
 //!
 //! The position before such a gap and the one after it are equivalent, as long as the log still has
-//! the gap. The session always continues after the gap, and commits the offset after it. Otherwise
+//! the gap. The member always continues after the gap, and commits the offset after it. Otherwise
 //! the lag would never reach zero, and the position would be outside the log when older records
 //! expire.
 

@@ -1,4 +1,4 @@
-//! A [`PartitionState`] has all offsets that a session tracks in one partition.
+//! A [`PartitionState`] has all offsets that a member tracks in one partition.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The one-call API: each request is complete in itself, and the client needs no session.
+//! Serves the one-call API: each request is complete in itself, and the client needs no session.
 //!
 //! ```text
 //! info.rs            returns the version and the paths, checks Kafka, and lists the topics

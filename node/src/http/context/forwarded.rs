@@ -1,4 +1,4 @@
-//! The parts of a request that are sent to another node when it is forwarded.
+//! Collects the parts of a request that are sent to another node when it is forwarded.
 
 use actix_http::HttpMessage;
 use actix_web::http::Method;

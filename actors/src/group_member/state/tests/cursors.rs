@@ -1,4 +1,4 @@
-//! These tests check which cursors are valid, and where the session continues after them.
+//! These tests check which cursors are valid, and where the member continues after them.
 
 use super::*;
 use crate::group_member::cursor::Cursor;

@@ -1,4 +1,4 @@
-//! These tests check the positions of a session after answers, seeks and rebalances.
+//! These tests check the positions of a member after answers, seeks and rebalances.
 
 mod acknowledging;
 mod answers;

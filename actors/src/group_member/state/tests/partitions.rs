@@ -1,4 +1,4 @@
-//! These tests check the generation of a session, and partitions that cannot be read.
+//! These tests check the generation of a member, and partitions that cannot be read.
 
 use super::*;
 

@@ -29,7 +29,7 @@ mod secure_url;
 mod token;
 
 pub use bucket::{Bucket, NodeShare};
-pub use certificate::{CertificateNames, InvalidMeshHeader, Peer};
+pub use certificate::{CertificateNames, InvalidMeshHeader, RemoteEnd};
 pub use credential::CredentialKind;
 pub use explain::{Explanation, RoleEntry, section_header};
 pub use file::{KafkaUser, Mistake, Mistakes};

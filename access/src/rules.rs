@@ -9,8 +9,8 @@ use crate::certificate::{CertificateRule, MeshHeader, find_principal};
 use crate::rights::RoleRights;
 use crate::token::{self, VerifiedToken};
 use crate::{
-    CertificateNames, InvalidMeshHeader, InvalidToken, Issuer, KafkaUser, KeyHash, KeySet, Peer,
-    Rights,
+    CertificateNames, InvalidMeshHeader, InvalidToken, Issuer, KafkaUser, KeyHash, KeySet,
+    RemoteEnd, Rights,
 };
 
 /// What happens to a request that the rules do not allow.
@@ -141,13 +141,13 @@ impl Rules {
     }
 
     /// Returns whom the sidecar of a service mesh names in its header. `None` if it names no
-    /// principal. `values` returns all values of a header, `peer` who has sent them.
+    /// principal. `values` returns all values of a header, `remote_end` who has sent them.
     ///
     /// # Errors
     /// If somebody else sends such a header, or if it cannot be read.
     pub fn identify_mesh_client<'a>(
         &self,
-        peer: impl Fn() -> Peer,
+        remote_end: impl Fn() -> RemoteEnd,
         values: impl Fn(&'static str) -> Vec<&'a [u8]>,
     ) -> Result<Option<Identity>, InvalidMeshHeader> {
         let mut found = None;
@@ -164,16 +164,16 @@ impl Rules {
             if values.is_empty() {
                 continue;
             }
-            let peer = peer();
+            let remote_end = remote_end();
             let trusts_peer = |rule: &&CertificateRule| {
                 let trusted = rule.header.as_ref();
-                trusted.is_some_and(|trusted| trusted.trusts(peer))
+                trusted.is_some_and(|trusted| trusted.trusts(remote_end))
             };
             let mut trusting = rules().filter(trusts_peer).peekable();
             if trusting.peek().is_none() {
                 return Err(InvalidMeshHeader::UntrustedPeer {
                     header: header.name(),
-                    address: peer.address,
+                    address: remote_end.address,
                 });
             }
             let names = header.read(&values);

@@ -32,7 +32,7 @@ pub(crate) enum TrustedPeer {
 
 /// The other end of the connection on which a request has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub struct RemoteEnd {
     /// Its address.
     pub address: IpAddr,
     /// Whether it is on the same machine, or in the same pod.
@@ -111,11 +111,11 @@ impl FromStr for MeshHeader {
 }
 
 impl TrustedHeader {
-    /// Returns whether the header is believed if this peer sends it.
-    pub(crate) fn trusts(&self, peer: Peer) -> bool {
+    /// Returns whether the header is believed if this remote end sends it.
+    pub(crate) fn trusts(&self, remote_end: RemoteEnd) -> bool {
         self.from.iter().any(|trusted| match trusted {
-            TrustedPeer::ThisMachine => peer.is_this_machine,
-            TrustedPeer::Address(address) => *address == peer.address,
+            TrustedPeer::ThisMachine => remote_end.is_this_machine,
+            TrustedPeer::Address(address) => *address == remote_end.address,
         })
     }
 }
@@ -260,7 +260,7 @@ mod tests {
                 header: MeshHeader::LinkerdClientId,
                 from: vec![from.parse().unwrap()],
             };
-            header.trusts(Peer {
+            header.trusts(RemoteEnd {
                 address,
                 is_this_machine,
             })

@@ -10,7 +10,7 @@ mod mesh_header;
 mod names;
 mod rule;
 
-pub use mesh_header::{InvalidMeshHeader, Peer};
+pub use mesh_header::{InvalidMeshHeader, RemoteEnd};
 pub(crate) use mesh_header::{MeshHeader, TrustedHeader};
 pub use names::CertificateNames;
 pub(crate) use rule::{CertificateRule, NamePattern, find_principal};

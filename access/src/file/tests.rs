@@ -1,6 +1,6 @@
 use sluice_types::{Principal, Right, RoleName, Timestamp};
 
-use crate::{ApiKey, CertificateNames, KeyHash, Mode, Peer, RequiredRights, Rules};
+use crate::{ApiKey, CertificateNames, KeyHash, Mode, RemoteEnd, RequiredRights, Rules};
 
 fn mistakes(text: &str) -> String {
     Rules::parse(text).unwrap_err().to_string()
@@ -278,12 +278,12 @@ fn the_header_of_a_sidecar_is_refused_from_anybody_else() {
     )
     .unwrap();
     let identify = |address: &str, header: &'static str, value: &'static str| {
-        let peer = Peer {
+        let remote_end = RemoteEnd {
             address: address.parse().unwrap(),
             is_this_machine: false,
         };
         let found = rules.identify_mesh_client(
-            || peer,
+            || remote_end,
             |name| {
                 let values = (name == header).then_some(value.as_bytes());
                 values.into_iter().collect()

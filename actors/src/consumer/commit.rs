@@ -44,8 +44,8 @@ impl Worker {
         if offsets.is_empty() {
             return self.finish_commit(trigger, Ok(committed));
         }
-        let patience = until.min(Instant::now() + COMMIT_TIMEOUT);
-        let committing = self.member.commit(offsets, patience);
+        let commit_deadline = until.min(Instant::now() + COMMIT_TIMEOUT);
+        let committing = self.member.commit(offsets, commit_deadline);
         let sending = committing.map(move |commit_result| OpOutcome::Committed {
             trigger,
             committed,

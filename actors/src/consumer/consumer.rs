@@ -232,11 +232,11 @@ impl Consumer {
 
     async fn send_request<T>(
         &self,
-        ask: impl FnOnce(ConsumerReply<T>) -> ConsumerRequest,
+        make_request: impl FnOnce(ConsumerReply<T>) -> ConsumerRequest,
     ) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();
         self.requests
-            .send(ask(reply))
+            .send(make_request(reply))
             .await
             .map_err(|_| task_ended_error())?;
         answer.await.unwrap_or_else(|_| Err(task_ended_error()))

@@ -168,8 +168,8 @@ impl Worker {
             }
             let deadline = self.next_deadline();
             tokio::select! {
-                ask = requests.recv(), if !self.is_closing => match ask {
-                    Some(ask) => self.handle_request(ask),
+                request = requests.recv(), if !self.is_closing => match request {
+                    Some(request) => self.handle_request(request),
                     None => self.close_dropped(),
                 },
                 delivered = wait_for_ack(&mut self.in_flight) => self.apply_delivery(delivered),

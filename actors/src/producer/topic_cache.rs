@@ -100,9 +100,9 @@ impl TopicCache {
         older_than: Duration,
         deadline: Deadline,
     ) -> Result<i32, Error> {
-        let turn = topic.refresh_lock.lock();
-        let turn = tokio::time::timeout_at(deadline.instant(), turn).await;
-        let _guard = turn.map_err(|_| Error::KafkaTimeout)?;
+        let locking = topic.refresh_lock.lock();
+        let locked = tokio::time::timeout_at(deadline.instant(), locking).await;
+        let _guard = locked.map_err(|_| Error::KafkaTimeout)?;
         if let Some(cached) = topic
             .cached_count()
             .filter(|cached| cached.fetched_at.elapsed() <= older_than)

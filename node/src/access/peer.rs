@@ -4,16 +4,16 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use actix_http::Request;
-use sluice_access::Peer;
+use sluice_access::RemoteEnd;
 
 /// A port for the question which address leads to another one. Nothing is sent there.
 const ANY_PORT: u16 = 9;
 
 /// Returns the other end of the connection of a request.
-pub(super) fn peer(http: &Request) -> Peer {
+pub(super) fn peer(http: &Request) -> RemoteEnd {
     let address = http.peer_addr().map(|address| address.ip().to_canonical());
     let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    Peer {
+    RemoteEnd {
         address,
         is_this_machine: is_own_address(address).unwrap_or(false),
     }

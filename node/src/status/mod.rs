@@ -88,9 +88,9 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
             if args.json {
                 print_stdout(format_args!("{}\n", text.trim_end()));
             } else {
-                let verdict = summary(&problems);
+                let headline = summary(&problems);
                 let warning = cluster.rules_warning().unwrap_or_default();
-                print_stdout(format_args!("{verdict}\n{warning}\n{}", cluster.table()));
+                print_stdout(format_args!("{headline}\n{warning}\n{}", cluster.table()));
             }
             ExitCode::from(if problems.is_empty() {
                 0

@@ -12,7 +12,7 @@ pub struct SecureUrl(String);
 
 /// The text is not a secure URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a URL with https, or one with http of this machine, without a user name")]
+#[error("a URL with https (or with http if the host is this machine) and without a user name")]
 pub struct InvalidUrl;
 
 impl SecureUrl {

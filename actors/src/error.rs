@@ -81,9 +81,11 @@ pub enum Error {
         /// Why, as the end of a sentence.
         reason: String,
     },
-    /// The request needs other Kafka clients than those of the node itself, and the node already has such
-    /// clients for as many others as it can.
-    #[error("this node already has kafka clients for {limit} others")]
+    /// The request needs its own Kafka clients, and the node has reached its limit of Kafka users and
+    /// principals with such clients.
+    #[error(
+        "this node has reached its limit of {limit} users and principals with their own kafka clients"
+    )]
     TooManyKafkaClients {
         /// The limit that applied. That for principals is lower than that for Kafka users.
         limit: usize,

@@ -19,9 +19,9 @@ pub enum Error {
     /// those without a key.
     #[error("the topic for dead letters {0} is compacted")]
     CompactedTopic(TopicName),
-    /// Kafka does not create the topic for dead letters, because its name differs from that of another
+    /// Kafka refuses to create the topic for dead letters, because its name differs from that of another
     /// topic only in `.` and `_`.
-    #[error("kafka does not create the topic for dead letters {topic}: {reason}")]
+    #[error("kafka refuses to create the topic for dead letters {topic}: {reason}")]
     InvalidLetterTopic {
         /// The topic.
         topic: TopicName,

@@ -1,9 +1,9 @@
-//! Defines as whom Kafka sees a request.
+//! Defines the identity that a request has in Kafka.
 
 use crate::{KafkaUserName, PrincipalName};
 
-/// As whom Kafka sees a request that does not go through the Kafka consumer of a session. Kafka's ACLs
-/// apply to the user, and its quotas to the user and to the `client.id`.
+/// The Kafka identity of a request that does not go through the Kafka consumer of a session. Kafka's
+/// ACLs apply to the user, and its quotas to the user and to the `client.id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KafkaIdentity {
     /// The Kafka user of the access file; `None` for the node's own.

@@ -30,7 +30,7 @@ pub struct QueueSpec {
     /// After how many deliveries a message becomes a dead letter if its client fails, at most
     /// [`MAX_DELIVERIES`](Self::MAX_DELIVERIES).
     pub max_deliveries: NonZeroU8,
-    /// The topic for dead letters. It is none of `topics`.
+    /// The topic for dead letters. It is not one of `topics`.
     pub dead_letter_topic: TopicName,
 }
 

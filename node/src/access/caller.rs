@@ -44,7 +44,7 @@ pub(crate) struct IdentifiedSender {
 
 /// The rules do not allow a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{principal} has not all rights that the request needs")]
+#[error("{principal} lacks rights that the request needs")]
 pub struct AccessDenied {
     /// Who has sent it.
     pub principal: PrincipalName,
@@ -135,7 +135,7 @@ impl Caller {
         kafka_user.filter(|_| restricted.mode == Mode::Enforce)
     }
 
-    /// Returns as whom Kafka sees the caller's requests that belong to no session and no queue. While
+    /// Returns the Kafka identity of the caller's requests that belong to no session and no queue. While
     /// rules are only observed, it is the node itself.
     pub(crate) fn kafka_identity(&self) -> KafkaIdentity {
         let identity = self.identity().filter(|_| self.has_enforced_rules());

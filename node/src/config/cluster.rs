@@ -137,7 +137,7 @@ const FORGET_AFTER: KeyDefinition = KeyDefinition {
     name: "forget_after",
     default: KeyDefault::Literal(r#""10min""#),
     allowed: ALLOWED_DURATION,
-    description: "A node that is no voter any more and stays away for this time is removed from \
+    description: "A node that is no longer a voter and is absent for this time is removed from \
             the cluster. Until then it remains in the list of nodes.",
 };
 

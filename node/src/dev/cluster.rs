@@ -71,7 +71,7 @@ enum DevClusterError {
     Process(#[from] io::Error),
     #[error("the HTTP client cannot be created")]
     Client(#[from] reqwest::Error),
-    #[error("{name} has ended while it started ({status}). Its log:\n{log}")]
+    #[error("{name} exited during startup ({status}). Its log:\n{log}")]
     Ended {
         name: String,
         status: String,

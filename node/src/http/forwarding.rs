@@ -42,7 +42,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// frozen or cut off, and run again.
 const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the attempts to have a request served by other nodes have brought so far.
+/// Tracks the results of the attempts to forward one request.
 #[derive(Default)]
 pub(super) struct Forwarding {
     /// The answer for the client if an attempt may have applied the request, and no later one says

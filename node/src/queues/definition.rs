@@ -174,7 +174,7 @@ impl ClusterQueues {
                     && spec.start == QueueStart::Latest
                     && let Err(error) = self.queues.start_at_end(&queue, deadline.instant()).await
                 {
-                    tracing::warn!(%error, queue = %name, "a queue misses the messages before its first request");
+                    tracing::warn!(%error, queue = %name, "the start of a new queue cannot be set: it skips messages that are written before its first request");
                 }
                 Ok(true)
             }

@@ -58,7 +58,7 @@ impl<W, S> QueueState<W, S> {
         self.cut_off_at = Some(now);
     }
 
-    /// Whether clients may have tried in vain to finish their messages through other nodes.
+    /// Whether clients may have been unable to finish their messages through other nodes.
     pub(super) fn was_cut_off(&self, now: Instant) -> bool {
         self.cut_off_at.is_some_and(|at| now < at + RETRY_TIME)
     }

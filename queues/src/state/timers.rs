@@ -1,4 +1,4 @@
-//! Does what is due at a certain time.
+//! Handles the deadlines of a queue when they have passed.
 
 use tokio::time::Instant;
 

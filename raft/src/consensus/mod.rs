@@ -96,7 +96,7 @@ pub enum ConsensusError {
     NotEmpty(PathBuf),
     /// The volume is a copy of one that is in use: the member would vote twice.
     #[error(
-        "the volume is a copy of that of the running node at {0}: give this node an empty volume"
+        "this volume is a copy of the volume of the running node at {0}: give this node an empty volume"
     )]
     DuplicateVolume(String),
     /// A metric cannot be created.

@@ -1,4 +1,5 @@
-//! Has messages acknowledged, released, rejected or extended by the nodes that hold them.
+//! Sends receipts to the nodes that hold their messages. These nodes acknowledge, release, reject
+//! or extend the messages.
 //!
 //! ```text
 //!   receipts ── of this node ────────────────────────▶ settled here

@@ -1,4 +1,4 @@
-//! Says of each error code whether the request may have been applied.
+//! Defines for each error code whether the request may have been applied.
 
 use super::Code;
 

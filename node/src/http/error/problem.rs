@@ -221,7 +221,7 @@ impl From<SessionError> for Problem {
             .with("kafka_user", user.as_str()),
             SessionError::TooManyKafkaClients { limit } => Self::new(
                 Code::TooManyKafkaClients,
-                format!("A role of the caller has kafka or own_kafka_clients, so the request needs other Kafka clients than the shared ones. This node already has them for {limit} others, which is the limit; try again."),
+                format!("A role of the caller has kafka or own_kafka_clients, so the request needs its own Kafka clients, and this node has reached its limit of {limit} Kafka users and principals with such clients; try again."),
             )
             .with("limit", limit),
             SessionError::SchemaRegistryNotConfigured => schema_registry_not_configured(),
@@ -303,7 +303,7 @@ pub(crate) fn kafka_timeout() -> Problem {
 pub(crate) fn queue_full() -> Problem {
     Problem::new(
         Code::QueueFull,
-        "The produce requests in progress on this node leave no memory for this one. Nothing of it was sent; try again.",
+        "The produce requests in progress on this node leave no memory for this one. None of its records was sent; try again.",
     )
 }
 

@@ -55,7 +55,7 @@ impl From<sluice_queues::Error> for Problem {
                 "is {topic}, which is compacted: Kafka would delete dead letters that have the same key, so choose another topic, or set its cleanup.policy to delete"
             )),
             Error::InvalidLetterTopic { topic, reason } => invalid_letter_topic(format!(
-                "is {topic}, which Kafka does not create, so choose another topic: {reason}"
+                "is {topic}, which Kafka refuses to create, so choose another topic: {reason}"
             )),
             Error::GroupFull => Self::new(
                 Code::QueueFull,

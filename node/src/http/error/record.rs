@@ -91,7 +91,7 @@ pub(crate) fn all_records_failed(errors: &[&RecordError], topic: &TopicName) -> 
     let first = numbered
         .min_by_key(|(at, problem)| (priority(problem).unwrap_or(CODE_PRIORITY.len()), *at));
     let Some(at) = first.map(|(at, _)| at) else {
-        return Problem::internal("a produce request has failed that has no records");
+        return Problem::internal("a produce request without records has failed");
     };
     let mut problem = problems.swap_remove(at);
     if problem.code == Code::PartitionNotFound {

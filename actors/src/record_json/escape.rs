@@ -4,23 +4,49 @@
 /// Number of bytes that are checked together, in the CPU's vector registers.
 const BLOCK_SIZE: usize = 32;
 
-/// For each byte, the character after the backslash: the letter of a short escape, or `u` for
-/// `\u00xx`. It is 0 if the byte is not escaped.
-const ESCAPE_LETTERS: [u8; 256] = {
-    let mut letters = [0; 256];
-    let mut control = 0;
-    while control < b' ' {
-        letters[control as usize] = b'u';
-        control += 1;
+/// The most bytes that one byte becomes: `\u00xx`.
+const MAX_ESCAPE_LEN: usize = 6;
+
+/// What a byte becomes in a JSON string. All entries have the same size, so that they are copied
+/// without a branch.
+#[derive(Clone, Copy)]
+struct EscapedByte {
+    /// The first `length` bytes count.
+    text: [u8; 8],
+    length: u8,
+}
+
+impl EscapedByte {
+    const fn of(byte: u8) -> Self {
+        const HEX: &[u8; 16] = b"0123456789abcdef";
+        const fn short(letter: u8) -> ([u8; 8], u8) {
+            ([b'\\', letter, 0, 0, 0, 0, 0, 0], 2)
+        }
+        let (text, length) = match byte {
+            b'"' | b'\\' => short(byte),
+            0x08 => short(b'b'),
+            b'\t' => short(b't'),
+            b'\n' => short(b'n'),
+            0x0c => short(b'f'),
+            b'\r' => short(b'r'),
+            b' '.. => ([byte, 0, 0, 0, 0, 0, 0, 0], 1),
+            _ => {
+                let (high, low) = (HEX[byte as usize >> 4], HEX[byte as usize & 0xf]);
+                ([b'\\', b'u', b'0', b'0', high, low, 0, 0], 6)
+            }
+        };
+        Self { text, length }
     }
-    letters[0x08] = b'b';
-    letters[b'\t' as usize] = b't';
-    letters[b'\n' as usize] = b'n';
-    letters[0x0c] = b'f';
-    letters[b'\r' as usize] = b'r';
-    letters[b'"' as usize] = b'"';
-    letters[b'\\' as usize] = b'\\';
-    letters
+}
+
+static ESCAPED_BYTES: [EscapedByte; 256] = {
+    let mut all = [EscapedByte::of(0); 256];
+    let mut byte = 0;
+    while byte < all.len() {
+        all[byte] = EscapedByte::of(byte as u8);
+        byte += 1;
+    }
+    all
 };
 
 /// Appends `text` as a JSON string with its quotes, exactly as `serde_json` writes it.
@@ -59,36 +85,29 @@ fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
 /// Whether no byte of the block needs an escape. There is no branch for each byte, so that the
 /// compiler can use vector instructions.
 fn is_plain(block: &[u8; BLOCK_SIZE]) -> bool {
-    let special =
-        |byte: u8| u8::from(byte < b' ') | u8::from(byte == b'"') | u8::from(byte == b'\\');
-    block.iter().fold(0, |any, &byte| any | special(byte)) == 0
+    // This is 0 for a quote, a backslash and a control character.
+    let distance = |byte: u8| {
+        let from_control = byte.saturating_sub(b' ' - 1);
+        from_control.min(byte ^ b'"').min(byte ^ b'\\')
+    };
+    let distances = block.iter().map(|&byte| distance(byte));
+    distances.fold(u8::MAX, u8::min) != 0
 }
 
 /// Appends at most [`BLOCK_SIZE`] bytes, and escapes them one by one.
 fn escape(out: &mut Vec<u8>, bytes: &[u8]) {
-    const HEX: &[u8; 16] = b"0123456789abcdef";
-    const MAX_ESCAPE_LEN: usize = 6;
-    let mut escaped = [0; BLOCK_SIZE * MAX_ESCAPE_LEN];
-    let mut length = 0;
+    // There is room for an entry at every value of `length`, so the compiler needs no bounds checks.
+    const _: () = assert!(BLOCK_SIZE * MAX_ESCAPE_LEN <= u8::MAX as usize);
+    let mut escaped = [0; u8::MAX as usize + size_of::<EscapedByte>()];
+    let mut length = 0_u8;
     for &byte in bytes {
-        match ESCAPE_LETTERS[usize::from(byte)] {
-            0 => {
-                escaped[length] = byte;
-                length += 1;
-            }
-            b'u' => {
-                let (high, low) = (HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 0xf)]);
-                let long = [b'\\', b'u', b'0', b'0', high, low];
-                escaped[length..length + MAX_ESCAPE_LEN].copy_from_slice(&long);
-                length += MAX_ESCAPE_LEN;
-            }
-            letter => {
-                escaped[length..length + 2].copy_from_slice(&[b'\\', letter]);
-                length += 2;
-            }
+        let entry = &ESCAPED_BYTES[usize::from(byte)];
+        if let Some(next) = escaped[usize::from(length)..].first_chunk_mut() {
+            *next = entry.text;
         }
+        length += entry.length;
     }
-    out.extend_from_slice(&escaped[..length]);
+    out.extend_from_slice(&escaped[..usize::from(length)]);
 }
 
 #[cfg(test)]
@@ -113,6 +132,12 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn whole_blocks_of_the_longest_escape_are_written() {
+        let text = "\u{1}".repeat(3 * BLOCK_SIZE - 1);
+        assert_eq!(written(&text), serde_json::to_string(&text).unwrap());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! A timer polls the session's Kafka consumer, makes the auto-commits, and expires the session.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
@@ -14,6 +15,19 @@ use crate::{EndReason, SessionEnd};
 /// How often a session polls its Kafka consumer, whether or not a client polls.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Ticks begin at multiples of this time, so that a thread wakes up once for many sessions. Waking up
+/// costs more than a tick. With a longer time, a poll could have to wait for the ticks of hundreds of
+/// sessions.
+const TICK_ALIGNMENT: Duration = Duration::from_millis(50);
+
+/// Returns the first multiple of [`TICK_ALIGNMENT`] that is not before `time`.
+fn align(time: Instant) -> Instant {
+    static ORIGIN: OnceLock<Instant> = OnceLock::new();
+    let origin = *ORIGIN.get_or_init(Instant::now);
+    let nanos = time.saturating_duration_since(origin).as_nanos();
+    origin + Duration::from_nanos_u128(nanos.next_multiple_of(TICK_ALIGNMENT.as_nanos()))
+}
+
 impl SessionActor {
     pub(super) fn start_ticking(&self, ctx: &mut Context<Self>) {
         let spec = &self.open_request.spec;
@@ -22,7 +36,7 @@ impl SessionActor {
         } else {
             TICK_INTERVAL
         };
-        ctx.run_interval(interval, Self::tick);
+        ctx.run_interval_at(align(Instant::now() + interval), interval, Self::tick);
     }
 
     /// Does the periodic work of the session.
@@ -91,5 +105,25 @@ impl SessionActor {
         {
             self.enqueue_client_op(ClientOp::AutoCommit, ctx);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn sessions_that_begin_at_different_times_share_their_ticks() {
+        let start = align(Instant::now()) + Duration::from_secs(3600);
+        let times = (1..=1000).map(|millis| start + Duration::from_millis(millis));
+        let mut ticks = BTreeSet::new();
+        for time in times {
+            let tick = align(time);
+            assert!(tick >= time && tick - time < TICK_ALIGNMENT);
+            ticks.insert(tick);
+        }
+        assert_eq!(ticks.len(), 20);
     }
 }

@@ -12,8 +12,8 @@ use tokio::task::yield_now;
 use crate::http::connection::SendState;
 use crate::peer::Body;
 
-/// The most bytes that are passed to a client's connection at once.
-pub(crate) const CLIENT_CHUNK_BYTES: usize = 32 * 1024;
+/// The most bytes that are passed to a client's connection at once. Each chunk needs a system call.
+pub(crate) const CLIENT_CHUNK_BYTES: usize = 256 * 1024;
 /// The same for the connection of another node. That node is near, and reports the delivery itself.
 /// Larger parts cost less.
 pub(crate) const PEER_CHUNK_BYTES: usize = 1024 * 1024;
@@ -47,6 +47,9 @@ pub(crate) struct TrackedBody<F> {
     on_delivered: Option<F>,
     remaining: Body,
     chunk_bytes: usize,
+    /// The chunk that is being sent. Actix copies a large chunk into its own buffer if nothing else refers
+    /// to it, and the connection would keep that buffer after the answer.
+    current_chunk: Bytes,
     /// `None` for another node, which reports the delivery itself.
     sending: Option<SendState>,
     /// Whether all chunks have been returned. Actix checks the connection before it polls again.
@@ -69,6 +72,7 @@ impl<F: FnOnce() + 'static> TrackedBody<F> {
             on_delivered: Some(on_delivered),
             remaining: body,
             chunk_bytes,
+            current_chunk: Bytes::new(),
             sending,
             is_confirming_end: false,
         }
@@ -103,6 +107,7 @@ impl<F: FnOnce() + 'static> MessageBody for TrackedBody<F> {
         if let Some(sending) = &this.sending {
             sending.add_unsent();
         }
+        this.current_chunk = chunk.clone();
         Poll::Ready(Some(Ok(chunk)))
     }
 }

@@ -22,6 +22,12 @@ impl NodeAddress {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// Returns the host: a name, or an IP address without brackets.
+    pub fn host(&self) -> &str {
+        let host = self.0.rsplit_once(':').map_or("", |(host, _)| host);
+        host.trim_matches(['[', ']'])
+    }
 }
 
 impl FromStr for NodeAddress {
@@ -77,9 +83,13 @@ mod tests {
 
     #[test]
     fn an_address_has_a_host_and_a_port() {
-        for text in ["sluice-0.sluice:7000", "10.0.0.1:1", "[::1]:65535"] {
+        for (text, host) in [
+            ("sluice-0.sluice:7000", "sluice-0.sluice"),
+            ("10.0.0.1:1", "10.0.0.1"),
+            ("[::1]:65535", "::1"),
+        ] {
             let address: NodeAddress = text.parse().unwrap();
-            assert_eq!(address.as_str(), text);
+            assert_eq!((address.as_str(), address.host()), (text, host));
         }
         for text in [
             "",

@@ -1,46 +1,35 @@
-//! Sends requests to other nodes.
+//! Forwards requests to other nodes.
 
-use std::cell::OnceCell;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use actix_web::http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
+use actix_http::RequestHead;
+use actix_web::http::header::{CONTENT_LENGTH, HOST, HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
-use sluice_actors::{AnswerBudget, HeldBytes, StreamedAnswer, http_client_builder, root_cause};
+use sluice_actors::{AnswerBudget, HeldBytes, StreamedAnswer};
 use sluice_raft::Node;
 use sluice_types::Epoch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::acks::{AckSender, AnswersInProgress, RemoteDeliveryAck};
-use super::{ACKS, ANSWER_ID, Body, ERROR_CODE, MAX_ANSWER_BYTES, OWNER_EPOCH, PeerAuth};
+use super::connection::IncomingBody;
+use super::pool::ConnectionPool;
+use super::shared_client::new_http_client;
+use super::{
+    ACKS, ANSWER_ID, Body, ERROR_CODE, MAX_ANSWER_BYTES, OWNER_EPOCH, PeerAuth, PeerError,
+};
 use crate::ownership::Owner;
 use crate::tls::PeerConnector;
 
-/// The time limit for opening a connection to another node. A healthy node accepts it in about a
-/// millisecond.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The idle time before the system sends TCP keepalive probes, and the number of unanswered probes,
-/// one second apart, after which the connection is closed.
-const KEEPALIVE: (Duration, u32) = (Duration::from_secs(2), 3);
-/// How long sent data may stay unacknowledged. The kernel then closes the connection, so that a
-/// silent network failure is noticed before the request times out.
-#[cfg(target_os = "linux")]
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an answer waits at its owner if this node has no memory for it. It must be shorter than
 /// [`ACK_TIMEOUT`](super::ACK_TIMEOUT), after which the owner treats the answer as lost.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(2);
 
-thread_local! {
-    /// One HTTP client for each thread that serves requests. An answer arrives in many parts, and
-    /// with a shared client each part would have to pass from one thread to another.
-    static THREAD_CLIENT: OnceCell<reqwest::Client> = const { OnceCell::new() };
-}
-
-/// Sends requests to other nodes. Clones on the same thread share its connections.
+/// Forwards requests to other nodes. Use it on the worker threads of the HTTP server: each of them has
+/// its own connections.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerClient {
-    http: reqwest::Client,
     connector: PeerConnector,
     peer_auth: PeerAuth,
     answer_budget: AnswerBudget,
@@ -83,45 +72,6 @@ pub(crate) enum PeerAnswer {
     },
 }
 
-/// The reason why another node gave no answer.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum PeerError {
-    /// The request was not sent, so it had no effect.
-    #[error("cannot be reached: {0}")]
-    Unreachable(String),
-    /// The connection broke. The request may have had an effect.
-    #[error("did not answer: {0}")]
-    ConnectionLost(String),
-    /// The deadline has passed.
-    #[error("did not answer in time")]
-    TimedOut,
-    /// This node had no memory for the answer for too long. The answer stays with the other node.
-    #[error("answered, but there was no memory for the answer")]
-    NoAnswerBudget,
-    /// The other node refuses this one, because the cluster or the secret is different.
-    #[error("refuses this node: compare cluster.secret and cluster.id")]
-    Rejected,
-}
-
-/// Creates an HTTP client for requests to other nodes.
-pub(super) fn new_http_client(
-    connector: &PeerConnector,
-) -> Result<reqwest::Client, reqwest::Error> {
-    let builder = connector.configure(http_client_builder());
-    #[cfg(target_os = "linux")]
-    let builder = builder.tcp_user_timeout(TCP_USER_TIMEOUT);
-    builder
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .tcp_keepalive(KEEPALIVE.0)
-        .tcp_keepalive_interval(Duration::from_secs(1))
-        .tcp_keepalive_retries(KEEPALIVE.1)
-        // Nodes are contacted directly, without the proxies that the environment configures.
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .build()
-}
-
 impl PeerClient {
     /// Creates a client that authenticates with `peer_auth`. The memory of received answers counts
     /// towards `answer_budget`. Call it within a tokio runtime.
@@ -134,9 +84,8 @@ impl PeerClient {
         answer_budget: AnswerBudget,
     ) -> Result<Self, reqwest::Error> {
         let http = new_http_client(&connector)?;
-        let acks = AckSender::new(http.clone(), connector.clone(), peer_auth.clone());
+        let acks = AckSender::new(http, connector.clone(), peer_auth.clone());
         Ok(Self {
-            http,
             connector,
             peer_auth,
             answer_budget,
@@ -187,40 +136,37 @@ impl PeerClient {
         owner: &Owner,
         request: ForwardedRequest<'_>,
     ) -> Result<PeerAnswer, PeerError> {
-        let url = self.connector.url(&owner.address, request.path);
-        let builder = self
-            .thread_client()
-            .request(reqwest_method(&request.method), url);
-        let auth_headers = match request.is_for_process {
-            true => self.peer_auth.headers_for_process(&owner.node.name),
-            false => self.peer_auth.headers_for(&owner.node),
-        };
-        let builder = with_headers(builder, &auth_headers);
-        let builder = with_headers(builder, &request.headers);
         let max_bytes = match request.wants_one_record {
             true => NonZeroU64::MIN,
             false => self.answer_budget.max_answer_bytes(),
         };
-        let mut builder = builder.header(MAX_ANSWER_BYTES.as_str(), max_bytes.get());
+        let mut head = self.request_head(owner, &request)?;
+        head.headers
+            .insert(MAX_ANSWER_BYTES, max_bytes.get().into());
         let piggybacked = self.acks.piggyback(owner);
-        if let Some(acks) = piggybacked.header() {
-            builder = builder.header(ACKS.as_str(), acks);
+        if let Some(acks) = piggybacked.header().and_then(|acks| acks.try_into().ok()) {
+            head.headers.insert(ACKS, acks);
         }
-        let response = send_request(builder.body(request.body));
-        let response = piggybacked.until_answered(response).await?;
-        let status = StatusCode::from_u16(response.status().as_u16())
-            .map_err(|_| PeerError::ConnectionLost("no status".to_owned()))?;
-        let headers = actix_headers(response.headers());
+        let pool = ConnectionPool::of_thread();
+        let answering = async {
+            let connection = pool.take(&owner.address, &self.connector).await?;
+            connection.send(head, request.body).await
+        };
+        let (status, headers, mut incoming) = piggybacked.until_answered(answering).await?;
         // From here on, the owner gets reports that its answer is still being received.
         let mut ack = self.delivery_ack(owner, &headers);
         let body = match &mut ack {
             Some(ack) => {
-                let (body, held) = self.receive_body(response, max_bytes).await?;
+                let length = parse_header(&headers, CONTENT_LENGTH);
+                let (body, held) = self.receive_body(&mut incoming, length, max_bytes).await?;
                 ack.hold(held);
                 body
             }
-            None => Body::from(response.bytes().await.map_err(peer_error)?),
+            None => incoming.read_to_end().await?,
         };
+        if let Some(connection) = incoming.into_connection() {
+            pool.put(&owner.address, connection);
+        }
         match status {
             StatusCode::MISDIRECTED_REQUEST => Ok(PeerAnswer::Misdirected {
                 epoch: parse_header(&headers, OWNER_EPOCH).and_then(Epoch::from_number),
@@ -239,9 +185,26 @@ impl PeerClient {
         }
     }
 
-    fn thread_client(&self) -> reqwest::Client {
-        let make = || new_http_client(&self.connector).unwrap_or_else(|_| self.http.clone());
-        THREAD_CLIENT.with(|connections| connections.get_or_init(make).clone())
+    /// Returns the head of a request, with the headers that authenticate this node.
+    fn request_head(
+        &self,
+        owner: &Owner,
+        request: &ForwardedRequest<'_>,
+    ) -> Result<RequestHead, PeerError> {
+        let invalid = || PeerError::Unreachable("the URL is invalid".to_owned());
+        let mut head = RequestHead::default();
+        head.method = request.method.clone();
+        head.uri = request.path.parse().map_err(|_| invalid())?;
+        let host = HeaderValue::from_str(owner.address.as_str()).map_err(|_| invalid())?;
+        head.headers.insert(HOST, host);
+        let auth_headers = match request.is_for_process {
+            true => self.peer_auth.headers_for_process(&owner.node.name),
+            false => self.peer_auth.headers_for(&owner.node),
+        };
+        for (name, value) in auth_headers.iter().chain(&request.headers) {
+            head.headers.insert(name.clone(), value.clone());
+        }
+        Ok(head)
     }
 
     /// Waits until all pending delivery acknowledgements have been sent.
@@ -256,11 +219,12 @@ impl PeerClient {
     /// waits, because otherwise a session with large records could not continue.
     async fn receive_body(
         &self,
-        mut response: reqwest::Response,
+        incoming: &mut IncomingBody,
+        length: Option<u64>,
         max_bytes: NonZeroU64,
     ) -> Result<(Body, HeldBytes), PeerError> {
         let wants_one_record = max_bytes == NonZeroU64::MIN;
-        let held = match response.content_length() {
+        let held = match length {
             Some(length) if !wants_one_record => {
                 within_budget_timeout(self.answer_budget.hold_when_free(length)).await?
             }
@@ -268,7 +232,7 @@ impl PeerClient {
         };
         let mut held = StreamedAnswer::from(held);
         let mut body = Body::default();
-        while let Some(part) = response.chunk().await.map_err(peer_error)? {
+        while let Some(part) = incoming.next_part().await? {
             body.push(part);
             match wants_one_record {
                 true => held.hold(body.len() as u64),
@@ -285,60 +249,12 @@ impl PeerClient {
     }
 }
 
-/// Sends a request and waits for the headers of the answer.
-pub(super) async fn send_request(
-    builder: reqwest::RequestBuilder,
-) -> Result<reqwest::Response, PeerError> {
-    let response = builder.send().await.map_err(peer_error)?;
-    let has_type = response.headers().contains_key(CONTENT_TYPE.as_str());
-    if response.status() == reqwest::StatusCode::REQUEST_TIMEOUT && !has_type {
-        // This is an answer of the HTTP server: it did not get the headers in time, so the node has
-        // not seen the request.
-        return Err(PeerError::Unreachable(
-            "the request was not read in time".to_owned(),
-        ));
-    }
-    Ok(response)
-}
-
 /// Waits for free memory, but at most for `BUDGET_TIMEOUT`.
 async fn within_budget_timeout<T>(admitting: impl Future<Output = T>) -> Result<T, PeerError> {
     let admitted = timeout(BUDGET_TIMEOUT, admitting).await;
     admitted.map_err(|_| PeerError::NoAnswerBudget)
 }
 
-pub(super) fn peer_error(error: reqwest::Error) -> PeerError {
-    let cause = root_cause(&error);
-    if error.is_connect() {
-        PeerError::Unreachable(cause)
-    } else {
-        PeerError::ConnectionLost(cause)
-    }
-}
-
 fn parse_header(headers: &HeaderMap, name: HeaderName) -> Option<u64> {
     headers.get(name)?.to_str().ok()?.parse().ok()
-}
-
-/// Converts the method: actix and reqwest use different versions of the `http` crate.
-fn reqwest_method(method: &Method) -> reqwest::Method {
-    reqwest::Method::from_bytes(method.as_str().as_bytes()).unwrap_or(reqwest::Method::POST)
-}
-
-pub(super) fn with_headers(
-    builder: reqwest::RequestBuilder,
-    headers: &HeaderMap,
-) -> reqwest::RequestBuilder {
-    let headers = headers.iter();
-    headers.fold(builder, |builder, (name, value)| {
-        builder.header(name.as_str(), value.as_bytes())
-    })
-}
-
-fn actix_headers(headers: &reqwest::header::HeaderMap) -> HeaderMap {
-    let pairs = headers.iter().filter_map(|(name, value)| {
-        let name = HeaderName::from_bytes(name.as_str().as_bytes()).ok()?;
-        Some((name, HeaderValue::from_bytes(value.as_bytes()).ok()?))
-    });
-    pairs.collect()
 }

@@ -8,20 +8,29 @@
 //!                                    large answers are sent in parts: http/reply/streamed_body.rs
 //!   client got it, or not --> acks/ -------------> in a header of the next request
 //! ```
+//! A forwarded request stays on the thread that received it, which has its own connections (`pool.rs`,
+//! `connection.rs`). Raft messages (`transport.rs`) and acknowledgements that need a request of their own
+//! are sent from any thread, with `shared_client.rs`. `socket.rs` has the TCP options of both.
 
 mod acks;
 mod auth;
 mod body;
 mod client;
+mod connection;
+mod error;
 mod pending_acks;
+mod pool;
 mod rejected_peers;
+mod shared_client;
+mod socket;
 mod timer_table;
 mod transport;
 
 pub(crate) use acks::{AckStatus, AckUpdate, RemoteDeliveryAck};
 pub(crate) use auth::{PeerAuth, PeerCredentials, PeerRejection};
 pub(crate) use body::Body;
-pub(crate) use client::{ForwardedRequest, PeerAnswer, PeerClient, PeerError};
+pub(crate) use client::{ForwardedRequest, PeerAnswer, PeerClient};
+pub(crate) use error::PeerError;
 pub(crate) use pending_acks::PendingAcks;
 pub(crate) use rejected_peers::RejectedPeers;
 pub(crate) use transport::{HttpTransport, RAFT_PATH};

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use sluice_raft::{Transport, TransportError};
 use tokio::time::{Instant, timeout_at};
 
-use super::client::{new_http_client, peer_error, with_headers};
+use super::shared_client::{new_http_client, peer_error, with_headers};
 use super::{PeerCredentials, PeerError};
 use crate::tls::PeerConnector;
 

@@ -1,6 +1,7 @@
 //! Connects to other nodes, with or without TLS.
 
 use std::fmt::Display;
+use std::io;
 use std::sync::Arc;
 
 use reqwest::ClientBuilder;
@@ -12,6 +13,10 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use sluice_actors::crypto_provider;
+use sluice_raft::NodeAddress;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 use super::credentials::{HTTP_1_1, TlsError};
 use super::watch::CurrentCredentials;
@@ -20,8 +25,13 @@ use super::watch::CurrentCredentials;
 #[derive(Clone, Debug)]
 pub(crate) struct PeerConnector {
     /// `None` without TLS.
-    config: Option<ClientConfig>,
+    config: Option<Arc<ClientConfig>>,
 }
+
+/// A connection to another node, with or without TLS.
+pub(crate) trait PeerStream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> PeerStream for T {}
 
 impl PeerConnector {
     /// Connects without TLS.
@@ -47,7 +57,7 @@ impl PeerConnector {
         // A resumed connection would not check the certificates again.
         config.resumption = Resumption::disabled();
         Ok(Self {
-            config: Some(config),
+            config: Some(Arc::new(config)),
         })
     }
 
@@ -62,10 +72,27 @@ impl PeerConnector {
         format!("{scheme}://{address}{path}")
     }
 
+    /// Establishes TLS on a new connection to the node at `address`, if connections use TLS.
+    ///
+    /// # Errors
+    /// If the connection breaks, or one of the nodes refuses the certificate of the other.
+    pub(crate) async fn secure(
+        &self,
+        stream: TcpStream,
+        address: &NodeAddress,
+    ) -> io::Result<Box<dyn PeerStream>> {
+        let Some(config) = &self.config else {
+            return Ok(Box::new(stream));
+        };
+        let name = ServerName::try_from(address.host().to_owned()).map_err(io::Error::other)?;
+        let connector = TlsConnector::from(Arc::clone(config));
+        Ok(Box::new(connector.connect(name, stream).await?))
+    }
+
     /// Configures an HTTP client for requests to other nodes.
     pub(crate) fn configure(&self, client: ClientBuilder) -> ClientBuilder {
         match &self.config {
-            Some(config) => client.tls_backend_preconfigured(config.clone()),
+            Some(config) => client.tls_backend_preconfigured(ClientConfig::clone(config)),
             // No CA certificates are needed. Some systems have none.
             None => client.tls_certs_only([]),
         }

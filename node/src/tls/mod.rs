@@ -27,7 +27,7 @@ use crate::config::{HttpSettings, TlsMigration, TlsSettings};
 
 pub(crate) use acceptor::Acceptor;
 pub(crate) use client_certificate::ClientCertificate;
-pub(crate) use connector::PeerConnector;
+pub(crate) use connector::{PeerConnector, PeerStream};
 pub use credentials::TlsError;
 pub(crate) use metrics::TlsMetrics;
 

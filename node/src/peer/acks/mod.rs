@@ -28,7 +28,7 @@ use uuid::Uuid;
 pub(super) use in_progress::AnswersInProgress;
 pub(crate) use in_progress::RemoteDeliveryAck;
 
-use super::client::{send_request, with_headers};
+use super::shared_client::{send_request, with_headers};
 use super::{ACK_TIMEOUT, ACKS_PATH, PeerAuth};
 use crate::ownership::Owner;
 use crate::tls::PeerConnector;

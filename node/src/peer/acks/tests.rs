@@ -7,7 +7,7 @@ use tokio::task::yield_now;
 
 use super::*;
 use crate::identity::NodeIdentity;
-use crate::peer::{PROGRESS_INTERVAL, PeerCredentials, client};
+use crate::peer::{PROGRESS_INTERVAL, PeerCredentials, shared_client};
 
 /// A request that an owner receives and answers when the test says so. If the request is dropped,
 /// the HTTP server answers that the headers came too late.
@@ -68,7 +68,7 @@ fn ack_sender() -> AckSender {
 }
 
 fn http_client() -> reqwest::Client {
-    client::new_http_client(&PeerConnector::plain()).unwrap()
+    shared_client::new_http_client(&PeerConnector::plain()).unwrap()
 }
 
 fn updates(count: usize) -> Vec<AckUpdate> {
@@ -183,7 +183,7 @@ async fn acks_are_sent_again_if_the_owner_did_not_read_them() {
     let piggybacked = acks.piggyback(&owner);
     let url = format!("http://{}{ACKS_PATH}", owner.address);
     let builder = http_client().post(url).json(&updates);
-    let answering = piggybacked.until_answered(client::send_request(builder));
+    let answering = piggybacked.until_answered(shared_client::send_request(builder));
     let (given_up, unread) = tokio::join!(answering, async { received.recv().await.map(drop) });
     assert!(given_up.is_err() && unread.is_some());
     for is_read in [false, true] {

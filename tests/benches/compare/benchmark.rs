@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use sluice_tests::bench::{FilledTopic, ProduceLoad, ReadRun, TimedRecords, json_value};
+use sluice_tests::fault_proxy::Direction;
+use sluice_tests::kafka::Broker;
 use sluice_tests::{Error, TestKafka, unique};
 use tokio::time::Instant;
 
@@ -12,9 +14,15 @@ const RATE: u32 = 100;
 /// The number of clients that wait for records.
 const WAITING_CLIENTS: usize = 50;
 
+/// The time that the answers of the distant Kafka take in addition. Acknowledgements take about this
+/// long if the replicas are in several availability zones.
+const DISTANT_KAFKA_DELAY: Duration = Duration::from_millis(5);
+
 /// The Kafka and the topics that all sides use.
 pub(crate) struct CompareBenchmark<'a> {
     pub(crate) kafka: &'a TestKafka,
+    /// A second Kafka, whose proxy delays its answers.
+    pub(crate) distant_kafka: TestKafka,
     /// The duration of each measurement.
     pub(crate) duration: Duration,
     /// A topic without records.
@@ -32,8 +40,14 @@ impl<'a> CompareBenchmark<'a> {
         let (empty, written) = (unique("empty"), unique("written"));
         kafka.create_topic(&empty, 1).await?;
         kafka.create_topic(&written, 8).await?;
+        let distant_kafka = TestKafka::builder().through_proxy().try_start().await?;
+        distant_kafka.create_topic(&written, 8).await?;
+        for link in distant_kafka.brokers().iter().flat_map(Broker::proxy) {
+            link.delay(Direction::ToClient, DISTANT_KAFKA_DELAY);
+        }
         Ok(Self {
             kafka,
+            distant_kafka,
             duration: Duration::from_secs(seconds.into()),
             empty,
             small: FilledTopic::create(kafka, 1, 10_000, 100).await?,
@@ -51,6 +65,14 @@ impl<'a> CompareBenchmark<'a> {
             value: json_value(100),
             compression: "none".to_owned(),
             seconds: self.duration.as_secs_f64(),
+        }
+    }
+
+    /// Returns what is written to the distant Kafka: four writers with ten records in each request.
+    pub(crate) fn distant_load(&self) -> ProduceLoad {
+        ProduceLoad {
+            records: 10,
+            ..self.produce_load(4)
         }
     }
 

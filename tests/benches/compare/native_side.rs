@@ -1,7 +1,9 @@
 //! Measures librdkafka. Its consumers have the same settings as those of a node.
 
 use sluice_tests::Error;
-use sluice_tests::bench::{Figure, NativeProcess, NativeSettings, NativeTask, WriteTask};
+use sluice_tests::bench::{
+    Figure, NativeProcess, NativeSettings, NativeTask, ProduceLoad, WriteTask,
+};
 
 use crate::benchmark::CompareBenchmark;
 use crate::figures;
@@ -13,12 +15,12 @@ impl CompareBenchmark<'_> {
         let settings = NativeSettings::Tuned;
         match workload {
             Workload::Write { connections } => {
-                let task = NativeTask::Write(WriteTask {
-                    bootstrap: self.kafka.bootstrap().to_owned(),
-                    load: self.produce_load(connections),
-                });
-                let result = NativeProcess::start(&task).read_result().await;
-                Ok(figures::of_writes(result))
+                let bootstrap = self.kafka.bootstrap().to_owned();
+                Ok(write(bootstrap, self.produce_load(connections)).await)
+            }
+            Workload::WriteToDistantKafka => {
+                let bootstrap = self.distant_kafka.proxied_bootstrap();
+                Ok(write(bootstrap, self.distant_load()).await)
             }
             Workload::WaitForRecords => {
                 let delays = self.timed_records().deliver_natively(settings).await?;
@@ -31,4 +33,9 @@ impl CompareBenchmark<'_> {
             Workload::ForwardPolls | Workload::IdleSessions => Ok(Vec::new()),
         }
     }
+}
+
+async fn write(bootstrap: String, load: ProduceLoad) -> Vec<Figure> {
+    let task = NativeTask::Write(WriteTask { bootstrap, load });
+    figures::of_writes(NativeProcess::start(&task).read_result().await)
 }

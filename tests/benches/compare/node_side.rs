@@ -32,6 +32,12 @@ impl CompareBenchmark<'_> {
                 let result = write_over_http(&node, &load, &[]).await;
                 Ok(figures::of_writes(result))
             }
+            Workload::WriteToDistantKafka => {
+                let node = node.bootstrap(&self.distant_kafka.proxied_bootstrap());
+                let node = node.try_start().await?;
+                let result = write_over_http(&node, &self.distant_load(), &[]).await;
+                Ok(figures::of_writes(result))
+            }
             Workload::WaitForRecords => {
                 let node = node.try_start().await?;
                 let delivery = self.timed_records().deliver_over_http(&node).await?;

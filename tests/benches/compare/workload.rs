@@ -7,6 +7,8 @@ use std::fmt;
 pub(crate) enum Workload {
     /// Each connection writes one record after another.
     Write { connections: usize },
+    /// Each connection writes batches to a Kafka whose acknowledgements take some milliseconds.
+    WriteToDistantKafka,
     /// Clients wait for the same records, which are written at a steady rate.
     WaitForRecords,
     /// One client reads a topic to its end.
@@ -17,9 +19,10 @@ pub(crate) enum Workload {
     IdleSessions,
 }
 
-pub(crate) const WORKLOADS: [Workload; 6] = [
+pub(crate) const WORKLOADS: [Workload; 7] = [
     Workload::Write { connections: 64 },
     Workload::Write { connections: 1 },
+    Workload::WriteToDistantKafka,
     Workload::WaitForRecords,
     Workload::ReadToEnd,
     Workload::ForwardPolls,
@@ -31,6 +34,7 @@ impl fmt::Display for Workload {
         match self {
             Self::Write { connections: 1 } => f.write_str("write, 1 connection"),
             Self::Write { connections } => write!(f, "write, {connections} connections"),
+            Self::WriteToDistantKafka => f.write_str("write, distant Kafka"),
             Self::WaitForRecords => f.write_str("wait for records"),
             Self::ReadToEnd => f.write_str("read to the end"),
             Self::ForwardPolls => f.write_str("forwarded polls"),

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use sluice_tests::bench::CpuTime;
+use sluice_tests::fault_proxy::Direction;
 use sluice_tests::{ApiClient, ApiResult, TestKafka, TestNode, eventually};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -295,4 +297,38 @@ async fn a_broker_that_is_back_in_time_costs_only_time() {
     let written = written.expect(200);
     assert_eq!(entries(&written).len(), 2);
     assert_eq!(read_all(&kafka, &topic).await.len(), 3);
+}
+
+// INV-381
+#[tokio::test]
+async fn a_node_does_not_busy_wait_for_an_acknowledgement() {
+    let kafka = TestKafka::builder().through_proxy().start().await;
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
+    let topic = create_topic(&kafka, 1).await;
+    let write = || {
+        let (client, topic) = (node.client(), topic.clone());
+        let body = json!({"records": vec![json!({"value": 1}); 10]});
+        tokio::spawn(async move { client.produce(&topic, &[], body).await })
+    };
+    write().await.unwrap().expect(200);
+
+    let link = kafka.brokers()[0].proxy().unwrap();
+    link.stall(Direction::ToClient);
+    let sent = write();
+    eventually(DEADLINE, "five records are unacknowledged", async || {
+        let ends = kafka.end_offsets(&topic).await;
+        ends.is_ok_and(|ends| ends[&0] >= 15)
+    })
+    .await;
+    let held_back = write();
+    wait_until_queued(&node, 20).await;
+    let millis_per_second = CpuTime::usage(node.pid(), Duration::from_secs(2)).await;
+    link.heal().await;
+    for request in [sent, held_back] {
+        assert_eq!(error_codes(&request.await.unwrap().expect(200)), [None; 10]);
+    }
+    assert_eq!(read_all(&kafka, &topic).await.len(), 30);
+    // A thread that busy-waits takes a whole processor, if it gets one.
+    assert!(millis_per_second < 250.0, "{millis_per_second} ms/s");
 }

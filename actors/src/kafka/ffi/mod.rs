@@ -12,6 +12,7 @@
 //! topic_ids.rs        the ids of topics
 //! client.rs           additional brokers, the token with which a client logs in, and settings of the
 //!                     embedded broker
+//! poll_wrapper.rs     replaces `poll` of the C library, so that librdkafka does not busy-wait
 //! process.rs          returns freed memory to the system, and ends the process
 //!
 //! conversion.rs       copies texts, bytes and error codes for the others
@@ -24,6 +25,8 @@ mod conversion;
 mod delivery_status;
 mod native_record;
 mod partition_list;
+#[cfg(target_os = "linux")]
+mod poll_wrapper;
 mod process;
 mod record_queue;
 mod topic_ids;

@@ -22,7 +22,7 @@ const DISTANT_KAFKA_DELAY: Duration = Duration::from_millis(5);
 pub(crate) struct CompareBenchmark<'a> {
     pub(crate) kafka: &'a TestKafka,
     /// A second Kafka, whose proxy delays its answers.
-    pub(crate) distant_kafka: TestKafka,
+    distant_kafka: TestKafka,
     /// The duration of each measurement.
     pub(crate) duration: Duration,
     /// A topic without records.
@@ -68,11 +68,11 @@ impl<'a> CompareBenchmark<'a> {
         }
     }
 
-    /// Returns what is written to the distant Kafka: four writers with ten records in each request.
-    pub(crate) fn distant_load(&self) -> ProduceLoad {
-        ProduceLoad {
-            records: 10,
-            ..self.produce_load(4)
+    /// Returns the address of the Kafka to which writers write.
+    pub(crate) fn bootstrap(&self, is_kafka_distant: bool) -> String {
+        match is_kafka_distant {
+            true => self.distant_kafka.proxied_bootstrap(),
+            false => self.kafka.bootstrap().to_owned(),
         }
     }
 

@@ -2,12 +2,12 @@
 
 use sluice_tests::bench::{Figure, ProduceResult, ReadRun, percentile};
 
-/// Returns the figures of writers.
+/// Returns the figures of writers with one record in each request.
 pub(crate) fn of_writes(result: ProduceResult) -> Vec<Figure> {
     vec![
-        Figure::rate("records/s", result.records_per_second),
+        Figure::rate("requests/s", result.records_per_second),
         Figure::cost("p50 ms", result.p50_ms),
-        Figure::cost("CPU µs per record", result.cpu_seconds_per_million),
+        Figure::cost("CPU µs per request", result.cpu_seconds_per_million),
     ]
 }
 

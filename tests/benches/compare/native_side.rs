@@ -1,9 +1,7 @@
 //! Measures librdkafka. Its consumers have the same settings as those of a node.
 
 use sluice_tests::Error;
-use sluice_tests::bench::{
-    Figure, NativeProcess, NativeSettings, NativeTask, ProduceLoad, WriteTask,
-};
+use sluice_tests::bench::{Figure, NativeProcess, NativeSettings, NativeTask, WriteTask};
 
 use crate::benchmark::CompareBenchmark;
 use crate::figures;
@@ -14,13 +12,16 @@ impl CompareBenchmark<'_> {
     pub(crate) async fn measure_native(&self, workload: Workload) -> Result<Vec<Figure>, Error> {
         let settings = NativeSettings::Tuned;
         match workload {
-            Workload::Write { connections } => {
-                let bootstrap = self.kafka.bootstrap().to_owned();
-                Ok(write(bootstrap, self.produce_load(connections)).await)
-            }
-            Workload::WriteToDistantKafka => {
-                let bootstrap = self.distant_kafka.proxied_bootstrap();
-                Ok(write(bootstrap, self.distant_load()).await)
+            Workload::Write {
+                connections,
+                is_kafka_distant,
+            } => {
+                let task = NativeTask::Write(WriteTask {
+                    bootstrap: self.bootstrap(is_kafka_distant),
+                    load: self.produce_load(connections),
+                });
+                let result = NativeProcess::start(&task).read_result().await;
+                Ok(figures::of_writes(result))
             }
             Workload::WaitForRecords => {
                 let delays = self.timed_records().deliver_natively(settings).await?;
@@ -33,9 +34,4 @@ impl CompareBenchmark<'_> {
             Workload::ForwardPolls | Workload::IdleSessions => Ok(Vec::new()),
         }
     }
-}
-
-async fn write(bootstrap: String, load: ProduceLoad) -> Vec<Figure> {
-    let task = NativeTask::Write(WriteTask { bootstrap, load });
-    figures::of_writes(NativeProcess::start(&task).read_result().await)
 }

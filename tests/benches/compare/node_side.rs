@@ -27,15 +27,13 @@ impl CompareBenchmark<'_> {
     ) -> Result<Vec<Figure>, Error> {
         let node = version.builder(self.kafka);
         match workload {
-            Workload::Write { connections } => {
+            Workload::Write {
+                connections,
+                is_kafka_distant,
+            } => {
+                let node = node.bootstrap(&self.bootstrap(is_kafka_distant));
                 let (node, load) = (node.try_start().await?, self.produce_load(connections));
                 let result = write_over_http(&node, &load, &[]).await;
-                Ok(figures::of_writes(result))
-            }
-            Workload::WriteToDistantKafka => {
-                let node = node.bootstrap(&self.distant_kafka.proxied_bootstrap());
-                let node = node.try_start().await?;
-                let result = write_over_http(&node, &self.distant_load(), &[]).await;
                 Ok(figures::of_writes(result))
             }
             Workload::WaitForRecords => {

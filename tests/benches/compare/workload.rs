@@ -6,9 +6,11 @@ use std::fmt;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Workload {
     /// Each connection writes one record after another.
-    Write { connections: usize },
-    /// Each connection writes batches to a Kafka whose acknowledgements take some milliseconds.
-    WriteToDistantKafka,
+    Write {
+        connections: usize,
+        /// Whether Kafka's acknowledgements take some milliseconds.
+        is_kafka_distant: bool,
+    },
     /// Clients wait for the same records, which are written at a steady rate.
     WaitForRecords,
     /// One client reads a topic to its end.
@@ -20,9 +22,18 @@ pub(crate) enum Workload {
 }
 
 pub(crate) const WORKLOADS: [Workload; 7] = [
-    Workload::Write { connections: 64 },
-    Workload::Write { connections: 1 },
-    Workload::WriteToDistantKafka,
+    Workload::Write {
+        connections: 64,
+        is_kafka_distant: false,
+    },
+    Workload::Write {
+        connections: 1,
+        is_kafka_distant: false,
+    },
+    Workload::Write {
+        connections: 64,
+        is_kafka_distant: true,
+    },
     Workload::WaitForRecords,
     Workload::ReadToEnd,
     Workload::ForwardPolls,
@@ -32,9 +43,12 @@ pub(crate) const WORKLOADS: [Workload; 7] = [
 impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Write { connections: 1 } => f.write_str("write, 1 connection"),
-            Self::Write { connections } => write!(f, "write, {connections} connections"),
-            Self::WriteToDistantKafka => f.write_str("write, distant Kafka"),
+            Self::Write {
+                is_kafka_distant: true,
+                ..
+            } => f.write_str("write, distant Kafka"),
+            Self::Write { connections: 1, .. } => f.write_str("write, 1 connection"),
+            Self::Write { connections, .. } => write!(f, "write, {connections} connections"),
             Self::WaitForRecords => f.write_str("wait for records"),
             Self::ReadToEnd => f.write_str("read to the end"),
             Self::ForwardPolls => f.write_str("forwarded polls"),

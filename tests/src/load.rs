@@ -4,8 +4,8 @@
 //! than there are processors. But nodes that start, fail or move sessions need the processors. If
 //! too many clusters did this at the same time, their requests would miss their deadlines.
 //!
-//! So a few nodes can always run. Further clusters start one after another, and only while the
-//! processors are idle. On a slow or busy machine, fewer run at once.
+//! So four nodes can always run for each processor, and up to six while the processors are at least
+//! 30 % idle. On a slow or busy machine, fewer clusters run at once.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -6,9 +6,9 @@
 //! (`rd_kafka_toppar_producer_serve`). That takes a whole processor for each broker, and no property
 //! prevents it.
 //!
-//! So the linker replaces `poll` in the program (`node/build.rs`). The replacement waits a millisecond
-//! if a thread has found nothing several times in a row. The acknowledgement, and records for other
-//! partitions, end this wait at once: both make one of the polled descriptors readable.
+//! So the linker replaces `poll` in the program (`node/build.rs`), for all threads. The replacement waits
+//! a millisecond if a thread has found nothing several times in a row. The acknowledgement, and records
+//! for other partitions, end this wait at once: both make one of the polled descriptors readable.
 
 use std::cell::Cell;
 use std::ffi::c_int;

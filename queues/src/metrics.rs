@@ -20,7 +20,7 @@ pub(crate) struct Metrics {
     /// Those of them that had been delivered before.
     redelivered: IntCounter,
     /// Messages by what clients wanted (`action`) and what has happened (`outcome`).
-    settled: IntCounterVec,
+    finished: IntCounterVec,
     /// Messages that clients did not finish in time.
     pub(crate) timed_out: IntCounter,
     /// Dead letters by `reason`.
@@ -45,7 +45,7 @@ impl Metrics {
                 "sluice_queue_messages_redelivered_total",
                 "Received messages that had been delivered before",
             )?,
-            settled: IntCounterVec::new(
+            finished: IntCounterVec::new(
                 Opts::new(
                     "sluice_queue_messages_settled_total",
                     "Messages by what clients wanted to happen to them, and by the outcome",
@@ -64,7 +64,7 @@ impl Metrics {
         // Each counter starts at 0, because otherwise Prometheus would not see the first increase.
         for action in ACTIONS {
             for outcome in OUTCOMES {
-                metrics.settled.with_label_values(&[action, outcome]);
+                metrics.finished.with_label_values(&[action, outcome]);
             }
         }
         for reason in REASONS {
@@ -72,7 +72,7 @@ impl Metrics {
         }
         registry.register(Box::new(metrics.received.clone()))?;
         registry.register(Box::new(metrics.redelivered.clone()))?;
-        registry.register(Box::new(metrics.settled.clone()))?;
+        registry.register(Box::new(metrics.finished.clone()))?;
         registry.register(Box::new(metrics.timed_out.clone()))?;
         registry.register(Box::new(metrics.dead_letters.clone()))?;
         registry.register(Box::new(QueueGauges::new(status)?))?;
@@ -89,7 +89,7 @@ impl Metrics {
     }
 
     /// Counts what has happened to a message.
-    pub(crate) fn count_settled(&self, action: Action, outcome: Outcome) {
+    pub(crate) fn count_finished(&self, action: Action, outcome: Outcome) {
         let action = match action {
             Action::Acknowledge => ACTIONS[0],
             Action::Release(_) => ACTIONS[1],
@@ -101,7 +101,7 @@ impl Metrics {
             Outcome::Expired => OUTCOMES[1],
             Outcome::NotConfirmed => OUTCOMES[2],
         };
-        self.settled.with_label_values(&[action, outcome]).inc();
+        self.finished.with_label_values(&[action, outcome]).inc();
     }
 
     /// Counts a dead letter that is written.

@@ -116,7 +116,7 @@ impl Queues {
 
     /// Changes what happens to received messages. Returns an outcome for each, in order. It goes on
     /// if the future is dropped.
-    pub async fn settle(
+    pub async fn finish(
         &self,
         queue: &GroupId,
         actions: Vec<(ReceiptNumber, Action)>,
@@ -129,7 +129,7 @@ impl Queues {
             replies.push((action, outcome));
         }
         for member in self.0.members.of(queue) {
-            member.settle(&mut requests);
+            member.finish(&mut requests);
         }
         for (_, _, reply) in requests {
             let _ = reply.send(Outcome::Expired);
@@ -141,7 +141,7 @@ impl Queues {
                 // Kafka does not answer, or the member has ended.
                 Ok(Err(_)) | Err(_) => Outcome::NotConfirmed,
             };
-            self.0.metrics.count_settled(action, outcome);
+            self.0.metrics.count_finished(action, outcome);
             outcomes.push(outcome);
         }
         outcomes

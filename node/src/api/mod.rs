@@ -30,7 +30,7 @@ use crate::http::peer_endpoints::PeerEndpoint;
 use crate::http::route::PortKind;
 use crate::http::service::{PortHandler, PortService, RequestSource};
 use crate::http::state::AppState;
-use routes::{forwarded_routes, routes_of_port};
+use routes::{PEER_QUERIES, forwarded_routes, routes_of_port};
 
 pub(crate) use admin::nodes::{ClusterAnswer, ClusterNode, ClusterNodeRole, ClusterNodeState};
 pub use openapi::openapi_document;
@@ -42,12 +42,13 @@ pub(crate) fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler
     Rc::new(move |http| Box::pin(Rc::clone(&service).serve(http)))
 }
 
-/// Returns the handler of the port for other nodes: forwarded requests, Raft messages, and delivery
-/// acknowledgements.
+/// Returns the handler of the port for other nodes: forwarded requests, Raft messages, delivery
+/// acknowledgements, and queries.
 pub(crate) fn peer_handler(state: &Arc<AppState>) -> PortHandler {
     let service = PortService::new(state, forwarded_routes(), RequestSource::Peers);
     let state = Arc::clone(state);
-    Rc::new(move |http| match PeerEndpoint::find(http.path()) {
+    let queries = &PEER_QUERIES;
+    Rc::new(move |http| match PeerEndpoint::find(http.path(), queries) {
         Some(endpoint) => Box::pin(endpoint.serve(Arc::clone(&state), http)),
         None => Box::pin(Rc::clone(&service).serve(http)),
     })

@@ -13,6 +13,7 @@ use super::sessions::{assignment, consume, description, positions, subscribe};
 use super::{admin, docs, health, one_call, produce, queues, sessions, whoami};
 use crate::http::dispatch::{serve_at_owner, serve_here};
 use crate::http::error::Code;
+use crate::http::peer_endpoints::PeerQuery;
 use crate::http::route::ResponseType::{Json, Other};
 use crate::http::route::RouteAccess::{Admin, Principals, Public};
 use crate::http::route::{Effect, KAFKA_ERRORS, PortKind, Route};
@@ -370,6 +371,12 @@ static ADMIN_ROUTES: [Route; 6] = [
         handler: |request| Box::pin(serve_here(request, admin::nodes::remove)),
     },
 ];
+
+/// The queries that only other nodes send.
+pub(super) static PEER_QUERIES: [PeerQuery; 1] = [PeerQuery {
+    path: queues::description::QUEUE_USE_PATH,
+    handler: queues::description::local_status,
+}];
 
 /// Returns the routes that nodes forward to each other: those for clients.
 pub(super) fn forwarded_routes() -> impl Iterator<Item = &'static Route> {

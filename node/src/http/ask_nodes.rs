@@ -1,4 +1,4 @@
-//! Asks all nodes of the cluster for a small document at the same time.
+//! Sends a query to all nodes of the cluster in parallel.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Serves the paths that only other nodes use: Raft messages, delivery acknowledgements, the fingerprint
-//! of the access rules, and what queues do on this node.
+//! of the access rules, and the queries that the APIs define.
 
 use std::sync::Arc;
 
@@ -14,10 +14,8 @@ use super::input::body::read_body;
 use super::reply::Reply;
 use super::state::AppState;
 use crate::peer::{
-    ACCESS_RULES_PATH, ACKS, ACKS_PATH, AckUpdate, PeerCredentials, PeerRejection, QUEUE_USE_PATH,
-    RAFT_PATH,
+    ACCESS_RULES_PATH, ACKS, ACKS_PATH, AckUpdate, PeerCredentials, PeerRejection, RAFT_PATH,
 };
-use crate::queues::parse_queue_name;
 
 /// The largest Raft message. Commands, and snapshots in parts, have a few MiB.
 const MAX_FRAME_BYTES: usize = 16 << 20;
@@ -26,8 +24,18 @@ const MAX_FRAME_BYTES: usize = 16 << 20;
 /// has a few thousand at most.
 const MAX_ACKS_BYTES: usize = 1 << 20;
 
+/// A request `GET {path}/{name}` that an API defines. With it, another node asks for the state of
+/// something on this node.
+#[derive(Debug)]
+pub(crate) struct PeerQuery {
+    /// The path without the name.
+    pub(crate) path: &'static str,
+    /// Returns the body of the answer for a name; `None` for the status 404.
+    pub(crate) handler: fn(&AppState, &str) -> Option<Vec<u8>>,
+}
+
 /// A path that only other nodes use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum PeerEndpoint {
     /// Raft messages.
     Raft,
@@ -35,18 +43,21 @@ pub(crate) enum PeerEndpoint {
     Acks,
     /// The fingerprint of the access rules.
     AccessRules,
-    /// What a queue does on this node.
-    QueueUse,
+    /// A query that an API defines.
+    Query(&'static PeerQuery),
 }
 
 impl PeerEndpoint {
     /// Returns the endpoint of a path; `None` if it is the path of a forwarded request.
-    pub(crate) fn find(path: &str) -> Option<Self> {
+    pub(crate) fn find(path: &str, queries: &'static [PeerQuery]) -> Option<Self> {
         match path {
             RAFT_PATH => Some(Self::Raft),
             ACKS_PATH => Some(Self::Acks),
             ACCESS_RULES_PATH => Some(Self::AccessRules),
-            _ => queue_of(path).map(|_| Self::QueueUse),
+            _ => {
+                let query = queries.iter().find(|query| query.name_in(path).is_some());
+                query.map(Self::Query)
+            }
         }
     }
 
@@ -65,7 +76,7 @@ impl PeerEndpoint {
     async fn answer(self, state: &AppState, http: Request) -> HttpResponse<BoxBody> {
         let method = match self {
             Self::Raft | Self::Acks => Method::POST,
-            Self::AccessRules | Self::QueueUse => Method::GET,
+            Self::AccessRules | Self::Query(_) => Method::GET,
         };
         if *http.method() != method {
             return HttpResponse::MethodNotAllowed().finish();
@@ -74,25 +85,26 @@ impl PeerEndpoint {
             Self::Raft => handle_frame(state, http).await,
             Self::Acks => handle_acks(state, http).await,
             Self::AccessRules => return_access_rules(state, &http),
-            Self::QueueUse => return_queue_use(state, &http),
+            Self::Query(query) => query.answer(state, &http),
         }
     }
 }
 
-/// Returns the name of the queue in a path.
-fn queue_of(path: &str) -> Option<&str> {
-    path.strip_prefix(QUEUE_USE_PATH)?.strip_prefix('/')
-}
-
-/// Returns what a queue does on this node.
-fn return_queue_use(state: &AppState, http: &Request) -> HttpResponse<BoxBody> {
-    if let Err(response) = check_peer(state, http.headers()) {
-        return *response;
+impl PeerQuery {
+    /// Returns the name at the end of a path; `None` if the path is not that of this query.
+    fn name_in<'a>(&self, path: &'a str) -> Option<&'a str> {
+        path.strip_prefix(self.path)?.strip_prefix('/')
     }
-    apply_piggybacked_acks(state, http.headers());
-    match parse_queue_name(queue_of(http.path()).unwrap_or_default()) {
-        Ok(queue) => HttpResponse::Ok().body(state.queues.local_status(&queue)),
-        Err(_) => HttpResponse::NotFound().finish(),
+
+    fn answer(&self, state: &AppState, http: &Request) -> HttpResponse<BoxBody> {
+        if let Err(response) = check_peer(state, http.headers()) {
+            return *response;
+        }
+        apply_piggybacked_acks(state, http.headers());
+        match (self.handler)(state, self.name_in(http.path()).unwrap_or_default()) {
+            Some(body) => HttpResponse::Ok().body(body),
+            None => HttpResponse::NotFound().finish(),
+        }
     }
 }
 

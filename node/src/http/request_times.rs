@@ -104,6 +104,12 @@ impl RequestTimes {
         }
     }
 
+    /// Returns the end of a step that begins now and may take `longest`, so that it does not use up the
+    /// time of the whole request. It is never after `work_deadline`.
+    pub(crate) fn step_deadline(&self, longest: Duration) -> Deadline {
+        Deadline::after(longest).min(self.work_deadline)
+    }
+
     /// Returns until when this node waits for the results of the parts of a request, whose work must
     /// end at `deadline`.
     pub(crate) fn part_deadline(&self, deadline: Deadline) -> Instant {

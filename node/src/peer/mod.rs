@@ -47,9 +47,6 @@ pub(crate) const ACKS_PATH: &str = "/acks";
 /// The path at which a node returns the fingerprint of its access rules.
 pub(crate) const ACCESS_RULES_PATH: &str = "/access-rules";
 
-/// The path below which a node returns what a queue does on it. The name of the queue follows.
-pub(crate) const QUEUE_USE_PATH: &str = "/queue-use";
-
 /// How much of the request's time had passed when it was forwarded, in milliseconds.
 pub(crate) const ELAPSED_MS: HeaderName = HeaderName::from_static("sluice-elapsed-ms");
 /// The id for a new session, if the client did not choose one.

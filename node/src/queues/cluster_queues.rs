@@ -235,7 +235,7 @@ impl ClusterQueues {
 
     /// Applies an action to messages that this node holds. Returns an outcome for each, in order.
     /// Goes on if the future is dropped.
-    pub(crate) async fn settle(
+    pub(crate) async fn finish(
         &self,
         queue: &GroupId,
         receipts: &[&Receipt],
@@ -243,10 +243,10 @@ impl ClusterQueues {
         deadline: Deadline,
     ) -> Vec<Outcome> {
         let actions = receipts.iter().map(|receipt| (receipt.number(), action));
-        let settling = self
+        let finishing = self
             .queues
-            .settle(queue, actions.collect(), deadline.instant());
-        settling.await
+            .finish(queue, actions.collect(), deadline.instant());
+        finishing.await
     }
 
     /// Refuses a request that cannot be served without Kafka, while no broker can be reached. Requests

@@ -22,7 +22,7 @@ const MAX_QUICK_BYTES: u64 = 64 * 1024;
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Messages that the answer to a client contains. If this is dropped before
-/// [`delivered`](Self::delivered) is called, they go to the next request.
+/// [`set_delivered`](Self::set_delivered) is called, they go to the next request.
 pub(crate) struct ReceivedMessages {
     queues: Queues,
     queue: GroupId,
@@ -105,7 +105,7 @@ impl ReceivedMessages {
                 let deadline = Instant::now() + visibility;
                 // This starts the extension. Nobody needs its outcome.
                 let _ = queues
-                    .settle(&queue, extensions.collect(), deadline)
+                    .finish(&queue, extensions.collect(), deadline)
                     .now_or_never();
             }
         });
@@ -116,8 +116,9 @@ impl ReceivedMessages {
         self.messages.iter().map(|(number, _)| *number)
     }
 
-    /// Records that the client's connection has taken the whole answer.
-    pub(crate) fn delivered(mut self) {
+    /// Records that the client's connection has taken the whole answer. The messages stay open until
+    /// the client finishes them.
+    pub(crate) fn set_delivered(mut self) {
         self.messages.clear();
     }
 }

@@ -49,7 +49,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a client wants to happen to a message, and the channel for the outcome.
-pub(crate) type SettleRequest = (ReceiptNumber, Action, oneshot::Sender<Outcome>);
+pub(crate) type FinishRequest = (ReceiptNumber, Action, oneshot::Sender<Outcome>);
 
 /// A member of a share group. When it is dropped, its connections are closed, and Kafka delivers its
 /// messages to others.
@@ -133,13 +133,13 @@ impl ShareMember {
 
     /// Starts what clients want to happen to their messages. Requests for messages that this member
     /// does not hold stay in the list.
-    pub(crate) fn settle(&self, requests: &mut Vec<SettleRequest>) {
+    pub(crate) fn finish(&self, requests: &mut Vec<FinishRequest>) {
         self.context.update(|state, now| {
             let unknown =
                 std::mem::take(requests)
                     .into_iter()
                     .filter_map(|(receipt, action, reply)| {
-                        let refused = state.settle(receipt, action, reply, now).err();
+                        let refused = state.finish(receipt, action, reply, now).err();
                         refused.map(|reply| (receipt, action, reply))
                     });
             requests.extend(unknown);

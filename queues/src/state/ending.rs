@@ -63,7 +63,7 @@ impl<W, S> QueueState<W, S> {
             });
             let replies = reply.flatten().into_iter().collect();
             self.answer(replies, Outcome::NotConfirmed);
-            self.finish(key, AckKind::Release, None);
+            self.forget_and_acknowledge(key, AckKind::Release, None);
         }
     }
 

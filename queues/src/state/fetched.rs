@@ -156,7 +156,7 @@ impl<W, S> QueueState<W, S> {
     /// Releases the spare messages, because no request will come.
     pub(super) fn release_spares(&mut self) {
         while let Some(key) = self.held.first_spare() {
-            self.finish(key, AckKind::Release, None);
+            self.forget_and_acknowledge(key, AckKind::Release, None);
         }
     }
 }

@@ -97,7 +97,7 @@ impl<W, S> QueueState<W, S> {
             None
         });
         if let Some(reply) = reply.flatten() {
-            self.finish(key, AckKind::Accept, reply);
+            self.forget_and_acknowledge(key, AckKind::Accept, reply);
         }
     }
 

@@ -23,7 +23,8 @@ mod acknowledged;
 mod broker;
 mod ending;
 mod fetched;
-mod finished;
+mod finish;
+mod finished_receipts;
 mod held;
 mod interruptions;
 mod leaders;
@@ -31,7 +32,6 @@ mod letters;
 mod next_step;
 mod outbox;
 mod receive;
-mod settle;
 mod status;
 mod timers;
 mod waiting;
@@ -52,7 +52,7 @@ use crate::{Error, Message, Outcome, ReceiptNumber};
 use broker::BrokerState;
 pub(crate) use broker::BrokerStep;
 pub(crate) use ending::DELIVERY_LIMIT;
-use finished::FinishedReceipts;
+use finished_receipts::FinishedReceipts;
 pub(crate) use held::RecordKey;
 use held::{HeldMessage, HeldMessages, Stage};
 pub(crate) use letters::PendingLetter;
@@ -216,7 +216,7 @@ impl<W, S> QueueState<W, S> {
     }
 
     /// Forgets a message and tells Kafka what has become of it.
-    fn finish(&mut self, key: RecordKey, kind: AckKind, reply: Option<S>) {
+    fn forget_and_acknowledge(&mut self, key: RecordKey, kind: AckKind, reply: Option<S>) {
         if let Some(held) = self.forget(key) {
             let receipt = held.stage.receipt().filter(|_| kind == AckKind::Accept);
             self.acknowledge(held.broker, key, kind, receipt, reply, held.lock.until);

@@ -42,11 +42,13 @@ impl<W, S> QueueState<W, S> {
                 self.effects.timed_out += 1;
                 match self.was_cut_off(now) {
                     // The client may not have failed, so this is not the last delivery.
-                    true => self.finish(key, AckKind::Release, None),
+                    true => self.forget_and_acknowledge(key, AckKind::Release, None),
                     false => self.give_back(key, None),
                 }
             }
-            Stage::Spare(until) if until <= now => self.finish(key, AckKind::Release, None),
+            Stage::Spare(until) if until <= now => {
+                self.forget_and_acknowledge(key, AckKind::Release, None);
+            }
             Stage::Delayed(until) if until <= now => self.give_back(key, None),
             Stage::Letter {
                 retry_at: Some(retry_at),

@@ -1,5 +1,6 @@
 //! Checks that the modules of a crate form layers: if one uses another, that one does not use the
-//! first, neither directly nor through others.
+//! first, neither directly nor through others. Also checks that the shared HTTP code of `node` does not
+//! use queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -24,6 +25,21 @@ fn modules_do_not_use_each_other_in_a_circle() {
         let circle = find_circle(&uses);
         assert_eq!(circle, None, "these modules of {name} use each other");
     }
+}
+
+#[test]
+fn shared_http_code_does_not_use_queues() {
+    let http = workspace_dir().join("node/src/http");
+    let root = production_code(&fs::read_to_string(http.join("mod.rs")).unwrap());
+    let uses_queues = |module: &&str| {
+        let code = module_code(&http, module, 2);
+        let mut used = code.split("crate::").skip(1).flat_map(path_heads);
+        code.contains("sluice_queues") || used.any(|name| name == "queues")
+    };
+    let modules = declared_modules(&root).into_iter();
+    let users: Vec<&str> = modules.filter(uses_queues).collect();
+    // `AppState` holds the parts of all APIs.
+    assert_eq!(users, ["state"], "move code for queues to api/queues/");
 }
 
 /// Returns modules of which each uses the next, and the last one the first.

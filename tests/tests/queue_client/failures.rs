@@ -69,7 +69,7 @@ async fn a_queue_survives_the_restart_of_the_broker() {
     })
     .await;
     assert_eq!(
-        client.settle(&messages[1..2], Action::Acknowledge).await,
+        client.finish(&messages[1..2], Action::Acknowledge).await,
         [Outcome::Expired]
     );
     let (again, restarted) = tokio::join!(client.receive_all(2), kafka.restart());
@@ -88,7 +88,7 @@ async fn a_frozen_broker_delays_an_answer_only_until_its_deadline() {
     let deadline = Instant::now() + SECOND;
     let outcomes = client
         .queues
-        .settle(&client.queue.name, actions, deadline)
+        .finish(&client.queue.name, actions, deadline)
         .await;
     assert_eq!(outcomes, [Outcome::NotConfirmed]);
     eventually(DEADLINE, "the connection is given up", async || {
@@ -96,7 +96,7 @@ async fn a_frozen_broker_delays_an_answer_only_until_its_deadline() {
     })
     .await;
     assert_eq!(
-        client.settle(&messages[1..], Action::Acknowledge).await,
+        client.finish(&messages[1..], Action::Acknowledge).await,
         [Outcome::Expired]
     );
     kafka.unfreeze().unwrap();
@@ -120,7 +120,7 @@ async fn a_queue_reads_from_all_brokers_and_follows_the_leaders() {
     kafka.brokers()[0].kill();
     let reader = async {
         let messages = client.receive_all(30).await;
-        client.settle(&messages, Action::Acknowledge).await;
+        client.finish(&messages, Action::Acknowledge).await;
         values(&messages).len()
     };
     let writer = async {

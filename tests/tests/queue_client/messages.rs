@@ -39,7 +39,7 @@ async fn messages_come_until_they_are_acknowledged() {
 
     client.acknowledge(&messages[..1]).await;
     let outcomes = client
-        .settle(&messages[1..], Action::Release(Duration::ZERO))
+        .finish(&messages[1..], Action::Release(Duration::ZERO))
         .await;
     assert_eq!(outcomes, [Outcome::Confirmed; 2]);
     let again = client.receive_all(2).await;
@@ -49,7 +49,7 @@ async fn messages_come_until_they_are_acknowledged() {
 
     // Nothing comes twice. A repeated acknowledgement is confirmed, and the other receipts are old.
     assert_eq!(
-        client.settle(&messages, Action::Acknowledge).await,
+        client.finish(&messages, Action::Acknowledge).await,
         [Outcome::Confirmed, Outcome::Expired, Outcome::Expired]
     );
     assert_eq!(
@@ -85,7 +85,7 @@ async fn a_released_message_waits_for_its_delay() {
     let client = QueueClient::create(kafka, 1, 1).await;
     let messages = client.receive(1).await;
     let released_at = Instant::now();
-    let outcomes = client.settle(&messages, Action::Release(SECOND * 2)).await;
+    let outcomes = client.finish(&messages, Action::Release(SECOND * 2)).await;
     assert_eq!(outcomes, [Outcome::Confirmed]);
     let again = client.receive(1).await;
     assert!(released_at.elapsed() >= SECOND * 2);
@@ -104,14 +104,14 @@ async fn rejected_messages_and_those_that_always_fail_become_dead_letters() {
         .unwrap();
     let messages = client.receive_all(2).await;
     assert_eq!(
-        client.settle(&messages[..1], Action::Reject).await,
+        client.finish(&messages[..1], Action::Reject).await,
         [Outcome::Confirmed]
     );
     let mut failed = messages[1..].to_vec();
     for delivery in 1..=3 {
         assert_eq!(failed[0].1.delivery_count, delivery);
         let outcomes = client
-            .settle(&failed, Action::Release(Duration::ZERO))
+            .finish(&failed, Action::Release(Duration::ZERO))
             .await;
         assert_eq!(outcomes, [Outcome::Confirmed]);
         if delivery < 3 {
@@ -156,7 +156,7 @@ async fn a_client_has_a_message_for_its_time_whatever_kafkas_lock_is() {
         Ok(Vec::new())
     );
     assert_eq!(
-        client.settle(&messages, Action::Extend(SECOND * 8)).await,
+        client.finish(&messages, Action::Extend(SECOND * 8)).await,
         [Outcome::Confirmed]
     );
     assert_eq!(
@@ -167,7 +167,7 @@ async fn a_client_has_a_message_for_its_time_whatever_kafkas_lock_is() {
     let again = other.receive(1).await;
     assert_eq!(again[0].1.delivery_count, 2);
     assert_eq!(
-        client.settle(&messages, Action::Acknowledge).await,
+        client.finish(&messages, Action::Acknowledge).await,
         [Outcome::Expired]
     );
     other.acknowledge(&again).await;

@@ -205,16 +205,16 @@ impl QueueClient {
         messages
     }
 
-    async fn settle(&self, messages: &[DeliveredMessage], action: Action) -> Vec<Outcome> {
+    async fn finish(&self, messages: &[DeliveredMessage], action: Action) -> Vec<Outcome> {
         let actions = messages.iter().map(|(receipt, _)| (*receipt, action));
         let deadline = Instant::now() + DEADLINE;
         self.queues
-            .settle(&self.queue.name, actions.collect(), deadline)
+            .finish(&self.queue.name, actions.collect(), deadline)
             .await
     }
 
     async fn acknowledge(&self, messages: &[DeliveredMessage]) {
-        let outcomes = self.settle(messages, Action::Acknowledge).await;
+        let outcomes = self.finish(messages, Action::Acknowledge).await;
         assert_eq!(outcomes, vec![Outcome::Confirmed; messages.len()]);
     }
 }

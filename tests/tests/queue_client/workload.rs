@@ -60,7 +60,7 @@ async fn work(nodes: Nodes, log: Arc<Mutex<WorkLog>>, mut random: SeededRng) {
             3 => continue,
             _ => Action::Acknowledge,
         };
-        let outcomes = node.settle(&messages, action).await;
+        let outcomes = node.finish(&messages, action).await;
         let mut log = log.lock().unwrap();
         for (message, outcome) in messages.iter().zip(outcomes) {
             match (action, outcome) {

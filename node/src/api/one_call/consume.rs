@@ -248,7 +248,7 @@ fn parse_ack(params: &ConsumeOnceRequest, id: &ConsumerId) -> Result<Option<Expl
 /// Returns whether Kafka no longer has the topic; `false` if Kafka does not answer. The session
 /// continues, and would read a new topic with the same name.
 async fn is_topic_deleted(request: &RequestContext, topic: &TopicName) -> bool {
-    let check_deadline = Deadline::after(TOPIC_CHECK_TIMEOUT).min(request.times().work_deadline);
+    let check_deadline = request.times().step_deadline(TOPIC_CHECK_TIMEOUT);
     let topics = std::slice::from_ref(topic);
     let identity = request.caller().kafka_identity();
     let sessions = &request.state().sessions;

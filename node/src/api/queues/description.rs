@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use sluice_actors::Deadline;
 use sluice_queues::MemberStatus;
 use sluice_types::{GroupId, NodeName, QueueSpec};
 
@@ -13,7 +12,8 @@ use crate::http::ask_nodes::ask_living_nodes;
 use crate::http::context::RequestContext;
 use crate::http::error::{Code, Problem};
 use crate::http::reply::Reply;
-use crate::peer::QUEUE_USE_PATH;
+use crate::http::state::AppState;
+use crate::queues::parse_queue_name;
 
 /// The errors of a description, besides those of every route.
 pub(in crate::api) const DESCRIBE_ERRORS: &[&[Code]] = &[&[
@@ -21,6 +21,9 @@ pub(in crate::api) const DESCRIBE_ERRORS: &[&[Code]] = &[&[
     Code::UnsupportedByDevBroker,
     Code::NoQuorum,
 ]];
+
+/// The path below which a node tells other nodes what a queue does on it. The name of the queue follows.
+pub(in crate::api) const QUEUE_USE_PATH: &str = "/queue-use";
 
 /// How long Kafka can take to say how much is in the queue.
 const DEPTH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,6 +47,12 @@ pub(in crate::api) async fn describe(
     describe_queue(request, name, &found.spec).await
 }
 
+/// Returns what a queue does on this node, for a node that describes it; `None` if the name is not valid.
+pub(in crate::api) fn local_status(state: &AppState, name: &str) -> Option<Vec<u8>> {
+    let queue = parse_queue_name(name).ok()?;
+    Some(state.queues.local_status(&queue))
+}
+
 /// Returns the description of a queue with this configuration. Asks Kafka and all nodes.
 pub(super) async fn describe_queue(
     request: &RequestContext,
@@ -53,7 +62,7 @@ pub(super) async fn describe_queue(
     let state = request.state();
     let (nodes, path) = (state.queues.nodes(), format!("{QUEUE_USE_PATH}/{name}"));
     let own = state.queues.local_status(name);
-    let deadline = Deadline::after(DEPTH_TIMEOUT).min(request.times().work_deadline);
+    let deadline = request.times().step_deadline(DEPTH_TIMEOUT);
     let (depth, answers) = futures::join!(
         state.queues.depth(name, spec, deadline),
         ask_living_nodes(state, &nodes, &path, own)

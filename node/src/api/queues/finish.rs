@@ -1,12 +1,12 @@
-//! Acknowledges, releases, rejects and extends messages.
+//! Serves the requests that finish messages: acknowledge, release, reject and extend.
 
 use std::marker::PhantomData;
 
 use sluice_access::RequiredRights;
 use sluice_queues::Action;
 
+use super::finish_at_nodes::finish_at_nodes;
 use super::input::{FinishAction, parse_finish};
-use super::settle::settle;
 use super::{RequestedQueue, schema};
 use crate::http::context::RequestContext;
 use crate::http::dispatch::Input;
@@ -155,7 +155,7 @@ impl<R> Finish<R> {
     async fn run(&self, request: &RequestContext) -> Result<Reply, Problem> {
         let deadline = request.times().work_deadline;
         let (queue, receipts) = (&self.queue.name, &self.receipts);
-        let results = settle(request, queue, receipts, self.action, deadline).await;
+        let results = finish_at_nodes(request, queue, receipts, self.action, deadline).await;
         Ok(Reply::json(&results)?.with_record_count(self.receipts.len()))
     }
 }

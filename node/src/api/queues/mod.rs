@@ -1,24 +1,26 @@
 //! Serves queues: `/api/queues` and `/api/queues/…`.
 //!
 //! ```text
-//! receive.rs         waits for messages
-//! finish.rs          acknowledges, releases, rejects and extends them
-//! settle.rs          has this done by the nodes that hold the messages
-//! configuration.rs   creates, changes and deletes a queue
-//! description.rs     describes it
-//! list.rs            lists all queues
-//! input.rs           parses the requests
-//! schema.rs          describes requests and answers for the OpenAPI document
+//! receive.rs           waits for messages
+//! finish.rs            acknowledges, releases, rejects and extends them
+//! finish_at_nodes.rs   sends the receipts to the nodes that hold the messages
+//! configuration.rs     creates, changes and deletes a queue
+//! description.rs       describes it
+//! list.rs              lists all queues
+//! input.rs             parses the requests
+//! error.rs             converts the errors of queues to error answers
+//! schema.rs            describes requests and answers for the OpenAPI document
 //! ```
 
 pub(super) mod configuration;
 pub(super) mod description;
+mod error;
 pub(super) mod finish;
+mod finish_at_nodes;
 pub(super) mod input;
 pub(super) mod list;
 pub(super) mod receive;
 pub(super) mod schema;
-mod settle;
 
 use std::collections::BTreeSet;
 

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sluice_access::RequiredRights;
-use sluice_actors::{Deadline, RecordParts};
+use sluice_actors::RecordParts;
 use sluice_queues::{Action, Outcome, Receive};
 use tokio::task::yield_now;
 
+use super::finish_at_nodes::finish_at_nodes;
 use super::input::{ReceiveParameters, parse_receive};
-use super::settle::settle;
 use super::{CHANGE_ERRORS, RequestedQueue, schema};
 use crate::http::context::RequestContext;
 use crate::http::dispatch::Input;
 use crate::http::error::{Code, Problem, schema_registry_not_configured};
-use crate::http::reply::Reply;
+use crate::http::reply::{AckOnDelivery, JSON, Reply};
 use crate::http::request_times::TimeLimit;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 use crate::queues::ReceivedMessages;
@@ -112,10 +112,10 @@ pub(in crate::api) async fn receive(
 
 async fn acknowledge(request: &RequestContext, input: &ReceiveInput) -> Option<Vec<Outcome>> {
     let receipts = input.parameters.ack.as_ref()?;
-    let deadline = Deadline::after(ACK_TIMEOUT).min(request.times().work_deadline);
+    let deadline = request.times().step_deadline(ACK_TIMEOUT);
     let queue = &input.queue.name;
-    let settled = settle(request, queue, receipts, Action::Acknowledge, deadline);
-    Some(settled.await.results)
+    let finishing = finish_at_nodes(request, queue, receipts, Action::Acknowledge, deadline);
+    Some(finishing.await.results)
 }
 
 async fn wait_for_messages(
@@ -186,5 +186,12 @@ async fn write_reply(
     body.push(b'}');
     messages.hold(state.sessions.answer_budget().hold(body.len() as u64));
     let count = messages.count();
-    Ok(Reply::from_messages(body, messages).with_record_count(count))
+    let reply = Reply::new(JSON, body).with_record_count(count);
+    Ok(reply.with_ack(messages))
+}
+
+impl AckOnDelivery for ReceivedMessages {
+    fn ack(self: Box<Self>) {
+        self.set_delivered();
+    }
 }

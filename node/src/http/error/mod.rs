@@ -7,14 +7,13 @@ mod access;
 mod applied;
 mod code;
 mod problem;
-mod queue;
 mod record;
 
 pub use applied::Applied;
 pub use code::{Code, ErrorInfo, Origin};
 pub use problem::{FieldError, Problem, invalid_fields};
 pub(crate) use problem::{
-    kafka_timeout, queue_full, schema_registry_not_configured, shutting_down,
+    kafka_timeout, queue_full, schema_registry_not_configured, shutting_down, to_sentence,
 };
 pub(crate) use record::{all_records_failed, record_problem};
 

@@ -5,6 +5,7 @@ pub(crate) mod content_negotiation;
 pub(crate) mod streamed_body;
 pub(crate) mod tracked_body;
 
+use std::fmt::Debug;
 use std::mem;
 use std::time::Duration;
 
@@ -28,7 +29,6 @@ use crate::ownership;
 use crate::peer::{
     ANSWER_ID, Body, ERROR_CODE, OWNER_EPOCH, PendingAcks, RECORD_COUNT, RemoteDeliveryAck,
 };
-use crate::queues::ReceivedMessages;
 use compress::{MAX_UNCOMPRESSED_BYTES, compress};
 use content_negotiation::ContentEncoding;
 use streamed_body::LastChunk;
@@ -59,13 +59,20 @@ pub(crate) struct Reply {
     pub(crate) record_count: Option<u64>,
 }
 
+/// Something that is acknowledged when an answer is delivered to the client. If the answer is not
+/// delivered, it is dropped without a call of [`ack`](Self::ack).
+pub(crate) trait AckOnDelivery: Debug + Send + Sync {
+    /// Records that the client's connection has taken the whole answer.
+    fn ack(self: Box<Self>);
+}
+
 /// What is acknowledged when the connection has taken the whole answer.
 #[derive(Debug)]
 enum ReplyAck {
     Local(DeliveryAck),
     Remote(Box<RemoteDeliveryAck>),
-    /// Messages of a queue. They go back if this is dropped.
-    Queue(Box<ReceivedMessages>),
+    /// Something that the handler has defined.
+    Custom(Box<dyn AckOnDelivery>),
     /// Nothing. The bytes of the answer count in the budgets until this is dropped.
     NoAck([HeldBytes; 2]),
 }
@@ -75,7 +82,7 @@ impl ReplyAck {
         match self {
             Self::Local(ack) => ack.ack(),
             Self::Remote(ack) => ack.ack(),
-            Self::Queue(messages) => messages.delivered(),
+            Self::Custom(ack) => ack.ack(),
             Self::NoAck(held) => drop(held),
         }
     }
@@ -105,6 +112,13 @@ impl Reply {
     /// Sets how many records the request has read or written.
     pub(crate) fn with_record_count(mut self, records: usize) -> Self {
         self.record_count = Some(records as u64);
+        self
+    }
+
+    /// Sets what is acknowledged when the answer is delivered. Only for requests that are not
+    /// forwarded: in an answer to another node, it is never acknowledged.
+    pub(crate) fn with_ack(mut self, ack: impl AckOnDelivery + 'static) -> Self {
+        self.ack = Some(ReplyAck::Custom(Box::new(ack)));
         self
     }
 
@@ -140,14 +154,6 @@ impl Reply {
             ack: Some(ReplyAck::Local(answer.delivery_ack)),
             streamed_bytes: answer.streamed_bytes,
             ..Self::new(JSON, answer.body)
-        }
-    }
-
-    /// Creates the answer with messages of a queue.
-    pub(crate) fn from_messages(body: Vec<u8>, messages: ReceivedMessages) -> Self {
-        Self {
-            ack: Some(ReplyAck::Queue(Box::new(messages))),
-            ..Self::new(JSON, body)
         }
     }
 
@@ -270,7 +276,7 @@ impl Reply {
         match &self.ack {
             Some(ReplyAck::Local(ack)) => ack.may_send(),
             // The owner has checked this before it sent its answer.
-            Some(ReplyAck::Remote(_) | ReplyAck::Queue(_) | ReplyAck::NoAck(_)) | None => true,
+            Some(ReplyAck::Remote(_) | ReplyAck::Custom(_) | ReplyAck::NoAck(_)) | None => true,
         }
     }
 
@@ -330,7 +336,7 @@ impl Reply {
                 ))
             }
             // Only sessions answer through other nodes.
-            Some(ReplyAck::Remote(_) | ReplyAck::Queue(_) | ReplyAck::NoAck(_)) | None => {
+            Some(ReplyAck::Remote(_) | ReplyAck::Custom(_) | ReplyAck::NoAck(_)) | None => {
                 response.body(self.body.into_bytes())
             }
         }

@@ -8,12 +8,12 @@ use crate::kafka::PartitionFault;
 fn a_lost_connection_ends_all_deliveries() {
     let mut queue = QueueFixture::new(2, 5);
     let receipts = queue.deliver(&[3, 4, 5], 1);
-    queue.settle(receipts[0], Action::Acknowledge);
+    queue.finish(receipts[0], Action::Acknowledge);
     assert_eq!(queue.sent(), "3 Accept");
-    queue.settle(receipts[1], Action::Acknowledge);
+    queue.finish(receipts[1], Action::Acknowledge);
     queue.state.broker_lost(BrokerId(0), queue.now);
     assert_eq!(queue.outcomes(), [Outcome::NotConfirmed, Outcome::Expired]);
-    queue.settle(receipts[2], Action::Acknowledge);
+    queue.finish(receipts[2], Action::Acknowledge);
     assert_eq!(queue.outcomes(), [Outcome::Expired]);
     assert_eq!(queue.state.held_bytes(), 0);
 }
@@ -22,7 +22,7 @@ fn a_lost_connection_ends_all_deliveries() {
 fn a_partition_that_moves_takes_its_messages_along() {
     let mut queue = QueueFixture::new(2, 5);
     let receipts = queue.deliver(&[3, 4], 1);
-    queue.settle(receipts[0], Action::Acknowledge);
+    queue.finish(receipts[0], Action::Acknowledge);
     // Outdated metadata changes nothing.
     queue
         .state

@@ -8,7 +8,7 @@ use crate::DeadLetterReason;
 fn a_message_is_done_only_when_its_dead_letter_is_written() {
     let mut queue = QueueFixture::new(1, 5);
     let receipt = queue.deliver(&[3], 1)[0];
-    queue.settle(receipt, Action::Reject);
+    queue.finish(receipt, Action::Reject);
     let letter = queue.state.next_letter().unwrap();
     assert_eq!(
         (letter.message.offset.get(), letter.reason),
@@ -37,11 +37,11 @@ fn a_message_is_done_only_when_its_dead_letter_is_written() {
 fn a_rejected_message_that_was_released_is_not_reported_as_rejected() {
     let mut queue = QueueFixture::new(1, 5);
     let receipt = queue.deliver(&[3], 1)[0];
-    queue.settle(receipt, Action::Reject);
+    queue.finish(receipt, Action::Reject);
     queue.state.close();
     assert_eq!(queue.sent(), "3 Release");
     queue.acknowledged(AckResult::Done);
-    queue.settle(receipt, Action::Reject);
+    queue.finish(receipt, Action::Reject);
     assert_eq!(queue.outcomes(), [Outcome::NotConfirmed; 2]);
 }
 
@@ -89,7 +89,7 @@ fn a_changed_configuration_takes_no_message_and_corrects_dead_letters() {
     assert_eq!(queue.sent(), "4 Accept");
     queue.acknowledged(AckResult::Done);
     // The client still has its message, which is not delivered a second time now.
-    queue.settle(receipt, Action::Release(Duration::ZERO));
+    queue.finish(receipt, Action::Release(Duration::ZERO));
     let letter = queue.state.next_letter().unwrap();
     assert_eq!(letter.message.offset.get(), 3);
     assert_eq!(letter.reason, DeadLetterReason::MaxDeliveries);
@@ -100,7 +100,7 @@ fn the_last_delivery_ends_as_a_dead_letter() {
     let mut queue = QueueFixture::new(1, 2);
     // The client releases it.
     let receipt = queue.deliver(&[3], 2)[0];
-    queue.settle(receipt, Action::Release(Duration::ZERO));
+    queue.finish(receipt, Action::Release(Duration::ZERO));
     assert_eq!(
         queue.state.next_letter().unwrap().reason,
         DeadLetterReason::MaxDeliveries
@@ -118,7 +118,7 @@ fn an_interrupted_delivery_is_not_the_last_one() {
     let mut queue = QueueFixture::new(1, 2);
     // Its node was lost when a client had the message for the second time.
     let receipt = queue.deliver(&[3], 3)[0];
-    queue.settle(receipt, Action::Release(Duration::ZERO));
+    queue.finish(receipt, Action::Release(Duration::ZERO));
     let letter = queue.state.next_letter().unwrap();
     assert_eq!(letter.reason, DeadLetterReason::MaxDeliveries);
     // Kafka would soon drop this one.

@@ -8,7 +8,7 @@ fn a_queue_that_ends_gives_back_what_no_client_has() {
     let mut queue = QueueFixture::new(1, 5);
     let receipts = queue.deliver(&[1, 2, 3, 4], 1);
     queue.state.return_unread(&receipts[..1], queue.now);
-    queue.settle(receipts[1], Action::Release(MINUTE));
+    queue.finish(receipts[1], Action::Release(MINUTE));
     queue.receive(1, 9);
     queue.state.return_unread(&receipts[..1], queue.now);
     queue.answers();
@@ -18,7 +18,7 @@ fn a_queue_that_ends_gives_back_what_no_client_has() {
     assert_eq!(queue.sent(), "2 Release");
     queue.acknowledged(AckResult::Done);
     // Clients can still finish their messages.
-    queue.settle(receipts[2], Action::Acknowledge);
+    queue.finish(receipts[2], Action::Acknowledge);
     assert_eq!(queue.sent(), "3 Accept");
     queue.acknowledged(AckResult::Done);
     assert!(!queue.state.is_drained());

@@ -19,9 +19,9 @@ fn a_broker_waits_only_as_long_as_acknowledgements_can_wait() {
 fn an_acknowledgement_does_not_wait_for_new_messages() {
     let mut queue = QueueFixture::new(1, 5);
     let receipts = queue.deliver(&[3, 4], 1);
-    queue.settle(receipts[0], Action::Acknowledge);
+    queue.finish(receipts[0], Action::Acknowledge);
     assert_eq!(queue.sent(), "3 Accept");
-    queue.settle(receipts[1], Action::Acknowledge);
+    queue.finish(receipts[1], Action::Acknowledge);
     queue.receive(1, 1);
     queue.acknowledged(AckResult::Done);
     // Now it is the turn of a fetch.

@@ -15,7 +15,7 @@ fn clients_can_still_finish_their_messages_when_a_frozen_node_continues() {
         queue.state.tick(queue.now);
         queue.advance(SECOND);
         assert!(queue.state.next_letter().is_none(), "{left}");
-        queue.settle(receipts[0], Action::Acknowledge);
+        queue.finish(receipts[0], Action::Acknowledge);
         queue.hold(SECOND * 3);
         assert!(queue.state.next_letter().is_none(), "{left}");
         assert_eq!(queue.outcomes(), [Outcome::Confirmed], "{left}");
@@ -37,7 +37,7 @@ fn a_client_can_also_finish_its_message_after_a_freeze_of_less_than_a_second() {
         queue.now += Duration::from_millis(760);
         queue.state.tick(queue.now);
         assert!(queue.state.next_letter().is_none(), "{left}");
-        queue.settle(receipt, Action::Acknowledge);
+        queue.finish(receipt, Action::Acknowledge);
         assert_eq!(queue.sent(), "3 Accept", "{left}");
     }
 }
@@ -83,7 +83,7 @@ fn a_client_has_not_failed_if_the_node_is_cut_off_when_its_time_ends() {
     queue.hold(MINUTE - SECOND);
     queue.state.note_cut_off(queue.now);
     // This client reaches the node.
-    queue.settle(receipts[1], Action::Release(Duration::ZERO));
+    queue.finish(receipts[1], Action::Release(Duration::ZERO));
     assert_eq!(queue.state.next_letter().unwrap().message.offset.get(), 4);
     queue.advance(SECOND);
     assert!(queue.state.next_letter().is_none());

@@ -52,10 +52,10 @@ fn nothing_is_fetched_for_a_client_without_memory() {
     assert!(matches!(queue.step(0), BrokerStep::Wait(Some(_))));
 
     // The memory is free again when the message is done.
-    let settled = queue
+    let finished = queue
         .state
-        .settle(receipt, Action::Acknowledge, 0, queue.now);
-    assert_eq!(settled, Ok(()));
+        .finish(receipt, Action::Acknowledge, 0, queue.now);
+    assert_eq!(finished, Ok(()));
     assert!(request.has_room());
 }
 
@@ -64,8 +64,8 @@ fn nothing_is_fetched_for_a_client_without_memory() {
 fn a_rejected_message_takes_memory_until_its_dead_letter_is_written() {
     let mut queue = QueueFixture::new(1, 5);
     let (request, receipt) = receive_only_message(&mut queue);
-    let settled = queue.state.settle(receipt, Action::Reject, 0, queue.now);
-    assert_eq!(settled, Ok(()));
+    let finished = queue.state.finish(receipt, Action::Reject, 0, queue.now);
+    assert_eq!(finished, Ok(()));
     assert!(!request.has_room());
     let letter = queue.state.next_letter().unwrap();
     queue.state.letter_written(letter.key, Ok(()), queue.now);

@@ -3,7 +3,7 @@
 //! ```text
 //! fetching.rs       when a broker is asked for messages, and for how many
 //! receiving.rs      which messages a request gets, and when it ends
-//! settling.rs       what clients do with their messages
+//! finishing.rs      what clients do with their messages
 //! dead_letters.rs   messages that are given up
 //! interruptions.rs  clients that could not reach this node
 //! brokers.rs        lost connections, and partitions that move
@@ -17,11 +17,11 @@ mod brokers;
 mod dead_letters;
 mod ending;
 mod fetching;
+mod finishing;
 mod interruptions;
 mod memory;
 mod model;
 mod receiving;
-mod settling;
 mod single_worker;
 
 use std::collections::BTreeMap;
@@ -182,9 +182,9 @@ impl QueueFixture {
             .collect()
     }
 
-    fn settle(&mut self, receipt: ReceiptNumber, action: Action) {
-        let settled = self.state.settle(receipt, action, 0, self.now);
-        if let Err(client) = settled {
+    fn finish(&mut self, receipt: ReceiptNumber, action: Action) {
+        let finished = self.state.finish(receipt, action, 0, self.now);
+        if let Err(client) = finished {
             self.state.answer(vec![client], Outcome::Expired);
         }
     }

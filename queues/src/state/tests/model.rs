@@ -14,7 +14,7 @@ enum QueueOp {
     NewRecords(usize),
     Receive(usize),
     /// The client with this open message does something.
-    Settle(usize, Action),
+    Finish(usize, Action),
     ReturnUnread(usize),
     /// The broker answers the request that is under way.
     AnswerRequest,
@@ -33,7 +33,7 @@ enum RecordOwner {
     Nobody,
     /// Locked for the member until then.
     Member(Instant),
-    Finished,
+    Done,
 }
 
 struct SharedPartition {
@@ -43,7 +43,7 @@ struct SharedPartition {
     /// The messages that clients have, as they know it.
     open: Vec<(ReceiptNumber, i64)>,
     /// The messages that clients have finished: offset and action.
-    settled: HashMap<u32, (i64, Action)>,
+    finished: HashMap<u32, (i64, Action)>,
     acknowledged: HashSet<i64>,
     letters: Vec<(RecordKey, i64)>,
     written: HashSet<i64>,
@@ -56,7 +56,7 @@ impl SharedPartition {
             records: Vec::new(),
             request: None,
             open: Vec::new(),
-            settled: HashMap::new(),
+            finished: HashMap::new(),
             acknowledged: HashSet::new(),
             letters: Vec::new(),
             written: HashSet::new(),
@@ -74,12 +74,12 @@ impl SharedPartition {
                 let request = self.queue.request(max_messages);
                 let _ = self.queue.state.receive(request, 0, now);
             }
-            QueueOp::Settle(index, action) => {
+            QueueOp::Finish(index, action) => {
                 if let Some((receipt, offset)) = self.take_open(index) {
-                    let id = self.settled.len() as u32;
-                    self.settled.insert(id, (offset, action));
-                    let settled = self.queue.state.settle(receipt, action, id, now);
-                    if settled.is_ok() && matches!(action, Action::Extend(_)) {
+                    let id = self.finished.len() as u32;
+                    self.finished.insert(id, (offset, action));
+                    let finished = self.queue.state.finish(receipt, action, id, now);
+                    if finished.is_ok() && matches!(action, Action::Extend(_)) {
                         self.open.push((receipt, offset));
                     }
                 }
@@ -187,7 +187,7 @@ impl SharedPartition {
                 "kafka drops {offset}"
             );
             self.records[*offset as usize].0 = match kind {
-                AckKind::Accept | AckKind::Gap => RecordOwner::Finished,
+                AckKind::Accept | AckKind::Gap => RecordOwner::Done,
                 AckKind::Release => RecordOwner::Nobody,
                 AckKind::Renew => RecordOwner::Member(self.queue.now + LOCK),
             };
@@ -198,11 +198,11 @@ impl SharedPartition {
     fn take_results(&mut self) {
         let effects = self.queue.state.take_effects();
         for (id, outcome) in effects.outcomes {
-            let (offset, action) = self.settled[&id];
+            let (offset, action) = self.finished[&id];
             if outcome == Outcome::Confirmed {
                 match action {
                     Action::Acknowledge => {
-                        assert_eq!(self.records[offset as usize].0, RecordOwner::Finished);
+                        assert_eq!(self.records[offset as usize].0, RecordOwner::Done);
                         self.acknowledged.insert(offset);
                     }
                     Action::Reject => assert!(self.written.contains(&offset)),
@@ -237,7 +237,7 @@ impl SharedPartition {
     }
 
     /// Ends the queue and checks that nothing stays locked.
-    fn finish(mut self) {
+    fn close(mut self) {
         self.queue.state.close();
         for _ in 0..100 {
             self.apply(QueueOp::AnswerRequest);
@@ -251,11 +251,12 @@ impl SharedPartition {
                 !matches!(owner, RecordOwner::Member(_)),
                 "{offset} is still locked"
             );
-            let is_done = self.acknowledged.contains(&offset) || self.written.contains(&offset);
-            let is_finished = *owner == RecordOwner::Finished;
+            let is_confirmed =
+                self.acknowledged.contains(&offset) || self.written.contains(&offset);
+            let is_done = *owner == RecordOwner::Done;
             // An acknowledgement can be stored although its answer was lost.
-            let was_settled = self.settled.values().any(|(settled, _)| *settled == offset);
-            assert!(!is_finished || is_done || was_settled, "{offset} is lost");
+            let was_finished = self.finished.values().any(|(other, _)| *other == offset);
+            assert!(!is_done || is_confirmed || was_finished, "{offset} is lost");
         }
     }
 }
@@ -271,7 +272,7 @@ fn any_op() -> impl Strategy<Value = QueueOp> {
     prop_oneof![
         2 => (1..20_usize).prop_map(QueueOp::NewRecords),
         4 => (1..10_usize).prop_map(QueueOp::Receive),
-        6 => (any::<usize>(), action).prop_map(|(index, action)| QueueOp::Settle(index, action)),
+        6 => (any::<usize>(), action).prop_map(|(index, action)| QueueOp::Finish(index, action)),
         1 => any::<usize>().prop_map(QueueOp::ReturnUnread),
         12 => Just(QueueOp::AnswerRequest),
         1 => Just(QueueOp::LoseConnection),
@@ -290,6 +291,6 @@ proptest! {
         for op in ops {
             partition.apply(op);
         }
-        partition.finish();
+        partition.close();
     }
 }

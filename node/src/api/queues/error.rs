@@ -3,8 +3,7 @@
 use serde_json::json;
 use sluice_actors::Error as SessionError;
 
-use super::problem::to_sentence;
-use super::{Code, FieldError, Problem, invalid_fields};
+use crate::http::error::{Code, FieldError, Problem, invalid_fields, to_sentence};
 use crate::{ownership, queues};
 
 impl From<queues::Error> for Problem {

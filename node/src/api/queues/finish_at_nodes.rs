@@ -2,8 +2,8 @@
 //! or extend the messages.
 //!
 //! ```text
-//!   receipts ── of this node ────────────────────────▶ settled here
-//!            ── of others ── one request to each ────▶ settled there
+//!   receipts ── of this node ────────────────────────▶ finished here
+//!            ── of others ── one request to each ────▶ finished there
 //!            ── of processes that have ended ────────▶ expired
 //! ```
 //! The parts run at the same time. A forwarded part is not forwarded again.
@@ -35,32 +35,32 @@ use crate::queues::Receipt;
 
 /// The answer to a request with receipts.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct SettleAnswer {
+pub(super) struct FinishAnswer {
     /// One for each receipt, in order.
     pub(super) results: Vec<Outcome>,
 }
 
 /// Applies an action to messages, whichever nodes hold them. What is not known shortly after `deadline` is
 /// not confirmed.
-pub(super) async fn settle(
+pub(super) async fn finish_at_nodes(
     request: &RequestContext,
     queue: &GroupId,
     receipts: &[Receipt],
     action: Action,
     deadline: Deadline,
-) -> SettleAnswer {
+) -> FinishAnswer {
     let (distinct, indices) = distinct_receipts(receipts);
     let parts = parts_by_node(&distinct);
-    let settling = parts.iter().map(|(node, part)| async move {
+    let finishing = parts.iter().map(|(node, part)| async move {
         let receipts: Vec<&Receipt> = part.iter().map(|(_, receipt)| *receipt).collect();
-        let settling = settle_at_node(request, queue, node, &receipts, action, deadline);
+        let finishing = finish_part(request, queue, node, &receipts, action, deadline);
         // One node must not delay the results of all others.
-        let settled = timeout_at(request.times().part_deadline(deadline), settling).await;
-        settled.unwrap_or_default()
+        let finished = timeout_at(request.times().part_deadline(deadline), finishing).await;
+        finished.unwrap_or_default()
     });
-    let results = join_all(settling).await;
+    let results = join_all(finishing).await;
     let results = in_order(distinct.len(), parts.values().zip(results));
-    SettleAnswer {
+    FinishAnswer {
         results: indices.into_iter().map(|index| results[index]).collect(),
     }
 }
@@ -109,7 +109,7 @@ fn in_order<'a>(
     ordered
 }
 
-async fn settle_at_node(
+async fn finish_part(
     request: &RequestContext,
     queue: &GroupId,
     node: &NodeName,
@@ -125,7 +125,7 @@ async fn settle_at_node(
         let (owner, is_dead) = match found {
             Ok(NodeProcess::Local) => {
                 let queues = &state.queues;
-                return queues.settle(queue, receipts, action, deadline).await;
+                return queues.finish(queue, receipts, action, deadline).await;
             }
             Ok(NodeProcess::Removed) => return all(Outcome::Expired),
             Ok(NodeProcess::DeclaredDead(owner)) => {
@@ -141,7 +141,7 @@ async fn settle_at_node(
         match forward(request, queue, &owner, receipts, action, deadline).await {
             Ok(PeerAnswer::Reply { status, body, .. }) => {
                 let body = body.into_bytes();
-                let answer = serde_json::from_slice::<SettleAnswer>(&body);
+                let answer = serde_json::from_slice::<FinishAnswer>(&body);
                 return match answer {
                     Ok(answer) if status == StatusCode::OK => answer.results,
                     _ => {
@@ -274,8 +274,8 @@ mod tests {
         let queue = "jobs".parse().unwrap();
         let results = async |nodes: &[&str]| {
             let (receipts, end) = (receipts(nodes), request.times().work_deadline);
-            let settled = settle(&request, &queue, &receipts, Action::Acknowledge, end);
-            settled.await.results
+            let finishing = finish_at_nodes(&request, &queue, &receipts, Action::Acknowledge, end);
+            finishing.await.results
         };
         // The system accepts connections for a frozen process, but nobody answers.
         let while_frozen = results(&["frozen", "killed", "removed"]).await;

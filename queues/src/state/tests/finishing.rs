@@ -7,11 +7,11 @@ use super::*;
 fn a_message_is_done_when_kafka_has_confirmed_it() {
     let mut queue = QueueFixture::new(1, 5);
     let receipts = queue.deliver(&[3, 4, 5], 1);
-    queue.settle(receipts[0], Action::Acknowledge);
-    queue.settle(receipts[1], Action::Release(Duration::ZERO));
+    queue.finish(receipts[0], Action::Acknowledge);
+    queue.finish(receipts[1], Action::Release(Duration::ZERO));
     assert_eq!(queue.sent(), "3 Accept, 4 Release");
     // The next one waits until the answer has come.
-    queue.settle(receipts[2], Action::Acknowledge);
+    queue.finish(receipts[2], Action::Acknowledge);
     assert_eq!(queue.outcomes(), []);
     queue.acknowledged(AckResult::Done);
     assert_eq!(queue.outcomes(), [Outcome::Confirmed; 2]);
@@ -29,7 +29,7 @@ fn a_repeated_request_has_the_outcome_of_the_first_one() {
     ];
     let repeat = |queue: &mut QueueFixture| {
         for (receipt, action) in receipts.iter().zip(actions) {
-            queue.settle(*receipt, action);
+            queue.finish(*receipt, action);
         }
         queue.outcomes()
     };
@@ -48,7 +48,7 @@ fn a_repeated_request_has_the_outcome_of_the_first_one() {
     let confirmed = [Outcome::Confirmed, Outcome::Confirmed, Outcome::Expired];
     assert_eq!(repeat(&mut queue), confirmed);
     // Another request has no effect.
-    queue.settle(receipts[0], Action::Extend(MINUTE));
+    queue.finish(receipts[0], Action::Extend(MINUTE));
     assert_eq!(queue.outcomes(), [Outcome::Expired]);
 }
 
@@ -62,7 +62,7 @@ fn a_client_has_a_message_for_its_whole_time_and_not_longer() {
     assert_eq!(queue.sent(), "3 Renew");
     queue.acknowledged(AckResult::Done);
     queue.hold(MINUTE - LOCK);
-    queue.settle(receipt, Action::Extend(MINUTE));
+    queue.finish(receipt, Action::Extend(MINUTE));
     assert_eq!(queue.sent(), "3 Renew");
     queue.acknowledged(AckResult::Done);
     assert_eq!(queue.outcomes(), [Outcome::Confirmed]);
@@ -71,7 +71,7 @@ fn a_client_has_a_message_for_its_whole_time_and_not_longer() {
     queue.advance(SECOND);
     assert_eq!(queue.sent(), "3 Release");
     assert_eq!(queue.state.take_effects().timed_out, 1);
-    queue.settle(receipt, Action::Acknowledge);
+    queue.finish(receipt, Action::Acknowledge);
     assert_eq!(queue.outcomes(), [Outcome::Expired]);
 }
 
@@ -79,8 +79,8 @@ fn a_client_has_a_message_for_its_whole_time_and_not_longer() {
 fn no_message_can_be_held_for_more_than_an_hour() {
     let mut queue = QueueFixture::new(1, 5);
     let receipts = queue.deliver(&[3, 4], 1);
-    queue.settle(receipts[0], Action::Extend(MAX_HOLD * 2));
-    queue.settle(receipts[1], Action::Release(MAX_HOLD * 2));
+    queue.finish(receipts[0], Action::Extend(MAX_HOLD * 2));
+    queue.finish(receipts[1], Action::Release(MAX_HOLD * 2));
     let end = queue.now + MAX_HOLD;
     while queue.now < end {
         assert_eq!(queue.sent(), "3 Renew, 4 Renew");
@@ -94,7 +94,7 @@ fn no_message_can_be_held_for_more_than_an_hour() {
 fn a_released_message_waits_for_its_delay() {
     let mut queue = QueueFixture::new(1, 5);
     let receipt = queue.deliver(&[3], 1)[0];
-    queue.settle(receipt, Action::Release(SECOND));
+    queue.finish(receipt, Action::Release(SECOND));
     assert_eq!(queue.sent(), "3 Renew");
     queue.acknowledged(AckResult::Done);
     assert_eq!(queue.outcomes(), [Outcome::Confirmed]);
@@ -107,7 +107,7 @@ fn a_released_message_waits_for_its_delay() {
 fn a_message_that_waits_for_its_delay_can_be_the_oldest() {
     let mut queue = QueueFixture::new(1, 5);
     let receipt = queue.deliver(&[3], 1)[0];
-    queue.settle(receipt, Action::Release(MINUTE));
+    queue.finish(receipt, Action::Release(MINUTE));
     assert_eq!(queue.sent(), "3 Renew");
     queue.acknowledged(AckResult::Done);
     queue.advance(SECOND);
@@ -122,7 +122,7 @@ fn a_message_that_waits_for_its_delay_can_be_the_oldest() {
 fn a_refused_acknowledgement_does_not_spoil_others() {
     let mut queue = QueueFixture::new(1, 5);
     for receipt in queue.deliver(&[0, 1, 2, 3], 1) {
-        queue.settle(receipt, Action::Acknowledge);
+        queue.finish(receipt, Action::Acknowledge);
     }
     let mut outcomes = Vec::new();
     // Kafka has given offset 2 to another member.
@@ -153,7 +153,7 @@ fn a_refused_acknowledgement_does_not_spoil_others() {
 fn an_acknowledgement_that_fails_is_sent_again() {
     let mut queue = QueueFixture::new(1, 5);
     let receipts = queue.deliver(&[3, 4], 1);
-    queue.settle(receipts[0], Action::Acknowledge);
+    queue.finish(receipts[0], Action::Acknowledge);
     queue.sent();
     queue.acknowledged(AckResult::Failed);
     assert!(matches!(queue.step(0), BrokerStep::Wait(Some(_))));
@@ -170,7 +170,7 @@ fn an_acknowledgement_that_fails_is_sent_again() {
 fn an_acknowledgement_that_may_be_stored_is_not_reported_as_expired() {
     let mut queue = QueueFixture::new(1, 5);
     let receipt = queue.deliver(&[3], 1)[0];
-    queue.settle(receipt, Action::Acknowledge);
+    queue.finish(receipt, Action::Acknowledge);
     queue.sent();
     queue.acknowledged(AckResult::Failed);
     queue.advance(SECOND);
@@ -183,9 +183,9 @@ fn an_acknowledgement_that_may_be_stored_is_not_reported_as_expired() {
 fn a_frozen_node_does_not_acknowledge_messages_of_others() {
     let mut queue = QueueFixture::new(1, 5);
     let receipts = queue.deliver(&[3, 4], 1);
-    queue.settle(receipts[0], Action::Acknowledge);
+    queue.finish(receipts[0], Action::Acknowledge);
     queue.now += LOCK;
-    queue.settle(receipts[1], Action::Acknowledge);
+    queue.finish(receipts[1], Action::Acknowledge);
     assert_eq!(queue.step(0), BrokerStep::Wait(None));
     assert_eq!(queue.outcomes(), [Outcome::Expired; 2]);
 }
@@ -195,10 +195,10 @@ fn a_frozen_node_does_not_acknowledge_messages_of_others() {
 fn an_acknowledgement_that_came_too_late_is_also_expired_when_it_is_repeated() {
     let mut queue = QueueFixture::new(1, 5);
     let receipt = queue.deliver(&[3], 1)[0];
-    queue.settle(receipt, Action::Acknowledge);
+    queue.finish(receipt, Action::Acknowledge);
     // The process is frozen before it can send the acknowledgement.
     queue.now += LOCK;
     assert_eq!(queue.step(0), BrokerStep::Wait(None));
-    queue.settle(receipt, Action::Acknowledge);
+    queue.finish(receipt, Action::Acknowledge);
     assert_eq!(queue.outcomes(), [Outcome::Expired; 2]);
 }

@@ -1,4 +1,4 @@
-//! Carries out what clients want to happen to their messages.
+//! Acknowledges, releases, rejects or extends messages for clients.
 
 use tokio::time::Instant;
 
@@ -12,7 +12,7 @@ impl<W, S> QueueState<W, S> {
     ///
     /// # Errors
     /// Returns `reply` if no client has a message with this receipt.
-    pub(crate) fn settle(
+    pub(crate) fn finish(
         &mut self,
         receipt: ReceiptNumber,
         action: Action,
@@ -37,7 +37,7 @@ impl<W, S> QueueState<W, S> {
             self.finished.add(receipt, action, now);
         }
         match action {
-            Action::Acknowledge => self.finish(key, AckKind::Accept, Some(reply)),
+            Action::Acknowledge => self.forget_and_acknowledge(key, AckKind::Accept, Some(reply)),
             Action::Reject => self.make_dead_letter(key, DeadLetterReason::Rejected, Some(reply)),
             Action::Release(delay) if delay.is_zero() || self.phase != QueuePhase::Serving => {
                 self.give_back(key, Some(reply));
@@ -68,7 +68,7 @@ impl<W, S> QueueState<W, S> {
             return;
         };
         if held.message.delivery_count < self.max_deliveries {
-            return self.finish(key, AckKind::Release, reply);
+            return self.forget_and_acknowledge(key, AckKind::Release, reply);
         }
         self.end_deliveries(key, reply);
     }

@@ -9,7 +9,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use crate::session::{
-    ClientOp, FinishReason, GroupMembershipOperation, SessionActor, SessionReply, SessionRequest,
+    ClientOp, EndOp, FinishReason, GroupMembershipOperation, SessionActor, SessionReply,
+    SessionRequest,
 };
 use crate::{
     Assignment, Commit, Committed, Deadline, Error, PollAnswer, PollRequest, Positions,
@@ -280,7 +281,7 @@ impl SessionHandle {
     /// Stops the session like [`finish`](Self::finish), for the given reason.
     pub(crate) async fn finish_with_reason(&self, why: FinishReason, deadline: Deadline) {
         let (reply, done) = oneshot::channel();
-        self.0.actor.do_send(SessionRequest::Op(ClientOp::Finish {
+        self.0.actor.do_send(SessionRequest::End(EndOp::Finish {
             why,
             deadline,
             reply,
@@ -305,7 +306,7 @@ impl SessionHandle {
         deadline: Deadline,
     ) -> bool {
         let (reply, done) = oneshot::channel();
-        self.0.actor.do_send(SessionRequest::Op(ClientOp::Leave {
+        self.0.actor.do_send(SessionRequest::End(EndOp::Leave {
             membership_operation,
             deadline,
             reply,
@@ -337,13 +338,13 @@ impl SessionHandle {
     async fn send_request<T>(
         &self,
         deadline: Deadline,
-        ask: impl FnOnce(SessionReply<T>) -> SessionRequest,
+        make_request: impl FnOnce(SessionReply<T>) -> SessionRequest,
     ) -> Result<T, Error> {
         let (reply, answer) = SessionReply::new();
         // `send` would also wait until the actor has handled the message, and wake this task twice.
         // The mailbox needs no limit, because each client connection has one request at a time. If
         // the actor has ended, the request is dropped together with its reply.
-        self.0.actor.do_send(ask(reply));
+        self.0.actor.do_send(make_request(reply));
         match timeout_at(deadline.instant() + REPLY_GRACE, answer).await {
             Ok(answer) => answer.unwrap_or_else(|_| Err(self.no_reply_error())),
             Err(_) => Err(Error::KafkaTimeout),

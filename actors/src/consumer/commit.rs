@@ -6,23 +6,69 @@ use futures::FutureExt;
 use sluice_types::Offsets;
 use tokio::time::Instant;
 
-use super::ops::{CallerOp, CommitTrigger, OpOutcome, QueuedOp, log_commit_error};
+use super::ops::{CallerOp, OpOutcome, QueuedOp};
+use super::request::ConsumerReply;
 use super::worker::{CloseResult, Worker};
 use crate::Error;
-use crate::group_member::CommitResult;
+use crate::group_member::{CommitKind, CommitOutcome, CommitResult, after_lost_answer};
 
 /// How long one attempt may take. A rebalance waits for it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why offsets are committed.
+pub(super) enum CommitTrigger {
+    /// The program requested it.
+    Caller(ConsumerReply<Offsets>),
+    /// The consumer is closed. If it was dropped, there is no reply, and the program may not have
+    /// processed the last records.
+    Close { reply: Option<ConsumerReply<()>> },
+}
+
+/// A commit for the program, over all its attempts.
+pub(super) struct CallerCommit {
+    trigger: CommitTrigger,
+    /// What earlier attempts have committed.
+    committed: Offsets,
+    /// Whether Kafka's answer to an earlier attempt was lost.
+    maybe_applied: bool,
+}
+
+impl CallerCommit {
+    pub(super) fn new(trigger: CommitTrigger) -> Self {
+        Self {
+            trigger,
+            committed: Offsets::new(),
+            maybe_applied: false,
+        }
+    }
+
+    pub(super) fn is_cancelled(&self) -> bool {
+        matches!(&self.trigger, CommitTrigger::Caller(reply) if reply.is_closed())
+    }
+
+    pub(super) fn closes_consumer(&self) -> bool {
+        matches!(self.trigger, CommitTrigger::Close { .. })
+    }
+
+    /// A commit for which nobody waits counts as automatic, so that its error is logged.
+    fn kind(&self) -> CommitKind {
+        let is_awaited = match &self.trigger {
+            CommitTrigger::Caller(reply) => !reply.is_closed(),
+            CommitTrigger::Close { reply } => reply.as_ref().is_some_and(|it| !it.is_closed()),
+        };
+        match is_awaited {
+            true => CommitKind::Client,
+            false => CommitKind::Auto,
+        }
+    }
+}
 
 impl Worker {
     /// Queues an automatic commit if one is due.
     pub(super) fn queue_auto_commit(&mut self) {
         let is_auto = |queued: &QueuedOp| matches!(queued.op, CallerOp::AutoCommit);
         if self.member.is_auto_commit_due() && !self.caller_ops.iter().any(is_auto) {
-            self.caller_ops.push_back(QueuedOp {
-                op: CallerOp::AutoCommit,
-                until: Instant::now() + COMMIT_TIMEOUT,
-            });
+            self.queue_op(CallerOp::AutoCommit, Instant::now() + COMMIT_TIMEOUT);
         }
     }
 
@@ -30,25 +76,19 @@ impl Worker {
         self.settings.group.is_some()
     }
 
-    pub(super) fn start_commit(
-        &mut self,
-        trigger: CommitTrigger,
-        committed: Offsets,
-        until: Instant,
-    ) {
-        let offsets = match &trigger {
-            CommitTrigger::Caller(_) => self.member.state.uncommitted_at_delete(),
+    pub(super) fn start_commit(&mut self, commit: CallerCommit, until: Instant) {
+        let offsets = match &commit.trigger {
+            CommitTrigger::Caller(_) => self.member.state.uncommitted_delivered(),
             CommitTrigger::Close { reply: Some(_) } => self.member.final_auto_commit(),
             CommitTrigger::Close { reply: None } => self.member.pending_auto_commit(),
         };
         if offsets.is_empty() {
-            return self.finish_commit(trigger, Ok(committed));
+            return self.finish_commit(commit, Ok(()));
         }
         let commit_deadline = until.min(Instant::now() + COMMIT_TIMEOUT);
         let committing = self.member.commit(offsets, commit_deadline);
         let sending = committing.map(move |commit_result| OpOutcome::Committed {
-            trigger,
-            committed,
+            commit,
             until,
             commit_result,
         });
@@ -58,57 +98,45 @@ impl Worker {
     /// Handles the result of one attempt.
     pub(super) fn apply_commit(
         &mut self,
-        trigger: CommitTrigger,
-        mut committed: Offsets,
+        mut commit: CallerCommit,
         until: Instant,
-        commit_result: CommitResult,
+        commit_result: &CommitResult,
     ) {
-        self.member.note_commit(&commit_result);
-        log_commit_error("client", &commit_result);
+        self.member.note_commit(commit.kind(), commit_result);
         let done = commit_result.committed.iter();
-        committed.extend(done.map(|(topic_partition, offset)| (topic_partition, *offset)));
-        let outcome = if commit_result.is_fenced {
-            Err(fenced_error())
-        } else if commit_result.is_timed_out {
-            let what = "kafka did not answer in time, and may have committed the positions";
-            Err(Error::OutcomeUnknown(what.to_owned()))
-        } else if let Some(broken) = self.fatal_error_of(&commit_result) {
-            Err(broken)
-        } else if let Some(error) = commit_result.error {
-            Err(error)
-        } else if !commit_result.retriable.is_empty() {
-            return self.retry_later(QueuedOp {
-                op: CallerOp::Commit { trigger, committed },
-                until,
-            });
-        } else {
-            Ok(committed)
+        commit
+            .committed
+            .extend(done.map(|(topic_partition, offset)| (topic_partition, *offset)));
+        commit.maybe_applied |= commit_result.maybe_applied;
+        let result = match (commit_result.outcome(false), self.fatal_error()) {
+            (CommitOutcome::Committed, _) => Ok(()),
+            (CommitOutcome::Fenced, _) => Err(Error::Fatal(
+                "another consumer uses the same group.instance.id".to_owned(),
+            )),
+            (CommitOutcome::Unknown, _) => Err(Error::OutcomeUnknown(
+                "kafka did not answer in time, and may have committed the positions".to_owned(),
+            )),
+            (_, Some(error)) | (CommitOutcome::Failed(error), None) => Err(error),
+            (CommitOutcome::Retriable, None) => {
+                let op = CallerOp::Commit(commit);
+                self.caller_ops.retry(QueuedOp { op, until });
+                return;
+            }
         };
-        self.finish_commit(trigger, outcome);
+        self.finish_commit(commit, result);
     }
 
-    /// Returns the fatal error that prevents the commit of the remaining offsets, if there is one.
-    fn fatal_error_of(&self, commit_result: &CommitResult) -> Option<Error> {
-        let is_done = commit_result.error.is_none() && commit_result.retriable.is_empty();
-        self.fatal_error().filter(|_| !is_done)
-    }
-
-    /// Returns the result to the program, if it requested the commit.
-    pub(super) fn finish_commit(
-        &mut self,
-        trigger: CommitTrigger,
-        outcome: Result<Offsets, Error>,
-    ) {
-        match trigger {
-            CommitTrigger::Caller(reply) => drop(reply.send(outcome)),
+    /// Returns the result to the program, if it waits for it.
+    pub(super) fn finish_commit(&mut self, commit: CallerCommit, result: Result<(), Error>) {
+        let outcome = match commit.maybe_applied {
+            true => result.map_err(after_lost_answer),
+            false => result,
+        };
+        match commit.trigger {
+            CommitTrigger::Caller(reply) => drop(reply.send(outcome.map(|()| commit.committed))),
             CommitTrigger::Close { reply } => {
-                let outcome = outcome.map(drop);
                 self.close_result = Some(CloseResult { reply, outcome });
             }
         }
     }
-}
-
-fn fenced_error() -> Error {
-    Error::Fatal("another consumer uses the same group.instance.id".to_owned())
 }

@@ -141,8 +141,8 @@ impl Consumer {
     /// - [`Error::NoGroup`]: the consumer has no group.
     /// - [`Error::OutcomeUnknown`]: Kafka did not answer in time. The offsets may still be
     ///   committed. It is safe to commit again.
-    /// - [`Error::Rebalancing`], [`Error::KafkaUnavailable`], [`Error::AccessDenied`],
-    ///   [`Error::Fatal`].
+    /// - [`Error::Rebalancing`], [`Error::KafkaUnavailable`], [`Error::KafkaTimeout`],
+    ///   [`Error::AccessDenied`], [`Error::Fatal`].
     pub async fn commit(&self) -> Result<Offsets, Error> {
         if !self.has_group {
             return Err(Error::NoGroup);
@@ -174,7 +174,7 @@ impl Consumer {
     /// # Errors
     /// [`Error::NotAssigned`]: the partition is not assigned to this consumer.
     /// [`Error::Rebalancing`], [`Error::KafkaUnavailable`]: the consumer got no partitions within
-    /// 30 s.
+    /// 30 s. [`Error::KafkaTimeout`]: an earlier operation took that long.
     pub async fn seek(
         &self,
         topic: &TopicName,
@@ -201,7 +201,7 @@ impl Consumer {
     /// [`Error::NotAssigned`]: the partition is not assigned to this consumer.
     /// [`Error::NoCommittedOffset`], [`Error::OffsetOutOfRange`]: it has no position, see
     /// [`poll`](Self::poll). [`Error::Rebalancing`], [`Error::KafkaUnavailable`]: the consumer got
-    /// no partitions within 30 s.
+    /// no partitions within 30 s. [`Error::KafkaTimeout`]: an earlier operation took that long.
     pub async fn position(&self, topic: &TopicName, partition: Partition) -> Result<Offset, Error> {
         let until = Instant::now() + REQUEST_TIMEOUT;
         let topic_partition = TopicPartition {

@@ -1,24 +1,22 @@
 //! Runs operations that must not overlap, one at a time. Those for Kafka come first. Those for the
 //! program wait until the consumer has partitions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use sluice_types::{Offset, Offsets, Partitions, TopicName, TopicPartition};
+use sluice_types::{Offset, Partitions, TopicName, TopicPartition};
 use tokio::time::Instant;
 
+use super::commit::{CallerCommit, CommitTrigger};
 use super::request::ConsumerReply;
 use super::worker::Worker;
 use crate::Error;
 use crate::group_member::{
-    CommitResult, FoundStarts, GroupConnection, MemberOpResult, QueuedMemberOp, TopicIdsResult,
+    CommitKind, CommitResult, FoundStarts, GroupConnection, MemberOpResult, QueuedMemberOp,
+    QueuedRequest, TopicIdsResult,
 };
-
-/// How long to wait before an operation is repeated that failed because of a rebalance.
-const REBALANCE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An operation that the consumer itself requires, besides those that every group member has.
 pub(super) enum ConsumerOp {
@@ -32,22 +30,9 @@ pub(super) enum ConsumerOp {
     Reconnect,
 }
 
-/// Why offsets are committed.
-pub(super) enum CommitTrigger {
-    /// The program requested it.
-    Caller(ConsumerReply<Offsets>),
-    /// The consumer is closed. If it was dropped, there is no reply, and the program may not have
-    /// processed the last records.
-    Close { reply: Option<ConsumerReply<()>> },
-}
-
 /// An operation that waits until the consumer has partitions.
 pub(super) enum CallerOp {
-    Commit {
-        trigger: CommitTrigger,
-        /// What earlier attempts have committed.
-        committed: Offsets,
-    },
+    Commit(CallerCommit),
     AutoCommit,
     Seek {
         topic_partition: TopicPartition,
@@ -78,8 +63,7 @@ pub(super) enum OpOutcome {
     Reconnected(Result<Arc<GroupConnection>, Error>),
     AutoCommitted(CommitResult),
     Committed {
-        trigger: CommitTrigger,
-        committed: Offsets,
+        commit: CallerCommit,
         until: Instant,
         commit_result: CommitResult,
     },
@@ -87,30 +71,26 @@ pub(super) enum OpOutcome {
 
 impl CallerOp {
     pub(super) fn commit(trigger: CommitTrigger) -> Self {
-        Self::Commit {
-            trigger,
-            committed: Offsets::new(),
-        }
-    }
-
-    fn is_cancelled(&self) -> bool {
-        match self {
-            Self::Commit {
-                trigger: CommitTrigger::Caller(reply),
-                ..
-            } => reply.is_closed(),
-            Self::Commit { .. } | Self::AutoCommit => false,
-            Self::Seek { reply, .. } => reply.is_closed(),
-            Self::Position { reply, .. } => reply.is_closed(),
-        }
+        Self::Commit(CallerCommit::new(trigger))
     }
 
     fn closes_consumer(&self) -> bool {
-        let trigger = match self {
-            Self::Commit { trigger, .. } => trigger,
-            Self::AutoCommit | Self::Seek { .. } | Self::Position { .. } => return false,
-        };
-        matches!(trigger, CommitTrigger::Close { .. })
+        matches!(self, Self::Commit(commit) if commit.closes_consumer())
+    }
+}
+
+impl QueuedRequest for QueuedOp {
+    fn deadline(&self) -> Option<Instant> {
+        Some(self.until)
+    }
+
+    fn is_cancelled(&self) -> bool {
+        match &self.op {
+            CallerOp::Commit(commit) => commit.is_cancelled(),
+            CallerOp::AutoCommit => false,
+            CallerOp::Seek { reply, .. } => reply.is_closed(),
+            CallerOp::Position { reply, .. } => reply.is_closed(),
+        }
     }
 }
 
@@ -148,26 +128,18 @@ impl Worker {
     }
 
     fn next_caller_op(&mut self) -> Option<QueuedOp> {
-        if self.retry_at.is_some_and(|at| Instant::now() >= at) {
-            self.retry_at = None;
-        }
-        self.caller_ops.retain(|queued| !queued.op.is_cancelled());
-        // A consumer that is closed without partitions has nothing to commit, and need not wait.
-        let closes = |queued: &QueuedOp| queued.op.closes_consumer();
-        let can_start = (self.member.is_assigned() && self.retry_at.is_none())
-            || self.caller_ops.front().is_some_and(closes)
-                && self.member.state.partition_states().is_empty();
-        if can_start {
-            self.caller_ops.pop_front()
-        } else {
-            None
-        }
+        let is_assigned = self.member.is_assigned();
+        let has_no_partitions = self.member.state.partition_states().is_empty();
+        self.caller_ops.take_first(|queued, awaits_retry| {
+            // A consumer that is closed without partitions has nothing to commit, and need not wait.
+            (is_assigned && !awaits_retry) || (has_no_partitions && queued.op.closes_consumer())
+        })
     }
 
     fn start_caller_op(&mut self, QueuedOp { op, until }: QueuedOp) {
         self.member.skip_gaps();
         match op {
-            CallerOp::Commit { trigger, committed } => self.start_commit(trigger, committed, until),
+            CallerOp::Commit(commit) => self.start_commit(commit, until),
             CallerOp::AutoCommit => {
                 let committing = self.member.auto_commit();
                 self.running_op =
@@ -186,32 +158,22 @@ impl Worker {
             } => match self.position(&topic_partition) {
                 Some(answer) => drop(reply.send(answer)),
                 // The start offset of the partition is not committed yet.
-                None => self.retry_later(QueuedOp {
-                    op: CallerOp::Position {
+                None => {
+                    let op = CallerOp::Position {
                         topic_partition,
                         reply,
-                    },
-                    until,
-                }),
+                    };
+                    self.caller_ops.retry(QueuedOp { op, until });
+                }
             },
         }
-    }
-
-    /// Puts an operation back to the front of the queue, and repeats it later.
-    pub(super) fn retry_later(&mut self, queued: QueuedOp) {
-        self.caller_ops.push_front(queued);
-        self.retry_at = Some(Instant::now() + REBALANCE_RETRY_DELAY);
     }
 
     pub(super) fn apply_outcome(&mut self, done: OpOutcome) {
         match done {
             OpOutcome::Member(result) => {
-                let effects = self.member.apply(result);
-                if let Some((kind, commit_result)) = &effects.commit {
-                    log_commit_error(kind, commit_result);
-                }
-                if let Some(changes) = effects.recreated {
-                    self.apply_topic_id_changes(changes);
+                if let Some(changes) = self.member.apply(result).recreated {
+                    self.restart_recreated(changes);
                 }
             }
             OpOutcome::StartsFound { partitions, found } => {
@@ -222,44 +184,28 @@ impl Worker {
             OpOutcome::Reconnected(connection) => self.apply_reconnect(connection),
             OpOutcome::AutoCommitted(commit_result) => {
                 // If it failed, the commit is due again after the interval.
-                self.member.note_commit(&commit_result);
-                log_commit_error("auto", &commit_result);
+                self.member.note_commit(CommitKind::Auto, &commit_result);
             }
             OpOutcome::Committed {
-                trigger,
-                committed,
+                commit,
                 until,
                 commit_result,
-            } => self.apply_commit(trigger, committed, until, commit_result),
+            } => self.apply_commit(commit, until, &commit_result),
         }
     }
 
-    /// Fails operations that have waited too long for partitions.
+    /// Fails operations that have waited too long.
     pub(super) fn fail_overdue_ops(&mut self) {
-        let now = Instant::now();
-        let (late, kept): (VecDeque<_>, VecDeque<_>) = std::mem::take(&mut self.caller_ops)
-            .into_iter()
-            .partition(|queued| queued.until <= now);
-        self.caller_ops = kept;
-        for QueuedOp { op, .. } in late {
-            let why = self.not_ready_error();
+        for QueuedOp { op, .. } in self.caller_ops.take_overdue() {
+            let why = self
+                .fatal_error()
+                .unwrap_or_else(|| self.member.overdue_error(&self.caller_ops));
             match op {
-                CallerOp::Commit { trigger, .. } => self.finish_commit(trigger, Err(why)),
+                CallerOp::Commit(commit) => self.finish_commit(commit, Err(why)),
                 CallerOp::AutoCommit => {}
                 CallerOp::Seek { reply, .. } => drop(reply.send(Err(why))),
                 CallerOp::Position { reply, .. } => drop(reply.send(Err(why))),
             }
         }
-    }
-
-    fn not_ready_error(&self) -> Error {
-        let failure = self.fatal_error().or_else(|| self.member.kafka_failure());
-        failure.unwrap_or(Error::Rebalancing)
-    }
-}
-
-pub(super) fn log_commit_error(kind: &str, commit_result: &CommitResult) {
-    if let Some(error) = &commit_result.error {
-        tracing::warn!(%error, kind, "commit failed");
     }
 }

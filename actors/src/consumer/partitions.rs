@@ -76,10 +76,7 @@ impl Worker {
         connection: Arc<GroupConnection>,
         partitions: Partitions,
     ) -> BoxFuture<'static, OpOutcome> {
-        let mut finder = self.member.finder();
-        finder
-            .recreated_topics
-            .clone_from(&self.member.recreated_topics);
+        let finder = self.member.first_start_finder();
         let metadata = self.member.metadata.clone();
         async move {
             let found = finder.find(&connection, &partitions, &metadata).await;
@@ -100,10 +97,9 @@ impl Worker {
         };
         match found {
             Ok(found) => drop(self.member.apply_assignment(found, source)),
-            Err(refused) => {
-                self.member.kafka_error = Some(refused);
+            Err(refusal) => {
                 let again = ConsumerOp::Assign(partitions);
-                self.member.ops.retry_user(again);
+                self.member.retry_assignment(again, refusal);
             }
         }
     }

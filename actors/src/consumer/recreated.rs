@@ -13,13 +13,11 @@ use super::ops::{ConsumerOp, OpOutcome};
 use super::worker::{LEAVE_TIMEOUT, Worker};
 use crate::Error;
 use crate::group_member::{
-    GroupConnection, TopicIdChanges, TopicIdsResult, compare_topic_ids, encode_topic_ids,
-    leave_group,
+    GroupConnection, TopicIdChanges, TopicIdsResult, encode_topic_ids, leave_group,
 };
 use crate::kafka::KafkaConsumer;
 
-/// How often the ids of the topics are checked. It is not done more often, because the request also
-/// updates librdkafka's metadata, and a broker that has just started may not know the topics yet.
+/// How often the ids of the topics are checked.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Creates another `KafkaConsumer` with the same configuration. *Blocks* with TLS.
@@ -28,11 +26,7 @@ pub(super) type ConnectFn = Arc<dyn Fn() -> Result<KafkaConsumer, Error> + Send 
 impl Worker {
     /// Queues a check of the topic ids if it is due.
     pub(super) fn queue_topic_check(&mut self) {
-        let is_due = self
-            .last_topic_check
-            .is_none_or(|at| at.elapsed() >= TOPIC_CHECK_INTERVAL);
-        if is_due && self.member.is_assigned() && !self.member.brokers_down {
-            self.last_topic_check = Some(Instant::now());
+        if self.member.begin_topic_check(TOPIC_CHECK_INTERVAL) {
             self.member.ops.push_user(ConsumerOp::CheckTopicIds);
         }
     }
@@ -49,20 +43,16 @@ impl Worker {
 
     /// Compares topic ids with the earlier ones.
     pub(super) fn check_topic_ids(&mut self, ids: TopicIdsResult) {
-        if let Ok(ids) = ids {
-            let known = &self.member.metadata.latest_partition_counts;
-            self.apply_topic_id_changes(compare_topic_ids(&ids, known));
+        if let Some(changes) = ids.ok().and_then(|ids| self.member.check_topic_ids(&ids)) {
+            self.restart_recreated(changes);
         }
     }
 
-    /// Records new topic ids. Topics that were created again are read from their beginning.
-    pub(super) fn apply_topic_id_changes(&mut self, changes: TopicIdChanges) {
+    /// Reads topics that were created again from their beginning.
+    pub(super) fn restart_recreated(&mut self, changes: TopicIdChanges) {
         let metadata = &mut self.member.metadata;
         let new = encode_topic_ids(&changes.new_ids);
         metadata.latest_partition_counts.extend(new);
-        if changes.recreated.is_empty() {
-            return;
-        }
         tracing::info!(topics = ?changes.recreated, "recreated topics are read from the start");
         changes.remove_recreated(metadata);
         self.member.recreated_topics.extend(changes.recreated);
@@ -105,7 +95,7 @@ impl Worker {
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot connect again yet");
+                tracing::warn!(%error, "cannot create a new kafka consumer, retrying");
                 self.member.ops.clear();
                 self.member.ops.retry_user(ConsumerOp::Reconnect);
             }

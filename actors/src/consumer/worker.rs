@@ -13,12 +13,13 @@ use sluice_types::{
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use super::ops::{CallerOp, CommitTrigger, ConsumerOp, OpOutcome, QueuedOp};
+use super::commit::CommitTrigger;
+use super::ops::{CallerOp, ConsumerOp, OpOutcome, QueuedOp};
 use super::recreated::ConnectFn;
 use super::request::{ConsumerReply, ConsumerRequest, InFlightBatch, QueuedPoll};
 use crate::blocking_pool::BlockingPool;
 use crate::group_member::{
-    GroupConnection, Member, MemberSettings, leave_group, own_topic_id_fetcher,
+    GroupConnection, Member, MemberSettings, RequestQueue, leave_group, own_topic_id_fetcher,
 };
 use crate::kafka::KafkaEvent;
 use crate::{Error, SessionMetadata};
@@ -61,12 +62,9 @@ pub(super) struct Worker {
     pub(super) in_flight: Option<InFlightBatch>,
     /// A request to a broker, which shows whether one can be reached.
     pub(super) probe: Option<BoxFuture<'static, bool>>,
-    pub(super) caller_ops: VecDeque<QueuedOp>,
-    /// When the program's operations are repeated that failed because of a rebalance.
-    pub(super) retry_at: Option<Instant>,
+    pub(super) caller_ops: RequestQueue<QueuedOp>,
     pub(super) running_op: Option<BoxFuture<'static, OpOutcome>>,
     pub(super) last_partition_check: Instant,
-    pub(super) last_topic_check: Option<Instant>,
     pub(super) connect: ConnectFn,
     ready_reply: Option<ConsumerReply<()>>,
     is_closing: bool,
@@ -120,11 +118,9 @@ impl Worker {
             polls: VecDeque::new(),
             in_flight: None,
             probe: None,
-            caller_ops: VecDeque::new(),
-            retry_at: None,
+            caller_ops: RequestQueue::default(),
             running_op: None,
             last_partition_check: Instant::now(),
-            last_topic_check: None,
             connect,
             ready_reply: None,
             is_closing: false,
@@ -215,10 +211,11 @@ impl Worker {
         let polls = self.polls.iter().map(|poll| poll.until);
         // If a broker is being looked for, a poll whose time is over waits for the result.
         let polls = polls.filter(|_| self.probe.is_none());
-        let ops = self.caller_ops.iter().map(|queued| queued.until);
+        let ops = self.caller_ops.next_deadline();
         // A failed operation is repeated only when no other one is running.
         let retries = self
-            .retry_at
+            .caller_ops
+            .retry_at()
             .into_iter()
             .chain(self.member.ops.next_retry());
         let retries = retries.filter(|_| self.running_op.is_none());
@@ -286,8 +283,8 @@ impl Worker {
         );
     }
 
-    fn queue_op(&mut self, op: CallerOp, until: Instant) {
-        self.caller_ops.push_back(QueuedOp { op, until });
+    pub(super) fn queue_op(&mut self, op: CallerOp, until: Instant) {
+        self.caller_ops.push(QueuedOp { op, until });
     }
 
     /// Handles the acknowledgement of the batch in flight, or its loss.

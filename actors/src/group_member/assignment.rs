@@ -12,6 +12,7 @@ use super::connection::GroupConnection;
 use super::member::{AssignmentStatus, Member};
 use super::ops::{MemberOp, MemberOpResult};
 use super::start_finder::FoundStarts;
+use crate::Error;
 
 /// How long the final commit before a revocation may take.
 const REVOKE_COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,7 +61,7 @@ impl<U> Member<U> {
         let replaces = match assigned {
             Ok(replaces) => replaces,
             Err(error) => {
-                tracing::warn!(parent: &self.span, %error, "the assignment was revoked meanwhile");
+                tracing::warn!(parent: &self.span, %error, "cannot assign the partitions");
                 return false;
             }
         };
@@ -84,8 +85,15 @@ impl<U> Member<U> {
         self.brokers_down = false;
         self.kafka_error = None;
         let generation = self.state.generation();
-        tracing::info!(parent: &self.span, generation, partitions = ?starts.partitions(), "assigned");
+        tracing::info!(parent: &self.span, generation, partitions = ?starts.partitions(), "partitions assigned");
         true
+    }
+
+    /// Notes that Kafka refuses what the member needs to find the starts of an assignment. `assign`
+    /// is tried again, because an operator may correct the access rights.
+    pub(crate) fn retry_assignment(&mut self, assign: U, refusal: Error) {
+        self.kafka_error = Some(refusal);
+        self.ops.retry_user(assign);
     }
 
     /// Queues a revocation that the group requires.
@@ -121,7 +129,7 @@ impl<U> Member<U> {
         let Some(connection) = self.connection.clone() else {
             return;
         };
-        tracing::info!(parent: &self.span, ?partitions, "revoked");
+        tracing::info!(parent: &self.span, ?partitions, "partitions revoked");
         // librdkafka keeps a partition paused when it is unassigned. If it were assigned again, it
         // would not be fetched.
         self.resume(&self.state.paused_among(partitions));
@@ -143,7 +151,9 @@ impl<U> Member<U> {
                     .revoke(partitions, connection.consumer.generation());
                 self.fetch_buffer.discard(partitions);
             }
-            Err(error) => tracing::warn!(parent: &self.span, %error, "cannot unassign"),
+            Err(error) => {
+                tracing::warn!(parent: &self.span, %error, "cannot unassign the partitions")
+            }
         }
     }
 }

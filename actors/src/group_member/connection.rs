@@ -12,6 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::commit_metadata::CommitMetadata;
+use super::commit_result::CommitResult;
 use crate::kafka::{
     CommitEvent, KafkaCluster, KafkaConsumer, LogBounds, RawTopicPartition, code_to_error,
 };
@@ -42,56 +43,6 @@ struct PendingCommits {
 pub(crate) struct SentCommit {
     offsets: Offsets,
     outcome: oneshot::Receiver<CommitEvent>,
-}
-
-/// The result of a commit, for each of its partitions.
-#[derive(Debug, Default)]
-pub(crate) struct CommitResult {
-    /// The offsets that the broker has committed.
-    pub(crate) committed: Offsets,
-    /// The offsets that can be committed again, as long as the session holds the partitions.
-    pub(crate) retriable: Offsets,
-    /// Why the other offsets were not committed.
-    pub(crate) error: Option<Error>,
-    /// Another member has joined the group with the same `group.instance.id`.
-    pub(crate) is_fenced: bool,
-    /// No result came by the deadline. The offsets may still be committed.
-    pub(crate) is_timed_out: bool,
-    /// Some of the `retriable` offsets may be committed: the broker's answer was lost.
-    pub(crate) maybe_applied: bool,
-    /// The error concerns a single topic. librdkafka may also report it for other topics, whose
-    /// offsets were committed.
-    pub(super) is_topic_error: bool,
-}
-
-impl CommitResult {
-    fn add_error(&mut self, error: Error) {
-        match (&mut self.error, error) {
-            (Some(Error::PartitionNotFound(missing)), Error::PartitionNotFound(more)) => {
-                missing.extend(more.iter());
-            }
-            (kept, error) => *kept = Some(error),
-        }
-    }
-
-    /// Adds the result of a commit of other partitions.
-    fn merge(&mut self, other: Self) {
-        for (all, more) in [
-            (&mut self.committed, &other.committed),
-            (&mut self.retriable, &other.retriable),
-        ] {
-            all.extend(
-                more.iter()
-                    .map(|(topic_partition, offset)| (topic_partition, *offset)),
-            );
-        }
-        if let Some(error) = other.error {
-            self.add_error(error);
-        }
-        self.is_fenced |= other.is_fenced;
-        self.is_timed_out |= other.is_timed_out;
-        self.maybe_applied |= other.maybe_applied;
-    }
 }
 
 impl GroupConnection {

@@ -10,9 +10,10 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::{CreationStamp, OffsetReset, Offsets, Partitions, SeekSeq, TopicId, TopicName};
 use tokio::time::Instant;
 
-use super::connection::{CommitResult, GroupConnection};
+use super::connection::GroupConnection;
 use super::fetch_buffer::{FetchBuffer, FetchSummary};
 use super::ops::{MemberOp, MemberOpQueue};
+use super::request_queue::{QueuedRequest, RequestQueue};
 use super::start_finder::StartFinder;
 use super::state::SubscriptionState;
 use super::topic_ids::ignore_refusal;
@@ -20,8 +21,6 @@ use crate::blocking_pool::BlockingPool;
 use crate::kafka::{NONEXISTENT_TOPIC, code_to_error};
 use crate::{Error, SessionMetadata};
 
-/// How long an automatic commit may take.
-const AUTO_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long Kafka may take to return topic ids.
 const TOPIC_IDS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -96,7 +95,9 @@ pub(crate) struct Member<U> {
     pub(super) blocking: BlockingPool,
     pub(super) fetch_topic_ids: FetchTopicIds,
     pub(crate) span: tracing::Span,
-    last_auto_commit: Instant,
+    pub(super) last_auto_commit: Instant,
+    /// When the ids of its topics were last fetched for a check.
+    pub(super) last_topic_check: Option<Instant>,
 }
 
 impl<U> Member<U> {
@@ -126,6 +127,7 @@ impl<U> Member<U> {
             fetch_topic_ids,
             span,
             last_auto_commit: Instant::now(),
+            last_topic_check: None,
         }
     }
 
@@ -141,6 +143,15 @@ impl<U> Member<U> {
             settings: self.settings,
             seek_seq: self.state.seek_seq(),
             recreated_topics: BTreeSet::new(),
+        }
+    }
+
+    /// Like [`finder`](Self::finder), for partitions that the member has not read yet. If their topic
+    /// was created again, the member's own commits belong to the old topic.
+    pub(crate) fn first_start_finder(&self) -> StartFinder {
+        StartFinder {
+            recreated_topics: self.recreated_topics.clone(),
+            ..self.finder()
         }
     }
 
@@ -194,66 +205,14 @@ impl<U> Member<U> {
         }
     }
 
-    /// The reason, as far as Kafka has reported one, why requests wait for partitions.
-    pub(crate) fn kafka_failure(&self) -> Option<Error> {
-        let no_broker = || self.brokers_down.then(no_broker_error);
-        self.kafka_error.clone().or_else(no_broker)
-    }
-
-    /// Commits offsets. Without a Kafka consumer, nothing is committed.
-    pub(crate) fn commit(
-        &self,
-        offsets: Offsets,
-        until: Instant,
-    ) -> BoxFuture<'static, CommitResult> {
-        let (connection, seek_seq) = (self.connection.clone(), self.state.seek_seq());
-        async move {
-            match connection {
-                Some(connection) => connection.commit_and_wait(offsets, seek_seq, until).await,
-                None => CommitResult::default(),
-            }
+    /// The error for a request of this queue whose deadline has passed.
+    pub(crate) fn overdue_error(&self, queue: &RequestQueue<impl QueuedRequest>) -> Error {
+        match &self.kafka_error {
+            Some(error) => error.clone(),
+            None if self.brokers_down => no_broker_error(),
+            None if self.is_assigned() && !queue.awaits_retry() => Error::KafkaTimeout,
+            None => Error::Rebalancing,
         }
-        .boxed()
-    }
-
-    /// Notes the result of a commit.
-    pub(crate) fn note_commit(&mut self, commit_result: &CommitResult) {
-        self.state.set_committed(&commit_result.committed);
-        if !commit_result.committed.is_empty() {
-            self.brokers_down = false;
-        }
-    }
-
-    /// What auto-commit has yet to commit of the acknowledged records. Nothing without auto-commit.
-    pub(crate) fn pending_auto_commit(&self) -> Offsets {
-        match self.settings.auto_commit_interval {
-            Some(_) => self.state.uncommitted(),
-            None => Offsets::new(),
-        }
-    }
-
-    /// What auto-commit commits last, for a reader that has received all delivered records.
-    pub(crate) fn final_auto_commit(&self) -> Offsets {
-        match self.settings.auto_commit_interval {
-            Some(_) => self.state.uncommitted_at_delete(),
-            None => Offsets::new(),
-        }
-    }
-
-    /// Whether the interval of auto-commit has passed and there is something to commit.
-    pub(crate) fn is_auto_commit_due(&self) -> bool {
-        let has_passed = |interval| self.last_auto_commit.elapsed() >= interval;
-        self.is_assigned()
-            && self.settings.auto_commit_interval.is_some_and(has_passed)
-            && !self.state.uncommitted().is_empty()
-    }
-
-    /// Commits the acknowledged records, if there are some.
-    pub(crate) fn auto_commit(&mut self) -> Option<BoxFuture<'static, CommitResult>> {
-        self.last_auto_commit = Instant::now();
-        let uncommitted = self.pending_auto_commit();
-        let until = Instant::now() + AUTO_COMMIT_TIMEOUT;
-        (!uncommitted.is_empty()).then(|| self.commit(uncommitted, until))
     }
 
     /// Applies the delivery acknowledgement of an answer. If the answer was lost, its records are

@@ -1,18 +1,19 @@
 //! A group member reads partitions and commits offsets. Sessions and the Rust consumer share it. It
-//! knows no actor, no HTTP and no registry.
+//! uses neither actix nor HTTP, and does not call the registry.
 //!
 //! ```text
 //!   session/ (an actor)                consumer/ (a task)
 //!        └───────────────┬───────────────────┘
 //!                        │ queue ops, start one at a time, and apply its result
 //!                        ▼
-//!   ops.rs ──► assignment.rs, positions.rs, starts.rs ──► member.rs, pausing.rs
+//!   ops.rs ──► assignment.rs, positions.rs, starts.rs ──► member.rs, commits.rs, pausing.rs
 //!                   │ decide with               │ ask Kafka with
 //!                   ▼                           ▼
 //!      state/, start.rs, topic_ids.rs    start_finder.rs, connection.rs
-//!      (no I/O)
+//!      commit_result.rs (no I/O)
 //!
 //!   fetch_buffer.rs: records from the Kafka consumer that nobody wants yet
+//!   request_queue.rs: commits, seeks and other requests that wait until no op is running
 //! ```
 //!
 //! What differs between the users stays with them: what must be confirmed before partitions are
@@ -20,6 +21,8 @@
 
 mod assignment;
 mod commit_metadata;
+mod commit_result;
+mod commits;
 mod connection;
 mod cursor;
 mod fetch_buffer;
@@ -30,6 +33,7 @@ mod out_of_range;
 mod pausing;
 mod positions;
 mod record;
+mod request_queue;
 mod start;
 mod start_finder;
 mod starts;
@@ -40,7 +44,9 @@ mod topic_ids;
 mod tests;
 
 pub(crate) use assignment::AssignmentSource;
-pub(crate) use connection::{CommitPermit, CommitResult, GroupConnection};
+pub(crate) use commit_result::{CommitOutcome, CommitResult, after_lost_answer};
+pub(crate) use commits::CommitKind;
+pub(crate) use connection::{CommitPermit, GroupConnection};
 pub use cursor::{Cursor, initial_cursor};
 pub(crate) use fetch_buffer::{BufferedRecord, DrainControl, FetchSummary};
 pub(crate) use leave::leave_group;
@@ -50,6 +56,7 @@ pub(crate) use member::{
 };
 pub(crate) use ops::{MemberOp, MemberOpResult, QueuedMemberOp};
 pub(crate) use record::{RecordHeaders, RecordRef};
+pub(crate) use request_queue::{QueuedRequest, RequestQueue};
 pub(crate) use start_finder::{FoundStarts, REQUEST_TIMEOUT, RETRY_DELAY, StartFinder};
 pub(crate) use state::split_assigned;
 pub(crate) use topic_ids::{TopicIdChanges, compare_topic_ids, encode_topic_ids, ignore_refusal};

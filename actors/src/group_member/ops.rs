@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 use sluice_types::{Offsets, PartitionMap, Partitions};
 use tokio::time::Instant;
 
-use super::connection::CommitResult;
+use super::commit_result::CommitResult;
+use super::commits::CommitKind;
 use super::member::Member;
 use super::start_finder::FoundStarts;
 use super::topic_ids::TopicIdChanges;
@@ -77,7 +78,7 @@ pub(crate) enum MemberOpResult {
 #[derive(Debug, Default)]
 pub(crate) struct MemberOpEffects {
     /// The result of the commit that the op has made, and the kind of this commit.
-    pub(crate) commit: Option<(&'static str, CommitResult)>,
+    pub(crate) commit: Option<(CommitKind, CommitResult)>,
     /// Kafka refuses what the member needs before it can read some partitions.
     pub(crate) refusal: Option<Error>,
     /// Topics were created again. Their partitions must be read with a new Kafka consumer.
@@ -190,9 +191,9 @@ impl<U> Member<U> {
                 partitions,
                 commit_result,
             } => {
-                self.note_commit(&commit_result);
+                self.note_commit(CommitKind::Auto, &commit_result);
                 self.apply_revocation(&partitions);
-                effects.commit = Some(("auto", commit_result));
+                effects.commit = Some((CommitKind::Auto, commit_result));
             }
             MemberOpResult::Repositioned { targets, result } => {
                 self.apply_reposition(targets, result);
@@ -215,10 +216,10 @@ impl<U> Member<U> {
                 starts,
                 commit_result,
             } => {
-                self.note_commit(&commit_result);
+                self.note_commit(CommitKind::Start, &commit_result);
                 self.apply_committed_starts(starts, &commit_result);
                 effects.refusal = commit_result.error.clone().filter(is_refusal);
-                effects.commit = Some(("start", commit_result));
+                effects.commit = Some((CommitKind::Start, commit_result));
             }
         }
         effects

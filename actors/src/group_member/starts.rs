@@ -1,5 +1,5 @@
-//! These ops start partitions that could not be read when they were assigned: their log was not
-//! available, or their start was not committed.
+//! These ops start partitions whose start offset could not be found or committed when they were
+//! assigned.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use futures::future::BoxFuture;
 use sluice_types::{Offset, Offsets, PartitionMap, Partitions, TopicPartition};
 use tokio::time::{Instant, sleep};
 
-use super::connection::{CommitResult, GroupConnection};
+use super::commit_result::CommitResult;
+use super::connection::GroupConnection;
 use super::member::Member;
 use super::ops::{MemberOp, MemberOpResult};
 use super::out_of_range::OutOfRange;
@@ -47,8 +48,7 @@ impl<U> Member<U> {
         if partitions.is_empty() {
             return None;
         }
-        let mut finder = self.finder();
-        finder.recreated_topics.clone_from(&self.recreated_topics);
+        let finder = self.first_start_finder();
         let metadata = self.metadata.clone();
         let finding = async move {
             let found = finder

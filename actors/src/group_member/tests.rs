@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use sluice_types::{
     AssignmentMode, CreationStamp, Offset, OffsetReset, Offsets, Partition, PartitionMap,
-    Partitions, SeekSeq, TopicPartition,
+    Partitions, SeekSeq, TopicId, TopicPartition,
 };
 use tokio::time::advance;
 
@@ -245,10 +245,13 @@ async fn acknowledged_records_are_committed_after_the_interval() {
     assert!(member.is_auto_commit_due());
     assert!(member.auto_commit().is_some());
     assert!(!member.is_auto_commit_due(), "the interval begins again");
-    member.note_commit(&CommitResult {
-        committed: offsets([(0, 6)]),
-        ..CommitResult::default()
-    });
+    member.note_commit(
+        CommitKind::Auto,
+        &CommitResult {
+            committed: offsets([(0, 6)]),
+            ..CommitResult::default()
+        },
+    );
     assert!(member.auto_commit().is_none());
 }
 
@@ -264,5 +267,28 @@ async fn a_check_of_positions_is_queued_once() {
     member.note_fetched(summary);
     let all = member.state.partitions();
     assert_eq!(queued(&mut member), [MemberOp::ResetOutOfRange(all)]);
-    assert_eq!(member.kafka_failure(), None);
+    assert!(member.kafka_error.is_none() && !member.brokers_down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn topic_ids_are_checked_at_an_interval_while_brokers_answer() {
+    let interval = Duration::from_secs(5);
+    let mut member = member(OffsetReset::Earliest, &offsets([(0, 5)]));
+    assert!(member.begin_topic_check(interval));
+    assert!(!member.begin_topic_check(interval));
+    advance(interval).await;
+    member.brokers_down = true;
+    assert!(!member.begin_topic_check(interval));
+    member.brokers_down = false;
+    assert!(member.begin_topic_check(interval));
+}
+
+#[tokio::test]
+async fn only_another_id_of_a_known_topic_is_a_change() {
+    let ids = |id| BTreeMap::from([("t".parse().unwrap(), TopicId::new(id).unwrap())]);
+    let mut member = member(OffsetReset::Earliest, &offsets([(0, 5)]));
+    assert!(member.check_topic_ids(&ids(1)).is_none());
+    assert!(member.check_topic_ids(&ids(1)).is_none());
+    let changes = member.check_topic_ids(&ids(2)).unwrap();
+    assert!(changes.recreated.iter().eq(ids(2).keys()));
 }

@@ -6,12 +6,15 @@
 //! brokers' metadata about the new one as outdated. So the topic needs a new Kafka consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sluice_types::{CreationStamp, OffsetAndMetadata, TopicId, TopicName};
+use tokio::time::Instant;
 
 use super::commit_metadata::CommitMetadata;
+use super::member::Member;
 use crate::{Error, SessionMetadata};
 
 /// Prefix of the entries that record topic ids in the registry.
@@ -98,6 +101,39 @@ impl TopicIdChanges {
             // All of its partitions are newer than the session.
             metadata.initial_partition_counts.insert(topic.clone(), 0);
         }
+    }
+}
+
+impl<U> Member<U> {
+    /// Whether it is time to fetch the ids of the topics again. If it is, the next check is due after
+    /// `interval`.
+    ///
+    /// The request also updates librdkafka's metadata, and a broker that has just started may not know
+    /// the topics yet. So after all brokers were down, no check is due until one has answered.
+    pub(crate) fn begin_topic_check(&mut self, interval: Duration) -> bool {
+        let has_passed = |last: Instant| last.elapsed() >= interval;
+        let is_due = self.is_assigned()
+            && !self.brokers_down
+            && self.last_topic_check.is_none_or(has_passed);
+        if is_due {
+            self.last_topic_check = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// Compares topic ids with the known ones. Returns the changes if a topic was created again.
+    /// Otherwise, it records the ids that are new.
+    pub(crate) fn check_topic_ids(
+        &mut self,
+        ids: &BTreeMap<TopicName, TopicId>,
+    ) -> Option<TopicIdChanges> {
+        let known = &mut self.metadata.latest_partition_counts;
+        let changes = compare_topic_ids(ids, known);
+        if !changes.recreated.is_empty() {
+            return Some(changes);
+        }
+        known.extend(encode_topic_ids(&changes.new_ids));
+        None
     }
 }
 

@@ -1,4 +1,4 @@
-//! Returns memory to the system that librdkafka has freed. Otherwise the C library keeps it in the
+//! Returns the memory that librdkafka has freed to the system. Otherwise the C library keeps it in the
 //! heap of the thread that allocated it: tens of megabytes for each session whose fetched records
 //! were dropped.
 

@@ -39,7 +39,7 @@ pub(crate) struct RegisteredSchema {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SchemaError {
     /// The registry does not have it.
-    #[error("the schema registry does not have it")]
+    #[error("the schema registry does not have the schema")]
     NotFound,
     /// It is not a valid Avro schema. The text has the reason.
     #[error("it is not a valid Avro schema: {0}")]

@@ -1,9 +1,6 @@
 //! The session actor runs one session: it owns the group member, the polls and the timers, and
 //! handles requests and Kafka events one at a time.
 
-use std::cell::Cell;
-use std::collections::VecDeque;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use actix::{Actor, ActorContext, ActorState, AsyncContext, Context, StreamHandler};
@@ -14,19 +11,19 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::answer_size::AnswerSizeLimit;
-use super::client_op::ClientOp;
 use super::deadline_timer::DeadlineTimer;
 use super::delivery::LatestDelivery;
 use super::denied_access::DeniedAccess;
 use super::end_guard::EndGuard;
 use super::environment::Environment;
 use super::idle_timer::IdleTimer;
+use super::joining_count::JoiningCount;
 use super::new_partitions::NewPartitions;
-use super::ops::{OpSource, RunningOp, SessionOp, TimeoutAction};
-use super::phase::{JoiningCount, SessionPhase};
+use super::ops::SessionOp;
+use super::phase::SessionPhase;
 use super::poll_queue::PollQueue;
-use super::ready::ReadyWaiters;
 use super::rewind::Rewind;
+use super::running_op::{OpSource, RunningOp};
 use super::schemas::SessionSchemas;
 use crate::group_member::{
     AssignmentStatus, FetchTopicIds, Member, MemberSettings, own_topic_id_fetcher,
@@ -53,16 +50,9 @@ pub(crate) struct SessionActor {
     /// must check.
     pub(super) denied_access: Option<DeniedAccess>,
     pub(super) new_partitions: NewPartitions,
-    /// When a session with a Kafka user of its own has last compared the ids of its topics.
-    pub(super) last_topic_check: Option<Instant>,
     /// The credentials that its Kafka consumer has got since it was created.
     pub(super) credentials: Option<Arc<KafkaCredentials>>,
-    pub(super) client_ops: VecDeque<ClientOp>,
-    pub(super) running_op: Option<RunningOp>,
-    pub(super) timeout_action: Rc<Cell<TimeoutAction>>,
-    pub(super) last_op_id: u64,
-    /// When a failed commit is retried. Until then, no client op runs that needs partitions.
-    pub(super) retry_at: Option<Instant>,
+    pub(super) running_op: RunningOp,
     pub(super) polls: PollQueue,
     /// When the session last tried to serve a poll.
     pub(super) last_poll_served: Option<Instant>,
@@ -72,7 +62,8 @@ pub(crate) struct SessionActor {
     /// Whether the delivery of the latest answer acknowledges its records. If not, the client's
     /// next request does.
     pub(super) is_acknowledged_by_delivery: bool,
-    pub(super) ready_waiters: ReadyWaiters,
+    /// Whether a subscribe request has already been answered with the session's partitions.
+    pub(super) was_ready: bool,
     /// Set if the client has subscribed the session again: reading restarts where partitions start.
     pub(super) pending_rewind: Option<Rewind>,
     pub(super) deadline_timer: Option<DeadlineTimer>,
@@ -129,24 +120,19 @@ impl SessionActor {
             span,
             latest_delivery: Arc::new(LatestDelivery::new(wake.clone())),
             wake,
-            phase: SessionPhase::Serving,
+            phase: SessionPhase::default(),
             joining: JoiningCount::new(env.metrics.joining.clone()),
             confirmed_member_id: None,
             denied_access: None,
             new_partitions: NewPartitions::new(open_request.is_takeover),
-            last_topic_check: None,
             credentials: None,
-            client_ops: VecDeque::new(),
-            running_op: None,
-            timeout_action: Rc::default(),
-            last_op_id: 0,
-            retry_at: None,
+            running_op: RunningOp::default(),
             polls: PollQueue::default(),
             last_poll_served: None,
             schemas: SessionSchemas::default(),
             answer_size: AnswerSizeLimit::default(),
             is_acknowledged_by_delivery: false,
-            ready_waiters: ReadyWaiters::default(),
+            was_ready: false,
             pending_rewind: None,
             deadline_timer: None,
             idle_timer: IdleTimer::with_elapsed(idle.unwrap_or_default()),
@@ -163,7 +149,7 @@ impl SessionActor {
 
     /// Whether the session serves its client, and its group does not rebalance.
     pub(super) fn is_steady(&self) -> bool {
-        self.phase == SessionPhase::Serving && self.member.status == AssignmentStatus::Assigned
+        self.phase.is_serving() && self.member.status == AssignmentStatus::Assigned
     }
 
     /// Updates the count of joining sessions after the phase or the assignment has changed.
@@ -202,10 +188,7 @@ impl SessionActor {
     }
 
     pub(super) fn refuse_all(&mut self, error: &Error) {
-        for op in self.client_ops.drain(..) {
-            op.refuse(error.clone());
-        }
-        self.refuse_ready_waiters(error);
+        self.phase.refuse_waiting(error);
         self.polls.refuse_all(error);
     }
 

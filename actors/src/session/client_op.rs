@@ -1,36 +1,13 @@
-//! Defines the operations that a client or the node requests. They wait in a queue until the
-//! session can run them.
+//! A client requests these operations. They wait in a queue until the session can run them.
 
 use sluice_types::Partitions;
-use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use super::handover::QueuedHandover;
 use super::reply::SessionReply;
+use crate::group_member::QueuedRequest;
 use crate::{Assignment, Commit, Committed, Deadline, Error, Positions, Seek, SeekResult};
 
-/// Why a session ends. This decides which offsets auto-commit commits last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FinishReason {
-    /// The client has deleted the session, or the session has expired.
-    Deleted,
-    /// The node shuts down. Unlike a delete, this does not show that the client has the latest
-    /// answer.
-    NodeShutdown,
-    /// The session may no longer read its topics or use its group. Nothing more is committed.
-    AccessLost,
-}
-
-/// Decides whether a session's member leaves its Kafka group when the Kafka consumer is closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupMembershipOperation {
-    /// The member leaves the group, and its partitions go to other members at once.
-    LeaveGroup,
-    /// The member stays in the group until its `session.timeout.ms` is over. If the session is
-    /// opened again before that, under the same id, it takes over the member with its partitions.
-    RemainInGroup,
-}
-
-/// Operations that a client requests, or the node.
+/// An operation that a client has requested, directly or by enabling auto-commit.
 pub(crate) enum ClientOp {
     Commit {
         what: Commit,
@@ -52,29 +29,33 @@ pub(crate) enum ClientOp {
         reply: SessionReply<Assignment>,
     },
     AutoCommit,
-    HandOver(QueuedHandover),
-    Finish {
-        why: FinishReason,
-        deadline: Deadline,
-        reply: oneshot::Sender<()>,
-    },
-    Leave {
-        membership_operation: GroupMembershipOperation,
-        deadline: Deadline,
-        reply: oneshot::Sender<bool>,
-    },
 }
 
-impl ClientOp {
-    /// When the waiting client gives up; `None` if no client waits.
-    pub(super) fn deadline(&self) -> Option<Deadline> {
+impl QueuedRequest for ClientOp {
+    fn deadline(&self) -> Option<Instant> {
         match self {
             Self::Commit { deadline, .. }
             | Self::Seek { deadline, .. }
             | Self::Positions { deadline, .. }
-            | Self::Assign { deadline, .. } => Some(*deadline),
-            Self::AutoCommit | Self::HandOver(_) | Self::Finish { .. } | Self::Leave { .. } => None,
+            | Self::Assign { deadline, .. } => Some(deadline.instant()),
+            Self::AutoCommit => None,
         }
+    }
+
+    fn is_cancelled(&self) -> bool {
+        match self {
+            Self::Commit { reply, .. } => reply.is_closed(),
+            Self::Seek { reply, .. } => reply.is_closed(),
+            Self::Positions { reply, .. } => reply.is_closed(),
+            Self::Assign { reply, .. } => reply.is_closed(),
+            Self::AutoCommit => false,
+        }
+    }
+}
+
+impl ClientOp {
+    pub(super) fn is_auto_commit(&self) -> bool {
+        matches!(self, Self::AutoCommit)
     }
 
     /// Whether a client waits for an answer that needs a broker.
@@ -87,14 +68,7 @@ impl ClientOp {
 
     /// Whether the op needs the session's partitions.
     pub(super) fn needs_partitions(&self) -> bool {
-        match self {
-            Self::Commit { .. } | Self::Seek { .. } | Self::Positions { .. } | Self::AutoCommit => {
-                true
-            }
-            Self::Assign { .. } | Self::HandOver(_) | Self::Finish { .. } | Self::Leave { .. } => {
-                false
-            }
-        }
+        !matches!(self, Self::Assign { .. })
     }
 
     /// Whether the op must wait for the delivery acknowledgement of the answer in flight. A client
@@ -111,22 +85,6 @@ impl ClientOp {
         )
     }
 
-    pub(super) fn ends_session(&self) -> bool {
-        matches!(self, Self::Finish { .. } | Self::Leave { .. })
-    }
-
-    pub(super) fn is_client_gone(&self) -> bool {
-        match self {
-            Self::Commit { reply, .. } => reply.is_closed(),
-            Self::Seek { reply, .. } => reply.is_closed(),
-            Self::Positions { reply, .. } => reply.is_closed(),
-            Self::Assign { reply, .. } => reply.is_closed(),
-            Self::AutoCommit | Self::HandOver(_) | Self::Finish { .. } | Self::Leave { .. } => {
-                false
-            }
-        }
-    }
-
     pub(super) fn refuse(self, error: Error) {
         match self {
             Self::Commit { reply, .. } => drop(reply.send(Err(error))),
@@ -134,9 +92,6 @@ impl ClientOp {
             Self::Positions { reply, .. } => drop(reply.send(Err(error))),
             Self::Assign { reply, .. } => drop(reply.send(Err(error))),
             Self::AutoCommit => {}
-            Self::HandOver(handover) => handover.refuse(error),
-            Self::Finish { reply, .. } => drop(reply.send(())),
-            Self::Leave { reply, .. } => drop(reply.send(false)),
         }
     }
 }

@@ -1,20 +1,13 @@
 //! These ops commit offsets to the session's group, for the client or by auto-commit.
 
-use std::time::Duration;
-
-use actix::{AsyncContext, Context};
 use sluice_types::{Offsets, Partitions};
-use tokio::time::Instant;
 
 use super::actor::SessionActor;
 use super::client_op::ClientOp;
 use super::ops::{OpFuture, then};
 use super::reply::SessionReply;
-use crate::group_member::{CommitResult, Cursor, split_assigned};
+use crate::group_member::{CommitKind, CommitOutcome, CommitResult, Cursor, split_assigned};
 use crate::{Commit, Committed, Deadline, EndReason, Error};
-
-/// How long to wait before a commit is retried, after a rebalance for example.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl SessionActor {
     /// Commits offsets for the client, and retries until the deadline if the group rebalances.
@@ -50,23 +43,38 @@ impl SessionActor {
         Some(Box::pin(async move {
             let commit_result = committing.await;
             then(move |actor, ctx| {
-                actor.record_commit_result("client", &commit_result);
-                if commit_result.is_fenced {
-                    let _ = reply.send(Err(Error::NotOnThisNode));
-                    return actor.stop(EndReason::Fenced, ctx);
-                }
+                actor.record_commit_result(CommitKind::Client, &commit_result);
+                let may_retry = !deadline.remaining().is_zero();
+                let outcome = commit_result.outcome(may_retry);
                 if commit_result.maybe_applied {
                     reply.set_maybe_applied();
                 }
-                if !commit_result.retriable.is_empty() && !deadline.remaining().is_zero() {
-                    let retry = ClientOp::Commit {
-                        what,
-                        deadline,
-                        reply,
-                    };
-                    return actor.retry_client_op(retry, ctx);
-                }
-                let _ = reply.send(actor.commit_answer(commit_result, &offsets, not_assigned));
+                let answer = match outcome {
+                    CommitOutcome::Committed => Ok(Committed {
+                        offsets: commit_result.committed,
+                        not_assigned,
+                        generation: actor.member.state.generation(),
+                    }),
+                    CommitOutcome::Retriable if may_retry => {
+                        let retry = ClientOp::Commit {
+                            what,
+                            deadline,
+                            reply,
+                        };
+                        return actor.retry_client_op(retry, ctx);
+                    }
+                    CommitOutcome::Retriable => Err(actor.overdue_error()),
+                    CommitOutcome::Failed(error) => Err(error),
+                    CommitOutcome::Unknown => Err(Error::OutcomeUnknown(format!(
+                        "kafka did not confirm the commit of {:?} in time; commit again",
+                        offsets.partitions()
+                    ))),
+                    CommitOutcome::Fenced => {
+                        let _ = reply.send(Err(Error::NotOnThisNode));
+                        return actor.stop(EndReason::Fenced, ctx);
+                    }
+                };
+                let _ = reply.send(answer);
             })
         }))
     }
@@ -93,50 +101,13 @@ impl SessionActor {
         }
     }
 
-    fn commit_answer(
-        &self,
-        commit_result: CommitResult,
-        requested: &Offsets,
-        not_assigned: Partitions,
-    ) -> Result<Committed, Error> {
-        if commit_result.is_timed_out {
-            let partitions = requested.partitions();
-            return Err(Error::OutcomeUnknown(format!(
-                "kafka did not confirm the commit of {partitions:?} in time; commit again"
-            )));
-        }
-        match commit_result.error {
-            Some(error) => Err(error),
-            None if !commit_result.retriable.is_empty() => Err(self.not_ready_error()),
-            None => Ok(Committed {
-                offsets: commit_result.committed,
-                not_assigned,
-                generation: self.member.state.generation(),
-            }),
-        }
-    }
-
-    /// Puts a failed op back at the front of the queue, to retry it after [`RETRY_DELAY`].
-    fn retry_client_op(&mut self, op: ClientOp, ctx: &mut Context<Self>) {
-        if let Some(error) = self.phase.refusal() {
-            return op.refuse(error);
-        }
-        self.client_ops.push_front(op);
-        self.retry_at = Some(Instant::now() + RETRY_DELAY);
-        ctx.run_later(RETRY_DELAY, |actor, ctx| {
-            actor.retry_at = None;
-            actor.start_next_op(ctx);
-        });
-        self.set_deadline_timer(ctx);
-    }
-
     /// Commits the offsets that are acknowledged and not yet committed.
     pub(super) fn auto_commit(&mut self) -> Option<OpFuture> {
         let committing = self.member.auto_commit()?;
         Some(Box::pin(async move {
             let commit_result = committing.await;
             then(move |actor, ctx| {
-                actor.record_commit_result("auto", &commit_result);
+                actor.record_commit_result(CommitKind::Auto, &commit_result);
                 if commit_result.is_fenced {
                     actor.stop(EndReason::Fenced, ctx);
                 }
@@ -145,34 +116,25 @@ impl SessionActor {
     }
 
     /// Updates the session's state and the metrics with the result of a commit.
-    pub(super) fn record_commit_result(&mut self, kind: &str, commit_result: &CommitResult) {
-        self.member.note_commit(commit_result);
+    pub(super) fn record_commit_result(&mut self, kind: CommitKind, commit_result: &CommitResult) {
+        self.member.note_commit(kind, commit_result);
         self.report_commit(kind, commit_result);
     }
 
     /// Updates the metrics with the result of a commit.
-    pub(super) fn report_commit(&self, kind: &str, commit_result: &CommitResult) {
-        let outcome = if commit_result.is_fenced {
-            "fenced"
-        } else if commit_result.is_timed_out {
-            "unknown"
-        } else if commit_result.error.is_some() {
-            "failed"
-        } else if !commit_result.retriable.is_empty() {
-            "retried"
-        } else if commit_result.committed.is_empty() {
-            return;
-        } else {
-            self.env.accounts.breaker().note_answer();
-            "ok"
+    pub(super) fn report_commit(&self, kind: CommitKind, commit_result: &CommitResult) {
+        let outcome = match commit_result.outcome(false) {
+            CommitOutcome::Fenced => "fenced",
+            CommitOutcome::Unknown => "unknown",
+            CommitOutcome::Failed(_) => "failed",
+            CommitOutcome::Retriable => "retried",
+            CommitOutcome::Committed if commit_result.committed.is_empty() => return,
+            CommitOutcome::Committed => {
+                self.env.accounts.breaker().note_answer();
+                "ok"
+            }
         };
-        self.env
-            .metrics
-            .commits
-            .with_label_values(&[kind, outcome])
-            .inc();
-        if let Some(error) = commit_result.error.as_ref().filter(|_| kind != "client") {
-            tracing::warn!(parent: &self.span, %error, kind, "commit failed");
-        }
+        let commits = &self.env.metrics.commits;
+        commits.with_label_values(&[kind.as_str(), outcome]).inc();
     }
 }

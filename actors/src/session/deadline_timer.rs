@@ -3,13 +3,11 @@
 //! actix checks all timers of an actor each time the actor wakes. With one timer for each poll, a
 //! busy session would soon check thousands of timers whose polls were answered long ago.
 
-use std::collections::VecDeque;
-
 use actix::{AsyncContext, Context, SpawnHandle};
 use tokio::time::Instant;
 
 use super::actor::SessionActor;
-use super::client_op::ClientOp;
+use crate::Error;
 
 /// The timer, and the deadline for which it is set.
 pub(super) struct DeadlineTimer {
@@ -43,27 +41,29 @@ impl SessionActor {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let op_deadlines = self.client_ops.iter().filter_map(ClientOp::deadline);
-        let ready = self
-            .ready_waiters
-            .waiting
-            .iter()
-            .map(|waiter| waiter.deadline);
-        let deadlines = op_deadlines.chain(ready).map(|deadline| deadline.instant());
-        deadlines.chain(self.polls.next_timeout()).min()
+        let serving = self.phase.serving().ok();
+        let of_ops = serving.and_then(|serving| serving.ops.next_deadline());
+        let waiters = serving.iter().flat_map(|serving| &serving.ready_waiters);
+        waiters
+            .map(|waiter| waiter.deadline.instant())
+            .chain(of_ops)
+            .chain(self.polls.next_timeout())
+            .min()
+    }
+
+    /// The error for a client op whose deadline has passed.
+    pub(super) fn overdue_error(&self) -> Error {
+        match self.phase.serving() {
+            Ok(serving) => self.member.overdue_error(&serving.ops),
+            Err(refusal) => refusal,
+        }
     }
 
     fn fail_overdue_ops(&mut self) {
-        let overdue = |op: &ClientOp| {
-            op.deadline()
-                .is_some_and(|deadline| deadline.remaining().is_zero())
-        };
-        let (late, kept): (VecDeque<_>, VecDeque<_>) = std::mem::take(&mut self.client_ops)
-            .into_iter()
-            .partition(overdue);
-        self.client_ops = kept;
-        for op in late {
-            op.refuse(self.not_ready_error());
+        if let Ok(serving) = self.phase.serving_mut() {
+            for op in serving.ops.take_overdue() {
+                op.refuse(self.overdue_error());
+            }
         }
     }
 

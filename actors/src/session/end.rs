@@ -1,6 +1,5 @@
 //! These ops end a session: they make the final commit, and leave the consumer group.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,11 +9,11 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::actor::SessionActor;
-use super::client_op::{ClientOp, FinishReason, GroupMembershipOperation};
+use super::end_op::{EndOp, FinishReason, GroupMembershipOperation};
 use super::ops::{OpFuture, then};
 use super::phase::SessionPhase;
 use crate::blocking_pool::BlockingPool;
-use crate::group_member::{GroupConnection, REQUEST_TIMEOUT, leave_group};
+use crate::group_member::{CommitKind, GroupConnection, REQUEST_TIMEOUT, leave_group};
 use crate::{Deadline, Error};
 
 /// How often to check whether the Kafka consumer has replaced the previous owner's member.
@@ -27,14 +26,6 @@ impl SessionActor {
         self.count_joining();
         self.end_poll();
         self.polls.refuse_all(&Error::NotOnThisNode);
-        let (ends, others): (VecDeque<_>, VecDeque<_>) = std::mem::take(&mut self.client_ops)
-            .into_iter()
-            .partition(ClientOp::ends_session);
-        self.client_ops = ends;
-        for op in others {
-            op.refuse(Error::NotOnThisNode);
-        }
-        self.refuse_ready_waiters(&Error::NotOnThisNode);
     }
 
     /// Ends the session here before there is a next owner. Waiting requests are refused, so that
@@ -48,28 +39,48 @@ impl SessionActor {
         self.end_guard.set_fenced();
         self.refuse_all(&Error::NotOnThisNode);
         self.stop_serving();
-        let leave = ClientOp::Leave {
+        let leave = EndOp::Leave {
             membership_operation: GroupMembershipOperation::RemainInGroup,
             deadline,
             reply,
         };
-        self.enqueue_client_op(leave, ctx);
+        self.enqueue_end_op(leave, ctx);
+    }
+
+    /// Takes the first op that has nothing to wait for, if the session ends.
+    pub(super) fn next_end_op(&mut self) -> Option<EndOp> {
+        let awaits_ack = self.finish_awaits_ack();
+        let SessionPhase::Ending(ending) = &mut self.phase else {
+            return None;
+        };
+        let can_start = |op: &EndOp| !(awaits_ack && op.needs_delivery_ack());
+        ending.ops.remove(ending.ops.iter().position(can_start)?)
+    }
+
+    pub(super) fn start_end_op(&mut self, op: EndOp) -> OpFuture {
+        self.member.skip_gaps();
+        match op {
+            EndOp::Finish {
+                why,
+                deadline,
+                reply,
+            } => self.finish(why, deadline, reply),
+            EndOp::Leave {
+                membership_operation,
+                deadline,
+                reply,
+            } => self.leave(membership_operation, deadline, reply),
+        }
     }
 
     /// Makes the final auto-commit, if there is something to commit and the session still may.
-    pub(super) fn finish(
+    fn finish(
         &mut self,
         why: FinishReason,
         deadline: Deadline,
         reply: oneshot::Sender<()>,
     ) -> OpFuture {
-        let is_expired = matches!(
-            self.phase,
-            SessionPhase::Ending {
-                is_expired: true,
-                ..
-            }
-        );
+        let is_expired = matches!(&self.phase, SessionPhase::Ending(ending) if ending.is_expired);
         let uncommitted = match why {
             FinishReason::Deleted if !is_expired => self.member.final_auto_commit(),
             FinishReason::Deleted | FinishReason::NodeShutdown => self.member.pending_auto_commit(),
@@ -79,7 +90,7 @@ impl SessionActor {
         Box::pin(async move {
             let commit_result = committing.await;
             then(move |actor, _| {
-                actor.record_commit_result("auto", &commit_result);
+                actor.record_commit_result(CommitKind::Auto, &commit_result);
                 let _ = reply.send(());
             })
         })
@@ -91,7 +102,7 @@ impl SessionActor {
     /// replace that member before it can leave. A group that rebalances allows this only at the end
     /// of the rebalance. Until then, the op is queued again and again, so that the actor can poll
     /// the consumer in between.
-    pub(super) fn leave(
+    fn leave(
         &mut self,
         membership_operation: GroupMembershipOperation,
         deadline: Deadline,
@@ -102,12 +113,12 @@ impl SessionActor {
         if awaits_takeover && self.member.connection.is_some() && !deadline.remaining().is_zero() {
             return Box::pin(async move {
                 sleep(MEMBER_CHECK_INTERVAL).await;
-                let retry = ClientOp::Leave {
+                let retry = EndOp::Leave {
                     membership_operation,
                     deadline,
                     reply,
                 };
-                then(move |actor, ctx| actor.enqueue_client_op(retry, ctx))
+                then(move |actor, ctx| actor.enqueue_end_op(retry, ctx))
             });
         }
         let (connection, blocking) = (self.member.connection.clone(), self.env.blocking.clone());

@@ -19,17 +19,17 @@ use sluice_types::{Handover, OffsetAndMetadata, OverrideSource, PartitionMap, St
 use tokio::time::Instant;
 
 use super::actor::SessionActor;
-use super::client_op::ClientOp;
 use super::ops::{OpFuture, then};
+use super::phase::SessionPhase;
 use super::reply::SessionReply;
-use crate::group_member::{AssignmentStatus, CommitResult, GroupConnection};
+use crate::group_member::{AssignmentStatus, CommitKind, CommitResult, GroupConnection};
 use crate::{Deadline, EndReason, Error};
 
 /// Time that is reserved for the last steps: the commit, and reading the committed offsets.
 const COMMIT_RESERVE: Duration = Duration::from_secs(3);
 
 /// A handover that waits until it can begin.
-pub(crate) struct QueuedHandover {
+pub(super) struct QueuedHandover {
     /// Until when it waits for a rebalance and for the answer in flight.
     wait_until: Instant,
     deadline: Deadline,
@@ -37,6 +37,16 @@ pub(crate) struct QueuedHandover {
 }
 
 impl QueuedHandover {
+    pub(super) fn new(deadline: Deadline, reply: SessionReply<Option<Handover>>) -> Self {
+        let remaining = deadline.remaining();
+        let max_wait = remaining.saturating_sub(COMMIT_RESERVE).max(remaining / 2);
+        Self {
+            wait_until: Instant::now() + max_wait,
+            deadline,
+            reply,
+        }
+    }
+
     pub(super) fn refuse(self, error: Error) {
         drop(self.reply.send(Err(error)));
     }
@@ -55,29 +65,21 @@ impl SessionActor {
         ctx: &mut Context<Self>,
     ) {
         self.poll_kafka(ctx);
-        if !self.phase.begin_move() {
-            return drop(reply.send(Err(Error::HandoverInProgress)));
+        let handover = QueuedHandover::new(deadline, reply);
+        let wait_until = handover.wait_until;
+        if !self.phase.begin_move(handover) {
+            return;
         }
         self.send_gathered();
         self.end_poll();
         self.polls.refuse_all(&Error::HandoverInProgress);
-        for op in self.client_ops.drain(..) {
-            op.refuse(Error::HandoverInProgress);
-        }
-        self.refuse_ready_waiters(&Error::HandoverInProgress);
         self.member.pause_all();
-        let remaining = deadline.remaining();
-        let max_wait = remaining.saturating_sub(COMMIT_RESERVE).max(remaining / 2);
+        let max_wait = wait_until.saturating_duration_since(Instant::now());
         ctx.run_later(max_wait, |actor, ctx| {
             actor.start_next_op(ctx);
             actor.refuse_late_handover();
         });
-        let handover = QueuedHandover {
-            wait_until: Instant::now() + max_wait,
-            deadline,
-            reply,
-        };
-        self.enqueue_client_op(ClientOp::HandOver(handover), ctx);
+        self.start_next_op(ctx);
     }
 
     /// Serves requests again from the current positions, after a failed handover or move.
@@ -88,27 +90,29 @@ impl SessionActor {
         self.start_next_op(ctx);
     }
 
-    /// Whether the handover can begin: there is nothing to wait for, or the time for that is over.
-    /// An answer that is still in flight then counts as not delivered.
-    pub(super) fn may_hand_over(&self, handover: &QueuedHandover) -> bool {
-        let is_settled = self.member.status == AssignmentStatus::Assigned;
-        let is_quiet =
-            (is_settled || self.member.kafka_error.is_some()) && !self.awaits_delivery_ack();
-        is_quiet || handover.is_wait_over()
+    /// Takes the handover if it can begin: there is nothing to wait for, or the time for that is
+    /// over. An answer that is still in flight then counts as not delivered.
+    pub(super) fn next_handover(&mut self) -> Option<QueuedHandover> {
+        if !matches!(self.phase, SessionPhase::Moving { queued: Some(_) }) {
+            return None;
+        }
+        let awaits_group =
+            self.member.status != AssignmentStatus::Assigned && self.member.kafka_error.is_none();
+        let is_quiet = !self.awaits_delivery_ack() && !awaits_group;
+        self.phase
+            .take_handover_if(|handover| is_quiet || handover.is_wait_over())
     }
 
     /// Refuses a handover that has waited too long for another op.
     fn refuse_late_handover(&mut self) {
-        let is_late = |op: &ClientOp| matches!(op, ClientOp::HandOver(it) if it.is_wait_over());
-        if let Some(index) = self.client_ops.iter().position(is_late)
-            && let Some(op) = self.client_ops.remove(index)
-        {
-            op.refuse(Error::KafkaTimeout);
+        if let Some(handover) = self.phase.take_handover_if(QueuedHandover::is_wait_over) {
+            handover.refuse(Error::KafkaTimeout);
         }
     }
 
     /// Makes the final auto-commit, and replies with the session's positions.
     pub(super) fn hand_over(&mut self, handover: QueuedHandover) -> Option<OpFuture> {
+        self.member.skip_gaps();
         let QueuedHandover {
             deadline, reply, ..
         } = handover;
@@ -145,7 +149,7 @@ impl SessionActor {
         reply: SessionReply<Option<Handover>>,
         ctx: &mut Context<Self>,
     ) {
-        self.record_commit_result("auto", commit_result);
+        self.record_commit_result(CommitKind::Auto, commit_result);
         let is_broken = |connection: &GroupConnection| connection.consumer.fatal_error().is_some();
         if commit_result.is_fenced || self.member.connection.as_deref().is_some_and(is_broken) {
             let _ = reply.send(Err(Error::NotOnThisNode));

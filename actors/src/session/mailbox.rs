@@ -16,8 +16,7 @@ impl Handler<SessionRequest> for SessionActor {
         if request.is_client_gone() {
             return;
         }
-        let ends_session = request.ends_session();
-        if !ends_session && !self.check_lease(ctx) {
+        if !request.ends_session() && !self.check_lease(ctx) {
             return request.refuse(Error::NotOnThisNode);
         }
         if let Some(error) = self.phase.refusal_of(&request) {
@@ -42,10 +41,7 @@ impl Handler<SessionRequest> for SessionActor {
                     ResumeFrom::Committed => self.begin_rewind(None, ctx),
                     ResumeFrom::Cursor(cursor) => self.begin_rewind(Some(cursor), ctx),
                 }
-                self.ready_waiters
-                    .waiting
-                    .push(ReadyWaiter { deadline, reply });
-                self.answer_ready_waiters();
+                self.wait_until_ready(ReadyWaiter { deadline, reply });
                 self.set_deadline_timer(ctx);
             }
             SessionRequest::Poll {
@@ -57,14 +53,14 @@ impl Handler<SessionRequest> for SessionActor {
                 self.start_poll(poll, deadline, reply, ctx);
             }
             SessionRequest::Op(op) => {
-                if ends_session {
-                    self.stop_serving();
-                } else {
-                    self.idle_timer.reset();
-                    // Positions must move past offsets without records (transaction markers).
-                    self.poll_kafka(ctx);
-                }
+                self.idle_timer.reset();
+                // Positions must move past offsets without records (transaction markers).
+                self.poll_kafka(ctx);
                 self.enqueue_client_op(op, ctx);
+            }
+            SessionRequest::End(op) => {
+                self.stop_serving();
+                self.enqueue_end_op(op, ctx);
             }
             SessionRequest::Assignment { reply } => {
                 let _ = reply.send(Ok(self.assignment()));

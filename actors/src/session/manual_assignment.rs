@@ -12,9 +12,10 @@ use tokio::time::Instant;
 
 use super::actor::SessionActor;
 use super::environment::Environment;
-use super::ops::{OpCompletion, OpFuture, TimeoutAction, registry_outcome_unknown, then};
+use super::ops::{OpCompletion, OpFuture, registry_outcome_unknown, then};
 use super::rebalance::{assignment_source, connect};
 use super::reply::SessionReply;
+use super::running_op::TimeoutAction;
 use crate::group_member::{FoundStarts, GroupConnection, StartFinder, leave_group};
 use crate::session_registry::SessionRegistryError;
 use crate::{Assignment, Deadline, EndReason, Error, SessionMetadata};
@@ -53,7 +54,7 @@ impl SessionActor {
         let seek_seq = self.member.state.seek_seq();
         let metadata = self.member.metadata.clone();
         let finder = self.member.finder();
-        let timeout_action = self.timeout_action.clone();
+        let timeout_action = self.running_op.timeout_action_cell();
         Box::pin(async move {
             let identity = KafkaIdentity::shared(open_request.spec.kafka_user.clone());
             let checked = check_partitions_exist(&env, &partitions, &identity, deadline).await;

@@ -6,7 +6,7 @@
 //!      shared_polls.rs, poll.rs ◄──┤   │          │ handover, end, manual_assignment
 //!               │                  ▼   │          ▼
 //!               │            phase.rs  └── results ── group_member/: partitions, positions and
-//!               │            (what is accepted)       the Kafka consumer
+//!               │            (what may wait)          the Kafka consumer
 //!               ▼
 //!          answer.rs: the JSON body, written by record_json/
 //!               ├── schemas.rs: Avro schemas, fetched in the background
@@ -15,7 +15,8 @@
 //! ```
 //!
 //! Everything that reads or writes the group's offsets or the assignment is an *op*. Ops run one
-//! after another, rebalances before client requests. Polls run at the same time as ops.
+//! after another, rebalances before client requests. Polls wait in `poll_queue.rs`, and run at
+//! the same time as ops.
 
 mod ack;
 mod actor;
@@ -28,9 +29,11 @@ mod delivery;
 mod denied_access;
 mod end;
 mod end_guard;
+mod end_op;
 mod environment;
 mod handover;
 mod idle_timer;
+mod joining_count;
 mod lease;
 mod mailbox;
 mod manual_assignment;
@@ -47,6 +50,7 @@ mod recreated_topics;
 mod reply;
 mod requests;
 mod rewind;
+mod running_op;
 mod schemas;
 mod seek;
 mod shared_polls;
@@ -60,10 +64,11 @@ mod tests;
 pub use ack::AckId;
 pub(crate) use actor::SessionActor;
 pub use answer::{NO_PARTITIONS_HINT, NOTHING_TO_ACKNOWLEDGE};
-pub use client_op::GroupMembershipOperation;
-pub(crate) use client_op::{ClientOp, FinishReason};
+pub(crate) use client_op::ClientOp;
 pub use delivery::DeliveryAck;
 pub(crate) use end_guard::{EndGuard, OnEnd};
+pub use end_op::GroupMembershipOperation;
+pub(crate) use end_op::{EndOp, FinishReason};
 pub(crate) use environment::Environment;
 pub(crate) use reply::SessionReply;
 pub(crate) use requests::SessionRequest;

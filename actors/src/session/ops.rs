@@ -8,13 +8,14 @@
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use futures::future::{AbortHandle, LocalBoxFuture, abortable};
+use futures::future::{LocalBoxFuture, abortable};
 use sluice_types::Partitions;
 use tokio::time::Instant;
 
 use super::actor::SessionActor;
-use super::client_op::{ClientOp, FinishReason};
-use super::phase::SessionPhase;
+use super::client_op::ClientOp;
+use super::end_op::EndOp;
+use super::running_op::{OpSource, TimeoutAction};
 use crate::group_member::{MemberOp, MemberOpResult, QueuedMemberOp};
 use crate::{EndReason, Error, Positions};
 
@@ -45,46 +46,10 @@ pub(super) enum SessionOp {
     Rewind(Partitions),
 }
 
-/// What happens to the running op when a rebalance has waited for it too long. The op sets this
-/// value while it runs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum TimeoutAction {
-    /// The op is cancelled: it has changed nothing yet, or cancelling it does no harm.
-    #[default]
-    Abort,
-    /// The op writes to the registry, so the state there is unknown. The session is opened again,
-    /// and its new epoch invalidates a write that is still in flight.
-    Reopen,
-    /// The registry may already have what the op writes. The op runs to its end, which brings the
-    /// session into the same state.
-    Continue,
-}
-
-/// Who requires an op.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OpSource {
-    /// The Kafka group, or the session itself.
-    Kafka,
-    /// The node, or auto-commit. Such an op is cancelled like a client's when a rebalance has
-    /// waited for it too long.
-    Node,
-    Client,
-}
-
-/// The op that is running.
-pub(super) struct RunningOp {
-    id: u64,
-    pub(super) source: OpSource,
-    abort: AbortHandle,
-}
-
 impl SessionActor {
     /// Starts a rebalance that is queued. Limits the time of the op that is running.
     pub(super) fn start_rebalance(&mut self, ctx: &mut Context<Self>) {
-        if let Some(running) = &self.running_op
-            && running.source != OpSource::Kafka
-        {
-            let op_id = running.id;
+        if let Some((op_id, OpSource::Node | OpSource::Client)) = self.running_op.get() {
             ctx.run_later(OP_TIMEOUT, move |actor, ctx| {
                 actor.on_op_timeout(op_id, ctx)
             });
@@ -92,34 +57,57 @@ impl SessionActor {
         self.start_next_op(ctx);
     }
 
-    /// Queues a client op, unless it needs a broker and none can be reached. One that ends the
-    /// session also limits the time of the op that is running.
+    /// Queues a client op, unless it needs a broker and none can be reached.
     pub(super) fn enqueue_client_op(&mut self, op: ClientOp, ctx: &mut Context<Self>) {
         if op.needs_broker()
             && let Err(error) = self.env.accounts.breaker().check()
         {
             return op.refuse(error);
         }
-        if matches!(op, ClientOp::Finish { .. }) {
-            self.schedule_ack_timeout(ctx);
+        match self.phase.serving_mut() {
+            Ok(serving) => serving.ops.push(op),
+            Err(error) => return op.refuse(error),
         }
-        if let Some(running) = self.running_op.as_ref().filter(|_| op.ends_session()) {
-            let op_id = running.id;
-            ctx.run_later(OP_TIMEOUT, move |actor, ctx| actor.abort_op(op_id, ctx));
-        }
-        self.client_ops.push_back(op);
         self.start_next_op(ctx);
         self.set_deadline_timer(ctx);
     }
 
-    /// Starts the next op if none is running. Group ops go first.
+    /// Puts a failed op back at the front of the queue, and repeats it after a delay.
+    pub(super) fn retry_client_op(&mut self, op: ClientOp, ctx: &mut Context<Self>) {
+        match self.phase.serving_mut() {
+            Ok(serving) => start_next_op_at(serving.ops.retry(op), ctx),
+            Err(error) => return op.refuse(error),
+        }
+        self.set_deadline_timer(ctx);
+    }
+
+    /// Queues an op that ends the session. Limits the time of the op that is running.
+    pub(super) fn enqueue_end_op(&mut self, op: EndOp, ctx: &mut Context<Self>) {
+        if matches!(op, EndOp::Finish { .. }) {
+            self.schedule_ack_timeout(ctx);
+        }
+        if let Some((op_id, _)) = self.running_op.get() {
+            ctx.run_later(OP_TIMEOUT, move |actor, ctx| actor.abort_op(op_id, ctx));
+        }
+        self.phase.push_end_op(op);
+        self.start_next_op(ctx);
+    }
+
+    /// Starts the next op if none is running. Those of the group member go first.
     pub(super) fn start_next_op(&mut self, ctx: &mut Context<Self>) {
-        while self.running_op.is_none() && !self.revocation_awaits_ack() {
+        while self.running_op.get().is_none() && !self.revocation_awaits_ack() {
             let (future, source) = if let Some(op) = self.member.ops.pop() {
                 (self.start_member_op(op), OpSource::Kafka)
             } else if let Some(op) = self.next_client_op() {
-                let source = op.deadline().map_or(OpSource::Node, |_| OpSource::Client);
+                let source = match op.is_auto_commit() {
+                    true => OpSource::Node,
+                    false => OpSource::Client,
+                };
                 (self.start_client_op(op), source)
+            } else if let Some(handover) = self.next_handover() {
+                (self.hand_over(handover), OpSource::Node)
+            } else if let Some(op) = self.next_end_op() {
+                (Some(self.start_end_op(op)), OpSource::Node)
             } else {
                 return;
             };
@@ -129,24 +117,17 @@ impl SessionActor {
         }
     }
 
+    /// Takes the first client op that has nothing to wait for.
     fn next_client_op(&mut self) -> Option<ClientOp> {
-        self.client_ops.retain(|op| !op.is_client_gone());
-        if self.client_ops.is_empty() {
-            return None;
-        }
-        let is_settled = self.is_running() && self.retry_at.is_none();
-        let is_delivery_known = !self.awaits_delivery_ack();
-        let index = self.client_ops.iter().position(|op| match op {
-            ClientOp::HandOver(handover) => self.may_hand_over(handover),
-            ClientOp::Finish { why, .. } => {
-                *why != FinishReason::Deleted || !self.finish_awaits_ack()
-            }
-            op => {
-                (is_settled || !op.needs_partitions())
-                    && (is_delivery_known || !op.needs_delivery_ack())
-            }
-        })?;
-        self.client_ops.remove(index)
+        // The delivery wakes the session only if something asks for it, so this asks only for an op.
+        let has_ops = self.phase.serving().ok()?.ops.iter().next().is_some();
+        let is_delivery_known = !(has_ops && self.awaits_delivery_ack());
+        let is_assigned = self.member.is_assigned();
+        let ops = &mut self.phase.serving_mut().ok()?.ops;
+        ops.take_first(|op, awaits_retry| {
+            (!op.needs_partitions() || (is_assigned && !awaits_retry))
+                && (is_delivery_known || !op.needs_delivery_ack())
+        })
     }
 
     fn start_member_op(&mut self, op: QueuedMemberOp<SessionOp>) -> Option<OpFuture> {
@@ -181,7 +162,7 @@ impl SessionActor {
         }
         let effects = self.member.apply(result);
         if let Some((kind, commit_result)) = &effects.commit {
-            self.report_commit(kind, commit_result);
+            self.report_commit(*kind, commit_result);
         }
         if effects.recreated.is_some() {
             return self.stop(EndReason::TopicRecreated, ctx);
@@ -189,7 +170,7 @@ impl SessionActor {
         if let Some(refusal) = effects.refusal {
             self.on_start_commit_denied(refusal, ctx);
         }
-        if self.phase == SessionPhase::Serving {
+        if self.phase.is_serving() {
             self.member.resume_if_empty();
         }
         if has_new_bounds && self.member.state.out_of_range().is_some() {
@@ -227,17 +208,6 @@ impl SessionActor {
                 reply,
             } => Some(self.assign_manually(partitions, deadline, reply)),
             ClientOp::AutoCommit => self.auto_commit(),
-            ClientOp::HandOver(handover) => self.hand_over(handover),
-            ClientOp::Finish {
-                why,
-                deadline,
-                reply,
-            } => Some(self.finish(why, deadline, reply)),
-            ClientOp::Leave {
-                membership_operation,
-                deadline,
-                reply,
-            } => Some(self.leave(membership_operation, deadline, reply)),
         }
     }
 
@@ -259,63 +229,46 @@ impl SessionActor {
     }
 
     pub(super) fn run_op(&mut self, future: OpFuture, source: OpSource, ctx: &mut Context<Self>) {
-        self.last_op_id += 1;
-        let op_id = self.last_op_id;
-        self.timeout_action.set(TimeoutAction::Abort);
         let (future, abort) = abortable(future);
-        self.running_op = Some(RunningOp {
-            id: op_id,
-            source,
-            abort,
-        });
+        let op_id = self.running_op.start(source, abort);
         let ended = future.into_actor(self).map(move |ended, actor, ctx| {
-            if actor
-                .running_op
-                .as_ref()
-                .is_some_and(|running| running.id == op_id)
-            {
-                actor.running_op = None;
-            }
+            actor.running_op.take(op_id);
             if let Ok(complete) = ended {
                 complete(actor, ctx);
             }
             actor.poll_kafka(ctx);
             actor.start_next_op(ctx);
-            actor.schedule_retry(ctx);
+            if let Some(due) = actor.member.ops.next_retry() {
+                start_next_op_at(due, ctx);
+            }
         });
         ctx.spawn(ended);
     }
 
-    /// Starts the member's failed ops again when it is time.
-    fn schedule_retry(&mut self, ctx: &mut Context<Self>) {
-        if let Some(due) = self.member.ops.next_retry() {
-            let wait = due.saturating_duration_since(Instant::now());
-            ctx.run_later(wait, |actor, ctx| actor.start_next_op(ctx));
-        }
-    }
-
     /// Handles an op for which a rebalance has waited too long.
     fn on_op_timeout(&mut self, op_id: u64, ctx: &mut Context<Self>) {
-        let is_running = |running: &RunningOp| running.id == op_id;
-        if !self.running_op.as_ref().is_some_and(is_running) {
-            return;
-        }
-        match self.timeout_action.get() {
-            TimeoutAction::Abort => self.abort_op(op_id, ctx),
-            TimeoutAction::Reopen => self.stop(registry_outcome_unknown(), ctx),
-            TimeoutAction::Continue => {}
+        match self.running_op.timeout_action(op_id) {
+            Some(TimeoutAction::Abort) => self.abort_op(op_id, ctx),
+            Some(TimeoutAction::Reopen) => self.stop(registry_outcome_unknown(), ctx),
+            Some(TimeoutAction::Continue) | None => {}
         }
     }
 
     /// Cancels an op that others wait for. The client that requested it gets
     /// [`Error::OutcomeUnknown`].
     fn abort_op(&mut self, op_id: u64, ctx: &mut Context<Self>) {
-        if let Some(running) = self.running_op.take_if(|running| running.id == op_id) {
-            tracing::warn!(parent: &self.span, "an operation took too long and was cancelled");
-            running.abort.abort();
+        if let Some(handle) = self.running_op.take(op_id) {
+            tracing::warn!(parent: &self.span, "cancelled an operation that blocked a rebalance or the end of the session");
+            handle.abort();
             self.start_next_op(ctx);
         }
     }
+}
+
+/// Starts the next op at the time at which a failed one is repeated.
+fn start_next_op_at(due: Instant, ctx: &mut Context<SessionActor>) {
+    let wait = due.saturating_duration_since(Instant::now());
+    ctx.run_later(wait, |actor, ctx| actor.start_next_op(ctx));
 }
 
 /// Why a session ends when its state in the registry is unknown.

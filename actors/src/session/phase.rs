@@ -2,147 +2,269 @@
 //! All combinations are possible:
 //!
 //! ```text
-//!            │ Joining              │ Assigned         │ Rebalancing
-//!  ──────────┼──────────────────────┼──────────────────┼────────────────────────────────────────
-//!   Serving  │ polls and client ops │ they are served  │ they are served, except one-call polls
-//!            │ wait for partitions  │                  │
-//!   Moving   │ the handover waits   │ it begins        │ it waits
+//!            │ Joining              │ Assigned             │ Rebalancing
+//!  ──────────┼──────────────────────┼──────────────────────┼────────────────────────────────
+//!   Serving  │ client requests wait │ they are served      │ they are served, except the
+//!            │ for partitions (1)   │                      │ polls of the one-call API
+//!   Moving   │ the handover         │ it begins when no    │ it waits (2)
+//!     (3)    │ waits (2)            │ answer is in flight  │
 //!   Ending   │ client requests are refused, and rebalances are answered without partitions
+//!
+//!   (1) A manual assignment does not wait.
+//!   (2) For a limited time, and not if Kafka refuses the member.
+//!   (3) Client requests are refused, but the session can still be described.
 //! ```
 //!
 //! ```text
 //!   Serving ◄──► Moving ──► Ending          a session returns to Serving if its handover fails
 //!      └───────────────────►┘
 //! ```
+//!
+//! Each phase owns the requests that can wait in it, and refuses them when it ends. Polls are not among
+//! them: they wait in `poll_queue.rs`, because the current one is answered when a move or the end begins.
 
-use prometheus::IntGauge;
+use std::collections::VecDeque;
+
 use tokio::time::Instant;
 
+use super::client_op::ClientOp;
+use super::end_op::EndOp;
+use super::handover::QueuedHandover;
+use super::ready::ReadyWaiter;
 use super::requests::SessionRequest;
 use crate::Error;
+use crate::group_member::RequestQueue;
 
 /// Whether a session serves its client, moves to another node, or ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SessionPhase {
     /// It accepts all requests.
-    Serving,
+    Serving(ServingPhase),
     /// It is being handed over, and accepts client requests again only if that fails.
-    Moving,
-    /// It is being ended.
-    Ending {
-        /// When it began to end.
-        since: Instant,
-        /// Whether it ends because its client has sent no request for too long.
-        is_expired: bool,
+    Moving {
+        /// The handover, until it can begin.
+        queued: Option<QueuedHandover>,
     },
+    /// It is being ended.
+    Ending(EndingPhase),
+}
+
+/// The requests that wait while a session serves its client, besides polls.
+#[derive(Default)]
+pub(super) struct ServingPhase {
+    pub(super) ops: RequestQueue<ClientOp>,
+    /// The subscribe requests that wait for the session's partitions.
+    pub(super) ready_waiters: Vec<ReadyWaiter>,
+}
+
+/// The state of a session that is being ended.
+pub(super) struct EndingPhase {
+    /// When it began to end.
+    pub(super) since: Instant,
+    /// Whether it ends because its client has sent no request for too long.
+    pub(super) is_expired: bool,
+    pub(super) ops: VecDeque<EndOp>,
+}
+
+impl Default for SessionPhase {
+    fn default() -> Self {
+        Self::Serving(ServingPhase::default())
+    }
 }
 
 impl SessionPhase {
-    /// Begins to hand the session over. Returns false if that is not possible now.
-    pub(super) fn begin_move(&mut self) -> bool {
-        let can_move = *self == Self::Serving;
-        if can_move {
-            *self = Self::Moving;
+    /// Begins to hand the session over, and returns true. If that is not possible now, it refuses
+    /// the handover.
+    pub(super) fn begin_move(&mut self, handover: QueuedHandover) -> bool {
+        if !self.is_serving() {
+            handover.refuse(Error::HandoverInProgress);
+            return false;
         }
-        can_move
+        self.refuse_waiting(&Error::HandoverInProgress);
+        let queued = Some(handover);
+        *self = Self::Moving { queued };
+        true
+    }
+
+    /// Takes the handover that waits, if there is one and `is_due` is true for it.
+    pub(super) fn take_handover_if(
+        &mut self,
+        is_due: impl FnOnce(&QueuedHandover) -> bool,
+    ) -> Option<QueuedHandover> {
+        match self {
+            Self::Moving { queued } => queued.take_if(|handover| is_due(handover)),
+            Self::Serving(_) | Self::Ending(_) => None,
+        }
     }
 
     /// Serves the client again, unless the session ends.
     pub(super) fn cancel_move(&mut self) {
-        if *self == Self::Moving {
-            *self = Self::Serving;
+        if let Self::Moving { .. } = self {
+            self.refuse_waiting(&Error::KafkaTimeout);
+            *self = Self::default();
         }
     }
 
     /// Begins to end the session, if it does not end already.
     pub(super) fn end(&mut self, is_expired: bool) {
         if !self.is_ending() {
-            let since = Instant::now();
-            *self = Self::Ending { since, is_expired };
+            self.refuse_waiting(&Error::NotOnThisNode);
+            *self = Self::Ending(EndingPhase {
+                since: Instant::now(),
+                is_expired,
+                ops: VecDeque::new(),
+            });
         }
     }
 
-    pub(super) fn is_ending(self) -> bool {
-        matches!(self, Self::Ending { .. })
+    /// Queues an op that ends the session, and begins to end it.
+    pub(super) fn push_end_op(&mut self, op: EndOp) {
+        self.end(false);
+        if let Self::Ending(ending) = self {
+            ending.ops.push_back(op);
+        }
     }
 
-    /// Why the client's requests are refused in this phase.
-    pub(super) fn refusal(self) -> Option<Error> {
+    /// Refuses all requests that wait in this phase.
+    pub(super) fn refuse_waiting(&mut self, error: &Error) {
         match self {
-            Self::Serving => None,
-            Self::Moving => Some(Error::HandoverInProgress),
-            Self::Ending { .. } => Some(Error::NotOnThisNode),
+            Self::Serving(serving) => {
+                for op in serving.ops.take_all() {
+                    op.refuse(error.clone());
+                }
+                for waiter in serving.ready_waiters.drain(..) {
+                    let _ = waiter.reply.send(Err(error.clone()));
+                }
+            }
+            Self::Moving { queued } => {
+                if let Some(handover) = queued.take() {
+                    handover.refuse(error.clone());
+                }
+            }
+            Self::Ending(ending) => ending.ops.drain(..).for_each(EndOp::refuse),
         }
+    }
+
+    /// Returns the waiting requests of the client, or why the client is refused in this phase.
+    pub(super) fn serving(&self) -> Result<&ServingPhase, Error> {
+        match self {
+            Self::Serving(serving) => Ok(serving),
+            Self::Moving { .. } => Err(Error::HandoverInProgress),
+            Self::Ending(_) => Err(Error::NotOnThisNode),
+        }
+    }
+
+    /// Like [`serving`](Self::serving), to change the requests.
+    pub(super) fn serving_mut(&mut self) -> Result<&mut ServingPhase, Error> {
+        match self {
+            Self::Serving(serving) => Ok(serving),
+            Self::Moving { .. } => Err(Error::HandoverInProgress),
+            Self::Ending(_) => Err(Error::NotOnThisNode),
+        }
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        matches!(self, Self::Serving(_))
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        matches!(self, Self::Ending(_))
     }
 
     /// Why this request is refused in this phase. Some requests of the node are not.
-    pub(super) fn refusal_of(self, request: &SessionRequest) -> Option<Error> {
+    pub(super) fn refusal_of(&self, request: &SessionRequest) -> Option<Error> {
+        let is_moving = matches!(self, Self::Moving { .. });
         let is_accepted =
-            request.ends_session() || (self == Self::Moving && !request.is_refused_while_moving());
-        self.refusal().filter(|_| !is_accepted)
-    }
-}
-
-/// Counts a session in the gauge of joining sessions, as long as it waits for its partitions.
-pub(super) struct JoiningCount {
-    gauge: IntGauge,
-    is_counted: bool,
-}
-
-impl JoiningCount {
-    pub(super) fn new(gauge: IntGauge) -> Self {
-        Self {
-            gauge,
-            is_counted: false,
-        }
-    }
-
-    pub(super) fn set(&mut self, is_joining: bool) {
-        self.gauge
-            .add(i64::from(is_joining) - i64::from(self.is_counted));
-        self.is_counted = is_joining;
-    }
-}
-
-impl Drop for JoiningCount {
-    fn drop(&mut self) {
-        self.set(false);
+            request.ends_session() || (is_moving && !request.is_refused_while_moving());
+        self.serving().err().filter(|_| !is_accepted)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use sluice_types::Handover;
+    use tokio::sync::oneshot;
+
     use super::*;
+    use crate::session::end_op::FinishReason;
+    use crate::session::reply::SessionReply;
+    use crate::{Deadline, Positions, ReadySession};
+
+    type Answer<T> = oneshot::Receiver<Result<T, Error>>;
+
+    fn deadline() -> Deadline {
+        Deadline::after(Duration::from_secs(10))
+    }
+
+    fn handover() -> (QueuedHandover, Answer<Option<Handover>>) {
+        let (reply, answer) = SessionReply::new();
+        (QueuedHandover::new(deadline(), reply), answer)
+    }
+
+    /// Returns a phase in which an op and a subscribe wait.
+    fn busy_phase() -> (SessionPhase, Answer<Positions>, Answer<ReadySession>) {
+        let (mut serving, deadline) = (ServingPhase::default(), deadline());
+        let (reply, positions) = SessionReply::new();
+        serving.ops.push(ClientOp::Positions { deadline, reply });
+        let (reply, ready) = SessionReply::new();
+        serving.ready_waiters.push(ReadyWaiter { deadline, reply });
+        (SessionPhase::Serving(serving), positions, ready)
+    }
+
+    fn refusal<T>(answer: &mut Answer<T>) -> Option<Error> {
+        answer.try_recv().ok()?.err()
+    }
 
     #[test]
-    fn the_gauge_counts_joining_sessions() {
-        let gauge = IntGauge::new("joining", "Sessions that join").unwrap();
-        let mut count = JoiningCount::new(gauge.clone());
-        for (is_joining, total) in [(true, 1), (true, 1), (false, 0), (false, 0), (true, 1)] {
-            count.set(is_joining);
-            assert_eq!(gauge.get(), total);
-        }
-        drop(count);
-        assert_eq!(gauge.get(), 0);
+    fn a_move_refuses_the_client_until_it_is_cancelled() {
+        let (mut phase, mut positions, mut ready) = busy_phase();
+        let (first, mut first_answer) = handover();
+        assert!(phase.begin_move(first));
+        assert_eq!(refusal(&mut positions), Some(Error::HandoverInProgress));
+        assert_eq!(refusal(&mut ready), Some(Error::HandoverInProgress));
+        assert_eq!(phase.serving().err(), Some(Error::HandoverInProgress));
+
+        let (second, mut second_answer) = handover();
+        assert!(!phase.begin_move(second), "it is already moving");
+        assert_eq!(refusal(&mut second_answer), Some(Error::HandoverInProgress));
+        assert_eq!(refusal(&mut first_answer), None);
+
+        phase.cancel_move();
+        assert!(phase.is_serving());
+        assert_eq!(refusal(&mut first_answer), Some(Error::KafkaTimeout));
+    }
+
+    #[test]
+    fn an_end_refuses_what_waited_in_the_phase_before() {
+        let (mut phase, mut positions, mut ready) = busy_phase();
+        phase.end(false);
+        assert_eq!(refusal(&mut positions), Some(Error::NotOnThisNode));
+        assert_eq!(refusal(&mut ready), Some(Error::NotOnThisNode));
+
+        let (mut phase, (queued, mut answer)) = (SessionPhase::default(), handover());
+        phase.begin_move(queued);
+        phase.end(false);
+        assert_eq!(refusal(&mut answer), Some(Error::NotOnThisNode));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_phase_follows_only_those_before_it() {
-        let mut phase = SessionPhase::Serving;
-        assert_eq!(phase.refusal(), None);
-        assert!(phase.begin_move());
-        assert!(!phase.begin_move(), "it is already moving");
-        assert_eq!(phase.refusal(), Some(Error::HandoverInProgress));
-        phase.cancel_move();
-        assert_eq!(phase, SessionPhase::Serving);
-
+    async fn an_end_is_final_and_keeps_its_ops() {
+        let (mut phase, began) = (SessionPhase::default(), Instant::now());
         phase.end(true);
-        let expired = phase;
-        tokio::time::advance(std::time::Duration::from_secs(1)).await;
+        tokio::time::advance(Duration::from_secs(1)).await;
+        phase.push_end_op(EndOp::Finish {
+            why: FinishReason::Deleted,
+            deadline: deadline(),
+            reply: oneshot::channel().0,
+        });
         phase.end(false);
         phase.cancel_move();
-        assert!(!phase.begin_move());
-        assert_eq!(phase, expired, "an end is final");
-        assert_eq!(phase.refusal(), Some(Error::NotOnThisNode));
+        assert!(!phase.begin_move(handover().0));
+        let SessionPhase::Ending(ending) = phase else {
+            panic!("the session no longer ends");
+        };
+        assert_eq!((ending.since, ending.is_expired), (began, true));
+        assert_eq!(ending.ops.len(), 1);
     }
 }

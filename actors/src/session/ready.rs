@@ -12,37 +12,26 @@ pub(super) struct ReadyWaiter {
     pub(super) reply: SessionReply<ReadySession>,
 }
 
-/// The requests that wait for the session's partitions.
-#[derive(Default)]
-pub(super) struct ReadyWaiters {
-    pub(super) waiting: Vec<ReadyWaiter>,
-    /// Whether a client has already got the session's partitions.
-    was_ready: bool,
-}
-
 impl SessionActor {
-    /// The error for a request that has waited for the session's partitions until its deadline.
-    pub(super) fn not_ready_error(&self) -> Error {
-        match self.member.kafka_failure() {
-            Some(error) => error,
-            None if self.is_running() && self.retry_at.is_none() => Error::KafkaTimeout,
-            None => Error::Rebalancing,
+    /// Answers this request as soon as the session has its partitions.
+    pub(super) fn wait_until_ready(&mut self, waiter: ReadyWaiter) {
+        match self.phase.serving_mut() {
+            Ok(serving) => serving.ready_waiters.push(waiter),
+            Err(error) => drop(waiter.reply.send(Err(error))),
         }
-    }
-
-    pub(super) fn refuse_ready_waiters(&mut self, error: &Error) {
-        for waiter in self.ready_waiters.waiting.drain(..) {
-            let _ = waiter.reply.send(Err(error.clone()));
-        }
+        self.answer_ready_waiters();
     }
 
     /// Answers the requests that wait for the partitions, if these are assigned or cannot be, or if
     /// the deadline has passed.
     pub(super) fn answer_ready_waiters(&mut self) {
-        if self.ready_waiters.waiting.is_empty() {
-            return;
-        }
-        let never_committed: Partitions = match self.ready_waiters.was_ready {
+        let waiting = match self.phase.serving_mut() {
+            Ok(serving) if !serving.ready_waiters.is_empty() => {
+                std::mem::take(&mut serving.ready_waiters)
+            }
+            _ => return,
+        };
+        let never_committed: Partitions = match self.was_ready {
             true => Partitions::new(),
             false => self.member.never_committed(),
         };
@@ -55,8 +44,7 @@ impl SessionActor {
         // A new member may get its partitions only in the next rebalance, so the first subscribe
         // waits for that. If there are more members than partitions, it waits in vain.
         let has_none = self.member.state.partition_states().is_empty();
-        let may_have_none =
-            self.member.state.is_manual() || (self.ready_waiters.was_ready && self.is_steady());
+        let may_have_none = self.member.state.is_manual() || (self.was_ready && self.is_steady());
         let mut has_partitions = self.is_running() && (!has_none || may_have_none);
         // Until the start of a partition is committed, the next owner may choose another one.
         for partition in self
@@ -69,7 +57,8 @@ impl SessionActor {
             assignment.assignment.remove(&partition.topic_partition);
             has_partitions = false;
         }
-        for waiter in std::mem::take(&mut self.ready_waiters.waiting) {
+        let mut still_waiting = Vec::new();
+        for waiter in waiting {
             if waiter.reply.is_closed() {
                 continue;
             }
@@ -77,7 +66,7 @@ impl SessionActor {
                 Some(error) => Err(error.clone()),
                 None if has_partitions => Ok(self.ready_session(&assignment)),
                 None if !waiter.deadline.remaining().is_zero() => {
-                    self.ready_waiters.waiting.push(waiter);
+                    still_waiting.push(waiter);
                     continue;
                 }
                 None if self.member.brokers_down || self.member.connection.is_none() => Err(
@@ -85,8 +74,11 @@ impl SessionActor {
                 ),
                 None => Ok(self.ready_session(&assignment)),
             };
-            self.ready_waiters.was_ready |= answer.is_ok();
+            self.was_ready |= answer.is_ok();
             let _ = waiter.reply.send(answer);
+        }
+        if let Ok(serving) = self.phase.serving_mut() {
+            serving.ready_waiters = still_waiting;
         }
     }
 

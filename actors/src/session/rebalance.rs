@@ -86,29 +86,18 @@ impl SessionActor {
                 true => confirm_claim(&env, &claim).await,
                 false => Some(ClaimStatus::Owner(metadata)),
             };
-            let Some(status) = status else {
-                // The owner of the session may stay unknown for ever. Until it is known, the
-                // partitions go to other members.
-                if let Err(error) = connection.consumer.assign(&Offsets::new()) {
-                    tracing::debug!(%error, "cannot decline an assignment");
-                }
-                leave_group(&connection, false, Instant::now() + LEAVE_TIMEOUT).await;
-                return stop_session(EndReason::LeaseLost);
-            };
             let mut metadata = match status {
-                ClaimStatus::Owner(metadata) => SessionMetadata {
+                Some(ClaimStatus::Owner(metadata)) => SessionMetadata {
                     pending_handover,
                     ..metadata
                 },
-                ClaimStatus::Fenced => return stop_session(EndReason::Fenced),
-                ClaimStatus::Deleted => {
-                    // librdkafka leaves the group only after it has an answer to the assignment.
-                    if let Err(error) = connection.consumer.assign(&Offsets::new()) {
-                        tracing::debug!(%error, "cannot decline an assignment");
-                    }
-                    leave_group(&connection, false, Instant::now() + LEAVE_TIMEOUT).await;
-                    return stop_session(EndReason::Fenced);
+                Some(ClaimStatus::Fenced) => return stop_session(EndReason::Fenced),
+                Some(ClaimStatus::Deleted) => {
+                    return decline_and_leave(&connection, EndReason::Fenced).await;
                 }
+                // The owner of the session may stay unknown for ever. Until it is known, the
+                // partitions go to other members.
+                None => return decline_and_leave(&connection, EndReason::LeaseLost).await,
             };
             let mut id_changes = TopicIdChanges::default();
             if !is_fresh {
@@ -180,29 +169,40 @@ impl SessionActor {
         self.answer_ready_waiters();
     }
 
-    /// Fails the waiting requests, because Kafka refuses what the session needs to accept an
-    /// assignment. It is tried again, because an operator may correct the access rights.
+    /// Fails the waiting requests until the assignment can be accepted.
     fn retry_assignment(
         &mut self,
         partitions: Partitions,
-        refused: Error,
+        refusal: Error,
         ctx: &mut Context<Self>,
     ) {
-        self.member.kafka_error = Some(refused);
+        let again = SessionOp::Assign(partitions);
+        self.member.retry_assignment(again, refusal);
         self.fail_polls(ctx);
         self.answer_ready_waiters();
-        self.member.ops.retry_user(SessionOp::Assign(partitions));
     }
 
     /// Accepts no partitions, because the session ends. librdkafka waits for an answer
     /// nevertheless.
     pub(super) fn decline_assignment(&self) {
-        if let Some(connection) = &self.member.connection
-            && let Err(error) = connection.consumer.assign(&Offsets::new())
-        {
-            tracing::debug!(parent: &self.span, %error, "cannot decline an assignment");
+        if let Some(connection) = &self.member.connection {
+            self.span.in_scope(|| decline(connection));
         }
     }
+}
+
+fn decline(connection: &GroupConnection) {
+    if let Err(error) = connection.consumer.assign(&Offsets::new()) {
+        tracing::debug!(%error, "cannot decline an assignment");
+    }
+}
+
+/// Leaves the group and ends the session. librdkafka leaves the group only after it has an answer to
+/// the assignment.
+async fn decline_and_leave(connection: &Arc<GroupConnection>, why: EndReason) -> OpCompletion {
+    decline(connection);
+    leave_group(connection, false, Instant::now() + LEAVE_TIMEOUT).await;
+    stop_session(why)
 }
 
 /// Creates the Kafka consumer outside the async threads.

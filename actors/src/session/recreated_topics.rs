@@ -18,7 +18,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use sluice_types::{
     Claim, OverrideSource, PartitionMap, Partitions, StartOverride, TopicId, TopicName,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::actor::SessionActor;
 use super::environment::Environment;
@@ -126,13 +126,12 @@ impl SessionActor {
 
     /// Asks for topic ids through the session's own Kafka consumer, if it is time.
     fn request_topic_ids(&mut self, topics: Vec<TopicName>, ctx: &mut Context<Self>) {
-        let is_due = self
-            .last_topic_check
-            .is_none_or(|at| at.elapsed() >= OWN_CHECK_INTERVAL);
-        let Some(connection) = self.member.connection.clone().filter(|_| is_due) else {
+        let Some(connection) = self.member.connection.clone() else {
             return;
         };
-        self.last_topic_check = Some(Instant::now());
+        if !self.member.begin_topic_check(OWN_CHECK_INTERVAL) {
+            return;
+        }
         let request = self.member.fetch_topic_ids(&connection, topics);
         ctx.spawn(request.into_actor(self).map(|ids, actor, ctx| {
             if let Ok(ids) = ids
@@ -144,13 +143,8 @@ impl SessionActor {
     }
 
     fn check_topic_ids(&mut self, ids: &BTreeMap<TopicName, TopicId>, ctx: &mut Context<Self>) {
-        let known = &mut self.member.metadata.latest_partition_counts;
-        let id_changes = compare_topic_ids(ids, known);
-        if !id_changes.recreated.is_empty() {
+        if self.member.check_topic_ids(ids).is_some() {
             self.stop(EndReason::TopicRecreated, ctx);
-        } else if !id_changes.new_ids.is_empty() {
-            // The session was created before topic ids were recorded, or it is manually assigned.
-            known.extend(encode_topic_ids(&id_changes.new_ids));
         }
     }
 }

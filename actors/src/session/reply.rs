@@ -3,6 +3,7 @@
 use tokio::sync::oneshot;
 
 use crate::Error;
+use crate::group_member::after_lost_answer;
 
 /// Sends the answer to one request. If it is dropped by a panic, the caller gets
 /// [`Error::SessionFailed`] at once, because it could not find out the reason before the actor has
@@ -31,12 +32,9 @@ impl<T> SessionReply<T> {
 
     /// Sends the answer, or returns it as the error if the caller no longer waits.
     pub(crate) fn send(mut self, answer: Result<T, Error>) -> Result<(), Result<T, Error>> {
-        let answer = match answer {
-            Err(error) if self.maybe_applied && says_not_applied(&error) => {
-                let why = format!("kafka's answer was lost, and the next attempt failed: {error}");
-                Err(Error::OutcomeUnknown(why))
-            }
-            answer => answer,
+        let answer = match self.maybe_applied {
+            true => answer.map_err(after_lost_answer),
+            false => answer,
         };
         match self.sender.take() {
             Some(sender) => sender.send(answer),
@@ -58,17 +56,6 @@ impl<T> Drop for SessionReply<T> {
             let _ = sender.send(Err(Error::SessionFailed));
         }
     }
-}
-
-/// Whether an error means that nothing has changed.
-fn says_not_applied(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::NotAssigned(_)
-            | Error::KafkaUnavailable(_)
-            | Error::KafkaTimeout
-            | Error::Rebalancing
-    )
 }
 
 #[cfg(test)]

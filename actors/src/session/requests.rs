@@ -5,7 +5,9 @@ use sluice_types::Handover;
 use tokio::sync::oneshot;
 
 use super::client_op::ClientOp;
+use super::end_op::EndOp;
 use super::reply::SessionReply;
+use crate::group_member::QueuedRequest;
 use crate::{
     Assignment, Deadline, Error, PollAnswer, PollRequest, ReadySession, ResumeFrom, SessionSnapshot,
 };
@@ -23,6 +25,7 @@ pub(crate) enum SessionRequest {
         reply: SessionReply<PollAnswer>,
     },
     Op(ClientOp),
+    End(EndOp),
     Assignment {
         reply: SessionReply<Assignment>,
     },
@@ -55,11 +58,7 @@ impl Message for SessionRequest {
 
 impl SessionRequest {
     pub(super) fn ends_session(&self) -> bool {
-        match self {
-            Self::Op(op) => op.ends_session(),
-            Self::Abandon { .. } => true,
-            _ => false,
-        }
+        matches!(self, Self::End(_) | Self::Abandon { .. })
     }
 
     /// Whether the client no longer waits for the answer, so that the request must change nothing.
@@ -68,11 +67,11 @@ impl SessionRequest {
             Self::WaitUntilReady { reply, .. } => reply.is_closed(),
             // A poll that shares the session replaces no other, and may acknowledge an answer.
             Self::Poll { poll, reply, .. } => poll.shared.is_none() && reply.is_closed(),
-            Self::Op(op) => op.is_client_gone(),
+            Self::Op(op) => op.is_cancelled(),
             Self::Assignment { reply } => reply.is_closed(),
             Self::Snapshot { reply, .. } => reply.is_closed(),
             Self::HandOver { reply, .. } => reply.is_closed(),
-            Self::Abandon { .. } | Self::Resume | Self::Panic { .. } => false,
+            Self::End(_) | Self::Abandon { .. } | Self::Resume | Self::Panic { .. } => false,
         }
     }
 
@@ -84,6 +83,7 @@ impl SessionRequest {
             | Self::Op(_)
             | Self::Assignment { .. } => true,
             Self::HandOver { .. }
+            | Self::End(_)
             | Self::Abandon { .. }
             | Self::Resume
             | Self::Snapshot { .. }
@@ -97,6 +97,7 @@ impl SessionRequest {
             Self::Assignment { reply } => drop(reply.send(Err(error))),
             Self::Poll { reply, .. } => drop(reply.send(Err(error))),
             Self::Op(op) => op.refuse(error),
+            Self::End(op) => op.refuse(),
             Self::HandOver { reply, .. } => drop(reply.send(Err(error))),
             Self::Abandon { reply, .. } => drop(reply.send(false)),
             Self::Resume => {}

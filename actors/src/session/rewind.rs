@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::actor::SessionActor;
 use super::ops::{OpFuture, SessionOp, then};
-use crate::group_member::{Cursor, FoundStarts, MemberOp, REQUEST_TIMEOUT};
+use crate::group_member::{CommitKind, Cursor, FoundStarts, MemberOp, REQUEST_TIMEOUT};
 use crate::{EndReason, Error, SessionMetadata};
 
 /// A pending restart of reading.
@@ -75,7 +75,7 @@ impl SessionActor {
                 }
             };
             then(move |actor, ctx| {
-                actor.record_commit_result("auto", &commit_result);
+                actor.record_commit_result(CommitKind::Auto, &commit_result);
                 match found {
                     _ if commit_result.is_fenced => actor.stop(EndReason::Fenced, ctx),
                     Ok(found) => actor.apply_rewind(found, ctx),

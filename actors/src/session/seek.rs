@@ -13,8 +13,9 @@ use tokio::time::Instant;
 
 use super::actor::SessionActor;
 use super::environment::Environment;
-use super::ops::{OpCompletion, OpFuture, TimeoutAction, registry_outcome_unknown, then};
+use super::ops::{OpCompletion, OpFuture, registry_outcome_unknown, then};
 use super::reply::SessionReply;
+use super::running_op::TimeoutAction;
 use crate::group_member::{GroupConnection, REQUEST_TIMEOUT};
 use crate::kafka::require_all;
 use crate::session_registry::SessionRegistryError;
@@ -42,7 +43,7 @@ impl SessionActor {
         let env = self.env.clone();
         let claim = self.open_request.claim.clone();
         let seq = self.member.state.seek_seq().next();
-        let timeout_action = self.timeout_action.clone();
+        let timeout_action = self.running_op.timeout_action_cell();
         Some(Box::pin(async move {
             let start_overrides =
                 match prepare_seek(&env, &connection, targets, seq, deadline).await {

@@ -162,11 +162,11 @@ impl SessionActor {
     /// records can be committed. The client may have sent the poll and the delete to different
     /// nodes.
     pub(super) fn finish_awaits_ack(&self) -> bool {
-        let may_wait = match self.phase {
-            SessionPhase::Ending { since, is_expired } => {
-                !is_expired && since.elapsed() < DELIVERY_ACK_TIMEOUT
+        let may_wait = match &self.phase {
+            SessionPhase::Ending(ending) => {
+                !ending.is_expired && ending.since.elapsed() < DELIVERY_ACK_TIMEOUT
             }
-            SessionPhase::Serving | SessionPhase::Moving => false,
+            SessionPhase::Serving(_) | SessionPhase::Moving { .. } => false,
         };
         may_wait && self.open_request.spec.auto_commit && self.awaits_delivery_ack()
     }

@@ -8,8 +8,7 @@ use tokio::time::Instant;
 
 use super::actor::SessionActor;
 use super::client_op::ClientOp;
-use super::ops::OpSource;
-use super::phase::SessionPhase;
+use super::running_op::OpSource;
 use crate::{EndReason, SessionEnd};
 
 /// How often a session polls its Kafka consumer, whether or not a client polls.
@@ -66,7 +65,7 @@ impl SessionActor {
         let is_over = self.idle_timer.elapsed() >= self.open_request.spec.session_timeout;
         // If the node's event queue is full, the next tick tries again.
         if is_over
-            && self.phase == SessionPhase::Serving
+            && self.phase.is_serving()
             && let Ok(permit) = self.end_guard.events.try_reserve()
         {
             tracing::info!(parent: &self.span, "session expired");
@@ -89,19 +88,17 @@ impl SessionActor {
         polls.any(|waiting| !waiting.reply.is_closed())
             || self.member.state.has_answer_in_flight()
             || self.member.state.has_unacknowledged(Instant::now())
-            || !self.ready_waiters.waiting.is_empty()
-            || self.client_ops.iter().any(|op| op.deadline().is_some())
-            || self
-                .running_op
-                .as_ref()
-                .is_some_and(|op| op.source == OpSource::Client)
+            || self.phase.serving().is_ok_and(|serving| {
+                !serving.ready_waiters.is_empty()
+                    || serving.ops.iter().any(|op| !op.is_auto_commit())
+            })
+            || matches!(self.running_op.get(), Some((_, OpSource::Client)))
     }
 
     pub(super) fn queue_auto_commit(&mut self, ctx: &mut Context<Self>) {
-        let is_auto = |op: &ClientOp| matches!(op, ClientOp::AutoCommit);
-        if self.phase == SessionPhase::Serving
+        if let Ok(serving) = self.phase.serving()
             && self.member.is_auto_commit_due()
-            && !self.client_ops.iter().any(is_auto)
+            && !serving.ops.iter().any(ClientOp::is_auto_commit)
         {
             self.enqueue_client_op(ClientOp::AutoCommit, ctx);
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sluice_actors::Error;
+use sluice_tests::fault_proxy::Direction;
 use sluice_tests::{TestKafka, eventually, unique};
 use sluice_types::Offsets;
 
@@ -235,4 +236,33 @@ async fn a_fenced_consumer_returns_an_error() {
         [(0, 0), (0, 1), (0, 2)]
     );
     second.close().await.unwrap();
+}
+
+// INV-21
+#[tokio::test]
+async fn a_commit_whose_answer_was_lost_is_not_reported_as_failed() {
+    let kafka = TestKafka::builder().through_proxy().start().await;
+    let proxy = kafka.brokers()[0].proxy().expect("the broker has a proxy");
+    let (topic, group) = (topic(&kafka, 1).await, unique("group"));
+    produce(&kafka, &topic, 0, 0..3).await;
+    let consumer = group_consumer(&kafka, &topic, &group)
+        .bootstrap_servers(kafka.proxied_bootstrap())
+        .auto_commit(true)
+        .build();
+    let consumer = consumer.await.unwrap();
+    read(&consumer, 3).await;
+
+    proxy.stall(Direction::ToClient);
+    let cut_after_commit = async {
+        eventually(DEADLINE, "the broker has the commit", async || {
+            kafka.committed(&group, &topic).await.unwrap().get(&0) == Some(&3)
+        })
+        .await;
+        proxy.refuse_connections().await;
+    };
+    let (closed, ()) = tokio::join!(consumer.close(), cut_after_commit);
+    assert!(
+        matches!(closed, Err(Error::OutcomeUnknown(_))),
+        "{closed:?}"
+    );
 }

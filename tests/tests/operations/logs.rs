@@ -44,7 +44,7 @@ async fn every_line_is_an_object_in_the_agreed_form() {
     // Messages about a session contain its names.
     let assigned = lines(&node)
         .into_iter()
-        .find(|line| line["message"] == "assigned")
+        .find(|line| line["message"] == "partitions assigned")
         .expect("an assignment is logged");
     assert_eq!(assigned["span"]["consumer_id"], id);
     assert_eq!(assigned["span"]["group"], group);

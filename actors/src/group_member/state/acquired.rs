@@ -1,4 +1,4 @@
-//! Callers of the one-call API acquire records of a partition until they acknowledge them.
+//! Tracks the records that callers of the one-call API have received and not yet acknowledged.
 //! Meanwhile, other callers read the records after them.
 //!
 //! ```text

@@ -19,9 +19,9 @@ impl SubscriptionState {
         })
     }
 
-    /// What auto-commit has to commit at a delete: everything delivered, including the latest
-    /// answer.
-    pub(crate) fn uncommitted_at_delete(&self) -> Offsets {
+    /// Everything that is delivered and not committed, including the latest answer, which the client
+    /// has not acknowledged yet.
+    pub(crate) fn uncommitted_delivered(&self) -> Offsets {
         self.collect_offsets(|partition| {
             partition
                 .committable_offset()

@@ -1,5 +1,5 @@
-//! When another client subscribes the session, what was delivered to the previous one may be lost
-//! and is read again.
+//! Rewinds the positions when a client subscribes the session again. It may be a new process, so what
+//! was delivered before may be lost.
 
 use sluice_types::{Offsets, Partitions};
 

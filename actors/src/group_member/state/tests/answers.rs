@@ -76,5 +76,5 @@ fn asking_for_more_acknowledges_what_was_delivered() {
         state.uncommitted().is_empty(),
         "the latest answer is not acknowledged"
     );
-    assert_eq!(state.uncommitted_at_delete(), offsets(&[(0, 20)]));
+    assert_eq!(state.uncommitted_delivered(), offsets(&[(0, 20)]));
 }

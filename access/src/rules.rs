@@ -1,4 +1,4 @@
-//! Finds who sends a request, and what they may do.
+//! Authenticates a request, and finds the rights of its principal.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Defines why a Kafka client has no token.
+//! Defines the error of a Kafka client that cannot get an OAuth token.
 
 /// Why there is no token with which a Kafka client could log in (SASL mechanism `OAUTHBEARER`).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,4 +1,4 @@
-//! Has the crate `jsonwebtoken` check signatures with `ring`, which the program uses for TLS, too.
+//! Verifies the signatures of JWTs for the crate `jsonwebtoken`. It uses `ring`, as TLS does.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, Result, new_error};

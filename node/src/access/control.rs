@@ -13,7 +13,7 @@ use sluice_types::{Clock, IssuerName};
 use tokio::sync::watch;
 
 use super::credential::{InvalidCredential, find_secret};
-use super::peer::peer;
+use super::remote_end::remote_end;
 use super::tokens::TokenVerifier;
 use super::{Caller, IdentifiedSender};
 use crate::tls::ClientCertificate;
@@ -81,7 +81,7 @@ impl AccessControl {
         deadline: impl FnOnce() -> Deadline,
     ) -> Result<(Identity, CredentialKind), NotIdentified> {
         let mesh_client = rules.identify_mesh_client(
-            || peer(http),
+            || remote_end(http),
             |header| {
                 let values = http.headers().get_all(header);
                 values.map(HeaderValue::as_bytes).collect()

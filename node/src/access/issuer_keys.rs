@@ -193,7 +193,7 @@ fn log(issuer: &Issuer, before: &KeyState, fetched: &Result<KeySet, FetchError>)
     let (issuer, url) = (&issuer.name, &issuer.url);
     match fetched {
         Ok(_) if before.keys.is_none() || before.failures > 0 => {
-            tracing::info!(%issuer, %url, "the keys of the issuer are known");
+            tracing::info!(%issuer, %url, "fetched the signing keys of the issuer");
         }
         Err(error) if before.failures == 0 => {
             tracing::warn!(

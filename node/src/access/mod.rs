@@ -15,7 +15,7 @@
 //!   tokens.rs           checks a token, once: verified_tokens.rs remembers it
 //!     issuer_keys.rs    renews the keys of an issuer in the background
 //!     discovery.rs      fetches them
-//!   peer.rs             says whether a sidecar on this machine has sent the request
+//!   remote_end.rs       says whether a sidecar on this machine has sent the request
 //! ```
 //! `rules_file.rs` reads the access file again when it changes, and has `kafka_users.rs` read the
 //! credentials of its Kafka users. `limits.rs` limits what a principal sends in a second, with the
@@ -36,7 +36,7 @@ mod mode;
 mod mode_metric;
 mod needed_rights;
 mod node_count;
-mod peer;
+mod remote_end;
 mod rules_file;
 mod tokens;
 mod verified_tokens;

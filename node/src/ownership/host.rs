@@ -1,4 +1,5 @@
-//! Defines the operations on sessions that this module uses. In tests, a fake implements them.
+//! Defines the operations on local sessions that the ownership code needs. In tests, a fake implements
+//! them.
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -274,7 +274,7 @@ impl LeaderLoop {
                 ProposalResult::NotLeader(_)
                 | ProposalResult::NoQuorum
                 | ProposalResult::OutcomeUnknown => {
-                    tracing::warn!(?result, "proposal not applied");
+                    tracing::warn!(?result, "a command of the leader was not confirmed");
                     self.counters.proposals_failed.inc();
                     all_applied = false;
                 }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
     /// No connection was made, so the other member has received nothing.
-    #[error("not reached: {0}")]
+    #[error("cannot reach the raft member: {0}")]
     NotReached(String),
     /// The other member may have received the frame, which may have taken effect.
     #[error("no answer: {0}")]

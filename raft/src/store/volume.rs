@@ -53,7 +53,7 @@ pub enum VolumeError {
     },
     /// The snapshot is corrupt or missing, and the log does not start at the first entry. The data
     /// of the volume is lost. If the directory is emptied, the node can join again as a new member.
-    #[error("{}: {reason}, and the log does not start at the first entry", path.display())]
+    #[error("{}: {reason}, and the log does not start at the first entry; empty the data directory to join as a new member", path.display())]
     SnapshotLost {
         /// The snapshot file.
         path: PathBuf,

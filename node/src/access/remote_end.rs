@@ -10,7 +10,7 @@ use sluice_access::RemoteEnd;
 const ANY_PORT: u16 = 9;
 
 /// Returns the other end of the connection of a request.
-pub(super) fn peer(http: &Request) -> RemoteEnd {
+pub(super) fn remote_end(http: &Request) -> RemoteEnd {
     let address = http.peer_addr().map(|address| address.ip().to_canonical());
     let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     RemoteEnd {

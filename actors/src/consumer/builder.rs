@@ -21,6 +21,9 @@ use crate::{Config, Deadline, Error};
 
 /// How long Kafka may take to describe the topics.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `build` waits for the ids of the topics. Then it continues without them, because the
+/// embedded broker never returns any.
+const FIRST_IDS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `build` waits for the group to assign partitions.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it may take to close a `KafkaConsumer`. After that, its thread is abandoned.
@@ -171,14 +174,15 @@ impl ConsumerBuilder {
         let settings = self.settings()?;
         let config = self.config();
         let (blocking, closer) = shared_threads()?;
-        let counts = {
+        let (counts, ids) = {
             let (config, topics) = (config.clone(), settings.topics.clone());
             let closer = closer.clone();
             let describe = move || {
                 let breaker = Arc::new(CircuitBreaker::new()?);
                 let cluster = KafkaCluster::new(&config, &AccountLogin::default(), breaker, closer);
                 let cluster = cluster.map_err(to_setting_error)?;
-                cluster.describe_topics(&topics, Deadline::after(DESCRIBE_TIMEOUT))
+                let counts = cluster.describe_topics(&topics, Deadline::after(DESCRIBE_TIMEOUT))?;
+                Ok::<_, Error>((counts, cluster.topic_ids(&topics, FIRST_IDS_TIMEOUT)))
             };
             blocking.run(describe).await??
         };
@@ -211,7 +215,7 @@ impl ConsumerBuilder {
         let creation_stamp = CreationStamp::random();
         let connection = Arc::new(GroupConnection::new(handle, None, creation_stamp, None));
         let all = all_partitions(&counts);
-        let worker = Worker::new(
+        let mut worker = Worker::new(
             settings,
             creation_stamp,
             blocking,
@@ -220,6 +224,9 @@ impl ConsumerBuilder {
             counts,
             connect,
         );
+        // The ids are recorded before the first record is read. Otherwise, a topic that is created
+        // again before the first check would be read from the old position.
+        worker.check_topic_ids(ids);
         Consumer::start(worker, all, JOIN_TIMEOUT).await
     }
 

@@ -57,16 +57,20 @@ impl Worker {
         &mut self,
         counts: Result<BTreeMap<TopicName, i32>, Error>,
     ) {
-        let all = match counts {
-            Ok(counts) => all_partitions(&counts),
-            Err(error) => return tracing::debug!(%error, "cannot check for new partitions"),
-        };
+        let counts = counts.unwrap_or_else(|error| {
+            tracing::debug!(%error, "cannot check for new partitions");
+            BTreeMap::new()
+        });
+        let all = all_partitions(&counts);
         let new: Partitions = all
             .iter()
             .filter(|topic_partition| !self.member.state.has_partition(topic_partition))
             .collect();
         if !new.is_empty() {
             self.member.ops.push_user(ConsumerOp::Assign(new));
+        } else if !self.member.is_assigned() {
+            // The regular search begins only after the first assignment.
+            self.member.ops.retry_user(ConsumerOp::CountPartitions);
         }
     }
 

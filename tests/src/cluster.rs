@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::checker::Disruption;
 use crate::cluster_builder::{REGISTRY_DIR, TestClusterBuilder, node_name};
-use crate::load::ReservedNodes;
+use crate::load::Reservation;
 use crate::node_process::json_lines;
 use crate::ports::ReservedPort;
 use crate::{ApiClient, EntryNodes, TestNetwork, TestNode, eventually};
@@ -39,7 +39,7 @@ pub struct TestCluster {
     started_at: Instant,
     disruptions: Mutex<Vec<Disruption>>,
     _ports: Vec<ReservedPort>,
-    _room: ReservedNodes,
+    _room: Reservation,
 }
 
 impl TestCluster {
@@ -52,7 +52,7 @@ impl TestCluster {
         nodes: Vec<TestNode>,
         network: TestNetwork,
         ports: Vec<ReservedPort>,
-        room: ReservedNodes,
+        room: Reservation,
     ) -> Self {
         Self {
             entry_nodes: EntryNodes::new(nodes.iter().map(TestNode::client).collect()),

@@ -92,7 +92,7 @@ impl TestClusterBuilder {
     }
 
     async fn try_start(self) -> Result<TestCluster, Error> {
-        let room = load::reserve(self.nodes).await;
+        let room = load::reserve_nodes(self.nodes).await;
         let ports = (0..self.nodes * 2).map(|_| ReservedPort::reserve());
         let ports: Vec<ReservedPort> = ports.collect::<Result<_, _>>()?;
         let (internal, http) = ports.split_at(self.nodes);

@@ -77,6 +77,7 @@ impl TestNode {
     /// If the node or Kafka cannot be started.
     pub async fn shared() -> &'static Self {
         static SHARED: OnceCell<TestNode> = OnceCell::const_new();
+        crate::load::admit_test().await;
         let started = SHARED.get_or_init(async || {
             let kafka = TestKafka::shared().await;
             Self::builder().kafka(kafka).start().await
@@ -93,6 +94,7 @@ impl TestNode {
     /// If the node or Kafka cannot be started.
     pub async fn shared_with_tls() -> &'static Self {
         static SHARED: OnceCell<(TestNode, PortFiles)> = OnceCell::const_new();
+        crate::load::admit_test().await;
         let started = SHARED.get_or_init(async || {
             let kafka = TestKafka::shared().await;
             let files = PortFiles::create(&TestCa::new());

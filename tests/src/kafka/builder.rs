@@ -14,7 +14,7 @@ use super::settings::{Listeners, ProxiedListener, SharedSettings};
 use super::{class_archive, pool, settings};
 use crate::fault_proxy::FaultProxy;
 use crate::ports::ReservedPort;
-use crate::{Error, TestTokenIssuer};
+use crate::{Error, TestTokenIssuer, load};
 
 /// How many Kafka clusters start at the same time. Each needs a processor for several seconds.
 static STARTING: Semaphore = Semaphore::const_new(2);
@@ -110,6 +110,7 @@ impl TestKafkaBuilder {
     /// # Errors
     /// If Java or Maven is missing, if a port is in use, or if a broker does not start.
     pub async fn try_start(self) -> Result<TestKafka, Error> {
+        load::admit_test().await;
         let reused = pool::take(&self);
         pool::end_unused();
         if let Some(brokers) = reused {

@@ -17,7 +17,7 @@ use super::broker::Broker;
 use super::builder::{TestKafkaBuilder, run_blocking};
 use super::pool;
 use super::settings::USERS;
-use crate::{Error, wait};
+use crate::{Error, load, wait};
 
 /// The timeout for a request of the harness to Kafka.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,6 +64,7 @@ impl TestKafka {
     pub async fn shared() -> &'static Self {
         static SHARED: OnceCell<TestKafka> = OnceCell::const_new();
         // Nearly every test comes here.
+        load::admit_test().await;
         pool::end_unused();
         let started = SHARED
             .get_or_try_init(async || match env::var("SLUICE_TEST_KAFKA") {

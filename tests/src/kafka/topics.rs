@@ -13,7 +13,12 @@ use rdkafka::types::RDKafkaErrorCode;
 
 use super::broker::Broker;
 use super::kafka::{REQUEST_TIMEOUT, TestKafka, query};
+use super::raw_request::{RawRequest, put_string};
 use crate::{Error, wait};
+
+/// API key and version of `DescribeConfigs`.
+const DESCRIBE_CONFIGS_V1: [i16; 2] = [32, 1];
+const RESOURCE_TYPE_TOPIC: u8 = 2;
 
 impl TestKafka {
     /// Creates a topic with the default replication factor and waits until all partitions can be
@@ -182,6 +187,7 @@ impl TestKafka {
                 .map(|at| self.partitions_seen_by(at, topic));
             let counts = try_join_all(counts).await;
             counts.is_ok_and(|seen| seen.into_iter().all(|n| n >= partitions))
+                && (addresses.len() == 1 || is_known_to_all(&addresses, topic).await)
         };
         let known = wait::wait_for(REQUEST_TIMEOUT, is_known).await;
         known.ok_or(Error::Timeout {
@@ -189,6 +195,25 @@ impl TestKafka {
             deadline: REQUEST_TIMEOUT,
         })
     }
+}
+
+/// Whether each of these brokers knows the topic. librdkafka cannot tell, because it chooses the broker
+/// for a metadata request itself. A broker answers `DescribeConfigs` from its own metadata.
+async fn is_known_to_all(addresses: &[String], topic: &str) -> bool {
+    let mut body = 1i32.to_be_bytes().to_vec(); // resources
+    body.push(RESOURCE_TYPE_TOPIC);
+    put_string(&mut body, topic);
+    body.extend((-1i32).to_be_bytes()); // all keys
+    body.push(0); // no synonyms
+    let request = RawRequest {
+        what: format!("describe {topic}"),
+        api: DESCRIBE_CONFIGS_V1,
+        body,
+        // After the throttle time and the number of results.
+        error_code_at: 4 + 4,
+    };
+    let answers = addresses.iter().map(|address| request.send_to(address));
+    try_join_all(answers).await.is_ok()
 }
 
 pub(crate) fn admin_options() -> AdminOptions {

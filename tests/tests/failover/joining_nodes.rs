@@ -37,6 +37,15 @@ async fn rebalanced_sessions(cluster: &TestCluster) -> u64 {
     all
 }
 
+/// Waits until the nodes have counted this many. A node counts a session only after it has moved.
+async fn wait_for_rebalanced(cluster: &TestCluster, least: u64) {
+    eventually(DEADLINE, "the moves are counted", async || {
+        let counted = rebalanced_sessions(cluster).await;
+        (counted >= least).then_some(()).ok_or(counted)
+    })
+    .await;
+}
+
 // INV-54
 #[tokio::test]
 async fn a_fourth_node_is_given_its_share_and_nobody_notices() {
@@ -51,7 +60,7 @@ async fn a_fourth_node_is_given_its_share_and_nobody_notices() {
     cluster.restart(3).await;
     wait_until_all_own(&cluster, &traffic, 4, 2).await;
     wait_for_voters(&cluster, 4).await;
-    assert!(rebalanced_sessions(&cluster).await >= before + 2);
+    wait_for_rebalanced(&cluster, before + 2).await;
     traffic.wait_for_polls(3).await;
     traffic.wait_for_new_records().await;
     assert!(
@@ -78,7 +87,7 @@ async fn a_node_that_comes_back_is_given_its_share_and_nobody_notices() {
     let before = rebalanced_sessions(&cluster).await;
     cluster.restart(away).await;
     wait_until_all_own(&cluster, &traffic, 3, 3).await;
-    assert!(rebalanced_sessions(&cluster).await >= before + 3);
+    wait_for_rebalanced(&cluster, before + 3).await;
     traffic.wait_for_polls(3).await;
     traffic.wait_for_new_records().await;
     assert!(

@@ -1,4 +1,4 @@
-//! A bucket measures how much of a limit per second a principal has used.
+//! A leaky bucket measures how much of its rate limit a principal has used.
 //!
 //! ```text
 //!   used
@@ -89,7 +89,8 @@ impl Bucket {
         self.add(amount);
     }
 
-    /// Returns when everything will be paid back. From then on, the bucket is like a new one.
+    /// Returns the time at which the bucket will be empty. From then on, the bucket is like a new
+    /// one.
     pub fn empty_at(&self, share: NodeShare) -> Duration {
         self.updated_at.saturating_add(share.time_for(self.used))
     }

@@ -1,8 +1,8 @@
-//! Defines how principals can show who they are.
+//! Defines the kinds of credentials with which a request is authenticated.
 
 use serde::{Deserialize, Serialize};
 
-/// How the sender of a request has shown who it is.
+/// The kind of credential with which a request was authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CredentialKind {

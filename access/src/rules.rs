@@ -84,13 +84,13 @@ impl Rules {
         self.kafka_users.iter()
     }
 
-    /// Returns who has an API key, if the key is valid now.
+    /// Returns the principal of an API key, if the key is valid now.
     pub fn identify_key(&self, key: &str, now: Timestamp) -> Option<Identity> {
         self.identify_key_hash(&KeyHash::of(key), now)
     }
 
-    /// Returns who has the API key with this hash, if the key is valid now. Only hashes are
-    /// compared. How long that takes may say something about a hash, but not about its key.
+    /// Returns the principal of the API key with this hash, if the key is valid now. Only hashes
+    /// are compared. How long that takes may say something about a hash, but not about its key.
     pub fn identify_key_hash(&self, hash: &KeyHash, now: Timestamp) -> Option<Identity> {
         let entry = self.keys.get(hash)?;
         let is_valid = entry.end.is_none_or(|end| now < end);
@@ -113,8 +113,8 @@ impl Rules {
         issuer.ok_or(InvalidToken::UnknownIssuer(url))
     }
 
-    /// Returns who sends a token of this issuer, and until when it is valid. Of the roles in the
-    /// token, only those count that the file defines.
+    /// Returns the principal of a token from this issuer, and until when the token is valid. Of the
+    /// roles in the token, only those count that the file defines.
     ///
     /// # Errors
     /// Why the token is not valid now.
@@ -130,8 +130,8 @@ impl Rules {
         Ok((self.identify(principal), end))
     }
 
-    /// Returns who has the client certificate of a connection. `None` if none of its names belongs
-    /// to a principal.
+    /// Returns the principal of a connection's client certificate. `None` if none of its names
+    /// belongs to a principal.
     pub fn identify_certificate(&self, names: &CertificateNames) -> Option<Identity> {
         let rules = self
             .certificates
@@ -140,8 +140,8 @@ impl Rules {
         Some(self.identify_name(find_principal(rules, names)?))
     }
 
-    /// Returns whom the sidecar of a service mesh names in its header. `None` if it names no
-    /// principal. `values` returns all values of a header, `remote_end` who has sent them.
+    /// Returns the principal that the sidecar of a service mesh names in its header. `None` if it
+    /// names no principal. `values` returns all values of a header, `remote_end` who has sent them.
     ///
     /// # Errors
     /// If somebody else sends such a header, or if it cannot be read.
@@ -183,7 +183,7 @@ impl Rules {
         Ok(found.map(|name| self.identify_name(name)))
     }
 
-    /// Returns who sends requests without a credential. `None` if they are refused.
+    /// Returns the principal of requests without a credential. `None` if they are refused.
     pub fn anonymous(&self) -> Option<Identity> {
         let name = PrincipalName::anonymous();
         let is_allowed = self.principals.contains_key(&name);

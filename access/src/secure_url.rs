@@ -5,8 +5,7 @@ use std::str::FromStr;
 
 use url::{Host, Url};
 
-/// A URL whose answers nobody on the way can change: one with `https`, or one with `http` of this
-/// machine.
+/// A URL that is safe from tampering in transit: `https`, or `http` to this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecureUrl(String);
 

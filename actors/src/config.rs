@@ -16,8 +16,8 @@ pub struct Config {
     pub consumer_properties: BTreeMap<String, String>,
     /// The maximum number of sessions on this node.
     pub max_sessions: usize,
-    /// For how many Kafka users, and principals with Kafka clients of their own, there can be clients at
-    /// the same time. Principals can have half of these places. The clients of the node itself and of
+    /// The maximum number of Kafka users and principals that have Kafka clients of their own at the
+    /// same time. Principals can have half of these places. The clients of the node itself and of
     /// sessions do not count.
     pub max_kafka_accounts: usize,
     /// The maximum number of bytes in answers that are being sent. The less of it is free, the

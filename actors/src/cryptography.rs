@@ -1,4 +1,4 @@
-//! Chooses the cryptography of all TLS connections.
+//! Chooses the crypto provider for all TLS connections.
 
 use std::sync::Arc;
 

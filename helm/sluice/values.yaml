@@ -87,7 +87,7 @@ cluster:
 
 # Access control: who may read and write what (docs/security.md). Set at most one of the first three.
 # Without them, everybody who reaches a node can do everything. A change of the rules restarts no node:
-# Kubernetes needs about a minute to show the nodes a changed file.
+# Kubernetes updates the file in the pods within about a minute.
 access:
   # The text of the access file. It contains hashes of API keys, but never the keys.
   rules: ""
@@ -214,7 +214,7 @@ networkPolicy:
   enabled: true
   # Who may connect to the client port: a list of NetworkPolicyPeer objects. Empty: everyone.
   clients: []
-  # Who may connect to the admin port.
+  # Who may connect to the admin port. Empty: nobody.
   monitoring:
     - namespaceSelector:
         matchLabels:

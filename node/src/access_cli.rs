@@ -49,7 +49,7 @@ pub(crate) enum AccessCommand {
         /// The access file
         file: PathBuf,
     },
-    /// Explains whether a principal may do something: by which line, or what is missing
+    /// Explains whether a principal may do something: which line allows it, or what is missing
     Explain(ExplainArgs),
 }
 
@@ -63,13 +63,13 @@ pub(crate) struct ExplainArgs {
     /// The access file
     file: PathBuf,
     /// What the principal wants to do: read TOPIC, write TOPIC, group GROUP, or admin with metrics,
-    /// read or write. Several can follow each other
+    /// read or write. You can list several
     #[arg(required = true, value_name = "RIGHT NAME")]
     rights: Vec<String>,
     /// The name of the principal
     #[arg(long, value_name = "NAME")]
     principal: PrincipalName,
-    /// A role that the credential itself names, as a token can. Can be repeated
+    /// A role from the credential itself, such as a claim of a token. Can be repeated
     #[arg(long = "role", value_name = "ROLE")]
     roles: Vec<RoleName>,
 }

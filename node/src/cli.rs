@@ -37,7 +37,7 @@ enum CliCommand {
     Status(status::Args),
     /// Creates a new cluster from one node, after a majority was lost
     Recover(recover::Args),
-    /// Copies the sessions of a stopped cluster into a new one
+    /// Copies the sessions and queues of a stopped cluster into a new one
     #[command(subcommand)]
     Registry(registry::RegistryCommand),
     /// Checks or explains the configuration

@@ -17,7 +17,8 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// Follows the status of this process in its cluster. `clock` is the clock of its leases.
+    /// Creates an identity that follows the status of this process in its cluster. `clock` is the
+    /// clock of its leases.
     pub fn new(status: watch::Receiver<NodeStatus>, clock: Arc<dyn MonotonicClock>) -> Self {
         Self { status, clock }
     }

@@ -1,5 +1,5 @@
-//! Creates and parses the ids of what only one process of a node has: asynchronous requests, and
-//! messages of queues.
+//! Creates and parses the ids of asynchronous requests and of queue messages, which exist in only
+//! one process of a node.
 
 use sluice_types::{GroupId, Incarnation, NodeId, Timestamp};
 

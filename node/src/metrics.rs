@@ -1,4 +1,4 @@
-//! Counts the requests of the HTTP API, and reports whether Kafka is reached, for Prometheus.
+//! Counts the requests of the HTTP API, and reports whether Kafka is reachable, for Prometheus.
 
 use std::cell::OnceCell;
 use std::time::Duration;
@@ -38,7 +38,7 @@ const FORWARD_OUTCOMES: [&str; 7] = [
     "refused",
 ];
 
-/// Registers the metric that shows whether Kafka is reached. It is 0 until the first check.
+/// Registers the metric that shows whether Kafka is reachable. It is 0 until the first check.
 pub(crate) fn register_kafka_reached(registry: &Registry) -> Result<IntGauge, Error> {
     let reached = IntGauge::new(
         "sluice_kafka_reached",

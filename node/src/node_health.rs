@@ -39,7 +39,7 @@ const UNREACHABLE_HINT: &str = "check that these are the brokers (--kafka, \
 /// The state of this node: whether it reaches Kafka, its sessions, and sessions with waiting
 /// requests.
 pub(crate) struct NodeHealth {
-    /// 1 if Kafka is reached, otherwise 0.
+    /// 1 if Kafka is reachable, otherwise 0.
     reaches_kafka: IntGauge,
     /// When the result of a check was last logged. `None` before the first check.
     logged_at: Mutex<Option<Instant>>,
@@ -48,7 +48,7 @@ pub(crate) struct NodeHealth {
 }
 
 impl NodeHealth {
-    /// Registers the metric that shows whether Kafka is reached.
+    /// Registers the metric that shows whether Kafka is reachable.
     pub(crate) fn register(registry: &Registry) -> prometheus::Result<Self> {
         Ok(Self {
             reaches_kafka: metrics::register_kafka_reached(registry)?,
@@ -97,7 +97,7 @@ impl NodeHealth {
         *logged_at = Some(Instant::now());
         drop(logged_at);
         match result {
-            Ok(()) => tracing::info!("kafka is reached"),
+            Ok(()) => tracing::info!("kafka is reachable"),
             Err(error) => {
                 let cause = match error {
                     Error::KafkaUnavailable(why) | Error::AccessDenied(why) => why,

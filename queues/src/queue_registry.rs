@@ -5,7 +5,8 @@ use async_trait::async_trait;
 
 use crate::Queue;
 
-/// Knows the queues of the cluster. The node implements it.
+/// Tells a member of a share group whether its queue still exists in the cluster. The node
+/// implements it.
 #[async_trait]
 pub trait QueueRegistry: Send + Sync + 'static {
     /// Whether the queue exists and reads these topics. The rest of its configuration may have changed.

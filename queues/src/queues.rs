@@ -75,8 +75,9 @@ impl Queues {
         Box::pin(async move { within(deadline, administration::configure(&client, queue)).await })
     }
 
-    /// Lets a new queue begin with the messages that are written from now on, also if its first request comes
-    /// later. Call it when the share group is configured with the start `latest`, and has no members yet.
+    /// Makes a new queue start with the messages that are written from now on, even if its first
+    /// request comes later. Call it when the share group is configured with the start `latest`, and
+    /// has no members yet.
     pub fn start_at_end<'a>(&'a self, queue: &'a Queue, deadline: Instant) -> Answer<'a, ()> {
         let client = self.0.clients.of_user(queue.user.as_ref());
         Box::pin(
@@ -114,8 +115,8 @@ impl Queues {
         }
     }
 
-    /// Changes what happens to received messages. Returns an outcome for each, in order. It goes on
-    /// if the future is dropped.
+    /// Acknowledges, releases, rejects or extends received messages. Returns an outcome for each,
+    /// in order. It goes on if the future is dropped.
     pub async fn finish(
         &self,
         queue: &GroupId,
@@ -147,7 +148,7 @@ impl Queues {
         outcomes
     }
 
-    /// Asks Kafka how much is in the queue.
+    /// Asks Kafka how many messages and dead letters the queue has.
     pub fn depth<'a>(&'a self, queue: &'a Queue, deadline: Instant) -> Answer<'a, QueueDepth> {
         let client = self.0.clients.of_user(queue.user.as_ref());
         Box::pin(async move { within(deadline, administration::depth(&client, queue)).await })
@@ -167,7 +168,7 @@ impl Queues {
         )
     }
 
-    /// Returns what the queue does on this node.
+    /// Returns the status of the queue on this node: its open messages and its waiting requests.
     pub fn local_status(&self, queue: &GroupId) -> MemberStatus {
         let mut total = MemberStatus::default();
         for member in self.0.members.of(queue) {
@@ -212,9 +213,9 @@ impl Queues {
         members.iter().map(|member| member.status().open).sum()
     }
 
-    /// Stops all queues, because the node stops: returns what no client has, and waits until clients
-    /// have finished their messages, but not longer than until the deadline. Messages that are still
-    /// open then are released.
+    /// Stops all queues when the node stops. Releases the messages that no client holds, and waits
+    /// until clients have finished theirs, at most until the deadline. Messages that are still open
+    /// then are released.
     pub async fn shutdown(&self, deadline: Instant) {
         let members = self.0.members.stop();
         let stopped = members.iter().map(async |member| {

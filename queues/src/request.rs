@@ -1,4 +1,4 @@
-//! Defines what clients can request, and what they are told.
+//! Defines the requests that clients send to a queue, and their outcomes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,12 +25,12 @@ pub struct Queue {
 pub struct Receive {
     /// The most messages in the answer. At least 1.
     pub max_messages: usize,
-    /// Limits the messages in the answer when there are some. A single message can be larger.
+    /// Limits the size of the answer, at the time when its messages arrive. A single message can be
+    /// larger.
     pub answer_limit: Arc<dyn AnswerLimit>,
     /// How long to wait for the first message.
     pub wait_until: Instant,
-    /// How long the client has the messages for itself, but not longer than
-    /// [`MAX_HOLD`](crate::MAX_HOLD).
+    /// How long the messages stay locked for the client, at most [`MAX_HOLD`](crate::MAX_HOLD).
     pub visibility: Duration,
     /// The memory for the client's messages; `None` if only the limit for all clients counts.
     pub memory: Option<Arc<dyn ClientMemory>>,

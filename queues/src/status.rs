@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use sluice_types::{Offset, Partition, TopicName};
 
-/// How much is in a queue, as Kafka reports it. All numbers are approximate.
+/// The numbers of messages and dead letters in a queue, as Kafka reports them. All numbers are
+/// approximate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueDepth {
     /// The messages that are not done, including the open ones; `None` if Kafka does not know it.
@@ -12,8 +13,8 @@ pub struct QueueDepth {
     pub dead_letters: Option<u64>,
 }
 
-/// What clients do with a queue, at one member of its share group or at several. Nodes exchange it as
-/// JSON.
+/// The open messages and waiting requests of a queue, at one or more members of its share group.
+/// Nodes exchange it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
     /// The messages that clients have.
@@ -26,7 +27,7 @@ pub struct MemberStatus {
     pub delayed: usize,
     /// The requests that wait for messages.
     pub waiting: usize,
-    /// The first one of all open and delayed messages.
+    /// The open or delayed message that has been held the longest.
     pub oldest: Option<OpenMessage>,
     /// The dead letters that could not be written yet.
     #[serde(default)]

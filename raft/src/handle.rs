@@ -131,8 +131,8 @@ impl RegistryHandle {
         self.inner.replica.read().active_count(principal)
     }
 
-    /// Returns the rights because of which the last session with this id ended, if it ended for
-    /// that reason less than 10 minutes before `now`, from this node's replica.
+    /// Returns the lost rights that ended the last session with this id, if that was less than 10
+    /// minutes before `now`. Reads this node's replica.
     pub fn lost_rights(&self, id: &ConsumerId, now: Timestamp) -> Option<LostRights> {
         let registry = self.inner.replica.read();
         registry.lost_rights(id, now).cloned()
@@ -147,7 +147,7 @@ impl RegistryHandle {
         registry.sessions_after(None).filter(is_pending).count()
     }
 
-    /// Returns what this node's replica has under the name of a queue, also if there is none.
+    /// Returns the entry for a queue name from this node's replica, even if no such queue exists.
     pub fn queue(&self, name: &GroupId) -> QueueEntry {
         self.inner.replica.read().queue(name)
     }

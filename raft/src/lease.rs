@@ -52,7 +52,7 @@ impl GrantedLeases {
         self.confirmed_at = self.confirmed_at.max(Some(asked_at));
     }
 
-    /// Returns how long ago the quorum was asked that last confirmed the leadership.
+    /// Returns the age of the last leadership confirmation, counted from when the quorum was asked.
     pub fn quorum_age(&self, now: BootInstant) -> Option<Duration> {
         self.confirmed_at.map(|asked_at| now.since(asked_at))
     }

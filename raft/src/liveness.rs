@@ -74,7 +74,7 @@ pub enum HeartbeatResponse {
     IncarnationEnded,
 }
 
-/// The leader that this one replaces, until it sends its first heartbeat to this one.
+/// The previous Raft leader, tracked until it sends its first heartbeat to the new leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreviousLeader {
     /// The node, in the incarnation that led.
@@ -216,7 +216,7 @@ impl Liveness {
         self.leases.has_quorum(now)
     }
 
-    /// Returns how long ago the quorum was asked that last confirmed the leadership.
+    /// Returns the age of the last leadership confirmation, counted from when the quorum was asked.
     pub fn quorum_age(&self, now: BootInstant) -> Option<Duration> {
         self.leases.quorum_age(now)
     }

@@ -1,4 +1,4 @@
-//! Helpers for tests that wait for a condition.
+//! Lets tests wait for a condition.
 
 use std::future::Future;
 use std::time::Duration;

@@ -27,7 +27,7 @@ pub(crate) type Raft = openraft::Raft<TypeConfig>;
 /// A member of the Raft cluster: its name and address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftMember {
-    /// The name of its node, for people only. Members are identified by their [`RaftId`].
+    /// The name of its node, for display only. Members are identified by their [`RaftId`].
     pub name: String,
     /// The address that the [`Transport`](crate::Transport) connects to.
     pub address: String,

@@ -131,7 +131,8 @@ text_id! {
 }
 
 impl ConsumerId {
-    /// How the ids of sessions begin that several clients share. Clients cannot choose such an id.
+    /// The prefix of the ids of sessions that several clients share. Clients cannot choose such an
+    /// id.
     pub const SHARED_PREFIX: &str = "sluice.consume.";
 
     /// Makes a random id, a version 4 UUID.

@@ -20,7 +20,7 @@ impl KafkaIdentity {
         principal: None,
     };
 
-    /// Returns the identity that all share who have this Kafka user.
+    /// Returns the identity that all principals with this Kafka user share.
     pub fn shared(user: Option<KafkaUserName>) -> Self {
         Self {
             user,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::text_id;
 
-/// Who sends a request, as its credential has shown.
+/// The authenticated sender of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Principal {
     /// The name.

@@ -35,9 +35,9 @@ pub struct QueueSpec {
 }
 
 impl QueueSpec {
-    /// How often clients get a message at most, also if no client has failed. Kafka delivers a message ten
-    /// times at most, and then drops it. The last two times are for dead letters whose writing was
-    /// interrupted by the loss of a node. If they are interrupted too, the message is lost without a dead
-    /// letter.
+    /// The maximum number of deliveries of a message to clients, even if no client has failed.
+    /// Kafka delivers a message ten times at most, and then drops it. The last two times are for
+    /// dead letters whose writing was interrupted by the loss of a node. If they are interrupted
+    /// too, the message is lost without a dead letter.
     pub const MAX_DELIVERIES: u8 = 8;
 }

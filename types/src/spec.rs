@@ -73,18 +73,19 @@ impl AssignmentStrategy {
     }
 }
 
-/// Whose session it is, and everything that the client chooses when it subscribes, with the defaults
-/// filled in.
+/// The specification of a session: its principal, and the options of the subscribe request with the
+/// defaults filled in.
 ///
 /// Two subscribes with the same id mean the same session only if their specifications are equal.
 /// Topics are compared as a set, principals by their names. The Kafka user is not compared, so that a
 /// client finds its session again after its role got another one.
 #[derive(Clone, Debug, Eq, Serialize, Deserialize)]
 pub struct SessionSpec {
-    /// Who has created the session, which counts in the limit of this principal. `None` without access
-    /// control. See also [`owning_principal`](Self::owning_principal).
+    /// The principal that created the session, and against whose session limit it counts. `None`
+    /// without access control. See also [`owning_principal`](Self::owning_principal).
     pub principal: Option<Principal>,
-    /// The Kafka user as which the session reads, with every owner; `None` for the node's own.
+    /// The Kafka user as which the session reads, on whichever node it runs; `None` for the node's
+    /// own.
     pub kafka_user: Option<KafkaUserName>,
     /// The consumer group.
     pub group_id: GroupId,

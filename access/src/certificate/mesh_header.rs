@@ -39,7 +39,7 @@ pub struct RemoteEnd {
     pub is_this_machine: bool,
 }
 
-/// The reason why the header of a sidecar is not believed. It is for the log: the sender must not
+/// The reason why the header of a sidecar is not trusted. It is for the log: the sender must not
 /// see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMeshHeader {

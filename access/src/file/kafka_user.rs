@@ -8,7 +8,8 @@ use sluice_types::{KafkaUserName, PrincipalName, RoleName};
 use super::reader::{MistakeLog, TableReader};
 use crate::Rules;
 
-/// How Sluice logs in to Kafka as another user than its own. The files are not read here.
+/// The credentials with which Sluice logs in to Kafka as a user other than its own. The files are
+/// not read here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KafkaUser {
     /// With a name and a password (SASL).

@@ -1,3 +1,5 @@
+//! Tests how the access file is read, and which mistakes are reported.
+
 use sluice_types::{Principal, Right, RoleName, Timestamp};
 
 use crate::{ApiKey, CertificateNames, KeyHash, Mode, RemoteEnd, RequiredRights, Rules};

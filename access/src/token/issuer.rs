@@ -23,6 +23,6 @@ pub struct Issuer {
     pub roles_claim: Option<ClaimPath>,
     /// The certificates of the authorities for its URL. `None` for those of the system.
     pub ca_file: Option<PathBuf>,
-    /// A file with the token that it requires for its keys.
+    /// A file with the token that Sluice sends to the issuer when it fetches the issuer's keys.
     pub token_file: Option<PathBuf>,
 }

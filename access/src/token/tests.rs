@@ -1,3 +1,5 @@
+//! Tests which tokens are accepted, and which principal and roles they name.
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::errors::ErrorKind;

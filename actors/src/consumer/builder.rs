@@ -119,11 +119,11 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets whether records are committed automatically, some time after they are done with. The
+    /// Sets whether records are committed automatically, some time after they were processed. The
     /// default is `false`.
     ///
-    /// A record is done with when [`poll`](Consumer::poll) is called again, or when the consumer is
-    /// [closed](Consumer::close). Without a group, this setting has no effect.
+    /// A record counts as processed when [`poll`](Consumer::poll) is called again, or when the
+    /// consumer is [closed](Consumer::close). Without a group, this setting has no effect.
     pub fn auto_commit(mut self, auto_commit: bool) -> Self {
         self.auto_commit = auto_commit;
         self

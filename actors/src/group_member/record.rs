@@ -1,5 +1,5 @@
-//! A Kafka record is passed on with borrowed bytes. Its headers are kept in one buffer: a record of
-//! one megabyte can have half a million headers.
+//! Defines a Kafka record that borrows its bytes instead of copying them. Its headers are kept in
+//! one buffer: a record of one megabyte can have half a million headers.
 
 use sluice_types::Offset;
 

@@ -15,8 +15,8 @@ pub struct ProducerConfig {
     /// The maximum number of bytes in request bodies, and in records that Kafka has not
     /// acknowledged.
     pub max_buffer_bytes: u64,
-    /// What the largest request can need of this. A principal can always use so much, as long as there is
-    /// room.
+    /// How much of `max_buffer_bytes` the largest request can need. A principal can always use this
+    /// much, as long as there is room.
     pub max_request_bytes: u64,
     /// The maximum number of bytes in a record: key, value and headers.
     pub max_record_bytes: usize,

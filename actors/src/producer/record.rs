@@ -88,7 +88,7 @@ impl ProducerHeaders {
 pub struct ProducerRecord {
     /// A JSON text; `None` is a Kafka null. With [`Format::Json`], any bytes are written unchanged.
     pub key: Option<Bytes>,
-    /// As the key.
+    /// A JSON text; `None` is a Kafka null.
     pub value: Option<Bytes>,
     /// The partition to write to. Without it, the hash of the key decides, or chance if there is no
     /// key.

@@ -1,4 +1,4 @@
-//! Writes records that come from no session as JSON, in the format of sessions.
+//! Writes records that were read without a session as JSON, in the format that sessions use.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

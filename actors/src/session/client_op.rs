@@ -1,4 +1,5 @@
-//! A client requests these operations. They wait in a queue until the session can run them.
+//! Defines the operations that a client requests from its session, such as commits and seeks. They
+//! wait in a queue until the session can run them.
 
 use sluice_types::Partitions;
 use tokio::time::Instant;

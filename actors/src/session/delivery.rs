@@ -114,7 +114,7 @@ impl LatestDelivery {
         });
     }
 
-    /// Makes the outcome wake the session, also if it is already known.
+    /// Makes the outcome wake the session, even if it is already known.
     fn await_outcome(&self) {
         if let Some(answer) = &mut *self.lock() {
             answer.is_awaited = true;

@@ -1,4 +1,4 @@
-//! A poll waits here until it is answered.
+//! Holds the state of a poll that waits for records.
 
 use std::time::Duration;
 

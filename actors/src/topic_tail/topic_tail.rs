@@ -64,7 +64,8 @@ struct IdleReader {
 pub struct TailRecords {
     /// The records, as a JSON array.
     pub body: Bytes,
-    /// Drop this when the client has received the answer.
+    /// The memory that the answer uses in the node's budget. Drop it when the client has received
+    /// the answer.
     pub held: [HeldBytes; 2],
 }
 

@@ -37,7 +37,7 @@ chart is rendered without access to the cluster.
 {{- $step := get $steps $tls -}}
 {{- $stepBefore := get $steps $tlsBefore -}}
 {{- if gt (sub (max $step $stepBefore) (min $step $stepBefore)) 1 -}}
-{{- $wrong = append $wrong (printf "TLS between the nodes changes from %q to %q in one step, and restarted nodes would not reach the others: set tls.internal.migration to accept in one upgrade and to connect in the next, or to go back, in the reverse order" $tlsBefore $tls) -}}
+{{- $wrong = append $wrong (printf "TLS between the nodes changes from %q to %q in one step, and restarted nodes would not reach the others: set tls.internal.migration to accept in one upgrade and to connect in the next. To turn TLS off, use the reverse order" $tlsBefore $tls) -}}
 {{- end -}}
 {{- end -}}
 

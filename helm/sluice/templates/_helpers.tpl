@@ -93,7 +93,7 @@ true
 {{- toJson $keys -}}
 {{- end -}}
 
-{{/* How far the nodes use TLS between them: none, accept, connect or only. */}}
+{{/* The TLS mode between the nodes: none, accept, connect or only. */}}
 {{- define "sluice.internalTls" -}}
 {{ empty .Values.tls.internal.secret | ternary "none" (default "only" .Values.tls.internal.migration) }}
 {{- end -}}
@@ -129,7 +129,7 @@ scheme: HTTPS
 {{ empty .Values.tls.client.secret | ternary "http" "https" }}
 {{- end -}}
 
-{{/* How Prometheus shows who it is: fields of an endpoint of a ServiceMonitor or PodMonitor. */}}
+{{/* How Prometheus authenticates: fields of an endpoint of a ServiceMonitor or PodMonitor. */}}
 {{- define "sluice.scrapeCredential" -}}
 {{- with .Values.monitoring.apiKey -}}
 {{- if .existingSecret -}}

@@ -128,7 +128,7 @@ spec:
         - {name: config, mountPath: /etc/sluice/config, readOnly: true}
         - {name: cluster, mountPath: /etc/sluice/cluster, readOnly: true}
         {{- if include "sluice.hasAccessFile" . }}
-        # A folder and not a `subPath`, in which Kubernetes would never change the file.
+        # Mounts a folder, because Kubernetes never updates a file that is mounted with `subPath`.
         - {name: access, mountPath: /etc/sluice/access, readOnly: true}
         {{- end }}
         {{- range $number, $secret := .Values.access.kafkaUserSecrets }}

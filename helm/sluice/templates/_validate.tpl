@@ -159,7 +159,7 @@ explanation. All errors are reported together, one sentence each.
 {{- $contacts := include "sluice.contacts" . | int -}}
 {{- $replicas := include "sluice.replicas" . | int -}}
 {{- if gt $contacts $replicas -}}
-{{- $wrong = append $wrong (printf "cluster.contacts is %d, but only %d nodes start, so that a new cluster would wait for the others forever: lower cluster.contacts too, or leave it empty (this restarts no node)" $contacts $replicas) -}}
+{{- $wrong = append $wrong (printf "cluster.contacts is %d, but only %d nodes start, so a new cluster would wait for the others forever: lower cluster.contacts too, or leave it empty (this restarts no node)" $contacts $replicas) -}}
 {{- end -}}
 
 {{- with $values.autoscaling -}}
@@ -179,7 +179,7 @@ explanation. All errors are reported together, one sentence each.
 {{- $wrong = append $wrong "access.rules, access.existingSecret and access.existingConfigMap exclude each other: set only one of them" -}}
 {{- end -}}
 {{- if regexMatch "sluice_[A-Za-z0-9_-]{43}" .rules -}}
-{{- $wrong = append $wrong "access.rules has an API key, which would be readable in a ConfigMap: write its hash, as `sluice key new` prints it, and replace the key" -}}
+{{- $wrong = append $wrong "access.rules has an API key, which would be readable in a ConfigMap: create a new key with `sluice key new`, and put only its hash into the rules" -}}
 {{- end -}}
 {{- end -}}
 

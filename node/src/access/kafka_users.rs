@@ -1,4 +1,4 @@
-//! Knows the credentials of the Kafka users that the access rules define.
+//! Reads and stores the credentials of the Kafka users that the access rules define.
 
 use std::collections::HashMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Names what a request does.
+//! Defines the actions under which requests appear in the audit log.
 
 use actix_web::http::Method;
 use serde::Serialize;

@@ -1,4 +1,5 @@
-//! Joins the requests that read and write, so that they need one line a minute instead of thousands.
+//! Aggregates the requests that read and write, so that the audit log needs one line a minute
+//! instead of thousands.
 
 use std::collections::HashMap;
 

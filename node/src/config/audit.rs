@@ -40,7 +40,7 @@ const INTERVAL: KeyDefinition = KeyDefinition {
 pub struct AuditSettings {
     /// Where it is written. Without this, there is none.
     pub target: Option<AuditTarget>,
-    /// How long requests that read or write are joined.
+    /// The interval over which requests that read or write are aggregated.
     pub interval: Duration,
 }
 

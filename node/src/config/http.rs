@@ -84,7 +84,7 @@ pub struct HttpSettings {
     pub header_timeout: Duration,
     /// Whether the log has a line for each request.
     pub access_log: bool,
-    /// The load balancers whose header `X-Forwarded-For` is believed.
+    /// The load balancers whose header `X-Forwarded-For` is trusted.
     pub trusted_proxies: Vec<IpNetwork>,
 }
 

@@ -1,3 +1,5 @@
+//! Tests how the configuration is read from the file, the environment and the flags.
+
 use sluice_actors::SchemaRegistryCredentials;
 use std::time::Duration;
 

@@ -84,7 +84,8 @@ pub struct TlsSettings {
     pub admin: Option<PortTls>,
     /// The port for other nodes, and the connections to them.
     pub cluster: Option<PortTls>,
-    /// How far a running cluster is on its way to TLS. `None` if it has arrived.
+    /// The current step of a running cluster's migration to TLS. `None` if no migration is in
+    /// progress.
     pub cluster_migration: Option<TlsMigration>,
 }
 
@@ -101,8 +102,8 @@ pub struct PortTls {
     pub requires_client_certificate: bool,
 }
 
-/// A step of a running cluster on its way to TLS. In both steps a node accepts connections with and
-/// without TLS.
+/// A step in the migration of a running cluster to TLS. In both steps a node accepts connections
+/// with and without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsMigration {
     /// The node connects to others without TLS, because some may not accept it yet.

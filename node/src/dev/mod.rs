@@ -34,10 +34,10 @@ const CONSUMER_PROPERTIES: [(&str, &str); 2] = [
 /// The flags of `sluice dev`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// The number of nodes. Several nodes are processes of their own, so that you can kill one
+    /// The number of nodes. If there are several, each is a separate process that you can kill
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// A further topic of the embedded broker. Can be repeated
+    /// An additional topic for the embedded broker. Can be repeated
     #[arg(long = "topic", value_name = "NAME:PARTITIONS")]
     topics: Vec<DevTopic>,
     /// The address for clients, instead of http.bind [default: 127.0.0.1:8080]

@@ -22,7 +22,7 @@ pub struct ClusterSessionRegistry {
 }
 
 impl ClusterSessionRegistry {
-    /// Creates the access to `registry` for the process with this identity.
+    /// Creates the sessions' view of `registry`, for the process with this identity.
     pub fn new(registry: RegistryHandle, identity: NodeIdentity) -> Self {
         Self { registry, identity }
     }

@@ -1,4 +1,5 @@
-//! Sends requests to the other nodes of the cluster, and reports what became of their answers.
+//! Sends requests to the other nodes of the cluster, and reports whether their answers were
+//! delivered to the clients.
 //!
 //! ```text
 //!   entry node                                     owner

@@ -1,4 +1,5 @@
-//! Keeps entries that have timers of the same length.
+//! Stores entries by id, such as pending acknowledgements, and times each out after the same
+//! duration.
 
 use std::collections::HashMap;
 use std::fmt;

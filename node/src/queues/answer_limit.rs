@@ -1,5 +1,5 @@
-//! Limits the size of an answer to what is free when its messages come. A client can have waited for them
-//! since a time when more was free.
+//! Limits the size of an answer to the memory that is free when its messages arrive. More may have
+//! been free when the client began to wait.
 
 use sluice_actors::AnswerBudget;
 use sluice_queues::AnswerLimit;

@@ -1,4 +1,5 @@
-//! Divides what the clients of queues can use on this node between the principals.
+//! Limits the waiting requests and the memory for queue messages that each principal can use on
+//! this node.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Uses the queues of the cluster for requests on this node.
+//! Serves this node's requests to the queues of the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

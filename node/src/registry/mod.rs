@@ -21,7 +21,7 @@ use file::RegistryFile;
 /// The subcommands of `sluice registry`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub(crate) enum RegistryCommand {
-    /// Exports the sessions and queues from the volume of a stopped node, in lines of JSON
+    /// Exports the sessions and queues from the volume of a stopped node, as JSON Lines
     Export(ExportArgs),
     /// Creates a new cluster with exported sessions and queues, on the empty volume of one node
     Import(ImportArgs),

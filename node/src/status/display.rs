@@ -8,7 +8,7 @@ use crate::api::{ClusterAnswer, ClusterNode, ClusterNodeRole, ClusterNodeState};
 /// Returns one line that says whether the cluster is healthy, and otherwise why not.
 pub(super) fn summary(problems: &[String]) -> String {
     match problems {
-        [] => "The cluster is healthy. Kafka is reached.".to_owned(),
+        [] => "The cluster is healthy. Kafka is reachable.".to_owned(),
         _ => {
             let problems = problems.join("; ");
             format!("Not healthy: {}.", problems.trim_end_matches('.'))
@@ -207,7 +207,7 @@ n2       dead      -              0  0.1.0          -       -      -  -         
             (
                 cluster_with(Some("n0"), &["alive", "draining"]),
                 &reached,
-                "The cluster is healthy. Kafka is reached.",
+                "The cluster is healthy. Kafka is reachable.",
             ),
             (
                 cluster_with(Some("n0"), &["alive", "dead", "alive"]),

@@ -1,4 +1,4 @@
-//! Finds out whether the same was logged a short time ago.
+//! Checks whether the same line was logged recently.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

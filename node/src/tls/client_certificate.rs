@@ -1,4 +1,4 @@
-//! Holds the certificate that a client has shown.
+//! Holds the certificate that a client has presented in the TLS handshake.
 
 use std::time::Duration;
 

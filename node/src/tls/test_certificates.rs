@@ -1,4 +1,4 @@
-//! Certificates for unit tests.
+//! Creates TLS certificates for unit tests.
 
 use std::fs;
 use std::net::SocketAddr;

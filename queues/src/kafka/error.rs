@@ -1,4 +1,4 @@
-//! Defines why a request to Kafka failed, and what callers of this crate see of it.
+//! Defines the errors of requests to Kafka, and converts them to the public errors of this crate.
 
 use kacrab_protocol::KafkaString;
 use kacrab_protocol::generated::ErrorCode;

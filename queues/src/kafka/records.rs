@@ -1,6 +1,6 @@
 //! Finds the acquired messages in the record batches of an answer.
 //!
-//! Brokers send whole batches, also if only some of their records were acquired. And an acquired
+//! Brokers send whole batches, even if only some of their records were acquired. And an acquired
 //! offset need not have a record: transactions have markers, and compaction removes records.
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Takes the answers to acknowledgements.
+//! Handles a broker's responses to acknowledgements.
 
 use std::time::Duration;
 

@@ -67,7 +67,7 @@ pub(super) enum Activity {
     Fetching {
         sent_at: Instant,
         max_messages: usize,
-        /// When the broker answers, also if it has no message.
+        /// When the broker answers, even if it has no message.
         due_at: Instant,
     },
     Acknowledging {

@@ -1,4 +1,4 @@
-//! Gives the messages back when the queue ends here.
+//! Releases the messages to Kafka when the queue is drained or closed on this node.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Takes messages that a broker has delivered.
+//! Handles the messages in a broker's fetch response.
 
 use std::sync::Arc;
 use std::time::Duration;

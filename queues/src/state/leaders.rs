@@ -1,4 +1,4 @@
-//! Follows the partitions to the brokers that lead them, and forgets the messages of lost connections.
+//! Tracks which broker leads each partition, and drops the messages of lost connections.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

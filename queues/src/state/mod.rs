@@ -1,5 +1,5 @@
-//! Decides everything about the messages of a queue that this node holds. It does no I/O and reads no
-//! clock, so each rule can be tested alone.
+//! Tracks the messages of a queue that this node holds, and decides when to fetch, deliver and
+//! acknowledge them. It does no I/O and reads no clock, so each rule can be tested alone.
 //!
 //! ```text
 //!                    fetched from Kafka

@@ -1,4 +1,4 @@
-//! Describes what the queue does on this node.
+//! Reports the status of a queue on this node: its open messages and its waiting requests.
 
 use std::time::Duration;
 

@@ -85,7 +85,7 @@ impl Gauges {
             )?,
             nodes: labelled(
                 "sluice_cluster_nodes",
-                "Nodes of the cluster as this node knows them, by state: a node that was stopped in order has left, a node that failed is dead",
+                "Nodes of the cluster as this node knows them, by state: a node that was shut down gracefully has left, a node that failed is dead",
                 "state",
             )?,
             lease: Gauge::new(

@@ -52,8 +52,8 @@ pub struct NodeReport {
     /// Whether it can open sessions, if known: it reaches Kafka, and its replica of the registry
     /// keeps up.
     pub is_ready: Option<bool>,
-    /// Whether it is dead because it was stopped in order: it has drained, and does not vote any
-    /// more. False for a node that has failed.
+    /// Whether it is dead because it was shut down gracefully: it has drained, and does not vote
+    /// any more. False for a node that has failed.
     pub has_left: bool,
 }
 
@@ -157,7 +157,7 @@ impl NodeAgent {
     }
 }
 
-/// Returns whether a dead node was stopped in order: it drained first, and does not vote.
+/// Returns whether a dead node was shut down gracefully: it drained first, and does not vote.
 ///
 /// It is not enough that it does not vote. A new member that fails before it becomes a voter does
 /// not vote either. Nor does a dead voter that the leader has removed to keep a majority while

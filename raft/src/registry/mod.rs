@@ -223,8 +223,8 @@ impl Registry {
         self.sessions.active_count(principal)
     }
 
-    /// Returns the rights because of which the last session with this id ended, if it ended for
-    /// that reason less than 10 minutes before `now`.
+    /// Returns the lost rights that ended the last session with this id, if that was less than 10
+    /// minutes before `now`.
     pub fn lost_rights(&self, id: &ConsumerId, now: Timestamp) -> Option<&LostRights> {
         self.tombstones.lost_rights(id, now)
     }
@@ -245,7 +245,7 @@ impl Registry {
             .filter(|owner| self.nodes.state(owner) == NodeState::Dead)
     }
 
-    /// Returns what is known of the queue with this name, also if there is none.
+    /// Returns the entry for a queue name, even if no such queue exists.
     pub fn queue(&self, name: &GroupId) -> QueueEntry {
         self.queues.get(name)
     }

@@ -22,7 +22,7 @@ pub struct Node {
     pub state_since: Timestamp,
     /// The highest version of commands and formats that it supports.
     pub protocol_version: ProtocolVersion,
-    /// The release that it runs, for people only.
+    /// The release that it runs, for display only.
     pub release: String,
     /// How many sessions it accepts.
     pub capacity: u32,

@@ -54,7 +54,7 @@ pub(super) struct QueueTable {
 }
 
 impl QueueTable {
-    /// Returns the entry under a name, also if there is no queue.
+    /// Returns the entry under a name, even if there is no queue.
     pub(super) fn get(&self, name: &GroupId) -> QueueEntry {
         self.by_name.get(name).cloned().unwrap_or(QueueEntry {
             revision: self.missing_revision,

@@ -12,7 +12,7 @@ use super::Session;
 /// since a proposal ends with the deadline of its request.
 const RETENTION: Duration = Duration::from_secs(600);
 
-/// The rights with which a principal has lost a session.
+/// The rights that a principal has lost, and whose loss ended its session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LostRights {
     creation_stamp: CreationStamp,

@@ -72,7 +72,7 @@ fn read_message(from: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<usize>
     Ok(length)
 }
 
-/// Returns where the body of a message is, also if it has not arrived yet. `None` if the head is
+/// Returns where the body of a message is, even if it has not arrived yet. `None` if the head is
 /// incomplete.
 pub(super) fn find_body(message: &[u8]) -> Option<Range<usize>> {
     const END: &[u8] = b"\r\n\r\n";

@@ -47,7 +47,7 @@ async fn a_cluster_is_shown_as_a_table_and_a_dead_node_in_the_exit_status() {
         id.as_str().unwrap(),
         node_name(leader)
     );
-    let expected = "The cluster is healthy. Kafka is reached.\n";
+    let expected = "The cluster is healthy. Kafka is reachable.\n";
     assert!(printed.starts_with(expected), "{printed}");
     assert!(printed.contains(&heading), "{printed}");
     for number in 0..3 {

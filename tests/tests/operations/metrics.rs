@@ -256,7 +256,7 @@ async fn whether_kafka_is_reachable_is_reported_without_any_request() {
         .kafka(TestKafka::shared().await)
         .start()
         .await;
-    eventually(DEADLINE, "kafka is reached", async || {
+    eventually(DEADLINE, "kafka is reachable", async || {
         let seen = metrics(&node).await.samples["sluice_kafka_reached"];
         (seen == 1.0).then_some(()).ok_or(seen)
     })

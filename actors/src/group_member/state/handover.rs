@@ -1,5 +1,4 @@
-//! The state of one owner passes the positions of the session and its client to the state of the
-//! next.
+//! Passes the positions of a session and of its client from one owner to the next.
 
 use sluice_types::{Offsets, OverrideSource, PartitionMap, SeekSeq, StartOverride};
 

@@ -1,4 +1,4 @@
-//! Partitions are read from other offsets: after a seek, after a reset, or when their start is found.
+//! Moves partitions to other offsets: after a seek, after a reset, or when their start is found.
 
 use sluice_types::{Offset, Offsets, SeekSeq, TopicPartition};
 

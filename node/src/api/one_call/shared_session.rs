@@ -1,4 +1,4 @@
-//! Names the session from which `POST /consume` reads.
+//! Derives the id and the specification of the session from which `POST /consume` reads.
 //!
 //! The cluster has one for each Kafka user, group and topic, and its id is derived from these three. So
 //! every node finds the session or creates it. A principal with Kafka clients of its own has sessions of

@@ -1,4 +1,4 @@
-//! Describes how a request shows who sends it.
+//! Adds the authentication schemes to the OpenAPI document.
 
 use utoipa::openapi::path::Operation;
 use utoipa::openapi::security::{

@@ -1,3 +1,5 @@
+//! Tests how the HTTP server handles timeouts, slow clients and shutdown.
+
 use std::fs;
 use std::net::SocketAddr;
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Inputs and checks for the tests of parsers.
+//! Provides inputs and checks for the tests of request parsers.
 
 use proptest::prelude::*;
 use serde_json::Value;

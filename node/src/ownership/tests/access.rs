@@ -1,5 +1,5 @@
-//! Tests what access rules do to sessions: those whose principals lose a right end, and no principal
-//! has more sessions than it can have.
+//! Tests that a session ends when its principal loses a right, and that no principal exceeds its
+//! session limit.
 
 use sluice_types::{Principal, Right};
 

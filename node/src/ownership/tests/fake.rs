@@ -1,4 +1,4 @@
-//! Fake sessions for tests without Kafka.
+//! Provides fake sessions for tests without Kafka.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! Requests to a session that is being handed over.
+//! Tests requests to a session that is being handed over.
 
 use super::*;
 

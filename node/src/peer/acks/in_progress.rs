@@ -1,4 +1,4 @@
-//! Reports to other nodes what becomes of their answers.
+//! Reports to the owner of a session whether its answer was delivered to the client.
 
 use std::fmt;
 

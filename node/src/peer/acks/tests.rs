@@ -1,3 +1,5 @@
+//! Tests how delivery acknowledgements are sent to the owner, and sent again after a failure.
+
 use std::net::TcpListener;
 
 use actix_web::{App, HttpResponse, HttpServer, web};

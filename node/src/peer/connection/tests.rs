@@ -1,3 +1,5 @@
+//! Tests how answers are read from an HTTP/1.1 connection to another node.
+
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Tests messages that are given up.
+//! Tests messages that become dead letters.
 
 use super::*;
 use crate::DeadLetterReason;

@@ -1,4 +1,4 @@
-//! Tests nodes that are stopped in order, one or several at once.
+//! Tests nodes that are shut down gracefully, one or several at once.
 
 use std::time::Duration;
 

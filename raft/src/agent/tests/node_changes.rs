@@ -124,7 +124,7 @@ async fn a_stopped_node_is_removed_and_a_failed_voter_is_not() {
     nodes.run_membership();
     let leader = nodes.leader().await;
     let [ends, fails] = [1, 2].map(|n| (leader + n) % 4);
-    // A node that is stopped in order is not a voter any more.
+    // A node that is shut down gracefully is not a voter any more.
     let agent = nodes.agent(ends);
     let name = agent.status().node.name;
     assert_eq!(agent.drain(&name).await, Ok(()));

@@ -1,5 +1,5 @@
-//! Simulates a cluster in which everything can be late, lost, repeated, frozen or dead, and the
-//! rules that must hold nevertheless.
+//! Simulates a cluster with late, lost and repeated messages and with frozen and dead processes,
+//! and checks its invariants.
 //!
 //! The model assumes that Raft itself works: there is one log, and a leader whose term has ended
 //! commits nothing. Everything else can happen: replicas lag, a former leader grants leases until

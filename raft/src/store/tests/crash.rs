@@ -1,4 +1,4 @@
-//! Tests a power loss at each change of the disk. Afterwards everything that was acknowledged is
+//! Tests a power loss at each write to the disk. Afterwards everything that was acknowledged is
 //! there, and nothing is there only in part.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! A simulated disk that can lose power.
+//! Simulates a disk that can lose power.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

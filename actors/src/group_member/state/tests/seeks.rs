@@ -1,4 +1,4 @@
-//! These tests check positions after a seek or a reset, also if the Kafka consumer could not seek
+//! These tests check positions after a seek or a reset, even if the Kafka consumer could not seek
 //! yet.
 
 use super::*;

@@ -1,4 +1,5 @@
-//! Rules for whole bodies, which the types of single fields cannot express.
+//! Defines the schema rules for whole request bodies, which the types of single fields cannot
+//! express.
 
 use serde_json::{Map, Value, json};
 

@@ -1,3 +1,5 @@
+//! Tests the parser of produce requests.
+
 use proptest::prelude::*;
 use serde_json::json;
 

@@ -1,3 +1,5 @@
+//! Tests the parsers of requests to sessions.
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use sluice_actors::{Commit, HeadersFormat, Seek, SeekTarget};

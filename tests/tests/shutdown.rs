@@ -7,7 +7,8 @@ use reqwest::Method;
 use serde_json::json;
 use sluice_tests::reader::assigned_partitions;
 use sluice_tests::{
-    ApiAnswer, ApiClient, ApiResult, CursorReader, TestKafka, TestNode, eventually, unique,
+    ApiAnswer, ApiClient, ApiResult, CursorReader, TestKafka, TestNode, TestNodeBuilder,
+    eventually, unique,
 };
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -22,10 +23,14 @@ const BEFORE_SESSION_TIMEOUT: Duration = Duration::from_secs(15);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const TIME_TOLERANCE: Duration = Duration::from_secs(10);
 
-async fn start(kafka: &TestKafka) -> TestNode {
+fn node_builder(kafka: &TestKafka) -> TestNodeBuilder {
     let timeout = format!("{}s", DRAIN_TIMEOUT.as_secs());
     let builder = TestNode::builder().kafka(kafka);
-    builder.env("SLUICE_DRAIN__TIMEOUT", timeout).start().await
+    builder.env("SLUICE_DRAIN__TIMEOUT", timeout)
+}
+
+async fn start(kafka: &TestKafka) -> TestNode {
+    node_builder(kafka).start().await
 }
 
 async fn new_topic(kafka: &TestKafka, partitions: i32) -> String {
@@ -249,9 +254,11 @@ async fn an_idle_node_ends_at_once() {
 // INV-132
 /// By default, each of these signals ends a process at once, without a handover.
 #[tokio::test]
-async fn signals_of_other_meanings_end_no_node_and_a_closed_terminal_ends_it_in_order() {
+async fn signals_of_other_meanings_end_no_node_and_a_closed_terminal_stops_it_gracefully() {
     let kafka = TestKafka::shared().await;
-    let node = start(kafka).await;
+    // If the tests run under `nohup`, the node would inherit that SIGHUP is ignored.
+    let with_sighup = r#"exec env --default-signal=HUP "$0" "$@""#;
+    let node = node_builder(kafka).setup(with_sighup).start().await;
     let (client, group) = (node.client(), unique("group"));
     subscribe(&client, &group, &new_topic(kafka, 1).await).await;
     for signal in [Signal::SIGUSR1, Signal::SIGUSR2] {

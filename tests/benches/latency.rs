@@ -77,10 +77,11 @@ impl LatencyBenchmark<'_> {
             records: records as usize,
             clients: 1,
         };
-        match side {
-            WaitingClient::Native(settings) => records.deliver_natively(settings).await,
-            WaitingClient::Sluice => Ok(records.deliver_over_http(self.node).await?.delays_ms),
-        }
+        let delays = match side {
+            WaitingClient::Native(settings) => records.deliver_natively(settings).await?,
+            WaitingClient::Sluice => records.deliver_over_http(self.node).await?.delays,
+        };
+        Ok(delays.delivered_ms)
     }
 
     /// Returns the CPU usage of one side while no records are written, in percent of one CPU.

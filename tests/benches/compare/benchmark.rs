@@ -6,6 +6,7 @@ use sluice_tests::bench::{FilledTopic, ProduceLoad, ReadRun, TimedRecords, json_
 use sluice_tests::fault_proxy::Direction;
 use sluice_tests::kafka::Broker;
 use sluice_tests::{Error, TestKafka, unique};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 /// The number of records per second for clients that wait.
@@ -21,8 +22,8 @@ const DISTANT_KAFKA_DELAY: Duration = Duration::from_millis(5);
 /// The Kafka and the topics that all sides use.
 pub(crate) struct CompareBenchmark<'a> {
     pub(crate) kafka: &'a TestKafka,
-    /// A second Kafka, whose proxy delays its answers.
-    distant_kafka: TestKafka,
+    /// A second Kafka, whose proxy delays its answers. It is started when it is first used.
+    distant_kafka: OnceCell<TestKafka>,
     /// The duration of each measurement.
     pub(crate) duration: Duration,
     /// A topic without records.
@@ -40,14 +41,9 @@ impl<'a> CompareBenchmark<'a> {
         let (empty, written) = (unique("empty"), unique("written"));
         kafka.create_topic(&empty, 1).await?;
         kafka.create_topic(&written, 8).await?;
-        let distant_kafka = TestKafka::builder().through_proxy().try_start().await?;
-        distant_kafka.create_topic(&written, 8).await?;
-        for link in distant_kafka.brokers().iter().flat_map(Broker::proxy) {
-            link.delay(Direction::ToClient, DISTANT_KAFKA_DELAY);
-        }
         Ok(Self {
             kafka,
-            distant_kafka,
+            distant_kafka: OnceCell::new(),
             duration: Duration::from_secs(seconds.into()),
             empty,
             small: FilledTopic::create(kafka, 1, 10_000, 100).await?,
@@ -69,11 +65,22 @@ impl<'a> CompareBenchmark<'a> {
     }
 
     /// Returns the address of the Kafka to which writers write.
-    pub(crate) fn bootstrap(&self, is_kafka_distant: bool) -> String {
-        match is_kafka_distant {
-            true => self.distant_kafka.proxied_bootstrap(),
-            false => self.kafka.bootstrap().to_owned(),
+    pub(crate) async fn bootstrap(&self, is_kafka_distant: bool) -> Result<String, Error> {
+        if !is_kafka_distant {
+            return Ok(self.kafka.bootstrap().to_owned());
         }
+        let start = || self.start_distant_kafka();
+        let kafka = self.distant_kafka.get_or_try_init(start).await?;
+        Ok(kafka.proxied_bootstrap())
+    }
+
+    async fn start_distant_kafka(&self) -> Result<TestKafka, Error> {
+        let kafka = TestKafka::builder().through_proxy().try_start().await?;
+        kafka.create_topic(&self.written, 8).await?;
+        for link in kafka.brokers().iter().flat_map(Broker::proxy) {
+            link.delay(Direction::ToClient, DISTANT_KAFKA_DELAY);
+        }
+        Ok(kafka)
     }
 
     /// Returns the records for clients that wait.

@@ -1,9 +1,9 @@
 //! The figures that a node and librdkafka both have.
 
-use sluice_tests::bench::{Figure, ProduceResult, ReadRun, percentile};
+use sluice_tests::bench::{Figure, ProduceResult, ReadRun, RecordDelays, percentile};
 
-/// Returns the figures of writers with one record in each request.
-pub(crate) fn of_writes(result: ProduceResult) -> Vec<Figure> {
+/// Returns the figures of small requests, such as writes of one record.
+pub(crate) fn of_requests(result: ProduceResult) -> Vec<Figure> {
     vec![
         Figure::rate("requests/s", result.records_per_second),
         Figure::cost("p50 ms", result.p50_ms),
@@ -12,11 +12,14 @@ pub(crate) fn of_writes(result: ProduceResult) -> Vec<Figure> {
 }
 
 /// Returns the figures of records that have reached waiting clients.
-pub(crate) fn of_delays(mut delays_ms: Vec<f64>) -> Vec<Figure> {
-    delays_ms.sort_by(f64::total_cmp);
+pub(crate) fn of_delays(mut delays: RecordDelays) -> Vec<Figure> {
+    delays.delivered_ms.sort_by(f64::total_cmp);
+    delays.acknowledged_ms.sort_by(f64::total_cmp);
+    let acknowledged = percentile(&delays.acknowledged_ms, 0.99);
     vec![
-        Figure::cost("p50 ms", percentile(&delays_ms, 0.5)),
-        Figure::cost("p99 ms", percentile(&delays_ms, 0.99)),
+        Figure::cost("p50 ms", percentile(&delays.delivered_ms, 0.5)),
+        Figure::cost("p99 ms", percentile(&delays.delivered_ms, 0.99)),
+        Figure::cost("p99 ms of the write alone", acknowledged),
     ]
 }
 
@@ -26,8 +29,14 @@ pub(crate) fn of_reads(runs: &[ReadRun]) -> Vec<Figure> {
     let records = total(ReadRun::records);
     let seconds = total(|run| run.result.seconds);
     let cpu_seconds = total(|run| run.result.cpu_seconds);
-    vec![
+    let mut figures = vec![
         Figure::rate("records/s", records / seconds),
         Figure::cost("CPU µs per record", 1e6 * cpu_seconds / records),
-    ]
+    ];
+    // A native consumer sends no polls.
+    let polls = total(|run| run.polls as f64);
+    if polls > 0.0 {
+        figures.push(Figure::cost("mean ms per poll", 1e3 * seconds / polls));
+    }
+    figures
 }

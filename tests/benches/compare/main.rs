@@ -5,9 +5,12 @@
 
 mod benchmark;
 mod figures;
+mod forwarded_polls;
 mod native_side;
 mod node_side;
 mod workload;
+
+use std::num::{NonZeroU32, NonZeroUsize};
 
 use clap::Parser;
 use sluice_tests::bench::{
@@ -25,20 +28,30 @@ struct Options {
     #[arg(long, value_name = "COMMIT")]
     base: SourceCommit,
     /// Runs only the workloads whose name contains this text, for example "write"
-    #[arg(long)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_only)]
     only: Option<String>,
     /// Also compares this tree with librdkafka
     #[arg(long)]
     native: bool,
     /// The number of rounds. In each round, every side is measured once
-    #[arg(long, env = "BENCH_ROUNDS", default_value_t = 9)]
-    rounds: usize,
+    #[arg(long, env = "BENCH_ROUNDS", default_value = "9")]
+    rounds: NonZeroUsize,
     /// The duration of each measurement in seconds
-    #[arg(long, env = "BENCH_SECONDS", default_value_t = 3)]
-    seconds: u32,
+    #[arg(long, env = "BENCH_SECONDS", default_value = "3")]
+    seconds: NonZeroU32,
     /// Passed by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
+}
+
+/// Accepts a text that selects at least one workload.
+fn parse_only(text: &str) -> Result<String, String> {
+    let names = WORKLOADS.map(|workload| workload.to_string());
+    if names.iter().any(|name| name.contains(text)) {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("it must be part of one of {names:?}"))
+    }
 }
 
 /// A side of the comparison: a version of the node, or librdkafka.
@@ -104,7 +117,7 @@ async fn measure(
             figures: vec![Vec::new(); sides.len()],
         });
     }
-    for round in 0..options.rounds {
+    for round in 0..options.rounds.get() {
         for WorkloadResults { workload, figures } in &mut results {
             eprintln!("round {} of {}: {workload}", round + 1, options.rounds);
             for turn in 0..sides.len() {
@@ -127,7 +140,7 @@ async fn main() -> Result<(), Error> {
     let sides = prepare_sides(&options).await?;
     let kafka = TestKafka::shared().await;
     print_heading("compare", kafka);
-    let benchmark = CompareBenchmark::prepare(kafka, options.seconds).await?;
+    let benchmark = CompareBenchmark::prepare(kafka, options.seconds.get()).await?;
     let results = measure(&benchmark, &sides, &options).await?;
     println!(
         "base: {}; {} rounds of {} s: median (min-max)\n",

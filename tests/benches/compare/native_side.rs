@@ -17,11 +17,11 @@ impl CompareBenchmark<'_> {
                 is_kafka_distant,
             } => {
                 let task = NativeTask::Write(WriteTask {
-                    bootstrap: self.bootstrap(is_kafka_distant),
+                    bootstrap: self.bootstrap(is_kafka_distant).await?,
                     load: self.produce_load(connections),
                 });
                 let result = NativeProcess::start(&task).read_result().await;
-                Ok(figures::of_writes(result))
+                Ok(figures::of_requests(result))
             }
             Workload::WaitForRecords => {
                 let delays = self.timed_records().deliver_natively(settings).await?;
@@ -31,7 +31,9 @@ impl CompareBenchmark<'_> {
                 let runs = self.repeat(async || self.large.read_natively(settings).await);
                 Ok(figures::of_reads(&runs.await))
             }
-            Workload::ForwardPolls | Workload::IdleSessions => Ok(Vec::new()),
+            Workload::EmptyHandler { .. } | Workload::ForwardPolls | Workload::IdleSessions => {
+                Ok(Vec::new())
+            }
         }
     }
 }

@@ -5,6 +5,8 @@ use std::fmt;
 /// The work of one measurement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Workload {
+    /// Each connection sends requests whose handler does no work.
+    EmptyHandler { connections: usize },
     /// Each connection writes one record after another.
     Write {
         connections: usize,
@@ -21,7 +23,9 @@ pub(crate) enum Workload {
     IdleSessions,
 }
 
-pub(crate) const WORKLOADS: [Workload; 7] = [
+pub(crate) const WORKLOADS: [Workload; 9] = [
+    Workload::EmptyHandler { connections: 64 },
+    Workload::EmptyHandler { connections: 1 },
     Workload::Write {
         connections: 64,
         is_kafka_distant: false,
@@ -43,6 +47,10 @@ pub(crate) const WORKLOADS: [Workload; 7] = [
 impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::EmptyHandler { connections: 1 } => f.write_str("empty handler, 1 connection"),
+            Self::EmptyHandler { connections } => {
+                write!(f, "empty handler, {connections} connections")
+            }
             Self::Write {
                 is_kafka_distant: true,
                 ..

@@ -61,6 +61,22 @@ impl KeepAliveConnection {
             body.len()
         )
         .expect("a vector takes every byte");
+        self.send_request().await
+    }
+
+    /// Does the same as [`post`](Self::post) for a GET request.
+    pub async fn get(&mut self, path: &str) -> &[u8] {
+        self.request.clear();
+        let authorization = &self.authorization;
+        write!(
+            self.request,
+            "GET {path} HTTP/1.1\r\nhost: node\r\n{authorization}\r\n"
+        )
+        .expect("a vector takes every byte");
+        self.send_request().await
+    }
+
+    async fn send_request(&mut self) -> &[u8] {
         let sent = self.stream.write_all(&self.request).await;
         sent.expect("the node accepts the request");
         self.answer.clear();

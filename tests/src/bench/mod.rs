@@ -50,5 +50,7 @@ pub use relay::Relay;
 pub use source_commit::SourceCommit;
 pub use stats::{Summary, millis, percentile};
 pub use table::Table;
-pub use timed_records::{HttpDelivery, TimedRecords};
-pub use writer::{ProduceLoad, ProduceResult, WriteTask, json_value, write_over_http};
+pub use timed_records::{HttpDelivery, RecordDelays, TimedRecords};
+pub use writer::{
+    ProduceLoad, ProduceResult, WriteTask, call_empty_handler, json_value, write_over_http,
+};

@@ -36,13 +36,25 @@ pub struct TimedRecords<'a> {
     pub clients: usize,
 }
 
+/// How long records took from their write, in milliseconds.
+#[derive(Debug)]
+pub struct RecordDelays {
+    /// For each record and each client, until the client had the record.
+    pub delivered_ms: Vec<f64>,
+    /// For each record, until the producer saw Kafka's acknowledgement. This includes the wait for the
+    /// thread that the producer shares with the HTTP clients.
+    pub acknowledged_ms: Vec<f64>,
+}
+
 /// How records have reached HTTP clients.
 #[derive(Debug)]
 pub struct HttpDelivery {
-    /// The delay of each record at each client, in milliseconds.
-    pub delays_ms: Vec<f64>,
+    /// How long the records took.
+    pub delays: RecordDelays,
     /// The number of polls of all clients.
     pub polls: u64,
+    /// The time from the first write until all clients had all records.
+    pub seconds: f64,
     /// The CPU time of the node for these polls.
     pub cpu_seconds: f64,
 }
@@ -64,27 +76,30 @@ impl TimedRecords<'_> {
             let clients = pollers.iter_mut();
             Ok(join_all(clients.map(|poller| self.poll_records(poller, start))).await)
         };
-        let (read, ()) = tokio::try_join!(reading, self.write(&topic, start))?;
-        let cpu = CpuTime::of(node.pid()) - before;
+        let (read, acknowledged_ms) = tokio::try_join!(reading, self.write(&topic, start))?;
+        let (elapsed, cpu) = (start.elapsed(), CpuTime::of(node.pid()) - before);
         Poller::delete_sessions(pollers).await;
         self.kafka.delete_topic(&topic).await?;
         let (delays, polls): (Vec<Vec<f64>>, Vec<u64>) = read.into_iter().unzip();
         Ok(HttpDelivery {
-            delays_ms: delays.concat(),
+            delays: RecordDelays {
+                delivered_ms: delays.concat(),
+                acknowledged_ms,
+            },
             polls: polls.iter().sum(),
+            seconds: elapsed.as_secs_f64(),
             cpu_seconds: cpu.seconds(),
         })
     }
 
     /// Lets librdkafka consumers wait for the records, each with its own group and its own thread.
-    /// Returns the delay of each record at each consumer, in milliseconds.
     ///
     /// # Errors
     /// If Kafka refuses the topic or a record.
     ///
     /// # Panics
     /// If no record arrives for a minute.
-    pub async fn deliver_natively(&self, settings: NativeSettings) -> Result<Vec<f64>, Error> {
+    pub async fn deliver_natively(&self, settings: NativeSettings) -> Result<RecordDelays, Error> {
         let topic = self.create_topic().await?;
         let (start, records) = (Instant::now(), WARM_UP + self.records);
         let (mut joining, mut reading) = (Vec::new(), Vec::new());
@@ -98,10 +113,13 @@ impl TimedRecords<'_> {
             }));
         }
         try_join_all(joining).await.expect("the consumers join");
-        self.write(&topic, start).await?;
+        let acknowledged_ms = self.write(&topic, start).await?;
         let delays = try_join_all(reading).await;
         self.kafka.delete_topic(&topic).await?;
-        Ok(delays.expect("the consumers read all records").concat())
+        Ok(RecordDelays {
+            delivered_ms: delays.expect("the consumers read all records").concat(),
+            acknowledged_ms,
+        })
     }
 
     async fn create_topic(&self) -> Result<String, Error> {
@@ -127,7 +145,8 @@ impl TimedRecords<'_> {
     }
 
     /// Writes the records. The value of each one is the time just before it was passed to librdkafka.
-    async fn write(&self, topic: &str, start: Instant) -> Result<(), Error> {
+    /// Returns how long Kafka took to acknowledge each one, in milliseconds.
+    async fn write(&self, topic: &str, start: Instant) -> Result<Vec<f64>, Error> {
         let failed = |source| Error::Kafka {
             what: format!("produce to {topic}"),
             source,
@@ -140,17 +159,22 @@ impl TimedRecords<'_> {
         let mut deliveries = Vec::new();
         for _ in 0..WARM_UP + self.records {
             pace.tick().await;
-            let sent = start.elapsed().as_nanos().to_string();
+            let sent = start.elapsed();
+            let payload = sent.as_nanos().to_string();
             let record: FutureRecord<'_, (), String> =
-                FutureRecord::to(topic).payload(&sent).partition(0);
+                FutureRecord::to(topic).payload(&payload).partition(0);
             let queued = producer.send_result(record);
-            deliveries.push(queued.map_err(|(source, _)| failed(source))?);
+            let delivery = queued.map_err(|(source, _)| failed(source))?;
+            deliveries.push(tokio::spawn(async move {
+                let result = delivery.await.expect("the producer still runs");
+                let result = result.map(|_| millis(start.elapsed() - sent));
+                result.map_err(|(source, _)| source)
+            }));
         }
-        let deliveries = try_join_all(deliveries).await;
-        for delivery in deliveries.expect("the producer still runs") {
-            delivery.map_err(|(source, _)| failed(source))?;
-        }
-        Ok(())
+        let results = try_join_all(deliveries).await;
+        let results = results.expect("the tasks do not panic").into_iter();
+        let delays: Result<Vec<f64>, _> = results.collect();
+        Ok(delays.map_err(failed)?.split_off(WARM_UP))
     }
 }
 

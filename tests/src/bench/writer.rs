@@ -63,8 +63,8 @@ pub fn json_value(bytes: usize) -> String {
     format!("{{\"pad\":\"{}\"}}", &pad[..bytes.saturating_sub(10)])
 }
 
-/// Writes with a producer that has the same settings as Sluice's: idempotent, `acks=all`, no
-/// linger.
+/// Writes with a producer that has the settings of a node with few requests: idempotent, `acks=all`,
+/// no linger.
 pub(super) async fn write_natively(task: &WriteTask) -> ProduceResult {
     let load = &task.load;
     let producer: FutureProducer = ClientConfig::new()
@@ -93,7 +93,8 @@ pub(super) async fn write_natively(task: &WriteTask) -> ProduceResult {
                 .expect("Kafka accepts the record");
         }
     };
-    run_writers(load, std::process::id(), vec![(); load.writers], request).await
+    let (pid, writers) = (std::process::id(), vec![(); load.writers]);
+    run_writers(load.seconds, load.records, pid, writers, request).await
 }
 
 /// Writes records through a node. Each writer has its own connection, and sends its own one of the API
@@ -130,13 +131,33 @@ pub async fn write_over_http(
         let offsets = answer.windows(mark.len()).filter(|part| part == mark);
         assert_eq!(offsets.count(), load.records);
     };
-    run_writers(load, node.pid(), join_all(connections).await, request).await
+    let connections = join_all(connections).await;
+    run_writers(load.seconds, load.records, node.pid(), connections, request).await
+}
+
+/// Sends `GET /livez`, whose handler does no work, in the same way as writers send their requests.
+/// This shows what the HTTP server alone costs. In the result, each request counts as one record.
+///
+/// # Panics
+/// If an answer has another status than 200.
+pub async fn call_empty_handler(
+    node: &TestNode,
+    connections: usize,
+    seconds: f64,
+) -> ProduceResult {
+    let client = node.client();
+    let connections = join_all((0..connections).map(|_| KeepAliveConnection::open(&client))).await;
+    let request = async |connection: &mut KeepAliveConnection| {
+        connection.get("/livez").await;
+    };
+    run_writers(seconds, 1, node.pid(), connections, request).await
 }
 
 /// Runs a writer for each connection. Each one sends one request after another. Measures the CPU time
 /// of the process `pid`.
 async fn run_writers<C>(
-    load: &ProduceLoad,
+    seconds: f64,
+    records_per_request: usize,
     pid: u32,
     mut connections: Vec<C>,
     request: impl AsyncFn(&mut C),
@@ -148,7 +169,7 @@ async fn run_writers<C>(
     });
     join_all(warm_up).await;
     let (began, cost) = (Instant::now(), CpuTime::of(pid));
-    let end = began + Duration::from_secs_f64(load.seconds);
+    let end = began + Duration::from_secs_f64(seconds);
     let writers = connections.iter_mut().map(async |connection| {
         let mut latencies = Vec::new();
         while Instant::now() < end {
@@ -162,7 +183,7 @@ async fn run_writers<C>(
     let seconds = began.elapsed().as_secs_f64();
     let cpu = (CpuTime::of(pid) - cost).seconds();
     latencies.sort_by(f64::total_cmp);
-    let records = (latencies.len() * load.records) as f64;
+    let records = (latencies.len() * records_per_request) as f64;
     ProduceResult {
         records_per_second: records / seconds,
         p50_ms: percentile(&latencies, 0.5),

@@ -7,11 +7,11 @@ use std::fmt;
 use std::time::Duration;
 
 use clap::Parser;
-use futures::future::join_all;
 use sluice_tests::bench::{
-    DirectCluster, PollOptions, Poller, Relay, Summary, Table, millis, percentile, print_heading,
+    DirectCluster, FilledTopic, MeasuredPolls, PollOptions, Poller, Relay, Summary, Table, millis,
+    percentile, print_heading,
 };
-use sluice_tests::{ApiClient, Error, TestKafka, TestNode, unique};
+use sluice_tests::{ApiClient, Error, TestKafka, TestNode};
 use tokio::time::Instant;
 
 /// Measures what it costs to send a request to another node than the session's owner
@@ -117,10 +117,10 @@ struct PathMeasurements {
 /// Polls one record at a time. The paths alternate with each poll, so the conditions are the same.
 async fn measure_small_polls(
     ways: &RequestPaths,
-    topic: &str,
-    records: u64,
+    topic: &FilledTopic<'_>,
     polls: usize,
 ) -> [PathMeasurements; PATHS.len()] {
+    let (topic, records) = (topic.name(), topic.records());
     let mut reading = BenchSession::subscribe(ways, topic, poll_options(1, 0)).await;
     let mut figures: [PathMeasurements; PATHS.len()] = Default::default();
     let warm = 200.min(polls);
@@ -150,33 +150,29 @@ async fn measure_small_polls(
 /// per poll.
 async fn measure_many_sessions(
     ways: &RequestPaths,
-    topic: &str,
-    records: u64,
+    topic: &FilledTopic<'_>,
     options: &Options,
 ) -> [PathMeasurements; PATHS.len()] {
     let mut figures: [PathMeasurements; PATHS.len()] = Default::default();
+    let duration = Duration::from_secs(options.seconds);
     let mut all = Vec::new();
     for _ in 0..options.sessions {
-        all.push(BenchSession::subscribe(ways, topic, poll_options(1, 0)).await);
+        all.push(BenchSession::subscribe(ways, topic.name(), poll_options(1, 0)).await);
     }
     for round in 0..options.rounds {
         for turn in 0..PATHS.len() {
             let way = (round + turn) % PATHS.len();
-            let (began, cost) = (Instant::now(), ways.cluster.cpu_seconds());
-            let end = began + Duration::from_secs(options.seconds);
-            let reading = all.iter_mut().map(|reading| async move {
+            for reading in &mut all {
                 reading.use_path(ways, PATHS[way]);
-                reading.poller.poll_until(end, topic, records).await
-            });
-            let times: Vec<f64> = join_all(reading).await.concat();
-            let count = times.len() as f64;
-            figures[way]
-                .rates
-                .push(count / began.elapsed().as_secs_f64());
-            figures[way]
-                .cpu_micros
-                .push(1e6 * (ways.cluster.cpu_seconds() - cost) / count);
-            figures[way].poll_ms.extend(times);
+            }
+            let pollers = all.iter_mut().map(|reading| &mut reading.poller);
+            let mut polls = MeasuredPolls::default();
+            polls
+                .poll_for(duration, &ways.cluster, pollers, topic)
+                .await;
+            figures[way].rates.push(polls.rate());
+            figures[way].cpu_micros.push(polls.cpu_micros_per_poll());
+            figures[way].poll_ms.extend(polls.times_ms);
         }
     }
     for reading in all {
@@ -280,17 +276,13 @@ fn add_rows(
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
-    const SMALL: u64 = 10_000;
     let options = Options::parse();
     let kafka = TestKafka::shared().await;
     let cluster = DirectCluster::start(3, TestNode::builder().kafka(kafka)).await?;
     let ways = RequestPaths::new(cluster)?;
     print_heading("forward", kafka);
-    let (few, much) = (unique("small"), unique("large"));
-    kafka.create_topic(&few, 1).await?;
-    kafka.fill(&few, SMALL, 100).await?;
-    kafka.create_topic(&much, 8).await?;
-    kafka.fill(&much, options.large_records, 1024).await?;
+    let small = FilledTopic::create(kafka, 1, 10_000, 100).await?;
+    let large = FilledTopic::create(kafka, 8, options.large_records, 1024).await?;
     let mut table = Table::new([
         "polls",
         "path",
@@ -302,14 +294,14 @@ async fn main() -> Result<(), Error> {
         "node CPU, µs per poll or MB",
     ]);
     eprintln!("one session, small polls");
-    let figures = measure_small_polls(&ways, &few, SMALL, options.polls).await;
+    let figures = measure_small_polls(&ways, &small, options.polls).await;
     add_rows(&mut table, "one record of 100 B", "polls", figures);
     eprintln!("{} sessions, small polls", options.sessions);
-    let figures = measure_many_sessions(&ways, &few, SMALL, &options).await;
+    let figures = measure_many_sessions(&ways, &small, &options).await;
     let what = format!("one record of 100 B, {} sessions", options.sessions);
     add_rows(&mut table, &what, "polls", figures);
     eprintln!("one session, large polls");
-    let figures = measure_large_polls(&ways, &much, &options).await;
+    let figures = measure_large_polls(&ways, large.name(), &options).await;
     add_rows(&mut table, "1 MiB of records of 1 KiB", "MB", figures);
     println!(
         "{} polls per path in the first case, {} rounds in the others: median (min-max)\n",

@@ -1,5 +1,6 @@
-//! The figures that a node and librdkafka both have.
+//! The figures that several workloads or sides have.
 
+use sluice_tests::TestNode;
 use sluice_tests::bench::{Figure, ProduceResult, ReadRun, RecordDelays, percentile};
 
 /// Returns the figures of small requests, such as writes of one record.
@@ -39,4 +40,10 @@ pub(crate) fn of_reads(runs: &[ReadRun]) -> Vec<Figure> {
         figures.push(Figure::cost("mean ms per poll", 1e3 * seconds / polls));
     }
     figures
+}
+
+/// Returns the sum of the highest resident memory that each of these nodes has had since its start.
+pub(crate) fn of_memory(nodes: &[TestNode]) -> Figure {
+    let bytes: u64 = nodes.iter().map(TestNode::peak_rss_bytes).sum();
+    Figure::cost("peak MiB", bytes as f64 / 1024.0 / 1024.0)
 }

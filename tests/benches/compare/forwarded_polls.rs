@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-use sluice_tests::bench::{DirectCluster, Figure, PollOptions, Poller, percentile};
+use sluice_tests::bench::{DirectCluster, Figure, MeasuredPolls, PollOptions, Poller, percentile};
 use sluice_tests::{Error, TestNodeBuilder};
-use tokio::time::Instant;
 
 use crate::benchmark::CompareBenchmark;
+use crate::figures;
 
 /// The number of sessions that are polled at the same time.
 const SESSIONS: usize = 16;
@@ -22,33 +21,19 @@ enum EntryNode {
     Other,
 }
 
-/// The polls that were sent to one kind of [`EntryNode`].
-#[derive(Default)]
-struct MeasuredPolls {
-    times_ms: Vec<f64>,
-    seconds: f64,
-    /// The CPU time of both nodes.
-    cpu_seconds: f64,
-}
-
-impl MeasuredPolls {
-    fn cpu_micros_per_poll(&self) -> f64 {
-        1e6 * self.cpu_seconds / self.times_ms.len() as f64
-    }
-}
-
 /// Starts two nodes with these settings, and polls single records at both.
 pub(crate) async fn measure(
     benchmark: &CompareBenchmark<'_>,
     settings: TestNodeBuilder,
 ) -> Result<Vec<Figure>, Error> {
     let cluster = DirectCluster::start(2, settings).await?;
-    let (topic, records) = (benchmark.small.name(), benchmark.small.records());
+    let topic = &benchmark.small;
     let options = PollOptions {
         max_records: 1,
         ..PollOptions::LONG_POLL
     };
-    let mut pollers = Poller::subscribe_many(&cluster.nodes()[0], topic, options, SESSIONS).await;
+    let mut pollers =
+        Poller::subscribe_many(&cluster.nodes()[0], topic.name(), options, SESSIONS).await;
     let mut poll = async |entry_node, duration, measured: &mut MeasuredPolls| {
         for poller in &mut pollers {
             let owner = cluster.owner(poller.id()).await;
@@ -58,12 +43,9 @@ pub(crate) async fn measure(
             };
             poller.use_client(&cluster.clients()[node]);
         }
-        let (cpu_before, began) = (cluster.cpu_seconds(), Instant::now());
-        let polling = pollers.iter_mut();
-        let polling = polling.map(|poller| poller.poll_until(began + duration, topic, records));
-        measured.times_ms.extend(join_all(polling).await.concat());
-        measured.seconds += began.elapsed().as_secs_f64();
-        measured.cpu_seconds += cluster.cpu_seconds() - cpu_before;
+        measured
+            .poll_for(duration, &cluster, &mut pollers, topic)
+            .await;
     };
     let [mut warm_up, mut direct, mut forwarded]: [MeasuredPolls; 3] = Default::default();
     let duration = benchmark.duration;
@@ -78,13 +60,13 @@ pub(crate) async fn measure(
         forwarded.cpu_micros_per_poll(),
         direct.cpu_micros_per_poll(),
     );
-    let mut times_ms = forwarded.times_ms;
-    times_ms.sort_by(f64::total_cmp);
+    forwarded.times_ms.sort_by(f64::total_cmp);
     Ok(vec![
-        Figure::rate("polls/s", times_ms.len() as f64 / forwarded.seconds),
-        Figure::cost("p50 ms", percentile(&times_ms, 0.5)),
+        Figure::rate("polls/s", forwarded.rate()),
+        Figure::cost("p50 ms", percentile(&forwarded.times_ms, 0.5)),
         Figure::cost("CPU µs per poll", cpu),
         Figure::cost("CPU µs per poll at the owner", direct_cpu),
         Figure::cost("CPU forwarded / at the owner", cpu / direct_cpu),
+        figures::of_memory(cluster.nodes()),
     ])
 }

@@ -21,6 +21,7 @@ mod direct_cluster;
 mod filled_topic;
 mod heading;
 mod keep_alive;
+mod measured_polls;
 mod native_consumer;
 mod native_process;
 mod node_version;
@@ -39,6 +40,7 @@ pub use direct_cluster::DirectCluster;
 pub use filled_topic::{FilledTopic, ReadRun};
 pub use heading::print_heading;
 pub use keep_alive::KeepAliveConnection;
+pub use measured_polls::MeasuredPolls;
 pub use native_consumer::{
     AssignmentContext, HoldConsumersTask, JoinTime, NativeSettings, ReadTopicResult, ReadTopicTask,
     subscribe_consumer,

@@ -35,3 +35,4 @@ mod status;
 pub mod telemetry;
 mod terminal;
 pub mod tls;
+mod unique_id;

@@ -29,6 +29,7 @@ mod message;
 mod metrics;
 mod queue_registry;
 mod queues;
+mod random_numbers;
 mod request;
 mod state;
 mod status;

@@ -7,13 +7,13 @@ use sluice_types::{GroupId, QueueSpec};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
-use uuid::Uuid;
 
 use crate::kafka_clients::KafkaClients;
 use crate::member::{MemberResources, ShareMember};
 use crate::member_table::{MemberTable, close_unused};
 use crate::memory::MessageMemory;
 use crate::metrics::{Metrics, QueueTotals};
+use crate::random_numbers::system_random_numbers;
 use crate::state::TOO_MANY_MESSAGES;
 use crate::{
     Action, Config, DeadLetterWriter, Error, KafkaProperties, MemberStatus, Message, Outcome,
@@ -239,7 +239,7 @@ impl QueuesInner {
                 memory: self.memory.clone(),
                 metrics: self.metrics.clone(),
             };
-            ShareMember::start(queue.clone(), resources, Box::new(random_number), runtime)
+            ShareMember::start(queue.clone(), resources, system_random_numbers(), runtime)
         })
     }
 }
@@ -253,13 +253,6 @@ fn totals(members: &Weak<MemberTable>, memory: &MessageMemory) -> QueueTotals {
     }
     totals.held_bytes = i64::try_from(memory.used()).unwrap_or(i64::MAX);
     totals
-}
-
-/// Returns a number that nobody can guess.
-fn random_number() -> u64 {
-    let (first, second) = Uuid::new_v4().as_u64_pair();
-    // Each half has some fixed bits.
-    first ^ second
 }
 
 async fn within<T>(

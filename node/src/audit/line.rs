@@ -8,7 +8,7 @@ use serde_json::json;
 use sluice_types::{Clock, ConsumerId, KafkaUserName, NodeName, Timestamp};
 
 use super::operation::{Counts, Operation};
-use crate::telemetry::OutputObserver;
+use crate::telemetry::{LogOutput, OutputObserver};
 
 /// What all lines have.
 #[derive(Clone)]
@@ -76,7 +76,7 @@ impl OutputObserver for AuditObserver {
         self.dropped.inc();
     }
 
-    fn gap_notice(&self, lines: u64, cause: &str) -> Vec<u8> {
+    fn gap_notice(&self, _: &LogOutput, lines: u64, cause: &str) -> Vec<u8> {
         let event = json!({"action": "missing_lines", "lines": lines, "cause": cause});
         self.format.line(&event)
     }

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::context::{REQUEST_ID, TRACEPARENT};
 use super::state::AppState;
+use crate::unique_id::unique_id;
 
 const MAX_REQUEST_ID_LENGTH: usize = 128;
 
@@ -19,7 +20,7 @@ pub(super) fn request_id(headers: &HeaderMap) -> HeaderValue {
     });
     given.cloned().unwrap_or_else(|| {
         let mut buffer = Uuid::encode_buffer();
-        let id = Uuid::new_v4().hyphenated().encode_lower(&mut buffer);
+        let id = unique_id().hyphenated().encode_lower(&mut buffer);
         HeaderValue::from_str(id).unwrap_or_else(|_| HeaderValue::from_static("unknown"))
     })
 }

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use prometheus::{IntCounterVec, Opts, Registry};
 
-use super::output::{OutputObserver, capture_lines};
+use super::output::{LogOutput, OutputObserver};
 use super::repeat_limiter::REPEAT_LIMITER;
 
 /// The target of the lines that this module logs. They are never left out.
@@ -43,8 +43,8 @@ impl OutputObserver for LogObserver {
     }
 
     /// Returns no line if the filter of the log excludes warnings.
-    fn gap_notice(&self, lines: u64, cause: &str) -> Vec<u8> {
-        capture_lines(|| tracing::warn!(lines, cause, "lines are missing here"))
+    fn gap_notice(&self, output: &LogOutput, lines: u64, cause: &str) -> Vec<u8> {
+        output.capture_lines(|| tracing::warn!(lines, cause, "lines are missing here"))
     }
 
     fn tick(&self) {

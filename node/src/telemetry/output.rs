@@ -5,11 +5,10 @@
 //! paused. Therefore, lines wait in a queue. If the queue is full, further lines are dropped and
 //! counted. So are lines that cannot be written, for example because a disk is full.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -25,8 +24,8 @@ pub(crate) trait OutputObserver: Send + Sync + 'static {
     fn count_dropped(&self);
 
     /// Returns the line that says that lines are missing at this place; empty if there should be
-    /// none.
-    fn gap_notice(&self, lines: u64, cause: &str) -> Vec<u8>;
+    /// none. It is called by the thread that writes `output`.
+    fn gap_notice(&self, output: &LogOutput, lines: u64, cause: &str) -> Vec<u8>;
 
     /// Called about once a second, unless the output is blocked.
     fn tick(&self) {}
@@ -53,6 +52,13 @@ struct LineQueue {
     is_writing: bool,
     /// The number of lines that were dropped since the last line was queued.
     dropped: u64,
+    capture: Option<LineCapture>,
+}
+
+/// What the writing thread logs itself. It is written before the queued lines.
+struct LineCapture {
+    thread: ThreadId,
+    lines: Vec<u8>,
 }
 
 struct LogLine {
@@ -74,19 +80,6 @@ enum WriterStep {
 struct LogGap {
     lines: u64,
     cause: Option<io::Error>,
-}
-
-thread_local! {
-    /// Captures what the writing thread logs itself, so that it can be written before the queued
-    /// lines.
-    static CAPTURED_LINES: RefCell<Option<Vec<u8>>> = const { RefCell::new(None) };
-}
-
-/// Runs `log`, and returns the lines that it adds to an output. They are not queued there.
-pub(super) fn capture_lines(log: impl FnOnce()) -> Vec<u8> {
-    CAPTURED_LINES.set(Some(Vec::new()));
-    log();
-    CAPTURED_LINES.take().unwrap_or_default()
 }
 
 impl LogGap {
@@ -120,16 +113,12 @@ impl LogOutput {
 
     /// Adds a line to the queue if there is room. Never blocks.
     pub(crate) fn push(&self, text: &[u8]) {
-        let is_captured = CAPTURED_LINES.with_borrow_mut(|captured| {
-            let captured = captured.as_mut();
-            captured
-                .map(|captured| captured.extend_from_slice(text))
-                .is_some()
-        });
-        if is_captured {
-            return;
-        }
         let mut queue = self.queue();
+        if let Some(capture) = &mut queue.capture
+            && capture.thread == thread::current().id()
+        {
+            return capture.lines.extend_from_slice(text);
+        }
         // After a dropped line, half of the queue must be free. One large gap is better than many
         // small ones.
         let max_bytes = match queue.dropped {
@@ -150,6 +139,18 @@ impl LogOutput {
         });
         drop(queue);
         self.0.line_added.notify_one();
+    }
+
+    /// Runs `log`, and returns the lines that it adds to this output. They are not queued. Only the
+    /// writing thread may call this.
+    pub(super) fn capture_lines(&self, log: impl FnOnce()) -> Vec<u8> {
+        self.queue().capture = Some(LineCapture {
+            thread: thread::current().id(),
+            lines: Vec::new(),
+        });
+        log();
+        let capture = self.queue().capture.take();
+        capture.map(|capture| capture.lines).unwrap_or_default()
     }
 
     /// Waits until all lines are written, at most for `max_wait`. Returns whether none is left.
@@ -184,7 +185,7 @@ impl LogOutput {
             };
             gap.lines += dropped;
             if gap.lines > 0 {
-                let notice = observer.gap_notice(gap.lines, &gap.cause_text());
+                let notice = observer.gap_notice(self, gap.lines, &gap.cause_text());
                 if let Err(error) = out.write(&notice) {
                     gap.cause = Some(error);
                 } else {
@@ -285,7 +286,7 @@ mod tests {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
 
-        fn gap_notice(&self, lines: u64, cause: &str) -> Vec<u8> {
+        fn gap_notice(&self, _: &LogOutput, lines: u64, cause: &str) -> Vec<u8> {
             format!("{lines} missing: {cause}").into_bytes()
         }
     }
@@ -362,6 +363,18 @@ mod tests {
         output.push(b"next");
         assert_eq!(next(&read), "1 missing: no storage space");
         assert_eq!(next(&read), "next");
+    }
+
+    #[test]
+    fn a_capture_has_only_the_lines_of_its_own_thread() {
+        let (output, _, read, _fail) = output(100);
+        let captured = output.capture_lines(|| {
+            output.push(b"own");
+            thread::scope(|scope| drop(scope.spawn(|| output.push(b"other"))));
+        });
+        output.push(b"later");
+        assert_eq!(captured, b"own");
+        assert_eq!([next(&read), next(&read)], ["other", "later"]);
     }
 
     #[test]

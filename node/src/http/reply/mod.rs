@@ -29,6 +29,7 @@ use crate::ownership;
 use crate::peer::{
     ANSWER_ID, Body, ERROR_CODE, OWNER_EPOCH, PendingAcks, RECORD_COUNT, RemoteDeliveryAck,
 };
+use crate::unique_id::unique_id;
 use compress::{MAX_UNCOMPRESSED_BYTES, compress};
 use content_negotiation::ContentEncoding;
 use streamed_body::LastChunk;
@@ -325,7 +326,7 @@ impl Reply {
         }
         match self.ack {
             Some(ReplyAck::Local(ack)) => {
-                let answer_id = Uuid::new_v4();
+                let answer_id = unique_id();
                 pending_acks.add(answer_id, ack);
                 response.insert_header((ANSWER_ID, answer_id.to_string()));
                 response.body(TrackedBody::new(

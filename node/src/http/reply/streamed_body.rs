@@ -18,11 +18,11 @@ use actix_web::http::header::CONTENT_TYPE;
 use bytes::Bytes;
 use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinHandle;
-use uuid::Uuid;
 
 use super::tracked_body::{TrackedBody, check_connections};
 use super::{JSON, Reply};
 use crate::peer::{ANSWER_ID, PendingAcks};
+use crate::unique_id::unique_id;
 
 /// The last part of an answer.
 pub(crate) struct LastChunk {
@@ -44,7 +44,7 @@ pub(crate) fn stream_response(
     pending_reply: impl Future<Output = Option<Reply>> + 'static,
     pending_acks: &PendingAcks,
 ) -> HttpResponse<BoxBody> {
-    let answer_id = Uuid::new_v4();
+    let answer_id = unique_id();
     let pending_acks = pending_acks.clone();
     // This does not wait for the connection, which may stall: the session waits for the delivery
     // acknowledgement.

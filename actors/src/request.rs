@@ -147,8 +147,8 @@ impl BodyChunks {
 /// The answer to a poll: its body, and the delivery acknowledgement that must follow.
 #[derive(Debug)]
 pub struct PollAnswer {
-    /// The JSON document, or the rest of it.
-    pub body: Bytes,
+    /// The JSON document, or the rest of it, in one or more chunks.
+    pub body: Vec<Bytes>,
     /// How many bytes of the document were sent through [`body_chunks`](PollRequest::body_chunks).
     /// If more were sent there, only the last ones belong to this answer.
     pub streamed_bytes: usize,

@@ -19,7 +19,7 @@ use crate::kafka_accounts::KafkaAccounts;
 use crate::metrics::Metrics;
 use crate::schema_registry::CachedSchemaRegistry;
 use crate::session::{
-    EndGuard, Environment, FinishReason, GroupMembershipOperation, OnEnd, SessionActor,
+    ChunkPool, EndGuard, Environment, FinishReason, GroupMembershipOperation, OnEnd, SessionActor,
 };
 use crate::{AnswerBudget, Config, Deadline, Error, SessionRegistry};
 
@@ -77,6 +77,7 @@ impl Sessions {
             closer,
             reachability: ReachabilityCache::default(),
             topic_id_cache: TopicIdCache::default(),
+            chunk_pool: ChunkPool::new(blocking.clone()),
             blocking,
             metrics: Metrics::new(metrics, config.max_metric_groups)?,
             answer_budget: AnswerBudget::new(config.max_inflight_answer_bytes),

@@ -1,10 +1,13 @@
 //! The answer builder writes records into the JSON body of a poll's answer, as they arrive.
 
+use std::mem;
 use std::time::Duration;
 
+use bytes::Bytes;
 use sluice_types::SessionSpec;
 use tokio::time::Instant;
 
+use super::chunk_pool::{BUFFER_BYTES, ChunkPool};
 use crate::answer_budget::HeldBytes;
 use crate::avro::SchemaId;
 use crate::group_member::RecordRef;
@@ -22,6 +25,10 @@ pub const NO_PARTITIONS_HINT: &str = "The session has no partitions. Either the 
 /// Size in bytes of a chunk that is sent before the answer is complete. It keeps the number of
 /// chunks low, and leaves little to send at the end.
 const CHUNK_SIZE: usize = 128 * 1024;
+
+/// How many bytes of a pooled buffer are planned for records. The rest is for the JSON around the last
+/// record, whose size is not known before it is written.
+const KEPT_CHUNK_SIZE: usize = BUFFER_BYTES - BUFFER_BYTES / 8;
 
 /// The JSON format of the records in an answer.
 #[derive(Clone, Copy)]
@@ -44,8 +51,13 @@ impl AnswerFormat<'_> {
 
 /// An answer that is being built. Its records are in no other answer.
 pub(super) struct AnswerBuilder {
-    /// The part that has not been streamed.
+    /// The complete chunks of an answer that is not streamed.
+    kept_chunks: Vec<Bytes>,
+    kept_bytes: usize,
+    /// The end of the answer, after the chunks that were kept or streamed.
     pub(super) body: Vec<u8>,
+    /// Whether the buffer of `body` is from the pool. That of the first chunk is not.
+    is_body_pooled: bool,
     pub(super) count: usize,
     /// Bytes of keys, values and headers.
     pub(super) record_bytes: u64,
@@ -65,7 +77,10 @@ impl AnswerBuilder {
             Some(_) => b"{\"success\":true,\"messages\":[",
         };
         Self {
+            kept_chunks: Vec::new(),
+            kept_bytes: 0,
             body: begin.to_vec(),
+            is_body_pooled: false,
             count: 0,
             record_bytes: 0,
             last_record_at: Instant::now(),
@@ -76,7 +91,15 @@ impl AnswerBuilder {
     }
 
     /// Appends a record to the body. A large body is streamed in chunks, if the poll allows it.
-    pub(super) fn add(&mut self, record: &RecordRef<'_>, answer_format: AnswerFormat<'_>) {
+    pub(super) fn add(
+        &mut self,
+        record: &RecordRef<'_>,
+        answer_format: AnswerFormat<'_>,
+        pool: &ChunkPool,
+    ) {
+        if self.body_chunks.is_none() {
+            self.make_room(record.size(), pool);
+        }
         if self.count > 0 {
             self.body.push(b',');
         }
@@ -93,15 +116,45 @@ impl AnswerBuilder {
                 .and_then(BodyChunks::reserve_chunk)
         {
             let next_body = Vec::with_capacity(CHUNK_SIZE + CHUNK_SIZE / 8);
-            let chunk = std::mem::replace(&mut self.body, next_body);
+            let chunk = mem::replace(&mut self.body, next_body);
             self.streamed_bytes += chunk.len();
             permit.send(chunk.into());
         }
     }
 
+    /// Begins a new chunk if a record does not fit and the current one is at least half full. One growing
+    /// buffer would be copied again and again, and would need up to three times the memory meanwhile.
+    fn make_room(&mut self, record_bytes: u64, pool: &ChunkPool) {
+        let fits_after = |bytes: usize| bytes as u64 + record_bytes <= KEPT_CHUNK_SIZE as u64;
+        if self.body.len() < BUFFER_BYTES / 2 || fits_after(self.body.len()) {
+            return;
+        }
+        self.keep_body(pool);
+        self.is_body_pooled = fits_after(0);
+        if self.is_body_pooled {
+            self.body = pool.take();
+        }
+    }
+
+    /// Moves the body to the kept chunks.
+    fn keep_body(&mut self, pool: &ChunkPool) {
+        let body = mem::take(&mut self.body);
+        self.kept_bytes += body.len();
+        self.kept_chunks.push(match self.is_body_pooled {
+            true => pool.freeze(body),
+            false => body.into(),
+        });
+    }
+
     /// Bytes of the whole answer so far, including streamed chunks.
     pub(super) fn len(&self) -> u64 {
-        (self.streamed_bytes + self.body.len()) as u64
+        (self.streamed_bytes + self.kept_bytes + self.body.len()) as u64
+    }
+
+    /// Returns the chunks that were not streamed.
+    pub(super) fn into_chunks(mut self, pool: &ChunkPool) -> Vec<Bytes> {
+        self.keep_body(pool);
+        self.kept_chunks
     }
 
     /// Sets the share of the answer budget after records were added, and restarts the idle gap.
@@ -143,10 +196,24 @@ mod tests {
 
     use super::*;
     use crate::HeadersFormat;
+    use crate::blocking_pool::BlockingPool;
     use crate::group_member::RecordHeaders;
     use crate::record_json::KnownSchemas;
 
-    fn build_answer(body_chunks: Option<BodyChunks>, records: i64) -> AnswerBuilder {
+    fn pool() -> ChunkPool {
+        ChunkPool::with_idle_time(BlockingPool::new().unwrap(), Duration::from_secs(3600))
+    }
+
+    /// Builds an answer with this number of records of 1,000 bytes.
+    fn build_answer(body_chunks: Option<BodyChunks>, records: usize) -> AnswerBuilder {
+        build_with_values(body_chunks, &vec!["x".repeat(1000); records], &pool())
+    }
+
+    fn build_with_values(
+        body_chunks: Option<BodyChunks>,
+        values: &[String],
+        pool: &ChunkPool,
+    ) -> AnswerBuilder {
         let poll = PollRequest {
             wait: Duration::ZERO,
             max_records: 1.try_into().unwrap(),
@@ -162,9 +229,8 @@ mod tests {
             headers: HeadersFormat::default(),
             schemas: &KnownSchemas::default(),
         });
-        let value = "x".repeat(1000);
         let mut answer = AnswerBuilder::new(&poll);
-        for offset in 0..records {
+        for (offset, value) in (0..).zip(values) {
             let record = RecordRef {
                 topic: "orders",
                 partition: 0,
@@ -174,13 +240,13 @@ mod tests {
                 value: Some(value.as_bytes()),
                 headers: RecordHeaders::empty(),
             };
-            answer.add(&record, answer_format);
+            answer.add(&record, answer_format, pool);
         }
         answer
     }
 
     #[test]
-    fn the_streamed_chunks_and_the_rest_are_the_whole_answer() {
+    fn streamed_chunks_and_kept_chunks_are_the_same_answer() {
         let whole = build_answer(None, 500);
         assert_eq!(whole.streamed_bytes, 0);
         let (body_chunks, mut received) = BodyChunks::new();
@@ -193,7 +259,44 @@ mod tests {
         assert_eq!(joined.len(), rest.streamed_bytes);
         assert!(rest.body.len() < CHUNK_SIZE);
         joined.extend_from_slice(&rest.body);
-        assert_eq!(joined, whole.body);
+        assert_eq!(joined.len() as u64, whole.len());
+        let kept = whole.into_chunks(&pool());
+        assert_eq!(joined, kept.concat());
+    }
+
+    #[test]
+    fn an_answer_in_reused_buffers_has_only_its_own_records() {
+        let pool = pool();
+        for letter in ["a", "b"] {
+            let sizes = [1, 1000, 100_000, KEPT_CHUNK_SIZE, 3 * BUFFER_BYTES];
+            let sizes = sizes.into_iter().flat_map(|size| [size; 3]);
+            let values: Vec<String> = sizes
+                .chain([10_000; 99])
+                .map(|size| letter.repeat(size))
+                .collect();
+            let mut answer = build_with_values(None, &values, &pool);
+            answer.body.extend_from_slice(b"]}");
+            let body = answer.into_chunks(&pool).concat();
+            let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
+            let records = body["records"].as_array().unwrap().iter();
+            let written = records.map(|record| record["value"].as_str().unwrap());
+            assert!(written.eq(values.iter().map(String::as_str)));
+        }
+    }
+
+    #[test]
+    fn all_buffers_but_the_first_return_to_the_pool_and_are_used_again() {
+        for size in [1000, 65_536, 100_000, 200_000] {
+            let (pool, values) = (pool(), vec!["x".repeat(size); 2_000_000 / size]);
+            for _ in 0..2 {
+                let chunks = build_with_values(None, &values, &pool).into_chunks(&pool);
+                assert_eq!(pool.unused_count(), 0);
+                let count = chunks.len();
+                drop(chunks);
+                assert!(count >= 8, "{count} chunks for records of {size} bytes");
+                assert_eq!(pool.unused_count(), count - 1);
+            }
+        }
     }
 
     #[test]

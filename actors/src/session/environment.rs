@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use sluice_types::{Clock, KafkaIdentity, TopicId, TopicName};
 
+use super::ChunkPool;
 use crate::blocking_pool::BlockingPool;
 use crate::group_member::ignore_refusal;
 use crate::kafka::{Closer, ReachabilityCache, TopicIdCache};
@@ -32,6 +33,7 @@ pub(crate) struct Environment {
     pub(crate) topic_id_cache: TopicIdCache,
     pub(crate) metrics: Metrics,
     pub(crate) answer_budget: AnswerBudget,
+    pub(crate) chunk_pool: ChunkPool,
     pub(crate) schemas: Option<CachedSchemaRegistry>,
 }
 

@@ -10,6 +10,7 @@
 //!               ▼
 //!          answer.rs: the JSON body, written by record_json/
 //!               ├── schemas.rs: Avro schemas, fetched in the background
+//!               ├── chunk_pool.rs: the buffers of large answers
 //!               ├── answer_size.rs: how much the client receives within seconds
 //!               └── delivery.rs: whether the client has received it
 //! ```
@@ -22,6 +23,7 @@ mod ack;
 mod actor;
 mod answer;
 mod answer_size;
+mod chunk_pool;
 mod client_op;
 mod commit;
 mod deadline_timer;
@@ -64,6 +66,7 @@ mod tests;
 pub use ack::AckId;
 pub(crate) use actor::SessionActor;
 pub use answer::{NO_PARTITIONS_HINT, NOTHING_TO_ACKNOWLEDGE};
+pub(crate) use chunk_pool::ChunkPool;
 pub(crate) use client_op::ClientOp;
 pub use delivery::DeliveryAck;
 pub(crate) use end_guard::{EndGuard, OnEnd};

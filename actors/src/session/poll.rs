@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::ack::AckId;
@@ -201,7 +200,7 @@ impl SessionActor {
                 if missing.is_some() {
                     return DrainControl::Stop;
                 }
-                answer.add(record, answer_format);
+                answer.add(record, answer_format, &self.env.chunk_pool);
                 is_full = answer.count >= max_records
                     || answer.record_bytes >= max_bytes
                     || answer.len() >= budget;
@@ -237,7 +236,7 @@ impl SessionActor {
             return summary;
         };
         if answer.count > before {
-            answer.set_held_bytes(self.env.answer_budget.hold(answer.body.len() as u64));
+            answer.set_held_bytes(self.env.answer_budget.hold(answer.len()));
         }
         let poll_id = waiting.id;
         waiting.answer = Some(answer);
@@ -299,16 +298,12 @@ impl SessionActor {
     fn send_reply(
         &mut self,
         waiting: WaitingPoll,
-        answer: AnswerBuilder,
+        mut answer: AnswerBuilder,
         cursor: &str,
         number: u64,
     ) {
-        let AnswerBuilder {
-            mut body,
-            count: records,
-            streamed_bytes,
-            ..
-        } = answer;
+        let (records, streamed_bytes) = (answer.count, answer.streamed_bytes);
+        let body = &mut answer.body;
         if waiting.request.shared.is_some() {
             let ack = (number != EMPTY_ANSWER)
                 .then(|| {
@@ -320,24 +315,21 @@ impl SessionActor {
                 })
                 .map(|ack| ack.encode(&self.open_request.claim.id));
             let ack = waiting.explicit_ack().map(|_| ack.as_deref());
-            finish_messages(&mut body, records, &self.open_request.spec, ack);
+            finish_messages(body, records, &self.open_request.spec, ack);
         } else {
             body.extend_from_slice(b"],\"timestamp\":");
-            write_integer(&mut body, self.env.clock.now().as_millis());
+            write_integer(body, self.env.clock.now().as_millis());
             body.extend_from_slice(b",\"cursor\":");
-            write_string(&mut body, cursor);
+            write_string(body, cursor);
             body.extend_from_slice(b",\"generation\":");
-            write_integer(&mut body, i64::from(self.member.state.generation()));
+            write_integer(body, i64::from(self.member.state.generation()));
             if records == 0 && self.member.state.partition_states().is_empty() {
                 body.extend_from_slice(b",\"hint\":");
-                write_string(&mut body, NO_PARTITIONS_HINT);
+                write_string(body, NO_PARTITIONS_HINT);
             }
             body.push(b'}');
         }
-        let held_bytes = self
-            .env
-            .answer_budget
-            .hold((streamed_bytes + body.len()) as u64);
+        let held_bytes = self.env.answer_budget.hold(answer.len());
         let latest_delivery = self.latest_delivery.clone();
         let delivery_ack = DeliveryAck::new(number, latest_delivery, self.lease(), held_bytes);
         let kind = if records == 0 { "empty" } else { "records" };
@@ -349,7 +341,7 @@ impl SessionActor {
         self.idle_timer.reset();
         // If the client is gone, the answer is dropped here, and this reports it as lost.
         let _ = waiting.reply.send(Ok(PollAnswer {
-            body: Bytes::from(body),
+            body: answer.into_chunks(&self.env.chunk_pool),
             streamed_bytes,
             record_count: records,
             delivery_ack,

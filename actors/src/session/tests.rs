@@ -375,7 +375,7 @@ async fn a_member_without_partitions_waits_for_them_only_once() {
         ..poll()
     };
     let answer = node.session.poll(short_poll, test_deadline()).await;
-    let body = answer.unwrap().body;
+    let body = answer.unwrap().body.concat();
     let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(body["hint"], NO_PARTITIONS_HINT);
     node.stop().await;

@@ -71,6 +71,14 @@ impl From<Bytes> for Body {
     }
 }
 
+impl FromIterator<Bytes> for Body {
+    fn from_iter<I: IntoIterator<Item = Bytes>>(parts: I) -> Self {
+        let mut body = Self::default();
+        parts.into_iter().for_each(|part| body.push(part));
+        body
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

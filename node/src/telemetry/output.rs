@@ -141,8 +141,8 @@ impl LogOutput {
         self.0.line_added.notify_one();
     }
 
-    /// Runs `log`, and returns the lines that it adds to this output. They are not queued. Only the
-    /// writing thread may call this.
+    /// Runs `log`, and returns the lines that it adds to this output. They are not queued. Only one
+    /// thread may do this at a time.
     pub(super) fn capture_lines(&self, log: impl FnOnce()) -> Vec<u8> {
         self.queue().capture = Some(LineCapture {
             thread: thread::current().id(),

@@ -292,7 +292,7 @@ pub(crate) struct AnswerContent {
 }
 
 pub(crate) fn parse_answer(answer: &PollAnswer) -> AnswerContent {
-    let body: Value = serde_json::from_slice(&answer.body).unwrap();
+    let body: Value = serde_json::from_slice(&answer.body.concat()).unwrap();
     let records = body["records"].as_array().unwrap();
     let place = |record: &Value| {
         let number = |name: &str| record[name].as_i64().unwrap();

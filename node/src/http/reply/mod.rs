@@ -151,10 +151,11 @@ impl Reply {
     /// Creates the answer to a poll.
     pub(crate) fn from_answer(answer: PollAnswer) -> Self {
         Self {
+            body: answer.body.into_iter().collect(),
             record_count: Some(answer.record_count as u64),
             ack: Some(ReplyAck::Local(answer.delivery_ack)),
             streamed_bytes: answer.streamed_bytes,
-            ..Self::new(JSON, answer.body)
+            ..Self::new(JSON, Bytes::new())
         }
     }
 

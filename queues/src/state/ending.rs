@@ -44,12 +44,14 @@ impl<W, S> QueueState<W, S> {
     }
 
     /// Releases all messages. Only those stay that Kafka would not deliver again: they have reached
-    /// [`DELIVERY_LIMIT`], and their dead letters are not written yet.
+    /// [`DELIVERY_LIMIT`], and their dead letters are not written yet. Letters that have failed are
+    /// written again at once, because the queue may end before their next attempt is due.
     pub(crate) fn close(&mut self) {
         self.drain();
         self.phase = QueuePhase::Closed;
         self.end_all(&Ok(Vec::new()));
         self.release_all();
+        self.retry_failed_letters();
     }
 
     pub(super) fn release_all(&mut self) {

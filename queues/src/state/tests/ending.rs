@@ -29,6 +29,23 @@ fn a_queue_that_ends_gives_back_what_no_client_has() {
     assert!(queue.state.receive(queue.request(1), 3, queue.now).is_err());
 }
 
+// INV-302
+#[test]
+fn a_queue_that_ends_does_not_wait_to_retry_the_dead_letter_of_a_last_delivery() {
+    let mut queue = QueueFixture::new(1, 5);
+    queue.receive(1, 1);
+    queue.expect_fetch(0);
+    queue.fetched(0, vec![acquired(4, DELIVERY_LIMIT)]);
+    let letter = queue.state.next_letter().unwrap();
+    let failure = Err("no broker".to_owned());
+    queue.state.letter_written(letter.key, failure, queue.now);
+    assert!(queue.state.next_letter().is_none());
+    queue.state.close();
+    let letter = queue.state.next_letter().unwrap();
+    queue.state.letter_written(letter.key, Ok(()), queue.now);
+    assert!(queue.state.unwritten_letters().is_empty());
+}
+
 // INV-304
 #[test]
 fn a_queue_that_ends_delivers_what_is_on_its_way() {

@@ -2,6 +2,7 @@
 
 mod committing;
 mod reading;
+mod recreated;
 mod starting;
 
 use std::collections::BTreeMap;

@@ -6,34 +6,6 @@ use sluice_types::{OffsetReset, Partitions};
 
 use super::*;
 
-// INV-130
-#[tokio::test]
-async fn a_topic_that_was_created_again_is_read_from_its_beginning() {
-    let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
-    produce(kafka, &topic, 0, 0..5).await;
-    let member = group_consumer(kafka, &topic, &group).build().await.unwrap();
-    let alone = consumer_of(kafka, &topic).build().await.unwrap();
-    read(&member, 5).await;
-    read(&alone, 5).await;
-    member.commit().await.unwrap();
-    // The new log is shorter, then longer.
-    for count in [3, 8] {
-        kafka.delete_topic(&topic).await.unwrap();
-        kafka.create_topic(&topic, 1).await.unwrap();
-        produce(kafka, &topic, 0, 0..count).await;
-        for consumer in [&member, &alone] {
-            let expected: Vec<_> = (0..count).map(|offset| (0, offset)).collect();
-            let mut seen = Vec::new();
-            while !seen.ends_with(&expected) {
-                seen.extend(partition_offsets(&read(consumer, 1).await));
-            }
-        }
-        assert_eq!(member.commit().await, Ok(offsets(&topic, [(0, count)])));
-    }
-    member.close().await.unwrap();
-}
-
 #[tokio::test]
 async fn without_a_commit_earliest_reads_what_is_there() {
     let kafka = TestKafka::shared().await;

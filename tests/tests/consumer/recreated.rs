@@ -1,0 +1,96 @@
+//! Tests the Rust consumer with topics that are deleted and created again.
+
+use sluice_tests::{TestKafka, eventually, unique};
+
+use super::*;
+
+/// Replaces the topic with a new one that has this number of records in one partition.
+async fn recreate(kafka: &TestKafka, topic: &str, records: i64) {
+    kafka.delete_topic(topic).await.unwrap();
+    kafka.create_topic(topic, 1).await.unwrap();
+    produce(kafka, topic, 0, 0..records).await;
+}
+
+/// Polls until the consumer has returned the first `count` records in order.
+async fn read_from_beginning(consumer: &Consumer, count: i64) {
+    let expected: Vec<_> = (0..count).map(|offset| (0, offset)).collect();
+    let mut seen = Vec::new();
+    while !seen.ends_with(&expected) {
+        seen.extend(partition_offsets(&read(consumer, 1).await));
+    }
+}
+
+// INV-130
+#[tokio::test]
+async fn a_topic_that_was_created_again_is_read_from_its_beginning() {
+    let kafka = TestKafka::shared().await;
+    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    produce(kafka, &topic, 0, 0..5).await;
+    let member = group_consumer(kafka, &topic, &group).build().await.unwrap();
+    let alone = consumer_of(kafka, &topic).build().await.unwrap();
+    read(&member, 5).await;
+    read(&alone, 5).await;
+    member.commit().await.unwrap();
+    // The new log is shorter, then longer.
+    for count in [3, 8] {
+        recreate(kafka, &topic, count).await;
+        for consumer in [&member, &alone] {
+            read_from_beginning(consumer, count).await;
+        }
+        assert_eq!(member.commit().await, Ok(offsets(&topic, [(0, count)])));
+    }
+    member.close().await.unwrap();
+}
+
+// INV-130
+#[tokio::test]
+async fn a_topic_that_is_created_again_during_the_join_is_read_from_its_beginning() {
+    // The delay keeps the consumer in its join while the topic is replaced.
+    let kafka = TestKafka::builder().initial_rebalance_delay(Duration::from_secs(3));
+    let kafka = kafka.start().await;
+    let (topic, group) = (topic(&kafka, 1).await, unique("group"));
+    let builder = group_consumer(&kafka, &topic, &group).auto_offset_reset(OffsetReset::Latest);
+    let recreate_during_join = async {
+        eventually(DEADLINE, "the consumer is joining", async || {
+            !kafka.members(&group).await.unwrap().is_empty()
+        })
+        .await;
+        recreate(&kafka, &topic, 3).await;
+    };
+    let (consumer, ()) = tokio::join!(builder.build(), recreate_during_join);
+    let consumer = consumer.unwrap();
+    read_from_beginning(&consumer, 3).await;
+    consumer.close().await.unwrap();
+}
+
+// INV-130
+#[tokio::test]
+async fn a_new_topic_is_read_even_if_the_first_search_for_its_partitions_fails() {
+    /// Longer than the consumer waits for the number of partitions.
+    const OUTAGE: Duration = Duration::from_secs(4);
+    let kafka = TestKafka::builder().through_proxy().start().await;
+    let proxy = kafka.brokers()[0].proxy().expect("the broker has a proxy");
+    let topic = topic(&kafka, 1).await;
+    produce(&kafka, &topic, 0, 0..5).await;
+    let builder = consumer_of(&kafka, &topic).bootstrap_servers(kafka.proxied_bootstrap());
+    let consumer = builder.build().await.unwrap();
+    read(&consumer, 5).await;
+
+    // The Kafka consumer keeps its connection and notices the new topic. The next one cannot connect.
+    proxy.cut_client("no client has this id").await;
+    recreate(&kafka, &topic, 0).await;
+    eventually(DEADLINE, "the old Kafka consumer is closed", async || {
+        proxy.connection_count() == 0
+    })
+    .await;
+    let during_outage = consumer.poll(OUTAGE).await;
+    assert_eq!(during_outage.unwrap_or_default(), []);
+
+    proxy.heal().await;
+    produce(&kafka, &topic, 0, 0..3).await;
+    eventually(DEADLINE, "the consumer has the new partition", async || {
+        consumer.position(&name(&topic), partition(0)).await.is_ok()
+    })
+    .await;
+    read_from_beginning(&consumer, 3).await;
+}

@@ -40,5 +40,6 @@ pub use rights::{RequiredRights, Rights};
 pub use rules::{Identity, Mode, Rules};
 pub use secure_url::{InvalidUrl, SecureUrl};
 pub use token::{
-    CLOCK_LEEWAY, ClaimPath, InvalidClaimPath, InvalidKeySet, InvalidToken, Issuer, KeySet,
+    CLOCK_LEEWAY, InvalidKeySet, InvalidToken, InvalidTokenClaimPath, Issuer, KeySet,
+    TokenClaimPath,
 };

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use sluice_raft::agent::{AgentOptions, BootClock, NodeAgent, NodePhase, TcpProber};
 use sluice_raft::{
-    Consensus, ConsensusTiming, MemberServer, NodeAddress, NodeRegistration, Options,
-    ProtocolVersion, RaftId, RaftMember, RegistryHandle, failover, liveness, placement,
+    Consensus, ConsensusTiming, NodeAddress, NodeRegistration, Options, ProtocolVersion, RaftId,
+    RaftMember, RaftServer, RegistryHandle, failover, liveness, placement,
 };
 use sluice_types::{Clock, ConsumerId, Incarnation, NodeId, NodeName};
 use tokio::sync::watch;
@@ -73,7 +73,7 @@ pub(crate) struct RaftMembership {
     /// The Raft member.
     pub(crate) consensus: Arc<Consensus>,
     /// Answers the requests of the other members.
-    pub(crate) server: Arc<MemberServer>,
+    pub(crate) server: Arc<RaftServer>,
     /// The agent, which sends heartbeats and, on the leader, watches the other nodes.
     pub(crate) agent: Arc<NodeAgent>,
 }
@@ -157,7 +157,7 @@ impl ClusterMember {
             identity: NodeIdentity::new(agent.watch_status(), Arc::new(BootClock)),
             membership: Some(RaftMembership {
                 consensus,
-                server: Arc::new(MemberServer::new(&agent)),
+                server: Arc::new(RaftServer::new(&agent)),
                 agent: Arc::new(agent),
             }),
             has_joined: watch::Sender::new(false),

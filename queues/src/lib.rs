@@ -44,4 +44,4 @@ pub use queue_registry::QueueRegistry;
 pub use queues::Queues;
 pub use request::{Action, Outcome, Queue, Receive};
 pub use state::MAX_HOLD;
-pub use status::{MemberStatus, OpenMessage, QueueDepth};
+pub use status::{OpenMessage, QueueDepth, ShareMemberStatus};

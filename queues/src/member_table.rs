@@ -16,20 +16,20 @@ use crate::{Error, Queue};
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The members of share groups that run on this node.
-pub(crate) struct MemberTable {
+pub(crate) struct ShareMemberTable {
     max_members: usize,
     /// The runtime of the members. Requests can come from others, which may end earlier.
     runtime: Handle,
-    members: Mutex<Members>,
+    members: Mutex<ShareMembers>,
 }
 
 #[derive(Default)]
-struct Members {
+struct ShareMembers {
     by_queue: HashMap<GroupId, Vec<Arc<ShareMember>>>,
     is_stopping: bool,
 }
 
-impl Members {
+impl ShareMembers {
     fn count(&self) -> usize {
         self.by_queue.values().map(Vec::len).sum()
     }
@@ -39,7 +39,7 @@ impl Members {
     }
 }
 
-impl MemberTable {
+impl ShareMemberTable {
     /// Creates an empty table for at most `max_members` members, which run on `runtime`.
     pub(crate) fn new(max_members: usize, runtime: Handle) -> Self {
         Self {
@@ -125,13 +125,13 @@ impl MemberTable {
         unused
     }
 
-    fn lock(&self) -> MutexGuard<'_, Members> {
+    fn lock(&self) -> MutexGuard<'_, ShareMembers> {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Makes members leave their groups that nobody uses, until the table is dropped.
-pub(crate) async fn close_unused(table: Weak<MemberTable>) {
+pub(crate) async fn close_unused(table: Weak<ShareMemberTable>) {
     let mut ticks = interval(CLEANUP_INTERVAL);
     loop {
         ticks.tick().await;

@@ -6,7 +6,7 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
-use crate::{Action, DeadLetterReason, MemberStatus, Message, Outcome, ReceiptNumber};
+use crate::{Action, DeadLetterReason, Message, Outcome, ReceiptNumber, ShareMemberStatus};
 
 const ACTIONS: [&str; 4] = ["ack", "release", "reject", "extend"];
 const OUTCOMES: [&str; 3] = ["confirmed", "expired", "not_confirmed"];
@@ -129,7 +129,7 @@ pub(crate) struct QueueTotals {
 
 impl QueueTotals {
     /// Adds what a member does.
-    pub(crate) fn add(&mut self, status: &MemberStatus) {
+    pub(crate) fn add(&mut self, status: &ShareMemberStatus) {
         self.members += 1;
         self.open += status.open as i64;
         self.waiting += status.waiting as i64;

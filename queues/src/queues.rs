@@ -9,15 +9,15 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::kafka_clients::KafkaClients;
-use crate::member::{MemberResources, ShareMember};
-use crate::member_table::{MemberTable, close_unused};
+use crate::member::{ShareMember, ShareMemberResources};
+use crate::member_table::{ShareMemberTable, close_unused};
 use crate::memory::MessageMemory;
 use crate::metrics::{Metrics, QueueTotals};
 use crate::random_numbers::system_random_numbers;
 use crate::state::TOO_MANY_MESSAGES;
 use crate::{
-    Action, Config, DeadLetterWriter, Error, KafkaProperties, MemberStatus, Message, Outcome,
-    Queue, QueueDepth, QueueRegistry, ReceiptNumber, Receive, administration,
+    Action, Config, DeadLetterWriter, Error, KafkaProperties, Message, Outcome, Queue, QueueDepth,
+    QueueRegistry, ReceiptNumber, Receive, ShareMemberStatus, administration,
 };
 
 /// The answer of Kafka. It is boxed, so that the compiler does not compile the Kafka client again for
@@ -34,7 +34,7 @@ struct QueuesInner {
     registry: Arc<dyn QueueRegistry>,
     metrics: Metrics,
     memory: MessageMemory,
-    members: Arc<MemberTable>,
+    members: Arc<ShareMemberTable>,
 }
 
 impl Queues {
@@ -51,7 +51,7 @@ impl Queues {
         metrics: &prometheus::Registry,
     ) -> Result<Self, prometheus::Error> {
         let memory = MessageMemory::new(config.max_open_bytes);
-        let members = Arc::new(MemberTable::new(config.max_members, Handle::current()));
+        let members = Arc::new(ShareMemberTable::new(config.max_members, Handle::current()));
         let totals = {
             let (members, memory) = (Arc::downgrade(&members), memory.clone());
             move || totals(&members, &memory)
@@ -169,8 +169,8 @@ impl Queues {
     }
 
     /// Returns the status of the queue on this node: its open messages and its waiting requests.
-    pub fn local_status(&self, queue: &GroupId) -> MemberStatus {
-        let mut total = MemberStatus::default();
+    pub fn local_status(&self, queue: &GroupId) -> ShareMemberStatus {
+        let mut total = ShareMemberStatus::default();
         for member in self.0.members.of(queue) {
             total.add(member.status());
         }
@@ -231,7 +231,7 @@ impl QueuesInner {
     /// Returns the member for a queue and a Kafka user. Starts one if there is none.
     fn member(&self, queue: &Queue) -> Result<Arc<ShareMember>, Error> {
         self.members.find_or_start(queue, |runtime| {
-            let resources = MemberResources {
+            let resources = ShareMemberResources {
                 client: self.clients.of_user(queue.user.as_ref()),
                 node_client: self.clients.of_user(None),
                 dead_letters: self.dead_letters.clone(),
@@ -244,7 +244,7 @@ impl QueuesInner {
     }
 }
 
-fn totals(members: &Weak<MemberTable>, memory: &MessageMemory) -> QueueTotals {
+fn totals(members: &Weak<ShareMemberTable>, memory: &MessageMemory) -> QueueTotals {
     let mut totals = QueueTotals::default();
     if let Some(members) = members.upgrade() {
         for member in members.all() {

@@ -16,7 +16,7 @@ pub struct QueueDepth {
 /// The open messages and waiting requests of a queue, at one or more members of its share group.
 /// Nodes exchange it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberStatus {
+pub struct ShareMemberStatus {
     /// The messages that clients have.
     pub open: usize,
     /// Those of the open messages that had been delivered before.
@@ -37,7 +37,7 @@ pub struct MemberStatus {
     pub letter_problem: Option<String>,
 }
 
-impl MemberStatus {
+impl ShareMemberStatus {
     /// Adds the status of other members. Returns whether they have the oldest message of all.
     pub fn add(&mut self, other: Self) -> bool {
         self.open += other.open;

@@ -60,7 +60,7 @@ pub use registry::{
     CommandOutcome, LostRights, Node, PartitionCounts, QueueEntry, QueueStatus, Registry, Session,
     SessionState, SessionView,
 };
-pub use server::MemberServer;
+pub use server::RaftServer;
 pub use store::{DiskSpace, FailureWatch, StoreFailure, VolumeError};
 pub use types::RaftMember;
 pub use watch::{RegistryWatch, SessionWatch};

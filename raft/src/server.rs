@@ -23,13 +23,13 @@ use crate::{ClusterId, Consensus, RaftId};
 const MAX_LOGGED_REFUSALS: usize = 256;
 
 /// Answers the requests of other Raft members.
-pub struct MemberServer {
+pub struct RaftServer {
     pub(crate) consensus: Arc<Consensus>,
     heartbeat_receiver: Arc<HeartbeatReceiver>,
     logged_refusals: Mutex<HashSet<(RaftId, Option<ClusterId>, RefusalV1)>>,
 }
 
-impl MemberServer {
+impl RaftServer {
     /// Creates the server of this agent's Raft member.
     pub fn new(agent: &NodeAgent) -> Self {
         Self::with_receiver(agent.consensus.clone(), agent.heartbeat_receiver.clone())
@@ -226,8 +226,8 @@ impl MemberServer {
     }
 }
 
-impl fmt::Debug for MemberServer {
+impl fmt::Debug for RaftServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MemberServer").finish_non_exhaustive()
+        f.debug_struct("RaftServer").finish_non_exhaustive()
     }
 }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::liveness::ProbeResult;
-use crate::{MemberServer, Transport, TransportError};
+use crate::{RaftServer, Transport, TransportError};
 
 /// The links between members, by their addresses. Clones are the same network.
 #[derive(Clone, Default)]
@@ -16,7 +16,7 @@ pub(crate) struct InMemoryNetwork(Arc<Mutex<NetworkState>>);
 
 #[derive(Default)]
 struct NetworkState {
-    members: HashMap<String, Weak<MemberServer>>,
+    members: HashMap<String, Weak<RaftServer>>,
     /// Pairs of sender and receiver between which frames are lost.
     cut_links: HashSet<(String, String)>,
     delay: Duration,
@@ -34,7 +34,7 @@ impl InMemoryNetwork {
     }
 
     /// Connects the address to this member.
-    pub(crate) fn set_member(&self, address: &str, member: &Arc<MemberServer>) {
+    pub(crate) fn set_member(&self, address: &str, member: &Arc<RaftServer>) {
         let member = Arc::downgrade(member);
         self.state().members.insert(address.to_owned(), member);
     }

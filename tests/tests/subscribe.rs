@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use sluice_tests::kafka::GroupMember;
+use sluice_tests::kafka::MemberDescription;
 use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{
     SeededRng, TestKafka, TestNode, TestTopic, eventually, partition_offsets, unique,
@@ -18,7 +18,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const SUBSCRIBE: &str = "/api/consumers/subscribe";
 
 /// Returns the members of a group in Kafka.
-async fn members(group: &str) -> Vec<GroupMember> {
+async fn members(group: &str) -> Vec<MemberDescription> {
     let members = TestKafka::shared().await.members(group).await;
     members.expect("Kafka answers")
 }

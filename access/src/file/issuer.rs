@@ -3,7 +3,7 @@
 use sluice_types::IssuerName;
 
 use super::reader::TableReader;
-use crate::{ClaimPath, Issuer, SecureUrl};
+use crate::{Issuer, SecureUrl, TokenClaimPath};
 
 /// Reads the settings of an issuer. Returns `None` if a required one is missing or invalid.
 pub(super) fn parse(name: IssuerName, mut issuer: TableReader<'_>) -> Option<Issuer> {
@@ -21,7 +21,7 @@ pub(super) fn parse(name: IssuerName, mut issuer: TableReader<'_>) -> Option<Iss
         name,
         url: url?,
         audience: audience?,
-        name_claim: name_claim.unwrap_or_else(ClaimPath::subject),
+        name_claim: name_claim.unwrap_or_else(TokenClaimPath::subject),
         roles_claim,
         ca_file,
         token_file,

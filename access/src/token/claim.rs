@@ -6,14 +6,14 @@ use serde_json::Value;
 
 /// Where a claim is in a token: `sub`, or `realm_access.roles` for a claim inside another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClaimPath(String);
+pub struct TokenClaimPath(String);
 
 /// The text is not the path of a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the name of a claim, such as \"sub\" or \"realm_access.roles\"")]
-pub struct InvalidClaimPath;
+pub struct InvalidTokenClaimPath;
 
-impl ClaimPath {
+impl TokenClaimPath {
     /// Returns the path of the claim `sub`, which every token of an OIDC issuer has.
     pub(crate) fn subject() -> Self {
         Self("sub".to_owned())
@@ -41,12 +41,12 @@ fn find<'a>(claims: &'a Value, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(inner)
 }
 
-impl FromStr for ClaimPath {
-    type Err = InvalidClaimPath;
+impl FromStr for TokenClaimPath {
+    type Err = InvalidTokenClaimPath;
 
-    fn from_str(text: &str) -> Result<Self, InvalidClaimPath> {
+    fn from_str(text: &str) -> Result<Self, InvalidTokenClaimPath> {
         match text.trim() {
-            "" => Err(InvalidClaimPath),
+            "" => Err(InvalidTokenClaimPath),
             _ => Ok(Self(text.to_owned())),
         }
     }
@@ -66,7 +66,12 @@ mod tests {
             "https://example.com/roles": ["c"],
             "kubernetes.io": {"serviceaccount": {"name": "d"}},
         });
-        let found = |path: &str| path.parse::<ClaimPath>().unwrap().find(&claims).cloned();
+        let found = |path: &str| {
+            path.parse::<TokenClaimPath>()
+                .unwrap()
+                .find(&claims)
+                .cloned()
+        };
         assert_eq!(found("sub"), Some(json!("a")));
         assert_eq!(found("realm_access.roles"), Some(json!(["b"])));
         assert_eq!(found("https://example.com/roles"), Some(json!(["c"])));
@@ -75,6 +80,6 @@ mod tests {
         for missing in ["roles", "sub.name", "realm_access.", "."] {
             assert_eq!(found(missing), None, "{missing}");
         }
-        assert_eq!(" ".parse::<ClaimPath>(), Err(InvalidClaimPath));
+        assert_eq!(" ".parse::<TokenClaimPath>(), Err(InvalidTokenClaimPath));
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use sluice_types::IssuerName;
 
-use super::ClaimPath;
+use super::TokenClaimPath;
 use crate::SecureUrl;
 
 /// An OIDC issuer whose tokens are accepted.
@@ -18,9 +18,9 @@ pub struct Issuer {
     /// use it here.
     pub audience: String,
     /// The claim with the name of the principal.
-    pub name_claim: ClaimPath,
+    pub name_claim: TokenClaimPath,
     /// The claim with the roles.
-    pub roles_claim: Option<ClaimPath>,
+    pub roles_claim: Option<TokenClaimPath>,
     /// The certificates of the authorities for its URL. `None` for those of the system.
     pub ca_file: Option<PathBuf>,
     /// A file with the token that Sluice sends to the issuer when it fetches the issuer's keys.

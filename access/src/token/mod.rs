@@ -17,7 +17,7 @@ mod signature;
 mod tests;
 mod verify;
 
-pub use claim::{ClaimPath, InvalidClaimPath};
+pub use claim::{InvalidTokenClaimPath, TokenClaimPath};
 pub use issuer::Issuer;
 pub use key_set::{InvalidKeySet, KeySet};
 pub use verify::{CLOCK_LEEWAY, InvalidToken};

@@ -53,10 +53,10 @@ pub(crate) struct VerifiedToken {
 /// Returns the issuer that a token names. This is not checked yet.
 pub(crate) fn issuer_url(token: &str) -> Result<String, InvalidToken> {
     #[derive(Deserialize)]
-    struct Claims {
+    struct TokenClaims {
         iss: String,
     }
-    let claims = insecure_decode_claims::<Claims>(token);
+    let claims = insecure_decode_claims::<TokenClaims>(token);
     claims
         .map(|claims| claims.iss)
         .map_err(|_| InvalidToken::Malformed)

@@ -10,7 +10,7 @@ use schema_registry_converter::schema_registry_common::{
 /// The maximum number of characters in a subject.
 const MAX_SUBJECT: usize = 512;
 
-/// The id of a schema in its registry.
+/// The id of a schema in its schema registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SchemaId(u32);
 

@@ -19,7 +19,7 @@ use super::recreated::ConnectFn;
 use super::request::{ConsumerReply, ConsumerRequest, InFlightBatch, QueuedPoll};
 use crate::blocking_pool::BlockingPool;
 use crate::group_member::{
-    GroupConnection, Member, MemberSettings, RequestQueue, leave_group, own_topic_id_fetcher,
+    GroupConnection, GroupMember, MemberSettings, RequestQueue, leave_group, own_topic_id_fetcher,
 };
 use crate::kafka::KafkaEvent;
 use crate::{Error, SessionMetadata};
@@ -57,7 +57,7 @@ pub(super) struct Worker {
     pub(super) blocking: BlockingPool,
     wake: Arc<Notify>,
     /// Its partitions, positions and `KafkaConsumer`.
-    pub(super) member: Member<ConsumerOp>,
+    pub(super) member: GroupMember<ConsumerOp>,
     pub(super) polls: VecDeque<QueuedPoll>,
     pub(super) in_flight: Option<InFlightBatch>,
     /// A request to a broker, which shows whether one can be reached.
@@ -101,7 +101,7 @@ impl Worker {
             initial_partition_counts: counts,
             pending_handover: None,
         };
-        let mut member = Member::new(
+        let mut member = GroupMember::new(
             member_settings,
             &settings.topics,
             metadata,

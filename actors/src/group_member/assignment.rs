@@ -9,7 +9,7 @@ use sluice_types::{Offsets, Partitions};
 use tokio::time::Instant;
 
 use super::connection::GroupConnection;
-use super::member::{AssignmentStatus, Member};
+use super::member::{AssignmentStatus, GroupMember};
 use super::ops::{MemberOp, MemberOpResult};
 use super::start_finder::FoundStarts;
 use crate::Error;
@@ -29,7 +29,7 @@ pub(crate) enum AssignmentSource {
     Member,
 }
 
-impl<U> Member<U> {
+impl<U> GroupMember<U> {
     /// Assigns partitions whose starts are known to the Kafka consumer. Returns false if the group
     /// has revoked them meanwhile. librdkafka reports that next.
     pub(crate) fn apply_assignment(

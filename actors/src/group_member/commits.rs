@@ -8,7 +8,7 @@ use sluice_types::Offsets;
 use tokio::time::Instant;
 
 use super::commit_result::CommitResult;
-use super::member::Member;
+use super::member::GroupMember;
 
 /// How long an automatic commit may take.
 const AUTO_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ impl CommitKind {
     }
 }
 
-impl<U> Member<U> {
+impl<U> GroupMember<U> {
     /// Commits offsets. Without a Kafka consumer, nothing is committed.
     pub(crate) fn commit(
         &self,

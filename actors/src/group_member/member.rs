@@ -72,7 +72,7 @@ pub(crate) enum AssignmentStatus {
 }
 
 /// A member of a group, or a reader without a group. `U` are the ops that only its user has.
-pub(crate) struct Member<U> {
+pub(crate) struct GroupMember<U> {
     pub(crate) settings: MemberSettings,
     /// What decides where partitions start, besides the offsets that the group has committed.
     pub(crate) metadata: SessionMetadata,
@@ -100,7 +100,7 @@ pub(crate) struct Member<U> {
     pub(super) last_topic_check: Option<Instant>,
 }
 
-impl<U> Member<U> {
+impl<U> GroupMember<U> {
     /// Creates a member without partitions and without a Kafka consumer, which logs in `span`.
     pub(crate) fn new(
         settings: MemberSettings,

@@ -51,7 +51,7 @@ pub use cursor::{Cursor, initial_cursor};
 pub(crate) use fetch_buffer::{BufferedRecord, DrainControl, FetchSummary};
 pub(crate) use leave::leave_group;
 pub(crate) use member::{
-    AssignmentStatus, FetchTopicIds, Member, MemberSettings, TopicIdsResult, no_broker_error,
+    AssignmentStatus, FetchTopicIds, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,
     own_topic_id_fetcher,
 };
 pub(crate) use ops::{MemberOp, MemberOpResult, QueuedMemberOp};

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::commit_result::CommitResult;
 use super::commits::CommitKind;
-use super::member::Member;
+use super::member::GroupMember;
 use super::start_finder::FoundStarts;
 use super::topic_ids::TopicIdChanges;
 use crate::Error;
@@ -168,7 +168,7 @@ impl<U> MemberOpQueue<U> {
     }
 }
 
-impl<U> Member<U> {
+impl<U> GroupMember<U> {
     /// Starts an op. Returns `None` if there is nothing left to do.
     pub(crate) fn start(&mut self, op: MemberOp) -> Option<BoxFuture<'static, MemberOpResult>> {
         let connection = self.connection.clone()?;

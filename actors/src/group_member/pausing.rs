@@ -3,9 +3,9 @@
 use sluice_types::Partitions;
 use tokio::time::Instant;
 
-use super::member::Member;
+use super::member::GroupMember;
 
-impl<U> Member<U> {
+impl<U> GroupMember<U> {
     /// Pauses fetching from these partitions.
     pub(crate) fn pause(&mut self, partitions: &Partitions) {
         let Some(connection) = self.connection.as_ref().filter(|_| !partitions.is_empty()) else {

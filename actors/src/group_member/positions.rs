@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use sluice_types::{Offsets, PartitionMap, Partitions};
 
 use super::connection::GroupConnection;
-use super::member::Member;
+use super::member::GroupMember;
 use super::ops::{MemberOp, MemberOpResult};
 use super::out_of_range::OutOfRange;
 use super::start::{ResetTarget, decide_reset};
@@ -17,7 +17,7 @@ use super::topic_ids::compare_topic_ids;
 use crate::Error;
 use crate::kafka::LogBounds;
 
-impl<U> Member<U> {
+impl<U> GroupMember<U> {
     /// Makes the Kafka consumer fetch from these offsets.
     pub(super) fn reposition(
         &mut self,

@@ -10,13 +10,13 @@ use tokio::time::{Instant, sleep};
 
 use super::commit_result::CommitResult;
 use super::connection::GroupConnection;
-use super::member::Member;
+use super::member::GroupMember;
 use super::ops::{MemberOp, MemberOpResult};
 use super::out_of_range::OutOfRange;
 use super::start_finder::{FoundStarts, REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::Error;
 
-impl<U> Member<U> {
+impl<U> GroupMember<U> {
     /// Adds the starts of recreated topics to those that must be committed. What the group has
     /// committed for these topics before belongs to the deleted ones.
     pub(super) fn with_recreated(&mut self, mut found: FoundStarts) -> FoundStarts {

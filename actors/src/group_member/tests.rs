@@ -39,7 +39,7 @@ fn offsets<const N: usize>(entries: [(i32, i64); N]) -> Offsets {
 }
 
 /// Creates a member that has these partitions.
-fn member(offset_reset: OffsetReset, starts: &Offsets) -> Member<()> {
+fn member(offset_reset: OffsetReset, starts: &Offsets) -> GroupMember<()> {
     let settings = MemberSettings {
         creation_stamp: CreationStamp::from_number(1),
         offset_reset,
@@ -54,7 +54,7 @@ fn member(offset_reset: OffsetReset, starts: &Offsets) -> Member<()> {
         latest_partition_counts: BTreeMap::new(),
         pending_handover: None,
     };
-    let mut member = Member::new(
+    let mut member = GroupMember::new(
         settings,
         &["t".parse().unwrap()],
         metadata,
@@ -67,7 +67,7 @@ fn member(offset_reset: OffsetReset, starts: &Offsets) -> Member<()> {
     member
 }
 
-fn queued(member: &mut Member<()>) -> Vec<MemberOp> {
+fn queued(member: &mut GroupMember<()>) -> Vec<MemberOp> {
     std::iter::from_fn(|| member.ops.pop())
         .map(|op| match op {
             QueuedMemberOp::Member(op) => op,
@@ -76,7 +76,7 @@ fn queued(member: &mut Member<()>) -> Vec<MemberOp> {
         .collect()
 }
 
-fn bounds_fetched(member: &Member<()>, known: &[i32]) -> MemberOpResult {
+fn bounds_fetched(member: &GroupMember<()>, known: &[i32]) -> MemberOpResult {
     let bounds = LogBounds {
         first: offset(10),
         end: offset(20),

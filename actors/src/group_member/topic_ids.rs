@@ -14,7 +14,7 @@ use sluice_types::{CreationStamp, OffsetAndMetadata, TopicId, TopicName};
 use tokio::time::Instant;
 
 use super::commit_metadata::CommitMetadata;
-use super::member::Member;
+use super::member::GroupMember;
 use crate::{Error, SessionMetadata};
 
 /// Prefix of the entries that record topic ids in the registry.
@@ -104,7 +104,7 @@ impl TopicIdChanges {
     }
 }
 
-impl<U> Member<U> {
+impl<U> GroupMember<U> {
     /// Whether it is time to fetch the ids of the topics again. If it is, the next check is due after
     /// `interval`.
     ///

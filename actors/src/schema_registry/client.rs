@@ -21,8 +21,8 @@ use crate::http_client::http_client_builder;
 /// How long it may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The error codes of the registry for an unknown subject, version or schema. Other answers with
-/// status 404 do not come from the registry.
+/// The error codes of the schema registry for an unknown subject, version or schema. Other answers
+/// with status 404 do not come from the registry.
 const NOT_FOUND_CODES: std::ops::RangeInclusive<u32> = 40_401..=40_403;
 
 /// The characters that are escaped in a path segment: all but the unreserved ones (RFC 3986, 2.3).
@@ -32,18 +32,18 @@ const ESCAPED_CHARS: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// Sends requests to the addresses of the registry.
+/// Sends requests to the addresses of the schema registry.
 pub(super) struct SchemaRegistryClient {
-    endpoints: Vec<RegistryEndpoint>,
+    endpoints: Vec<SchemaRegistryEndpoint>,
     /// The index of the address that answered last.
     current: AtomicUsize,
     timeout: Duration,
     metrics: SchemaRegistryMetrics,
 }
 
-/// One address of the registry. Each has its own settings: if the crate had all addresses, it would
-/// ask the others for every schema that the first one does not have.
-struct RegistryEndpoint {
+/// One address of the schema registry. Each has its own settings: if the crate had all addresses,
+/// it would ask the others for every schema that the first one does not have.
+struct SchemaRegistryEndpoint {
     /// `host:port`
     name: String,
     settings: SrSettings,
@@ -59,7 +59,7 @@ impl SchemaRegistryClient {
         let endpoints = config
             .urls
             .iter()
-            .map(|url| RegistryEndpoint::new(url, config));
+            .map(|url| SchemaRegistryEndpoint::new(url, config));
         let endpoints = endpoints.collect::<Result<_, _>>();
         Ok(Self {
             endpoints: endpoints
@@ -126,7 +126,7 @@ impl SchemaRegistryClient {
     }
 }
 
-impl RegistryEndpoint {
+impl SchemaRegistryEndpoint {
     /// # Errors
     /// What is not valid.
     fn new(url: &str, config: &SchemaRegistryConfig) -> Result<Self, String> {
@@ -134,7 +134,7 @@ impl RegistryEndpoint {
         let mut http = http_client_builder()
             .connect_timeout(CONNECT_TIMEOUT)
             // Proxies from the environment are ignored and redirects are not followed, so that the
-            // credentials are sent only to the registry.
+            // credentials are sent only to the schema registry.
             .no_proxy()
             .redirect(Policy::none());
         if let Some(pem) = &config.certificates {

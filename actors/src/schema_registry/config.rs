@@ -7,14 +7,14 @@ use std::time::Duration;
 /// no secrets.
 #[derive(Clone, Debug)]
 pub struct SchemaRegistryConfig {
-    /// The addresses of the registry: `http://` or `https://`, with the path that contains
+    /// The addresses of the schema registry: `http://` or `https://`, with the path that contains
     /// `subjects` and `schemas`. The first one that answers is used until it fails. There must be
     /// at least one.
     pub urls: Vec<String>,
-    /// The credentials for the registry.
+    /// The credentials for the schema registry.
     pub credentials: Option<SchemaRegistryCredentials>,
-    /// The CA certificates in PEM format that may sign the registry's certificate. Without them,
-    /// the machine's own CA certificates are used.
+    /// The CA certificates in PEM format that may sign the schema registry's certificate. Without
+    /// them, the machine's own CA certificates are used.
     pub certificates: Option<Vec<u8>>,
     /// How long one address may take to answer.
     pub timeout: Duration,

@@ -19,16 +19,16 @@ use crate::{Deadline, Error};
 
 /// The maximum number of schemas that one schema may reference, directly or not.
 const MAX_REFERENCES: usize = 1000;
-/// How long a request waits for a registry that could not be reached before, if an earlier version
-/// is known. This is enough for a registry that works again. While it does not work, one request in
-/// each `latest_ttl` waits this long.
+/// How long a request waits for a schema registry that could not be reached before, if an earlier
+/// version is known. This is enough for a registry that works again. While it does not work, one
+/// request in each `latest_ttl` waits this long.
 const RETRY_WAIT: Duration = Duration::from_millis(250);
 /// How long the log does not repeat that a schema cannot be used, or that ids are unknown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
-/// The registry's name for the type of Avro schemas.
+/// The schema registry's name for the type of Avro schemas.
 const AVRO_TYPE: &str = "AVRO";
 
-/// A schema that the registry has returned, with its id.
+/// A schema that the schema registry has returned, with its id.
 #[derive(Debug)]
 pub(crate) struct RegisteredSchema {
     pub(crate) id: SchemaId,
@@ -38,43 +38,45 @@ pub(crate) struct RegisteredSchema {
 /// Why a schema is not available.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SchemaError {
-    /// The registry does not have it.
+    /// The schema registry does not have it.
     #[error("the schema registry does not have the schema")]
     NotFound,
     /// It is not a valid Avro schema. The text has the reason.
     #[error("it is not a valid Avro schema: {0}")]
     Unusable(String),
-    /// The registry cannot be reached, so it is not known whether the schema exists.
+    /// The schema registry cannot be reached, so it is not known whether the schema exists.
     #[error("the schema registry cannot be reached: {0}")]
     Unavailable(String),
 }
 
-/// Returns schemas of the registry, from a cache if possible. It is cheap to clone.
+/// Returns schemas of the schema registry, from a cache if possible. It is cheap to clone.
 ///
 /// It returns boxed futures, because they are large. They would be a part of every produce request,
 /// also without Avro, and be copied whenever the request's future is moved. The compiler would also
 /// compile the caches again for each crate that awaits them.
 ///
 /// Schemas with an id are cached without a time limit. The latest version of a subject is cached
-/// for some time, or until the registry can be reached again. Errors are not cached.
+/// for some time, or until the schema registry can be reached again. Errors are not cached.
 #[derive(Clone)]
 pub(crate) struct CachedSchemaRegistry(Arc<CachedSchemaRegistryInner>);
 
 struct CachedSchemaRegistryInner {
     client: SchemaRegistryClient,
     by_id: Cache<SchemaId, Arc<RegisteredSchema>>,
-    /// The latest versions of subjects. While they are cached, the registry is not asked for them.
+    /// The latest versions of subjects. While they are cached, the schema registry is not asked for
+    /// them.
     latest: Cache<String, Arc<RegisteredSchema>>,
-    /// The last version of each subject that the registry has returned, without a time limit. It is
-    /// used while the registry cannot be reached.
+    /// The last version of each subject that the schema registry has returned, without a time
+    /// limit. It is used while the registry cannot be reached.
     last_known: Cache<String, Arc<RegisteredSchema>>,
     /// Schemas that cannot be used, and for which this was logged recently. `None` stands for all
-    /// ids that the registry does not have: bytes that are not Avro can contain any id.
+    /// ids that the schema registry does not have: bytes that are not Avro can contain any id.
     reported: Cache<Option<SchemaId>, ()>,
-    /// Whether the registry could not be reached when a subject in `last_known` was last requested.
+    /// Whether the schema registry could not be reached when a subject in `last_known` was last
+    /// requested.
     is_unavailable: AtomicBool,
-    /// The runtime for requests to the registry. If a request ran on the thread of one session, it
-    /// would also end for other callers when that thread ends.
+    /// The runtime for requests to the schema registry. If a request ran on the thread of one
+    /// session, it would also end for other callers when that thread ends.
     runtime: Handle,
 }
 
@@ -122,7 +124,7 @@ impl CachedSchemaRegistry {
         }
     }
 
-    /// Returns the latest version of a subject. If the registry cannot be reached, the first
+    /// Returns the latest version of a subject. If the schema registry cannot be reached, the first
     /// callers wait until this is known. After that, all callers get the last known version at
     /// once, if there is one.
     async fn latest(
@@ -235,8 +237,8 @@ impl CachedSchemaRegistryInner {
         found
     }
 
-    /// Returns the latest version of a subject, or the last known one while the registry cannot be
-    /// reached.
+    /// Returns the latest version of a subject, or the last known one while the schema registry
+    /// cannot be reached.
     async fn fetch_latest_or_known(
         &self,
         subject: &str,
@@ -361,7 +363,7 @@ fn references_of(schema: &RawRegisteredSchema) -> std::vec::IntoIter<RegisteredR
     schema.references.clone().unwrap_or_default().into_iter()
 }
 
-/// Returns the result, or the known schema if the registry could not be reached.
+/// Returns the result, or the known schema if the schema registry could not be reached.
 fn or_known(
     found: Result<Arc<RegisteredSchema>, SchemaError>,
     known: Arc<RegisteredSchema>,

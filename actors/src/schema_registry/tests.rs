@@ -1,4 +1,4 @@
-//! Tests the cache with a registry that fails, does not answer, or works again.
+//! Tests the cache with a schema registry that fails, does not answer, or works again.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -31,7 +31,7 @@ struct FakeSchemaRegistry {
 }
 
 impl FakeSchemaRegistry {
-    /// Starts the registry, and a cache that uses it.
+    /// Starts the schema registry, and a cache that uses it.
     async fn start() -> (Arc<Self>, CachedSchemaRegistry) {
         let fake = Arc::new(Self {
             behaviour: Mutex::new(Behaviour::Has(1)),
@@ -112,7 +112,7 @@ async fn wait_for_latest(
     tokio::time::timeout(LONG, becoming).await.unwrap();
 }
 
-/// Requests the latest version, which must be `1` each time, until the registry has received
+/// Requests the latest version, which must be `1` each time, until the schema registry has received
 /// `asked` requests.
 async fn check_still_latest(fake: &FakeSchemaRegistry, schemas: &CachedSchemaRegistry, asked: u64) {
     let going = async {
@@ -151,7 +151,7 @@ async fn a_deleted_subject_is_not_served_from_the_cache() {
         matches!(unknown, Err(SchemaError::Unavailable(_))),
         "{unknown:?}"
     );
-    // This is also noticed after the registry has failed.
+    // This is also noticed after the schema registry has failed.
     fake.set_behaviour(Behaviour::Has(1));
     assert_eq!(latest(&schemas).await, Ok(1));
     fake.set_behaviour(Behaviour::Failing);
@@ -182,6 +182,6 @@ async fn an_unresponsive_registry_does_not_delay_known_schemas() {
     fake.set_behaviour(Behaviour::Silent);
     let began = Instant::now();
     check_still_latest(&fake, &schemas, 5).await;
-    // This is much less than the timeout of the registry, and than half of a deadline.
+    // This is much less than the timeout of the schema registry, and than half of a deadline.
     assert!(began.elapsed() < LONG / 3, "{:?}", began.elapsed());
 }

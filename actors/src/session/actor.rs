@@ -26,7 +26,7 @@ use super::rewind::Rewind;
 use super::running_op::{OpSource, RunningOp};
 use super::schemas::SessionSchemas;
 use crate::group_member::{
-    AssignmentStatus, FetchTopicIds, Member, MemberSettings, own_topic_id_fetcher,
+    AssignmentStatus, FetchTopicIds, GroupMember, MemberSettings, own_topic_id_fetcher,
 };
 use crate::kafka::KafkaEvent;
 use crate::{Assignment, EndReason, Error, KafkaCredentials, OpenRequest};
@@ -43,7 +43,7 @@ pub(crate) struct SessionActor {
     pub(super) phase: SessionPhase,
     pub(super) joining: JoiningCount,
     /// Its partitions, positions and Kafka consumer.
-    pub(super) member: Member<SessionOp>,
+    pub(super) member: GroupMember<SessionOp>,
     /// The group member id for which the registry has confirmed the claim.
     pub(super) confirmed_member_id: Option<String>,
     /// Set if librdkafka does not report the end of the member's `kafka_error`, so that the session
@@ -109,7 +109,7 @@ impl SessionActor {
             .map(|handover| handover.idle_time);
         let wake = Arc::new(Notify::new());
         Self {
-            member: Member::new(
+            member: GroupMember::new(
                 settings,
                 &spec.topics,
                 metadata.clone(),

@@ -256,7 +256,7 @@ impl ClusterQueues {
         checked.map_err(|error| sluice_queues::Error::KafkaUnavailable(error.to_string()))
     }
 
-    /// Returns what the queue does on this node: a [`MemberStatus`](sluice_queues::MemberStatus) as JSON.
+    /// Returns what the queue does on this node: a [`ShareMemberStatus`](sluice_queues::ShareMemberStatus) as JSON.
     pub(crate) fn local_status(&self, queue: &GroupId) -> Vec<u8> {
         // Only maps with keys of other types than text cannot be written.
         serde_json::to_vec(&self.queues.local_status(queue)).unwrap_or_default()

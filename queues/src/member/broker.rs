@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use tokio::time::{sleep, sleep_until};
 
-use super::context::MemberContext;
+use super::context::ShareMemberContext;
 use super::retry::FailureCount;
 use crate::kafka::{BrokerId, Error, ShareSession};
 use crate::state::BrokerStep;
 
 /// Serves a broker as long as it leads a partition of the queue.
-pub(super) async fn run(context: Arc<MemberContext>, broker: BrokerId, member_id: String) {
+pub(super) async fn run(context: Arc<ShareMemberContext>, broker: BrokerId, member_id: String) {
     let mut failures = FailureCount::default();
     context.wait_until_ready().await;
     while context.update(|state, _| state.is_leader(broker)) {
@@ -33,7 +33,7 @@ pub(super) async fn run(context: Arc<MemberContext>, broker: BrokerId, member_id
 
 /// Sends requests until the connection is lost, or until the broker leads no partition any more.
 async fn serve(
-    context: &MemberContext,
+    context: &ShareMemberContext,
     broker: BrokerId,
     mut session: ShareSession,
     failures: &mut FailureCount,

@@ -14,11 +14,11 @@ use crate::state::{Effects, QueueState, RandomNumbers, Received};
 use crate::{DeadLetterWriter, Message, Outcome, Queue, QueueRegistry};
 
 /// The state of a queue, with the channels to the clients that wait.
-pub(super) type MemberState = QueueState<oneshot::Sender<Received>, oneshot::Sender<Outcome>>;
+pub(super) type ShareMemberState = QueueState<oneshot::Sender<Received>, oneshot::Sender<Outcome>>;
 
 /// What a member needs from the node.
 #[derive(Clone)]
-pub(crate) struct MemberResources {
+pub(crate) struct ShareMemberResources {
     /// Sends requests as the Kafka user of the queue's clients.
     pub(crate) client: Arc<KafkaClient>,
     /// Sends requests as the node's own Kafka user.
@@ -30,11 +30,11 @@ pub(crate) struct MemberResources {
 }
 
 /// What the tasks of a member share.
-pub(super) struct MemberContext {
+pub(super) struct ShareMemberContext {
     /// The queue, as it was when the member started. Its topics stay the same. Later changes of the
     /// rest of its configuration are in the state.
     pub(super) queue: Queue,
-    pub(super) resources: MemberResources,
+    pub(super) resources: ShareMemberResources,
     state: Mutex<TimedState>,
     /// Notified when there may be a request to send or a dead letter to write.
     pub(super) work: Notify,
@@ -47,14 +47,18 @@ pub(super) struct MemberContext {
 }
 
 struct TimedState {
-    state: MemberState,
+    state: ShareMemberState,
     /// When the timer task looks again; `None` if it waits for a notification.
     timer: Option<Instant>,
     memory: HeldMemory,
 }
 
-impl MemberContext {
-    pub(super) fn new(queue: Queue, resources: MemberResources, random: RandomNumbers) -> Self {
+impl ShareMemberContext {
+    pub(super) fn new(
+        queue: Queue,
+        resources: ShareMemberResources,
+        random: RandomNumbers,
+    ) -> Self {
         Self {
             state: Mutex::new(TimedState {
                 state: QueueState::new(&queue.spec, random, Instant::now()),
@@ -82,7 +86,7 @@ impl MemberContext {
     }
 
     /// Changes the state, and does what follows from the change.
-    pub(super) fn update<T>(&self, change: impl FnOnce(&mut MemberState, Instant) -> T) -> T {
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut ShareMemberState, Instant) -> T) -> T {
         let (result, effects, is_earlier) = {
             let mut timed = self.lock();
             let result = change(&mut timed.state, Instant::now());
@@ -103,7 +107,7 @@ impl MemberContext {
     }
 
     /// Reads the state.
-    pub(super) fn read<T>(&self, read: impl FnOnce(&MemberState, Instant) -> T) -> T {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&ShareMemberState, Instant) -> T) -> T {
         read(&self.lock().state, Instant::now())
     }
 

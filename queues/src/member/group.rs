@@ -8,14 +8,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tracing::Instrument;
 
-use super::context::MemberContext;
+use super::context::ShareMemberContext;
 use super::leaders;
 use super::retry::FailureCount;
 use crate::kafka::ShareGroupMember;
 
 /// Keeps the member in its group until `leaves` is notified, then closes all connections and leaves.
 pub(super) async fn run(
-    context: Arc<MemberContext>,
+    context: Arc<ShareMemberContext>,
     mut member: ShareGroupMember,
     mut leaves: oneshot::Receiver<()>,
 ) {
@@ -49,7 +49,7 @@ pub(super) async fn run(
 
 /// Sends a heartbeat. Returns when the next one is due.
 async fn send_heartbeat(
-    context: &MemberContext,
+    context: &ShareMemberContext,
     member: &mut ShareGroupMember,
     failures: &mut FailureCount,
 ) -> Duration {

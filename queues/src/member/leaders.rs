@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use tracing::Instrument;
 
 use super::broker;
-use super::context::MemberContext;
+use super::context::ShareMemberContext;
 use super::retry::FailureCount;
 use crate::Error;
 use crate::kafka::BrokerId;
@@ -21,7 +21,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps a task for each broker that leads a partition, until the future is dropped.
-pub(super) async fn run(context: Arc<MemberContext>, member_id: String) {
+pub(super) async fn run(context: Arc<ShareMemberContext>, member_id: String) {
     let mut tasks = JoinSet::new();
     let mut running: HashMap<BrokerId, AbortHandle> = HashMap::new();
     let mut failures = FailureCount::default();
@@ -53,7 +53,7 @@ pub(super) async fn run(context: Arc<MemberContext>, member_id: String) {
 }
 
 /// Finds the leaders. Returns the brokers that need a task.
-async fn find(context: &MemberContext) -> Result<Vec<BrokerId>, Error> {
+async fn find(context: &ShareMemberContext) -> Result<Vec<BrokerId>, Error> {
     let leaders = context.resources.client.leaders(context.topics()).await?;
     if leaders.missing.len() == context.topics().len() {
         return Err(Error::TopicNotFound(leaders.missing));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::context::MemberContext;
+use super::context::ShareMemberContext;
 use crate::state::PendingLetter;
 use crate::{DeadLetter, DeadLetterError};
 
@@ -14,7 +14,7 @@ use crate::{DeadLetter, DeadLetterError};
 const MAX_WRITES: usize = 100;
 
 /// Writes the dead letters of a queue until the future is dropped.
-pub(super) async fn run(context: Arc<MemberContext>) {
+pub(super) async fn run(context: Arc<ShareMemberContext>) {
     let mut writes = FuturesUnordered::new();
     loop {
         // Registered before the state is asked, so that no notification is missed.
@@ -32,7 +32,7 @@ pub(super) async fn run(context: Arc<MemberContext>) {
     }
 }
 
-async fn write(context: &MemberContext, pending: PendingLetter) {
+async fn write(context: &ShareMemberContext, pending: PendingLetter) {
     let (topic, reason) = (pending.topic, pending.reason);
     let letter = DeadLetter {
         topic: topic.clone(),

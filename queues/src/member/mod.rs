@@ -1,7 +1,7 @@
 //! Runs a member of a share group: one for each queue and Kafka user on a node.
 //!
 //! ```text
-//!   ShareMember ──▶ MemberContext: the QueueState of `state/`, which decides everything
+//!   ShareMember ──▶ ShareMemberContext: the QueueState of `state/`, which decides everything
 //!                     ▲ each task asks it for work, and reports the result
 //!                     │
 //!      group.rs       ├─ heartbeats to the group's coordinator
@@ -35,12 +35,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument;
 
-pub(crate) use context::MemberResources;
-use context::{MemberContext, MemberState};
+pub(crate) use context::ShareMemberResources;
+use context::{ShareMemberContext, ShareMemberState};
 
 use crate::kafka::ShareGroupMember;
 use crate::state::{RandomNumbers, ReceiveId, Received};
-use crate::{Action, Error, MemberStatus, Outcome, Queue, ReceiptNumber, Receive};
+use crate::{Action, Error, Outcome, Queue, ReceiptNumber, Receive, ShareMemberStatus};
 
 /// How long a member takes at most to give its messages back, and then to leave the group.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -54,7 +54,7 @@ pub(crate) type FinishRequest = (ReceiptNumber, Action, oneshot::Sender<Outcome>
 /// A member of a share group. When it is dropped, its connections are closed, and Kafka delivers its
 /// messages to others.
 pub(crate) struct ShareMember {
-    context: Arc<MemberContext>,
+    context: Arc<ShareMemberContext>,
     /// The task that keeps the member in the group, and the channel that ends it.
     membership: Mutex<Option<(JoinSet<()>, oneshot::Sender<()>)>>,
     /// The other tasks. They end when this value is dropped.
@@ -65,13 +65,13 @@ impl ShareMember {
     /// Starts a member, which joins the group.
     pub(crate) fn start(
         queue: Queue,
-        resources: MemberResources,
+        resources: ShareMemberResources,
         random: RandomNumbers,
         runtime: &Handle,
     ) -> Result<Self, Error> {
         let topics = queue.spec.topics.clone();
         let member = ShareGroupMember::new(resources.client.clone(), queue.name.clone(), topics)?;
-        let context = Arc::new(MemberContext::new(queue, resources, random));
+        let context = Arc::new(ShareMemberContext::new(queue, resources, random));
         let span = tracing::info_span!(parent: None, "queue", queue = %context.queue.name);
         let (leave, leaves) = oneshot::channel();
         let mut membership = JoinSet::new();
@@ -146,13 +146,13 @@ impl ShareMember {
         });
     }
 
-    pub(crate) fn status(&self) -> MemberStatus {
-        self.context.read(MemberState::status)
+    pub(crate) fn status(&self) -> ShareMemberStatus {
+        self.context.read(ShareMemberState::status)
     }
 
     /// Whether nobody has used the member for some time.
     pub(crate) fn is_unused(&self) -> bool {
-        self.context.read(MemberState::is_unused)
+        self.context.read(ShareMemberState::is_unused)
     }
 
     /// Accepts no requests any more, and waits until clients have finished their messages, but not
@@ -189,7 +189,7 @@ impl ShareMember {
 
 /// Ends a request whose client does not wait any more.
 struct PendingReceive<'a> {
-    context: &'a MemberContext,
+    context: &'a ShareMemberContext,
     id: ReceiveId,
     answer: oneshot::Receiver<Received>,
     is_answered: bool,

@@ -5,18 +5,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{HeldMessage, QueueState, Stage};
-use crate::{MemberStatus, OpenMessage};
+use crate::{OpenMessage, ShareMemberStatus};
 
 /// A member that nobody uses leaves the group after this time.
 const UNUSED_TIME: Duration = Duration::from_secs(60);
 
 impl<W, S> QueueState<W, S> {
     /// Returns what the queue does on this node.
-    pub(crate) fn status(&self, now: Instant) -> MemberStatus {
-        let mut status = MemberStatus {
+    pub(crate) fn status(&self, now: Instant) -> ShareMemberStatus {
+        let mut status = ShareMemberStatus {
             open: self.held.open_count(),
             waiting: self.waiting.len(),
-            ..MemberStatus::default()
+            ..ShareMemberStatus::default()
         };
         let mut oldest: Option<&HeldMessage<S>> = None;
         for (_, held) in self.held.iter() {

@@ -88,7 +88,7 @@ impl NodeAgent {
         let name = self.consensus.cluster_name.clone();
         let body = RequestBodyV1::Identify { cluster_name: name };
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let peers = &self.consensus.member_client;
+        let peers = &self.consensus.raft_client;
         let response = peers.send_request(&member.address, Some(leader), body, deadline);
         match response.await {
             Ok(ResponseV1::Identified { leader: known, .. }) => {

@@ -222,7 +222,7 @@ impl NodeAgent {
         let address = &member.address;
         let response =
             self.consensus
-                .member_client
+                .raft_client
                 .send_request(address, Some(leader), body, deadline);
         let answer = response.await;
         if let Err(error) = &answer {

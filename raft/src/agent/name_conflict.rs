@@ -58,12 +58,12 @@ pub(super) enum NameAvailability {
 
 /// What this process has observed so far of the process that holds the name.
 #[derive(Debug, Default)]
-pub(super) struct NameClaim {
+pub(super) struct NameHolderHistory {
     heard_since: Option<Instant>,
     is_taken: bool,
 }
 
-impl NameClaim {
+impl NameHolderHistory {
     /// Adds an observation, and returns whether the name is available.
     pub(super) fn evaluate(&mut self, holder: NameHolder, now: Instant) -> NameAvailability {
         let is_sure = match holder {
@@ -120,7 +120,7 @@ impl NodeAgent {
         let name = self.consensus.cluster_name.clone();
         let body = RequestBodyV1::Identify { cluster_name: name };
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let peers = &self.consensus.member_client;
+        let peers = &self.consensus.raft_client;
         let response = peers.send_request(
             registered.address.as_str(),
             Some(registered.raft_id),
@@ -156,11 +156,11 @@ mod tests {
     /// Checks the result for each of these observations, which are one second apart.
     #[track_caller]
     fn assert_availability(seen: &[(NameHolder, NameAvailability)]) {
-        let (mut claim, start) = (NameClaim::default(), Instant::now());
+        let (mut history, start) = (NameHolderHistory::default(), Instant::now());
         for (second, (holder, expected)) in (0..).zip(seen) {
             let now = start + Duration::from_secs(second);
             assert_eq!(
-                claim.evaluate(*holder, now),
+                history.evaluate(*holder, now),
                 *expected,
                 "{second}: {seen:?}"
             );

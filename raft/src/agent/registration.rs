@@ -6,7 +6,7 @@ use sluice_types::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::NodeAgent;
-use super::name_conflict::{NameAvailability, NameClaim};
+use super::name_conflict::{NameAvailability, NameHolderHistory};
 use crate::{Command, CommandOutcome, Error, NodeRegistration, NodeState};
 
 /// Time between two attempts that failed immediately. Attempts without a quorum take longer.
@@ -29,9 +29,9 @@ impl NodeAgent {
     /// this process has not been a node before.
     pub(super) async fn register(&self, node: &NodeId, is_new: bool) -> RegistrationResult {
         let mut is_logged = false;
-        let mut claim = NameClaim::default();
+        let mut history = NameHolderHistory::default();
         loop {
-            match self.try_register(node, is_new, &mut claim).await {
+            match self.try_register(node, is_new, &mut history).await {
                 Ok(Some(CommandOutcome::ClusterChanged)) => return RegistrationResult::Registered,
                 Ok(Some(CommandOutcome::NodeNotAlive)) => return RegistrationResult::Ended,
                 Ok(Some(CommandOutcome::UnsupportedVersion)) => return RegistrationResult::TooOld,
@@ -54,7 +54,7 @@ impl NodeAgent {
         &self,
         node: &NodeId,
         is_new: bool,
-        claim: &mut NameClaim,
+        history: &mut NameHolderHistory,
     ) -> Result<Option<CommandOutcome>, Error> {
         self.consensus.registry_client.catch_up().await?;
         // If an earlier attempt took effect without an answer, this one gets the same result.
@@ -65,7 +65,7 @@ impl NodeAgent {
         };
         if let Some(known) = &known {
             let holder = self.name_holder(known, is_new).await;
-            match claim.evaluate(holder, Instant::now()) {
+            match history.evaluate(holder, Instant::now()) {
                 NameAvailability::Free => {}
                 NameAvailability::Unclear => return Ok(None),
                 NameAvailability::Taken => {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::ConsensusError;
 use crate::RaftId;
-use crate::net::MemberClient;
+use crate::net::RaftClient;
 use crate::net::frame::{RequestBodyV1, ResponseV1};
 use crate::store::{LogStore, StateMachine};
 use crate::types::RaftMember;
@@ -26,7 +26,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// [`ConsensusError::DuplicateVolume`] if one runs there, [`ConsensusError::Stopped`] if the volume
 /// cannot be read.
 pub(super) async fn check(
-    member_client: &MemberClient,
+    raft_client: &RaftClient,
     raft_id: RaftId,
     member: &RaftMember,
     cluster_name: &str,
@@ -41,7 +41,7 @@ pub(super) async fn check(
     };
     let name = cluster_name.to_owned();
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
-    let response = member_client.send_request(
+    let response = raft_client.send_request(
         &known.address,
         Some(raft_id),
         RequestBodyV1::Identify { cluster_name: name },

@@ -164,7 +164,7 @@ impl Consensus {
         let name = self.cluster_name.clone();
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let body = RequestBodyV1::Identify { cluster_name: name };
-        self.member_client
+        self.raft_client
             .send_request(address, None, body, deadline)
             .await
     }
@@ -186,9 +186,9 @@ impl Consensus {
             member: self.member.clone().into(),
         };
         let deadline = Instant::now() + JOIN_TIMEOUT;
-        let response =
-            self.member_client
-                .send_request(&member.address, Some(leader), body, deadline);
+        let response = self
+            .raft_client
+            .send_request(&member.address, Some(leader), body, deadline);
         match response.await {
             Ok(ResponseV1::Joined) => return true,
             Ok(other) => {

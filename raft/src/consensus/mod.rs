@@ -5,7 +5,7 @@
 //!    propose, lookup_linearizable              ▲                   │
 //!           │                                  │ net               │
 //!           ▼                                  │                   ▼
-//!   RegistryClient ── not the leader ─────▶ MemberClient        MemberServer
+//!   RegistryClient ── not the leader ─────▶ RaftClient        RaftServer
 //!           │ the leader                                           │
 //!           ▼                                                      │
 //!   LeaderHandle  ◀────────────────────────────────────────────────┘
@@ -64,9 +64,9 @@ pub use recovery::{RestoredCluster, recover};
 pub(crate) use registry_client::RegistryClient;
 
 use crate::metrics::Counters;
-use crate::net::MemberClient;
+use crate::net::RaftClient;
 use crate::replica::Replica;
-use crate::store::{CloseSignal, LogStore, MemberIdentity, StateMachine, Volume};
+use crate::store::{CloseSignal, LogStore, RaftIdentity, StateMachine, Volume};
 use crate::types::{Raft, RaftMember, StorageError, Vote};
 use crate::{DiskSpace, FailureWatch, RaftId, StoreFailure, VolumeError};
 
@@ -128,9 +128,9 @@ pub struct ConsensusStatus {
 /// The Raft member of this process.
 pub struct Consensus {
     raft: Raft,
-    pub(crate) identity: Arc<MemberIdentity>,
+    pub(crate) identity: Arc<RaftIdentity>,
     pub(crate) leader_handle: LeaderHandle,
-    pub(crate) member_client: MemberClient,
+    pub(crate) raft_client: RaftClient,
     pub(crate) registry_client: RegistryClient,
     pub(crate) last_leader_contact: Arc<LastLeaderContact>,
     /// How long the leader must be silent before this member may start an early election.
@@ -168,29 +168,15 @@ impl Consensus {
         let replica = Arc::new(Replica::new());
         let data_dir = options.data_dir.clone();
         let (volume, mut machine) = open_volume(options.data_dir, replica.clone()).await?;
-        let identity = Arc::new(MemberIdentity::load_or_create(volume.log.clone()).await?);
-        let member_client = MemberClient::new(options.transport, identity.clone());
+        let identity = Arc::new(RaftIdentity::load_or_create(volume.log.clone()).await?);
+        let raft_client = RaftClient::new(options.transport, identity.clone());
         let raft_id = identity.raft_id();
         let mut log = volume.log;
         let (member, name) = (&options.member, &options.cluster_name);
-        duplicate_volume::check(
-            &member_client,
-            raft_id,
-            member,
-            name,
-            &mut log,
-            &mut machine,
-        )
-        .await?;
+        duplicate_volume::check(&raft_client, raft_id, member, name, &mut log, &mut machine)
+            .await?;
         let led_before_restart = demote_to_follower(&mut log, raft_id).await?;
-        let raft = Raft::new(
-            raft_id,
-            Arc::new(config),
-            member_client.clone(),
-            log,
-            machine,
-        )
-        .await;
+        let raft = Raft::new(raft_id, Arc::new(config), raft_client.clone(), log, machine).await;
         let raft = raft.map_err(|error| match volume.failure.first_failure() {
             Some(failure) => ConsensusError::Store(failure),
             None => ConsensusError::Stopped(error.to_string()),
@@ -200,7 +186,7 @@ impl Consensus {
         let leader_handle = LeaderHandle::new(raft.clone(), &options.timing);
         let registry_client = RegistryClient::new(
             leader_handle.clone(),
-            member_client.clone(),
+            raft_client.clone(),
             replica.clone(),
             &options.timing,
             counters.clone(),
@@ -216,7 +202,7 @@ impl Consensus {
             led_before_restart: led_before_restart.into(),
             identity,
             leader_handle,
-            member_client,
+            raft_client,
             cluster_name: options.cluster_name,
             timing: options.timing,
             replica,

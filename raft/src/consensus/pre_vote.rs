@@ -202,7 +202,7 @@ impl Consensus {
 
     async fn request_pre_vote(&self, voter: RaftId, member: &RaftMember) -> bool {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let response = self.member_client.send_request(
+        let response = self.raft_client.send_request(
             &member.address,
             Some(voter),
             RequestBodyV1::PreVote,

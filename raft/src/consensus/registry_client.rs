@@ -13,7 +13,7 @@ use super::leadership::ReadIndex;
 use super::proposal_queue::ProposalResult;
 use crate::metrics::Counters;
 use crate::net::frame::{RequestBodyV1, ResponseV1};
-use crate::net::{MemberClient, RequestError, RequestResult};
+use crate::net::{RaftClient, RequestError, RequestResult};
 use crate::replica::Replica;
 use crate::store::codec::encoded_length;
 use crate::{Command, CommandOutcome, Error, RaftId};
@@ -35,7 +35,7 @@ const MAX_COMMAND_BYTES: usize = 4 << 20;
 #[derive(Clone)]
 pub(crate) struct RegistryClient {
     leader_handle: LeaderHandle,
-    member_client: MemberClient,
+    raft_client: RaftClient,
     replica: Arc<Replica>,
     request_timeout: Duration,
     counters: Arc<Counters>,
@@ -50,14 +50,14 @@ impl fmt::Debug for RegistryClient {
 impl RegistryClient {
     pub(crate) fn new(
         leader_handle: LeaderHandle,
-        member_client: MemberClient,
+        raft_client: RaftClient,
         replica: Arc<Replica>,
         timing: &ConsensusTiming,
         counters: Arc<Counters>,
     ) -> Self {
         Self {
             leader_handle,
-            member_client,
+            raft_client,
             replica,
             request_timeout: timing.request_timeout,
             counters,
@@ -185,7 +185,7 @@ impl RegistryClient {
         let mut metrics = self.leader_handle.raft().metrics();
         let is_other = |now: Option<RaftId>| now.is_some_and(|now| now != leader);
         tokio::select! {
-            answer = self.member_client.send_request(&member.address, to, body, deadline) => answer,
+            answer = self.raft_client.send_request(&member.address, to, body, deadline) => answer,
             _ = metrics.wait_for(|now| is_other(now.current_leader)) => {
                 Err(RequestError::OutcomeUnknown("there is another leader now".to_owned()))
             }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::frame::{RefusalV1, RequestBodyV1, RequestV1, ResponseV1};
 use super::{Transport, TransportError};
 use crate::RaftId;
-use crate::store::MemberIdentity;
+use crate::store::RaftIdentity;
 use crate::store::codec::{CodecError, decode, encode};
 use crate::types::{LogId, RaftMember, TypeConfig};
 
@@ -63,13 +63,13 @@ pub(crate) type RequestResult = Result<ResponseV1, RequestError>;
 
 /// Sends requests to other members. Clones share one transport.
 #[derive(Clone)]
-pub(crate) struct MemberClient {
+pub(crate) struct RaftClient {
     transport: Arc<dyn Transport>,
-    identity: Arc<MemberIdentity>,
+    identity: Arc<RaftIdentity>,
 }
 
-impl MemberClient {
-    pub(crate) fn new(transport: Arc<dyn Transport>, identity: Arc<MemberIdentity>) -> Self {
+impl RaftClient {
+    pub(crate) fn new(transport: Arc<dyn Transport>, identity: Arc<RaftIdentity>) -> Self {
         Self {
             transport,
             identity,
@@ -105,11 +105,11 @@ impl MemberClient {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for MemberClient {
-    type Network = MemberConnection;
+impl RaftNetworkFactory<TypeConfig> for RaftClient {
+    type Network = RaftConnection;
 
-    async fn new_client(&mut self, target: RaftId, member: &RaftMember) -> MemberConnection {
-        MemberConnection {
+    async fn new_client(&mut self, target: RaftId, member: &RaftMember) -> RaftConnection {
+        RaftConnection {
             client: self.clone(),
             target,
             address: member.address.clone(),
@@ -118,15 +118,15 @@ impl RaftNetworkFactory<TypeConfig> for MemberClient {
 }
 
 /// The connection that openraft uses for one other member.
-pub(crate) struct MemberConnection {
-    client: MemberClient,
+pub(crate) struct RaftConnection {
+    client: RaftClient,
     target: RaftId,
     address: String,
 }
 
 type RpcError<E> = RPCError<RaftId, RaftMember, RaftError<RaftId, E>>;
 
-impl MemberConnection {
+impl RaftConnection {
     async fn send_request<E: std::error::Error>(
         &self,
         body: RequestBodyV1,
@@ -148,7 +148,7 @@ impl MemberConnection {
     }
 }
 
-impl RaftNetwork<TypeConfig> for MemberConnection {
+impl RaftNetwork<TypeConfig> for RaftConnection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,

@@ -4,7 +4,7 @@
 //!   openraft, propose, lookup
 //!            │
 //!            ▼
-//!   MemberClient ──── frame.rs ────▶ Transport ──▶ MemberServer of the other member
+//!   RaftClient ──── frame.rs ────▶ Transport ──▶ RaftServer of the other member
 //!              cluster, from, to     (the node's
 //!              in every request       internal port)
 //! ```
@@ -15,5 +15,5 @@ pub(crate) mod frame;
 mod tests;
 mod transport;
 
-pub(crate) use client::{MemberClient, RequestError, RequestResult};
+pub(crate) use client::{RaftClient, RequestError, RequestResult};
 pub use transport::{Transport, TransportError};

@@ -17,7 +17,7 @@ pub enum TransportError {
 /// Carries a frame to another Raft member, and its answer back.
 ///
 /// # Requirements for correctness
-/// - A frame is passed to the member's [`MemberServer::handle_frame`](crate::MemberServer::handle_frame)
+/// - A frame is passed to the member's [`RaftServer::handle_frame`](crate::RaftServer::handle_frame)
 ///   completely or not at all, and at most once.
 /// - [`TransportError::NotReached`] is returned only if the frame was not passed on and never will
 ///   be.

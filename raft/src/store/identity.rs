@@ -11,14 +11,14 @@ use crate::{ClusterId, RaftId};
 
 /// The Raft id of this member, and the id of its cluster if it has one. Both are on the volume.
 #[derive(Debug)]
-pub(crate) struct MemberIdentity {
+pub(crate) struct RaftIdentity {
     raft_id: RaftId,
     cluster_id: RwLock<Option<ClusterId>>,
     /// `None` after the volume was released. The lock is held while the identity changes.
     log: Mutex<Option<LogStore>>,
 }
 
-impl MemberIdentity {
+impl RaftIdentity {
     /// Reads the identity from the volume, or creates one on a new volume.
     ///
     /// # Errors

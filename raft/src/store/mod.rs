@@ -37,7 +37,7 @@ pub(crate) mod tests;
 pub use disk_space::DiskSpace;
 use failure::FailureReporter;
 pub use failure::{FailureWatch, StoreFailure};
-pub(crate) use identity::MemberIdentity;
+pub(crate) use identity::RaftIdentity;
 pub(crate) use log::LogStore;
 pub(crate) use snapshot::SnapshotStore;
 pub(crate) use state_machine::{StateMachine, next_index};

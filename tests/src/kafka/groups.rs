@@ -21,12 +21,12 @@ pub struct Group {
     /// The assignment strategy in use. It is empty if the group has no members.
     pub protocol: String,
     /// The members, sorted by id.
-    pub members: Vec<GroupMember>,
+    pub members: Vec<MemberDescription>,
 }
 
 /// One member of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupMember {
+pub struct MemberDescription {
     /// The member id that Kafka has assigned.
     pub id: String,
     /// The `client.id` of the member.
@@ -211,7 +211,7 @@ impl TestKafka {
     ///
     /// # Errors
     /// If Kafka does not answer.
-    pub async fn members(&self, group: &str) -> Result<Vec<GroupMember>, Error> {
+    pub async fn members(&self, group: &str) -> Result<Vec<MemberDescription>, Error> {
         Ok(self
             .group(group)
             .await?
@@ -240,7 +240,8 @@ fn java_hash(group: &str) -> usize {
 }
 
 fn to_group(info: &GroupInfo) -> Group {
-    let mut members: Vec<GroupMember> = info.members().iter().map(to_group_member).collect();
+    let mut members: Vec<MemberDescription> =
+        info.members().iter().map(to_member_description).collect();
     members.sort_by(|a, b| a.id.cmp(&b.id));
     Group {
         state: info.state().to_owned(),
@@ -249,8 +250,8 @@ fn to_group(info: &GroupInfo) -> Group {
     }
 }
 
-fn to_group_member(info: &GroupMemberInfo) -> GroupMember {
-    GroupMember {
+fn to_member_description(info: &GroupMemberInfo) -> MemberDescription {
+    MemberDescription {
         id: info.id().to_owned(),
         client_id: info.client_id().to_owned(),
         assignment: info

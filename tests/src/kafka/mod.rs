@@ -47,7 +47,7 @@ mod topics;
 pub use acl::Resource;
 pub use broker::Broker;
 pub use builder::TestKafkaBuilder;
-pub use groups::{Group, GroupMember, PartitionLag};
+pub use groups::{Group, MemberDescription, PartitionLag};
 pub use java::JavaProgram;
 pub use kafka::TestKafka;
 pub use records::{StoredRecord, TestRecord};

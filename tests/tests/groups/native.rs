@@ -58,7 +58,7 @@ async fn check_sharing_with_native(strategy: &str) {
 async fn wait_for_two_each(kafka: &TestKafka, group: &str, topic: &str) {
     eventually(DEADLINE, "Kafka shares the partitions", async || {
         let members = kafka.members(group).await.unwrap();
-        let of = |member: &sluice_tests::kafka::GroupMember| {
+        let of = |member: &sluice_tests::kafka::MemberDescription| {
             member.assignment.get(topic).map_or(0, |held| held.len())
         };
         let counts: Vec<usize> = members.iter().map(of).collect();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use sluice_queues::MemberStatus;
+use sluice_queues::ShareMemberStatus;
 use sluice_types::{GroupId, NodeName, QueueSpec};
 
 use super::{RequestedQueue, schema};
@@ -102,7 +102,7 @@ pub(super) async fn describe_queue(
 #[derive(Debug, Default, PartialEq)]
 struct ClusterStatus {
     /// The sum of all nodes.
-    members: MemberStatus,
+    members: ShareMemberStatus,
     /// The node that holds the oldest message.
     oldest_node: Option<NodeName>,
     silent_nodes: Vec<NodeName>,
@@ -110,7 +110,7 @@ struct ClusterStatus {
 
 impl ClusterStatus {
     /// Adds up the answers of the nodes; `None` is the answer of a silent node.
-    fn sum(answers: impl Iterator<Item = (NodeName, Option<MemberStatus>)>) -> Self {
+    fn sum(answers: impl Iterator<Item = (NodeName, Option<ShareMemberStatus>)>) -> Self {
         let mut sum = Self::default();
         for (node, local) in answers {
             let Some(local) = local else {
@@ -141,7 +141,7 @@ mod tests {
             open_ms,
             delivery_count: 1,
         };
-        let local = |open, oldest| MemberStatus {
+        let local = |open, oldest| ShareMemberStatus {
             open,
             redelivered: 1,
             delayed: 2,
@@ -158,7 +158,7 @@ mod tests {
             (node("d"), Some(local(0, None))),
         ];
         let expected = ClusterStatus {
-            members: MemberStatus {
+            members: ShareMemberStatus {
                 open: 3,
                 redelivered: 3,
                 delayed: 6,

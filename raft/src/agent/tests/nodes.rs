@@ -21,7 +21,7 @@ use crate::test_network::InMemoryNetwork;
 use crate::test_wait::eventually;
 use crate::types::RaftMember;
 use crate::{
-    Command, CommandOutcome, Consensus, MemberServer, NodeState, Options, ProtocolVersion,
+    Command, CommandOutcome, Consensus, NodeState, Options, ProtocolVersion, RaftServer,
     RegistryHandle,
 };
 
@@ -29,7 +29,7 @@ use crate::{
 pub(super) struct TestProcess {
     pub(super) consensus: Arc<Consensus>,
     pub(super) agent: Arc<NodeAgent>,
-    _server: Arc<MemberServer>,
+    _server: Arc<RaftServer>,
     pub(super) clock: Arc<TestClock>,
     pub(super) heartbeat_source: Arc<TestHeartbeatSource>,
     agent_task: JoinHandle<()>,
@@ -152,7 +152,7 @@ impl TestNodes {
             rebalance_policy: RebalancePolicy::default(),
         };
         let agent = Arc::new(NodeAgent::new(consensus.clone(), options));
-        let server = Arc::new(MemberServer::new(&agent));
+        let server = Arc::new(RaftServer::new(&agent));
         self.network.set_member(&address(number), &server);
         let running = agent.clone();
         let agent_task = tokio::spawn(async move { running.run().await });

@@ -13,13 +13,13 @@ use crate::test_network::InMemoryNetwork;
 use crate::test_wait::eventually;
 use crate::types::RaftMember;
 use crate::{
-    Command, CommandOutcome, Consensus, ConsensusTiming, MemberServer, NodeRegistration, Options,
-    RaftId, RegistryHandle,
+    Command, CommandOutcome, Consensus, ConsensusTiming, NodeRegistration, Options, RaftId,
+    RaftServer, RegistryHandle,
 };
 
 pub(super) struct InProcessCluster {
     pub(super) network: InMemoryNetwork,
-    servers: Vec<Option<Arc<MemberServer>>>,
+    servers: Vec<Option<Arc<RaftServer>>>,
     dirs: Vec<TempDir>,
     timing: ConsensusTiming,
     membership_tasks: Vec<Option<AbortHandle>>,
@@ -83,7 +83,7 @@ impl InProcessCluster {
         });
         let consensus = Arc::new(started.await.unwrap());
         let heartbeat_receiver = Arc::new(HeartbeatReceiver::new(&consensus));
-        let server = Arc::new(MemberServer::with_receiver(consensus, heartbeat_receiver));
+        let server = Arc::new(RaftServer::with_receiver(consensus, heartbeat_receiver));
         self.network.set_member(&address, &server);
         self.servers[number] = Some(server);
     }
@@ -151,7 +151,7 @@ impl InProcessCluster {
         &self.server(number).consensus
     }
 
-    pub(super) fn server(&self, number: usize) -> &Arc<MemberServer> {
+    pub(super) fn server(&self, number: usize) -> &Arc<RaftServer> {
         self.servers[number].as_ref().unwrap()
     }
 

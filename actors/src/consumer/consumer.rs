@@ -32,6 +32,12 @@ const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A poll returns only a limited number of records from each partition, so that a busy partition
 /// does not delay the others.
 ///
+/// The consumer notices within about five seconds that a topic was deleted and created again. It
+/// then reads it from its beginning; with [`OffsetReset::None`](sluice_types::OffsetReset::None),
+/// polls fail until you seek. The other topics continue at their commits, as after a rebalance, or
+/// without a group at their positions. If the consumer commits and is closed before it has noticed
+/// the new topic, the group continues there at the position of the old one.
+///
 /// If the consumer is dropped without [`close`](Self::close), it also leaves the group, in the
 /// background. It then commits automatically only the records that are done with, see
 /// [`auto_commit`](ConsumerBuilder::auto_commit). If its runtime has ended, it stays in the group

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use sluice_types::{Offset, Offsets, Partitions, TopicName, TopicPartition};
 use tokio::time::Instant;
 
@@ -13,7 +13,9 @@ use super::builder::all_partitions;
 use super::ops::{ConsumerOp, OpOutcome};
 use super::worker::Worker;
 use crate::Error;
-use crate::group_member::{AssignmentSource, FoundStarts, GroupConnection};
+use crate::group_member::{
+    AssignmentSource, FoundStarts, GroupConnection, MemberOpResult, compare_topic_ids,
+};
 
 /// How often a consumer without a group looks for new partitions. With a group, librdkafka does it
 /// as often.
@@ -74,7 +76,8 @@ impl Worker {
         }
     }
 
-    /// Finds the start offsets of partitions.
+    /// Finds the start offsets of partitions. A member of a group commits some of them, so it first
+    /// checks that their topics are still the same ones.
     pub(super) fn find_starts(
         &self,
         connection: Arc<GroupConnection>,
@@ -82,7 +85,18 @@ impl Worker {
     ) -> BoxFuture<'static, OpOutcome> {
         let finder = self.member.first_start_finder();
         let metadata = self.member.metadata.clone();
+        let topics = partitions.topics().keys().cloned().collect();
+        let ids = self
+            .has_group()
+            .then(|| self.member.fetch_topic_ids(&connection, topics));
         async move {
+            // If the ids cannot be fetched, the next regular check notices a new topic.
+            if let Some(Ok(ids)) = OptionFuture::from(ids).await {
+                let changes = compare_topic_ids(&ids, &metadata.latest_partition_counts);
+                if !changes.recreated.is_empty() {
+                    return OpOutcome::Member(MemberOpResult::TopicsRecreated(changes));
+                }
+            }
             let found = finder.find(&connection, &partitions, &metadata).await;
             OpOutcome::StartsFound { partitions, found }
         }

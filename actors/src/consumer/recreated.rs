@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use sluice_types::{Offset, OverrideSource, Partitions, StartOverride, TopicPartition};
 use tokio::time::Instant;
 
+use super::builder::all_partitions;
 use super::ops::{ConsumerOp, OpOutcome};
 use super::worker::{LEAVE_TIMEOUT, Worker};
 use crate::Error;
@@ -56,16 +58,21 @@ impl Worker {
         tracing::info!(topics = ?changes.recreated, "recreated topics are read from the start");
         changes.remove_recreated(metadata);
         self.member.recreated_topics.extend(changes.recreated);
-        self.member.ops.push_user(ConsumerOp::Reconnect);
+        // An assignment that is already queued must not start the new topics in the old consumer.
+        self.member.ops.push_user_front(ConsumerOp::Reconnect);
     }
 
     /// Leaves the group and creates a new `KafkaConsumer`.
     pub(super) fn reconnect(&self, old: Arc<GroupConnection>) -> BoxFuture<'static, OpOutcome> {
-        let has_group = self.has_group();
+        let committing = self.has_group().then(|| {
+            self.member
+                .commit_before_reconnect(old.clone(), self.recreated_partitions())
+        });
         let (blocking, connect) = (self.blocking.clone(), self.connect.clone());
         let creation_stamp = self.member.settings.creation_stamp;
         async move {
-            if has_group {
+            if let Some(committing) = committing {
+                committing.await;
                 leave_group(&old, true, Instant::now() + LEAVE_TIMEOUT).await;
             }
             let made = blocking.run(move || connect()).await;
@@ -79,6 +86,36 @@ impl Worker {
         .boxed()
     }
 
+    /// Returns the known partitions of the recreated topics, also those that were revoked.
+    fn recreated_partitions(&self) -> Partitions {
+        let mut counts = self.member.metadata.latest_partition_counts.clone();
+        counts.retain(|topic, _| self.member.recreated_topics.contains(topic));
+        let mut partitions = all_partitions(&counts);
+        let held = self.member.state.partitions();
+        partitions.extend(held.iter().filter(|it| self.member.is_recreated(it)));
+        partitions
+    }
+
+    /// Lets the other topics continue at their positions. Without a group, no commit has them.
+    fn keep_positions(&mut self) {
+        let mut positions = self.member.state.positions();
+        positions.retain(|topic_partition, _| !self.member.is_recreated(topic_partition));
+        let source = OverrideSource::Assign(self.member.state.seek_seq());
+        let to_override = |(topic_partition, offset): (TopicPartition, &Offset)| {
+            let start_override = StartOverride {
+                offset: *offset,
+                commit_at_write: None,
+                source,
+            };
+            (topic_partition, start_override)
+        };
+        let start_overrides = &mut self.member.metadata.start_overrides;
+        // Those of an earlier reconnect are used up in the partitions that were assigned since.
+        let state = &self.member.state;
+        start_overrides.retain(|topic_partition, _| !state.has_partition(topic_partition));
+        start_overrides.extend(positions.iter().map(to_override));
+    }
+
     /// Uses the new `KafkaConsumer` from now on, and waits for partitions as at the start.
     pub(super) fn apply_reconnect(&mut self, connection: Result<Arc<GroupConnection>, Error>) {
         let subscribed = connection.and_then(|connection| {
@@ -88,11 +125,11 @@ impl Worker {
             Ok(connection)
         });
         match subscribed {
+            Ok(connection) if self.has_group() => self.member.replace_connection(connection),
             Ok(connection) => {
+                self.keep_positions();
                 self.member.replace_connection(connection);
-                if !self.has_group() {
-                    self.member.ops.push_user(ConsumerOp::CountPartitions);
-                }
+                self.member.ops.push_user(ConsumerOp::CountPartitions);
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot create a new kafka consumer, retrying");

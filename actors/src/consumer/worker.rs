@@ -92,7 +92,6 @@ impl Worker {
             has_group,
             auto_commit_interval: settings.auto_commit_interval.filter(|_| has_group),
         };
-        // A consumer has no start overrides.
         let metadata = SessionMetadata {
             seek_seq: SeekSeq::NONE,
             start_overrides: PartitionMap::new(),

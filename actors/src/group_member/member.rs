@@ -88,7 +88,7 @@ pub(crate) struct GroupMember<U> {
     pub(crate) brokers_down: bool,
     /// When paused partitions were last resumed.
     pub(crate) fetch_resumed_at: Option<Instant>,
-    /// Topics that were created again, until all their partitions have a start in the new topic.
+    /// Topics that were created again, until their first assigned partitions have a start.
     pub(crate) recreated_topics: BTreeSet<TopicName>,
     /// The Kafka consumer is seeking to other offsets.
     pub(super) is_reposition_running: bool,

@@ -115,6 +115,11 @@ impl<U> MemberOpQueue<U> {
         self.ready.push_back(QueuedMemberOp::User(op));
     }
 
+    /// Queues an op of the user before all others.
+    pub(crate) fn push_user_front(&mut self, op: U) {
+        self.ready.push_front(QueuedMemberOp::User(op));
+    }
+
     /// Queues a check of these partitions, which replaces one that is already queued.
     pub(super) fn push_reset(&mut self, partitions: Partitions) {
         let is_reset = |op: &_| matches!(op, QueuedMemberOp::Member(MemberOp::ResetOutOfRange(_)));

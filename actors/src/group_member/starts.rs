@@ -22,15 +22,18 @@ impl<U> GroupMember<U> {
     pub(super) fn with_recreated(&mut self, mut found: FoundStarts) -> FoundStarts {
         for (topic_partition, start) in found.starts.iter() {
             if self.settings.has_group
-                && self.recreated_topics.contains(&topic_partition.topic)
+                && self.is_recreated(&topic_partition)
                 && !found.leaderless.contains(&topic_partition)
                 && !found.out_of_range.contains(&topic_partition)
             {
                 found.uncommitted_starts.insert(&topic_partition, *start);
             }
         }
-        self.recreated_topics
-            .retain(|topic| found.leaderless.topics().contains_key(topic));
+        // The partitions of a topic may come only with a later assignment.
+        let assigned = found.starts.partitions();
+        self.recreated_topics.retain(|topic| {
+            !assigned.topics().contains_key(topic) || found.leaderless.topics().contains_key(topic)
+        });
         found
     }
 

@@ -192,6 +192,15 @@ async fn the_start_in_a_recreated_topic_replaces_the_old_commit() {
     assert!(member.recreated_topics.is_empty());
 }
 
+// INV-130
+#[tokio::test]
+async fn old_commits_stay_invalid_after_an_assignment_without_the_recreated_topic() {
+    let mut member = member(OffsetReset::Earliest, &offsets([]));
+    member.recreated_topics.insert("t".parse().unwrap());
+    member.with_recreated(FoundStarts::default());
+    assert_eq!(member.first_start_finder().recreated_topics.len(), 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn after_a_failed_seek_no_record_is_accepted_until_the_next_attempt() {
     let targets = offsets([(0, 5)]);

@@ -6,15 +6,23 @@
 //! brokers' metadata about the new one as outdated. So the topic needs a new Kafka consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use sluice_types::{CreationStamp, OffsetAndMetadata, TopicId, TopicName};
-use tokio::time::Instant;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use sluice_types::{
+    CreationStamp, Offset, OffsetAndMetadata, Partitions, TopicId, TopicName, TopicPartition,
+};
+use tokio::time::{Instant, sleep};
 
 use super::commit_metadata::CommitMetadata;
+use super::commit_result::CommitOutcome;
+use super::connection::GroupConnection;
 use super::member::GroupMember;
+use super::start_finder::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::{Error, SessionMetadata};
 
 /// Prefix of the entries that record topic ids in the registry.
@@ -134,6 +142,59 @@ impl<U> GroupMember<U> {
         }
         known.extend(encode_topic_ids(&changes.new_ids));
         None
+    }
+
+    /// Whether the partition belongs to a topic that was created again, and has not started there.
+    pub(crate) fn is_recreated(&self, topic_partition: &TopicPartition) -> bool {
+        self.recreated_topics.contains(&topic_partition.topic)
+    }
+
+    /// Makes the pending auto-commit of the other topics, and sets this member's commits in the
+    /// `recreated` partitions to 0. Kafka deletes the commits of a deleted topic. But until the member
+    /// has noticed the new topic, it may commit a position of the old one. The next member that gets
+    /// the partition would skip the records before it.
+    pub(crate) fn commit_before_reconnect(
+        &self,
+        connection: Arc<GroupConnection>,
+        recreated: Partitions,
+    ) -> BoxFuture<'static, ()> {
+        let mut offsets = self.pending_auto_commit();
+        offsets.retain(|topic_partition, _| !self.is_recreated(topic_partition));
+        let finder = self.finder();
+        let creation_stamp = self.settings.creation_stamp;
+        let seek_seq = self.state.seek_seq();
+        async move {
+            if !recreated.is_empty() {
+                match finder.committed(&connection, &recreated).await {
+                    Ok(committed) => offsets.extend(
+                        committed
+                            .iter()
+                            .filter(|(_, commit)| is_own_commit(commit, creation_stamp))
+                            .map(|(topic_partition, _)| (topic_partition, Offset::ZERO)),
+                    ),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot read the commits of recreated topics")
+                    }
+                }
+            }
+            let until = Instant::now() + REQUEST_TIMEOUT;
+            while !offsets.is_empty() {
+                let result = connection.commit_and_wait(offsets, seek_seq, until).await;
+                match result.outcome(true) {
+                    CommitOutcome::Committed => return,
+                    // The other members also leave now, so the group may be rebalancing.
+                    CommitOutcome::Retriable if Instant::now() + RETRY_DELAY < until => {
+                        sleep(RETRY_DELAY).await;
+                        offsets = result.retriable;
+                    }
+                    outcome => {
+                        tracing::warn!(?outcome, "cannot commit before joining the group again");
+                        return;
+                    }
+                }
+            }
+        }
+        .boxed()
     }
 }
 

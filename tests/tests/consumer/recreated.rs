@@ -1,5 +1,6 @@
 //! Tests the Rust consumer with topics that are deleted and created again.
 
+use sluice_actors::Error;
 use sluice_tests::{TestKafka, eventually, unique};
 
 use super::*;
@@ -78,19 +79,74 @@ async fn a_new_topic_is_read_even_if_the_first_search_for_its_partitions_fails()
 
     // The Kafka consumer keeps its connection and notices the new topic. The next one cannot connect.
     proxy.cut_client("no client has this id").await;
-    recreate(&kafka, &topic, 0).await;
+    recreate(&kafka, &topic, 3).await;
     eventually(DEADLINE, "the old Kafka consumer is closed", async || {
         proxy.connection_count() == 0
     })
     .await;
     let during_outage = consumer.poll(OUTAGE).await;
-    assert_eq!(during_outage.unwrap_or_default(), []);
+    assert!(
+        matches!(during_outage, Err(Error::KafkaUnavailable(_))),
+        "{during_outage:?}"
+    );
 
     proxy.heal().await;
-    produce(&kafka, &topic, 0, 0..3).await;
     eventually(DEADLINE, "the consumer has the new partition", async || {
         consumer.position(&name(&topic), partition(0)).await.is_ok()
     })
     .await;
     read_from_beginning(&consumer, 3).await;
+}
+
+// INV-130
+#[tokio::test]
+async fn without_a_group_the_other_topics_continue_at_their_positions() {
+    let kafka = TestKafka::shared().await;
+    let (replaced, other) = (topic(kafka, 1).await, topic(kafka, 1).await);
+    let builder = consumer_of(kafka, &replaced).topics([&replaced, &other]);
+    let builder = builder.auto_offset_reset(OffsetReset::Latest);
+    let consumer = builder.build().await.unwrap();
+    produce(kafka, &replaced, 0, 0..5).await;
+    produce(kafka, &other, 0, 0..2).await;
+    read(&consumer, 7).await;
+
+    // These records are not polled before the consumer has noticed the new topic.
+    produce(kafka, &other, 0, 2..4).await;
+    recreate(kafka, &replaced, 0).await;
+    eventually(DEADLINE, "the consumer is in the new topic", async || {
+        consumer.position(&name(&replaced), partition(0)).await == Ok(offset(0))
+    })
+    .await;
+
+    let position = consumer.position(&name(&other), partition(0)).await;
+    assert_eq!(position, Ok(offset(2)));
+    let records = read(&consumer, 2).await;
+    assert_eq!(partition_offsets(&records), [(0, 2), (0, 3)]);
+}
+
+// INV-130
+#[tokio::test]
+async fn a_position_of_the_old_topic_does_not_stay_committed_in_the_new_one() {
+    let kafka = TestKafka::shared().await;
+    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    produce(kafka, &topic, 0, 0..5).await;
+    kafka.commit(&group, &topic, [(0, 0)]).await.unwrap();
+    // With this policy, the consumer commits no start of its own in the new topic.
+    let builder = group_consumer(kafka, &topic, &group).auto_offset_reset(OffsetReset::None);
+    let first = builder.build().await.unwrap();
+    read(&first, 5).await;
+
+    recreate(kafka, &topic, 8).await;
+    // This commits 5, unless the consumer has already lost the partition.
+    let _ = first.commit().await;
+    eventually(DEADLINE, "the consumer is in the new topic", async || {
+        let position = first.position(&name(&topic), partition(0)).await;
+        matches!(position, Err(Error::NoCommittedOffset(_)))
+    })
+    .await;
+    first.close().await.unwrap();
+
+    let next = group_consumer(kafka, &topic, &group).build().await.unwrap();
+    assert_eq!(partition_offsets(&read(&next, 1).await)[0], (0, 0));
+    next.close().await.unwrap();
 }

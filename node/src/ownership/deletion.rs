@@ -280,10 +280,10 @@ async fn mark_deleting<H: SessionHost>(
                         );
                         return deleting.map(|deleting| (deleting, has_left));
                     }
-                    Err(_) => reply.send(Err(Error::NoQuorum)),
+                    Err(_) => reply.send(Err(waiting_for_quorum())),
                 }
             }
-            Err(sluice_raft::Error::NoQuorum) => reply.send(Err(Error::NoQuorum)),
+            Err(sluice_raft::Error::NoQuorum) => reply.send(Err(waiting_for_quorum())),
             Err(sluice_raft::Error::OutcomeUnknown) => is_outcome_unknown = true,
         }
         // The session stays stopped here, whatever the registry says later. If another node opens
@@ -303,6 +303,15 @@ async fn mark_deleting<H: SessionHost>(
             return None;
         }
     }
+}
+
+/// The answer if the quorum is lost during a deletion. [`Error::NoQuorum`] would say that nothing has
+/// changed, but the session has stopped, and the deletion continues.
+fn waiting_for_quorum() -> Error {
+    Error::Session(sluice_actors::Error::OutcomeUnknown(
+        "the consumer is being deleted, but this node cannot reach a majority of the nodes now"
+            .to_owned(),
+    ))
 }
 
 /// Waits before the next attempt. Returns `false` if the node stops.

@@ -221,8 +221,9 @@ impl<H: SessionHost> Ownership<H> {
     /// The deletion continues if the future is dropped, and also after the deadline.
     ///
     /// # Errors
-    /// [`Error::ConsumerNotFound`], also for a second delete. [`Error::NoQuorum`].
-    /// [`OutcomeUnknown`](sluice_actors::Error::OutcomeUnknown) if the deadline passes first.
+    /// [`Error::ConsumerNotFound`], also for a second delete.
+    /// [`OutcomeUnknown`](sluice_actors::Error::OutcomeUnknown) if the deadline passes first, or if
+    /// the quorum is lost.
     pub async fn delete_session(
         &self,
         session: SessionView,

@@ -38,6 +38,27 @@ async fn without_a_quorum_nothing_changes_and_nothing_is_denied() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_delete_that_loses_the_quorum_does_not_report_that_nothing_changed() {
+    let node = node();
+    node.subscribed().await;
+    let session = node.registry.lookup(&id()).unwrap();
+    node.registry.set_quorum_for_tests(false);
+    let deleted = node
+        .ownership
+        .delete_session(session, default_deadline())
+        .await;
+    assert!(
+        matches!(
+            deleted,
+            Err(Error::Session(sluice_actors::Error::OutcomeUnknown(_)))
+        ),
+        "{deleted:?}"
+    );
+    node.registry.set_quorum_for_tests(true);
+    node.wait_until_free().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_expiry_without_a_quorum_reaches_the_registry_later() {
     let node = node();
     node.subscribed().await;

@@ -1,14 +1,16 @@
 //! Tests Raft members that join, leave, and come back with new volumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use openraft::ChangeMembers;
 use sluice_types::Timestamp;
 use tokio::sync::Notify;
 
 use super::cluster::InProcessCluster;
 use super::*;
+use crate::consensus::leader_handle::AddMemberResult;
 use crate::registry::tests::{change_node, node, registration};
 use crate::types::RaftMember;
 use crate::{NodeState, RaftId, recover};
@@ -202,4 +204,61 @@ async fn a_removed_learner_can_join_again() {
     cluster.start(away).await;
     cluster.run_membership(away, 3);
     cluster.wait_for_voters(&[0, 1, 2]).await;
+}
+
+/// Waits until these members have these sets of voters. A joint configuration has two sets.
+async fn wait_for_voter_sets(
+    cluster: &InProcessCluster,
+    members: &[usize],
+    sets: &[&BTreeSet<RaftId>],
+) {
+    let has_sets = |member: &usize| {
+        let metrics = cluster.member(*member).raft.metrics();
+        let metrics = metrics.borrow();
+        let known = metrics.membership_config.membership().get_joint_config();
+        known.iter().eq(sets.iter().copied())
+    };
+    eventually(&format!("the sets of voters {sets:?}"), || async {
+        members.iter().all(has_sets).then_some(())
+    })
+    .await;
+}
+
+// INV-53
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_completes_a_joint_configuration() {
+    let mut cluster = InProcessCluster::without_bootstrap(4, short_intervals()).await;
+    let ids = [0, 1, 2, 3].map(|number| cluster.member(number).raft_id());
+    let member = |number: usize| (ids[number], cluster.member(number).member.clone());
+    let bootstrap = cluster.member(0).bootstrap([1, 2].map(member).into());
+    bootstrap.await.unwrap();
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    let handle = &cluster.member(leader).leader_handle;
+    let added = handle.add_member(ids[3], member(3).1).await;
+    assert!(matches!(added, AddMemberResult::Joined));
+
+    // The leader hears one follower. That is a majority of three voters, so it starts the change,
+    // but not of four, so it cannot commit the joint configuration.
+    let others = [(leader + 1) % 3, (leader + 2) % 3, 3];
+    for unheard in &others[1..] {
+        let network = &cluster.network;
+        network.cut_one_way(&address(*unheard), &address(leader));
+    }
+    let (three, four) = (
+        BTreeSet::from([ids[0], ids[1], ids[2]]),
+        BTreeSet::from(ids),
+    );
+    let joint = [&three, &four];
+    tokio::select! {
+        ended = handle.change_membership(ChangeMembers::ReplaceAllVoters(four.clone())) => {
+            panic!("the change has ended before the others had its first step: {ended:?}");
+        }
+        () = wait_for_voter_sets(&cluster, &others, &joint) => {}
+    }
+
+    cluster.stop(leader).await;
+    for member in others {
+        cluster.run_membership(member, 3);
+    }
+    wait_for_voter_sets(&cluster, &others, &[&four]).await;
 }

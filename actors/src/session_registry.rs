@@ -86,7 +86,7 @@ pub trait SessionRegistry: Send + Sync + 'static {
         start_overrides: PartitionMap<StartOverride>,
     ) -> Result<(), SessionRegistryError>;
 
-    /// Stores the number of partitions of each topic.
+    /// Stores the number of partitions of these topics. The entries of other topics stay.
     async fn record_partition_counts(
         &self,
         claim: &Claim,

@@ -143,7 +143,8 @@ fn seek(id: ConsumerId) -> Result<Command, BoxError> {
             // Like the metadata of Sluice's own commits.
             commit_at_write: Some(OffsetAndMetadata {
                 offset,
-                metadata: "s1:0123456789abcdef:12:3456".to_owned(),
+                metadata: "sluice/1 0123456789abcdef 12 3456 01234567/0123456789abcdefghijkw"
+                    .to_owned(),
             }),
             source: OverrideSource::Seek(SeekSeq::from_number(1)),
         };

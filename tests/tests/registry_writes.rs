@@ -24,7 +24,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// Longer than a rebalance waits for an operation that may be abandoned.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A registry in which writes wait until the test sets their outcome.
+/// A registry in which the writes of seeks and assignments wait until the test sets their outcome.
 struct SlowRegistry {
     record: SessionMetadata,
     writes: watch::Sender<usize>,
@@ -77,7 +77,7 @@ impl SessionRegistry for SlowRegistry {
         _: &Claim,
         _: BTreeMap<TopicName, i32>,
     ) -> Result<(), SessionRegistryError> {
-        self.write().await
+        Ok(())
     }
 
     async fn record_assignment(

@@ -35,8 +35,8 @@ const MAX_POLL_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The consumer notices within about five seconds that a topic was deleted and created again. It
 /// then reads it from its beginning; with [`OffsetReset::None`](sluice_types::OffsetReset::None),
 /// polls fail until you seek. The other topics continue at their commits, as after a rebalance, or
-/// without a group at their positions. If the consumer commits and is closed before it has noticed
-/// the new topic, the group continues there at the position of the old one.
+/// without a group at their positions. If the consumer commits before it has noticed the new
+/// topic, Sluice ignores this commit. Other Kafka clients would continue at it.
 ///
 /// If the consumer is dropped without [`close`](Self::close), it also leaves the group, in the
 /// background. It then commits automatically only the records that are done with, see

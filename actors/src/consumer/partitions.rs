@@ -83,7 +83,7 @@ impl Worker {
         connection: Arc<GroupConnection>,
         partitions: Partitions,
     ) -> BoxFuture<'static, OpOutcome> {
-        let finder = self.member.first_start_finder();
+        let finder = self.member.finder();
         let metadata = self.member.metadata.clone();
         let topics = partitions.topics().keys().cloned().collect();
         let ids = self
@@ -96,6 +96,7 @@ impl Worker {
                 if !changes.recreated.is_empty() {
                     return OpOutcome::Member(MemberOpResult::TopicsRecreated(changes));
                 }
+                connection.note_topic_ids(&ids);
             }
             let found = finder.find(&connection, &partitions, &metadata).await;
             OpOutcome::StartsFound { partitions, found }

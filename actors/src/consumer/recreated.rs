@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use sluice_types::{Offset, OverrideSource, Partitions, StartOverride, TopicPartition};
+use sluice_types::{Offset, OverrideSource, StartOverride, TopicPartition};
 use tokio::time::Instant;
 
-use super::builder::all_partitions;
 use super::ops::{ConsumerOp, OpOutcome};
 use super::worker::{LEAVE_TIMEOUT, Worker};
 use crate::Error;
@@ -58,16 +57,16 @@ impl Worker {
         tracing::info!(topics = ?changes.recreated, "recreated topics are read from the start");
         changes.remove_recreated(metadata);
         self.member.recreated_topics.extend(changes.recreated);
+        self.new_topic_ids.extend(changes.new_ids);
         // An assignment that is already queued must not start the new topics in the old consumer.
         self.member.ops.push_user_front(ConsumerOp::Reconnect);
     }
 
     /// Leaves the group and creates a new `KafkaConsumer`.
     pub(super) fn reconnect(&self, old: Arc<GroupConnection>) -> BoxFuture<'static, OpOutcome> {
-        let committing = self.has_group().then(|| {
-            self.member
-                .commit_before_reconnect(old.clone(), self.recreated_partitions())
-        });
+        let committing = self
+            .has_group()
+            .then(|| self.member.commit_before_reconnect(old.clone()));
         let (blocking, connect) = (self.blocking.clone(), self.connect.clone());
         let creation_stamp = self.member.settings.creation_stamp;
         async move {
@@ -84,16 +83,6 @@ impl Worker {
             )
         }
         .boxed()
-    }
-
-    /// Returns the known partitions of the recreated topics, also those that were revoked.
-    fn recreated_partitions(&self) -> Partitions {
-        let mut counts = self.member.metadata.latest_partition_counts.clone();
-        counts.retain(|topic, _| self.member.recreated_topics.contains(topic));
-        let mut partitions = all_partitions(&counts);
-        let held = self.member.state.partitions();
-        partitions.extend(held.iter().filter(|it| self.member.is_recreated(it)));
-        partitions
     }
 
     /// Lets the other topics continue at their positions. Without a group, no commit has them.
@@ -119,6 +108,7 @@ impl Worker {
     /// Uses the new `KafkaConsumer` from now on, and waits for partitions as at the start.
     pub(super) fn apply_reconnect(&mut self, connection: Result<Arc<GroupConnection>, Error>) {
         let subscribed = connection.and_then(|connection| {
+            connection.note_topic_ids(&self.new_topic_ids);
             if self.has_group() {
                 connection.consumer.subscribe(&self.settings.topics)?;
             }

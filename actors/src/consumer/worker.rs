@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use sluice_types::{
     AssignmentMode, CreationStamp, GroupId, OffsetReset, PartitionMap, Partitions, SeekSeq,
-    TopicName,
+    TopicId, TopicName,
 };
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
@@ -66,6 +66,8 @@ pub(super) struct Worker {
     pub(super) running_op: Option<BoxFuture<'static, OpOutcome>>,
     pub(super) last_partition_check: Instant,
     pub(super) connect: ConnectFn,
+    /// The latest ids of topics that were created again, for the next `KafkaConsumer`.
+    pub(super) new_topic_ids: BTreeMap<TopicName, TopicId>,
     ready_reply: Option<ConsumerReply<()>>,
     is_closing: bool,
     /// Set when the task must end.
@@ -121,6 +123,7 @@ impl Worker {
             running_op: None,
             last_partition_check: Instant::now(),
             connect,
+            new_topic_ids: BTreeMap::new(),
             ready_reply: None,
             is_closing: false,
             close_result: None,

@@ -1,17 +1,18 @@
 //! A group connection has a member's Kafka consumer, and tracks the commits that it sends.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::{
-    CreationStamp, Offsets, Partition, PartitionMap, Partitions, SeekSeq, TopicPartition,
+    CreationStamp, Offsets, Partition, PartitionMap, Partitions, SeekSeq, TopicId, TopicName,
+    TopicPartition,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::commit_metadata::CommitMetadata;
+use super::commit_metadata::{CommitMetadata, OffsetOrigin};
 use super::commit_result::CommitResult;
 use crate::kafka::{
     CommitEvent, KafkaCluster, KafkaConsumer, LogBounds, RawTopicPartition, code_to_error,
@@ -29,6 +30,8 @@ pub(crate) struct GroupConnection {
     manual_permit: Option<CommitPermit>,
     /// Looks offsets up for sessions with `read_committed`. If it is `None`, `consumer` does.
     cluster: Option<Arc<KafkaCluster>>,
+    /// The ids of the topics that the Kafka consumer reads, as far as they are known.
+    topic_ids: Mutex<BTreeMap<TopicName, TopicId>>,
     pending_commits: Mutex<PendingCommits>,
     commit_completed: Notify,
 }
@@ -59,6 +62,7 @@ impl GroupConnection {
             creation_stamp,
             manual_permit,
             cluster,
+            topic_ids: Mutex::default(),
             pending_commits: Mutex::default(),
             commit_completed: Notify::new(),
         }
@@ -94,6 +98,23 @@ impl GroupConnection {
         self.manual_permit.is_none()
     }
 
+    /// Notes the ids of topics. The first id of a topic stays: the positions belong to that topic,
+    /// and a recreated one is read through a new connection.
+    pub(crate) fn note_topic_ids(&self, ids: &BTreeMap<TopicName, TopicId>) {
+        let mut known = self.topic_ids();
+        for (topic, id) in ids {
+            if !known.contains_key(topic) {
+                known.insert(topic.clone(), *id);
+            }
+        }
+    }
+
+    pub(super) fn topic_ids(&self) -> MutexGuard<'_, BTreeMap<TopicName, TopicId>> {
+        self.topic_ids
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn pending_commits(&self) -> MutexGuard<'_, PendingCommits> {
         self.pending_commits
             .lock()
@@ -116,15 +137,20 @@ impl GroupConnection {
             commits.pending.insert(number, Some(sender));
             number
         };
-        let metadata = CommitMetadata {
-            creation_stamp: self.creation_stamp,
-            seek_seq,
-            number,
+        let cluster_id = self.consumer.cluster_id(Duration::ZERO);
+        let metadata = |topic: &TopicName| {
+            let ids = cluster_id
+                .as_ref()
+                .zip(self.topic_ids().get(topic).copied());
+            let metadata = CommitMetadata {
+                creation_stamp: self.creation_stamp,
+                seek_seq,
+                number,
+                origin: ids.map(|(cluster_id, topic_id)| OffsetOrigin::new(cluster_id, topic_id)),
+            };
+            metadata.to_string()
         };
-        if let Err(error) = self
-            .consumer
-            .commit(&offsets, &metadata.to_string(), number)
-        {
+        if let Err(error) = self.consumer.commit(&offsets, metadata, number) {
             self.pending_commits().pending.remove(&number);
             return Err(error);
         }

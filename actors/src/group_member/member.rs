@@ -142,16 +142,6 @@ impl<U> GroupMember<U> {
             blocking: self.blocking.clone(),
             settings: self.settings,
             seek_seq: self.state.seek_seq(),
-            recreated_topics: BTreeSet::new(),
-        }
-    }
-
-    /// Like [`finder`](Self::finder), for partitions that the member has not read yet. If their topic
-    /// was created again, the member's own commits belong to the old topic.
-    pub(crate) fn first_start_finder(&self) -> StartFinder {
-        StartFinder {
-            recreated_topics: self.recreated_topics.clone(),
-            ..self.finder()
         }
     }
 

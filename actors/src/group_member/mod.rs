@@ -9,8 +9,8 @@
 //!   ops.rs ──► assignment.rs, positions.rs, starts.rs ──► member.rs, commits.rs, pausing.rs
 //!                   │ decide with               │ ask Kafka with
 //!                   ▼                           ▼
-//!      state/, start.rs, topic_ids.rs    start_finder.rs, connection.rs
-//!      commit_result.rs (no I/O)
+//!      state/, start.rs, topic_ids.rs    start_finder.rs, committed.rs,
+//!      commit_result.rs (no I/O)         connection.rs
 //!
 //!   fetch_buffer.rs: records from the Kafka consumer that nobody wants yet
 //!   request_queue.rs: commits, seeks and other requests that wait until no op is running
@@ -23,6 +23,7 @@ mod assignment;
 mod commit_metadata;
 mod commit_result;
 mod commits;
+mod committed;
 mod connection;
 mod cursor;
 mod fetch_buffer;
@@ -59,4 +60,6 @@ pub(crate) use record::{RecordHeaders, RecordRef};
 pub(crate) use request_queue::{QueuedRequest, RequestQueue};
 pub(crate) use start_finder::{FoundStarts, REQUEST_TIMEOUT, RETRY_DELAY, StartFinder};
 pub(crate) use state::split_assigned;
-pub(crate) use topic_ids::{TopicIdChanges, compare_topic_ids, encode_topic_ids, ignore_refusal};
+pub(crate) use topic_ids::{
+    TopicIdChanges, compare_topic_ids, encode_topic_ids, ignore_refusal, recorded_topic_ids,
+};

@@ -1,19 +1,19 @@
 //! A member asks Kafka for the offsets from which `start.rs` decides where partitions start.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_types::{Offset, Offsets, PartitionMap, Partitions, SeekSeq, TopicName, TopicPartition};
 use tokio::time::{Instant, sleep};
 
+use super::committed::GroupCommits;
 use super::connection::GroupConnection;
 use super::member::MemberSettings;
 use super::out_of_range::OutOfRange;
 use super::start::{self, StartInputs, StartPosition};
-use super::topic_ids::is_own_commit;
+use super::topic_ids::recorded_topic_ids;
 use crate::blocking_pool::BlockingPool;
-use crate::kafka::CommittedOffset;
 use crate::{Error, SeekTarget, SessionMetadata};
 
 /// How long one request to Kafka may take.
@@ -47,9 +47,6 @@ pub(crate) struct StartFinder {
     pub(super) blocking: BlockingPool,
     pub(super) settings: MemberSettings,
     pub(super) seek_seq: SeekSeq,
-    /// Topics that were created again. What this member has committed for them before belongs to
-    /// the old topics.
-    pub(crate) recreated_topics: BTreeSet<TopicName>,
 }
 
 impl StartFinder {
@@ -73,7 +70,7 @@ impl StartFinder {
                 }
                 Ok(mut found) => {
                     let starts = found.uncommitted_starts;
-                    found.uncommitted_starts = self.commit_latest(connection, starts).await;
+                    found.uncommitted_starts = self.commit_starts(connection, starts).await;
                     return Ok(found);
                 }
                 Err(refused @ Error::AccessDenied(_)) => return Err(refused),
@@ -117,23 +114,25 @@ impl StartFinder {
     ) -> Result<FoundStarts, Error> {
         let handover = metadata.pending_handover.as_ref();
         let creation_stamp = self.settings.creation_stamp;
-        let committed = self.committed(connection, partitions).await?;
+        // These count where Kafka was not asked for the id of a topic, or has returned none.
+        let recorded = recorded_topic_ids(partitions, &metadata.latest_partition_counts);
+        connection.note_topic_ids(&recorded);
+        let commits = self.committed(connection, partitions).await?;
         let (mut resets, mut without_offset) = (PartitionMap::new(), Partitions::new());
+        let mut must_commit = Partitions::new();
         let mut found = FoundStarts {
             client_positions: handover
                 .map_or_else(Offsets::new, |previous| previous.client_positions.clone()),
             ..FoundStarts::default()
         };
         for topic_partition in partitions.iter() {
+            let is_outdated = commits.outdated.contains(&topic_partition);
             let inputs = StartInputs {
                 handed_over: handover
                     .and_then(|previous| previous.start_overrides.get(&topic_partition)),
                 start_override: metadata.start_overrides.get(&topic_partition),
-                committed: committed.get(&topic_partition).filter(|seen| {
-                    !self.recreated_topics.contains(&topic_partition.topic)
-                        || !is_own_commit(seen, creation_stamp)
-                }),
-                is_new: is_new(&topic_partition, &metadata.initial_partition_counts),
+                committed: commits.valid.get(&topic_partition),
+                is_new: is_outdated || is_new(&topic_partition, &metadata.initial_partition_counts),
             };
             match start::decide_start(inputs, creation_stamp, self.settings.offset_reset) {
                 StartPosition::HandedOver(offset) => {
@@ -144,9 +143,17 @@ impl StartFinder {
                     found.starts.insert(&topic_partition, offset);
                 }
                 StartPosition::Earliest => {
+                    if is_outdated {
+                        tracing::warn!(partition = %topic_partition, "ignoring a committed offset of a deleted topic");
+                        // Other Kafka clients would start at that commit, so it is replaced.
+                        must_commit.insert(topic_partition.clone());
+                    }
                     resets.insert(&topic_partition, SeekTarget::Earliest);
                 }
                 StartPosition::Latest => {
+                    if self.settings.has_group {
+                        must_commit.insert(topic_partition.clone());
+                    }
                     resets.insert(&topic_partition, SeekTarget::Latest);
                 }
                 StartPosition::NoOffset => {
@@ -156,6 +163,10 @@ impl StartFinder {
         }
         self.resolve_resets(connection, resets, without_offset, &mut found)
             .await?;
+        found.uncommitted_starts = found.starts.clone();
+        found
+            .uncommitted_starts
+            .retain(|topic_partition, _| must_commit.contains(topic_partition));
         let is_unknown = |topic_partition: &TopicPartition| !found.starts.contains(topic_partition);
         found.leaderless = partitions.iter().filter(is_unknown).collect();
         for topic_partition in found.leaderless.iter() {
@@ -169,13 +180,13 @@ impl StartFinder {
         &self,
         connection: &Arc<GroupConnection>,
         partitions: &Partitions,
-    ) -> Result<PartitionMap<CommittedOffset>, Error> {
+    ) -> Result<GroupCommits, Error> {
         if !self.settings.has_group {
-            return Ok(PartitionMap::new());
+            return Ok(GroupCommits::default());
         }
         let (connection, requested) = (connection.clone(), partitions.clone());
         self.blocking
-            .run(move || connection.consumer.committed(&requested, REQUEST_TIMEOUT))
+            .run(move || connection.committed(&requested, REQUEST_TIMEOUT))
             .await?
     }
 
@@ -186,23 +197,16 @@ impl StartFinder {
         without_offset: Partitions,
         found: &mut FoundStarts,
     ) -> Result<(), Error> {
-        let (resolving, requested) = (connection.clone(), resets.clone());
+        let resolving = connection.clone();
         let resolved = self
             .blocking
-            .run(move || resolving.resolve(&requested, REQUEST_TIMEOUT))
+            .run(move || resolving.resolve(&resets, REQUEST_TIMEOUT))
             .await??;
         found.starts.extend(
             resolved
                 .iter()
                 .map(|(topic_partition, offset)| (topic_partition, *offset)),
         );
-        found.uncommitted_starts = resolved;
-        let must_commit = |topic_partition: &TopicPartition| {
-            self.settings.has_group && resets.get(topic_partition) == Some(&SeekTarget::Latest)
-        };
-        found
-            .uncommitted_starts
-            .retain(|topic_partition, _| must_commit(topic_partition));
         if without_offset.is_empty() {
             return Ok(());
         }
@@ -224,9 +228,9 @@ impl StartFinder {
         Ok(())
     }
 
-    /// Commits the starts at the end of a log, so that they apply to the whole group and survive
+    /// Commits starts, such as those at the end of a log, so that they apply to the whole group and survive
     /// every crash. Returns those that could not be committed.
-    async fn commit_latest(&self, connection: &Arc<GroupConnection>, starts: Offsets) -> Offsets {
+    async fn commit_starts(&self, connection: &Arc<GroupConnection>, starts: Offsets) -> Offsets {
         if starts.is_empty() {
             return starts;
         }

@@ -17,8 +17,8 @@ use super::start_finder::{FoundStarts, REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::Error;
 
 impl<U> GroupMember<U> {
-    /// Adds the starts of recreated topics to those that must be committed. What the group has
-    /// committed for these topics before belongs to the deleted ones.
+    /// Adds the starts of recreated topics to those that must be committed. Then every member
+    /// starts there, whatever its reset policy is.
     pub(super) fn with_recreated(&mut self, mut found: FoundStarts) -> FoundStarts {
         for (topic_partition, start) in found.starts.iter() {
             if self.settings.has_group
@@ -51,7 +51,7 @@ impl<U> GroupMember<U> {
         if partitions.is_empty() {
             return None;
         }
-        let finder = self.first_start_finder();
+        let finder = self.finder();
         let metadata = self.metadata.clone();
         let finding = async move {
             let found = finder

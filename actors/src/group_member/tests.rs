@@ -194,11 +194,11 @@ async fn the_start_in_a_recreated_topic_replaces_the_old_commit() {
 
 // INV-130
 #[tokio::test]
-async fn old_commits_stay_invalid_after_an_assignment_without_the_recreated_topic() {
+async fn a_recreated_topic_is_remembered_until_its_partitions_are_assigned() {
     let mut member = member(OffsetReset::Earliest, &offsets([]));
     member.recreated_topics.insert("t".parse().unwrap());
     member.with_recreated(FoundStarts::default());
-    assert_eq!(member.first_start_finder().recreated_topics.len(), 1);
+    assert_eq!(member.recreated_topics.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

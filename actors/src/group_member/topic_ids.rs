@@ -13,12 +13,9 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use sluice_types::{
-    CreationStamp, Offset, OffsetAndMetadata, Partitions, TopicId, TopicName, TopicPartition,
-};
+use sluice_types::{Partitions, TopicId, TopicName, TopicPartition};
 use tokio::time::{Instant, sleep};
 
-use super::commit_metadata::CommitMetadata;
 use super::commit_result::CommitOutcome;
 use super::connection::GroupConnection;
 use super::member::GroupMember;
@@ -39,10 +36,45 @@ pub(crate) fn encode_topic_ids(ids: &BTreeMap<TopicName, TopicId>) -> BTreeMap<T
     ids.iter().filter_map(entry).collect()
 }
 
-/// Writes the id as Kafka's own tools do.
+/// Returns the ids that the registry entries record for the topics of these partitions. A topic that
+/// was created again is left out, because the entries do not show which of its ids is the latest.
+pub(crate) fn recorded_topic_ids(
+    partitions: &Partitions,
+    latest_partition_counts: &BTreeMap<TopicName, i32>,
+) -> BTreeMap<TopicName, TopicId> {
+    let only_id = |topic: &TopicName| {
+        let mut ids = recorded_ids_of(topic, latest_partition_counts);
+        let id = ids.next()?;
+        ids.next().is_none().then(|| (topic.clone(), id))
+    };
+    partitions.topics().keys().filter_map(only_id).collect()
+}
+
+fn recorded_ids_of(
+    topic: &TopicName,
+    latest_partition_counts: &BTreeMap<TopicName, i32>,
+) -> impl Iterator<Item = TopicId> {
+    let hash = topic_hash(topic);
+    latest_partition_counts
+        .iter()
+        .filter(move |(_, number)| **number == hash)
+        .filter_map(|(name, _)| parse_topic_id(name.as_str().strip_prefix(TOPIC_ID_PREFIX)?))
+}
+
 fn topic_id_name(id: TopicId) -> Option<TopicName> {
-    let id = URL_SAFE_NO_PAD.encode(id.get().to_be_bytes());
-    format!("{TOPIC_ID_PREFIX}{id}").parse().ok()
+    format!("{TOPIC_ID_PREFIX}{}", format_topic_id(id))
+        .parse()
+        .ok()
+}
+
+/// Writes the id as Kafka's own tools do.
+pub(super) fn format_topic_id(id: TopicId) -> String {
+    URL_SAFE_NO_PAD.encode(id.get().to_be_bytes())
+}
+
+pub(super) fn parse_topic_id(text: &str) -> Option<TopicId> {
+    let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+    TopicId::new(u128::from_be_bytes(bytes.try_into().ok()?))
 }
 
 fn topic_hash(topic: &TopicName) -> i32 {
@@ -70,10 +102,10 @@ pub(crate) fn compare_topic_ids(
             continue;
         }
         id_changes.new_ids.insert(topic.clone(), *id);
-        let is_id_of = |(name, number): (&TopicName, &i32)| {
-            name.as_str().starts_with(TOPIC_ID_PREFIX) && *number == topic_hash(topic)
-        };
-        if latest_partition_counts.iter().any(is_id_of) {
+        if recorded_ids_of(topic, latest_partition_counts)
+            .next()
+            .is_some()
+        {
             id_changes.recreated.insert(topic.clone());
         }
     }
@@ -141,6 +173,9 @@ impl<U> GroupMember<U> {
             return Some(changes);
         }
         known.extend(encode_topic_ids(&changes.new_ids));
+        if let Some(connection) = &self.connection {
+            connection.note_topic_ids(ids);
+        }
         None
     }
 
@@ -149,34 +184,15 @@ impl<U> GroupMember<U> {
         self.recreated_topics.contains(&topic_partition.topic)
     }
 
-    /// Makes the pending auto-commit of the other topics, and sets this member's commits in the
-    /// `recreated` partitions to 0. Kafka deletes the commits of a deleted topic. But until the member
-    /// has noticed the new topic, it may commit a position of the old one. The next member that gets
-    /// the partition would skip the records before it.
+    /// Makes the pending auto-commit of the topics that were not created again.
     pub(crate) fn commit_before_reconnect(
         &self,
         connection: Arc<GroupConnection>,
-        recreated: Partitions,
     ) -> BoxFuture<'static, ()> {
         let mut offsets = self.pending_auto_commit();
         offsets.retain(|topic_partition, _| !self.is_recreated(topic_partition));
-        let finder = self.finder();
-        let creation_stamp = self.settings.creation_stamp;
         let seek_seq = self.state.seek_seq();
         async move {
-            if !recreated.is_empty() {
-                match finder.committed(&connection, &recreated).await {
-                    Ok(committed) => offsets.extend(
-                        committed
-                            .iter()
-                            .filter(|(_, commit)| is_own_commit(commit, creation_stamp))
-                            .map(|(topic_partition, _)| (topic_partition, Offset::ZERO)),
-                    ),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot read the commits of recreated topics")
-                    }
-                }
-            }
             let until = Instant::now() + REQUEST_TIMEOUT;
             while !offsets.is_empty() {
                 let result = connection.commit_and_wait(offsets, seek_seq, until).await;
@@ -198,14 +214,10 @@ impl<U> GroupMember<U> {
     }
 }
 
-/// Whether this member made the commit, and not another one.
-pub(super) fn is_own_commit(commit: &OffsetAndMetadata, creation_stamp: CreationStamp) -> bool {
-    let metadata = commit.metadata.parse::<CommitMetadata>();
-    metadata.is_ok_and(|metadata| metadata.creation_stamp == creation_stamp)
-}
-
 #[cfg(test)]
 mod tests {
+    use sluice_types::Partition;
+
     use super::*;
 
     fn ids(all: &[(&str, u128)]) -> BTreeMap<TopicName, TopicId> {
@@ -218,6 +230,19 @@ mod tests {
     fn registries_contain_ids_in_this_form() {
         let name = topic_id_name(TopicId::new(7).unwrap()).unwrap();
         assert_eq!(name.as_str(), "sluice.topic-id.AAAAAAAAAAAAAAAAAAAABw");
+    }
+
+    #[test]
+    fn a_recorded_id_is_returned_only_if_the_topic_has_no_other() {
+        let mut entries = BTreeMap::from([("a".parse().unwrap(), 3)]);
+        entries.extend(encode_topic_ids(&ids(&[("a", 1), ("b", 2), ("d", 4)])));
+        entries.extend(encode_topic_ids(&ids(&[("b", 3)])));
+        let first_partition = |topic: &str| TopicPartition {
+            topic: topic.parse().unwrap(),
+            partition: Partition::new(0).unwrap(),
+        };
+        let partitions = Partitions::from_iter(["a", "b", "c"].map(first_partition));
+        assert_eq!(recorded_topic_ids(&partitions, &entries), ids(&[("a", 1)]));
     }
 
     // INV-130

@@ -182,6 +182,12 @@ impl KafkaConsumer {
         ffi::member_id(self.consumer())
     }
 
+    /// Returns the id of the Kafka cluster. *Blocks* at most for `wait`, until the first metadata
+    /// have arrived.
+    pub(crate) fn cluster_id(&self, wait: Duration) -> Option<String> {
+        Some(ffi::cluster_id(self.consumer(), wait)).filter(|id| !id.is_empty())
+    }
+
     /// Returns the generation of the group, or -1 before the join.
     pub(crate) fn generation(&self) -> i32 {
         ffi::generation(self.consumer())
@@ -332,12 +338,12 @@ impl KafkaConsumer {
             .is_ok()
     }
 
-    /// Sends a commit of these offsets, each with `metadata`. [`next_commit`](Self::next_commit)
-    /// returns the result.
+    /// Sends a commit of these offsets, each with the `metadata` for its topic.
+    /// [`next_commit`](Self::next_commit) returns the result.
     pub(crate) fn commit(
         &self,
         offsets: &Offsets,
-        metadata: &str,
+        metadata: impl Fn(&TopicName) -> String,
         number: u64,
     ) -> Result<(), Error> {
         let mut list = TopicPartitionList::with_capacity(offsets.len());
@@ -349,7 +355,7 @@ impl KafkaConsumer {
             element
                 .set_offset(RawOffset::Offset(offset.get()))
                 .map_err(|error| Error::Internal(error.to_string()))?;
-            element.set_metadata(metadata);
+            element.set_metadata(metadata(&topic_partition.topic));
         }
         self.parts()
             .commits

@@ -133,9 +133,8 @@ impl SessionActor {
             let committed = match commit_result.is_fenced {
                 true => Ok(PartitionMap::new()),
                 false => {
-                    let request =
-                        blocking.run(move || connection.consumer.committed(&partitions, timeout));
-                    request.await.and_then(|seen| seen)
+                    let request = blocking.run(move || connection.committed(&partitions, timeout));
+                    request.await.and_then(|commits| Ok(commits?.valid))
                 }
             };
             then(move |actor, ctx| actor.send_handover(&commit_result, committed, reply, ctx))

@@ -14,6 +14,7 @@ use super::actor::SessionActor;
 use super::environment::Environment;
 use super::ops::{OpCompletion, OpFuture, registry_outcome_unknown, then};
 use super::rebalance::{assignment_source, connect};
+use super::recreated_topics::record_topic_ids;
 use super::reply::SessionReply;
 use super::running_op::TimeoutAction;
 use crate::group_member::{FoundStarts, GroupConnection, StartFinder, leave_group};
@@ -52,7 +53,7 @@ impl SessionActor {
         let source = assignment_source(&mode);
         let uncommitted = self.member.pending_auto_commit();
         let seek_seq = self.member.state.seek_seq();
-        let metadata = self.member.metadata.clone();
+        let mut metadata = self.member.metadata.clone();
         let finder = self.member.finder();
         let timeout_action = self.running_op.timeout_action_cell();
         Box::pin(async move {
@@ -61,6 +62,13 @@ impl SessionActor {
             if let Err(error) = checked {
                 return refuse(reply, error);
             }
+            let known = &mut metadata.latest_partition_counts;
+            let recording =
+                record_topic_ids(&env, &open_request.claim, &partitions, &identity, known);
+            let topic_ids = match recording.await {
+                Ok(topic_ids) => topic_ids,
+                Err(error) => return refuse(reply, error),
+            };
             if let Some(old) = &old {
                 old.commit_and_wait(uncommitted, seek_seq, deadline.instant())
                     .await;
@@ -69,6 +77,7 @@ impl SessionActor {
                 Ok(connection) => connection,
                 Err(error) => return refuse(reply, error),
             };
+            connection.note_topic_ids(&topic_ids);
             let metadata = SessionMetadata {
                 start_overrides: PartitionMap::new(),
                 mode,
@@ -191,7 +200,7 @@ async fn start_overrides(
     let starts = &found.starts;
     let committed = finder.committed(connection, &starts.partitions()).await?;
     let needs_override = |(topic_partition, _): &(TopicPartition, &Offset)| {
-        !committed.contains(topic_partition) && !found.out_of_range.contains(topic_partition)
+        !committed.valid.contains(topic_partition) && !found.out_of_range.contains(topic_partition)
     };
     let start_override = |(topic_partition, offset): (TopicPartition, &Offset)| {
         let start_override = StartOverride {

@@ -15,8 +15,8 @@ use super::lease::SessionLease;
 use super::ops::{OpCompletion, OpFuture, SessionOp, then};
 use super::recreated_topics;
 use crate::group_member::{
-    AssignmentSource, CommitPermit, FoundStarts, GroupConnection, RETRY_DELAY, TopicIdChanges,
-    leave_group,
+    AssignmentSource, CommitPermit, FoundStarts, GroupConnection, RETRY_DELAY, compare_topic_ids,
+    leave_group, recorded_topic_ids,
 };
 use crate::kafka::{GroupMembership, KafkaConsumer, consumer_config};
 use crate::session_registry::{ClaimStatus, SessionRegistryError};
@@ -66,7 +66,7 @@ impl SessionActor {
     /// then assigns them to the Kafka consumer.
     pub(super) fn accept_assignment(&mut self, partitions: Partitions) -> Option<OpFuture> {
         let connection = self.member.connection.clone()?;
-        let mut finder = self.member.finder();
+        let finder = self.member.finder();
         let (env, claim) = (self.env.clone(), self.open_request.claim.clone());
         let confirmed_id = self.confirmed_member_id.clone();
         let metadata = self.member.metadata.clone();
@@ -76,7 +76,6 @@ impl SessionActor {
         let source = assignment_source(self.mode());
         let fetch_topic_ids = self.member.topic_id_fetcher();
         let is_first = confirmed_id.is_none();
-        // The topic ids of a new session were recorded when it was created.
         let is_fresh = is_first && !self.open_request.is_takeover;
         Some(Box::pin(async move {
             let member_id = connection.consumer.member_id();
@@ -99,20 +98,21 @@ impl SessionActor {
                 // partitions go to other members.
                 None => return decline_and_leave(&connection, EndReason::LeaseLost).await,
             };
-            let mut id_changes = TopicIdChanges::default();
-            if !is_fresh {
-                id_changes = recreated_topics::fetch_id_changes(
-                    |topics| fetch_topic_ids(&connection, topics),
-                    &partitions,
-                    &metadata.latest_partition_counts,
-                )
-                .await;
-            }
+            // The topic ids of a new session were recorded when it was created, if Kafka answered.
+            let recorded = recorded_topic_ids(&partitions, &metadata.latest_partition_counts);
+            let ids = match is_fresh && recorded.len() == partitions.topics().len() {
+                true => recorded,
+                false => {
+                    let fetch = |topics| fetch_topic_ids(&connection, topics);
+                    recreated_topics::wait_for_topic_ids(fetch, &partitions).await
+                }
+            };
+            let id_changes = compare_topic_ids(&ids, &metadata.latest_partition_counts);
             if !id_changes.recreated.is_empty() && !is_first {
                 return stop_session(EndReason::TopicRecreated);
             }
+            connection.note_topic_ids(&ids);
             id_changes.remove_recreated(&mut metadata);
-            finder.recreated_topics.clone_from(&id_changes.recreated);
             let found = match finder.find(&connection, &partitions, &metadata).await {
                 Ok(found) => found,
                 Err(refused) => {

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use sluice_types::{
-    Claim, OverrideSource, PartitionMap, Partitions, StartOverride, TopicId, TopicName,
+    Claim, KafkaIdentity, OverrideSource, PartitionMap, Partitions, StartOverride, TopicId,
+    TopicName,
 };
 use tokio::time::sleep;
 
@@ -27,7 +28,7 @@ use crate::group_member::{
     FoundStarts, RETRY_DELAY, TopicIdChanges, TopicIdsResult, compare_topic_ids, encode_topic_ids,
 };
 use crate::session_registry::SessionRegistryError;
-use crate::{EndReason, SessionMetadata};
+use crate::{EndReason, Error, SessionMetadata};
 
 /// How often a session asks for topic ids itself, because it has a Kafka user of its own. All others
 /// share one request.
@@ -87,6 +88,40 @@ pub(super) async fn save_recreated(
         metadata.latest_partition_counts = counts;
     }
     Ok(())
+}
+
+/// Fetches the topic ids of partitions that are about to be assigned manually, and records those of
+/// topics that are new to the session. A recreated topic is left to the regular check.
+pub(super) async fn record_topic_ids(
+    env: &Environment,
+    claim: &Claim,
+    partitions: &Partitions,
+    identity: &KafkaIdentity,
+    latest_partition_counts: &mut BTreeMap<TopicName, i32>,
+) -> TopicIdsResult {
+    let topics = partitions.topics().keys().cloned().collect();
+    let ids = env.topic_ids(topics, identity).await?;
+    let TopicIdChanges {
+        recreated,
+        mut new_ids,
+    } = compare_topic_ids(&ids, latest_partition_counts);
+    new_ids.retain(|topic, _| !recreated.contains(topic));
+    if !new_ids.is_empty() {
+        let entries = encode_topic_ids(&new_ids);
+        match env
+            .registry
+            .record_partition_counts(claim, entries.clone())
+            .await
+        {
+            Ok(()) => latest_partition_counts.extend(entries),
+            // The assignment is recorded next, with the same claim. That ends the session.
+            Err(SessionRegistryError::StaleClaim) => {}
+            Err(SessionRegistryError::Unavailable | SessionRegistryError::OutcomeUnknown) => {
+                return Err(Error::NoQuorum);
+            }
+        }
+    }
+    Ok(ids)
 }
 
 /// Writes to the registry. If there is no quorum, it retries while this node has a lease.
@@ -149,17 +184,15 @@ impl SessionActor {
     }
 }
 
-/// Compares the topic ids of these partitions with the registry. Retries until Kafka returns the
-/// ids.
-pub(super) async fn fetch_id_changes(
+/// Fetches the topic ids of these partitions. Retries until Kafka answers.
+pub(super) async fn wait_for_topic_ids(
     fetch_topic_ids: impl AsyncFn(Vec<TopicName>) -> TopicIdsResult,
     partitions: &Partitions,
-    latest_partition_counts: &BTreeMap<TopicName, i32>,
-) -> TopicIdChanges {
+) -> BTreeMap<TopicName, TopicId> {
     let topics: Vec<TopicName> = partitions.topics().keys().cloned().collect();
     loop {
         match fetch_topic_ids(topics.clone()).await {
-            Ok(ids) => return compare_topic_ids(&ids, latest_partition_counts),
+            Ok(ids) => return ids,
             Err(_) => sleep(RETRY_DELAY).await,
         }
     }

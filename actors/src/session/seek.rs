@@ -187,10 +187,8 @@ async fn prepare_seek(
         .run(move || {
             let offsets = blocking_connection.resolve(&requested, timeout)?;
             let offsets = require_all(offsets, &requested.partitions())?;
-            let committed = blocking_connection
-                .consumer
-                .committed(&requested.partitions(), timeout)?;
-            Ok::<_, Error>((offsets, committed))
+            let committed = blocking_connection.committed(&requested.partitions(), timeout)?;
+            Ok::<_, Error>((offsets, committed.valid))
         })
         .await??;
     Ok(offsets

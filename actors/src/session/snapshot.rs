@@ -53,11 +53,10 @@ impl SessionActor {
         let timeout = REQUEST_TIMEOUT.min(deadline.remaining() / 2);
         let requested = self.env.blocking.run(move || {
             let committed = connection
-                .consumer
                 .committed(&partitions, timeout)
                 .unwrap_or_default();
             let bounds = connection.bounds(&partitions, timeout).unwrap_or_default();
-            (committed, bounds)
+            (committed.valid, bounds)
         });
         ctx.spawn(requested.into_actor(self).map(move |requested, actor, _| {
             let (committed, bounds) = requested.unwrap_or_default();

@@ -59,6 +59,20 @@ impl TestKafka {
     /// # Errors
     /// If Kafka does not answer or refuses.
     pub async fn committed(&self, group: &str, topic: &str) -> Result<BTreeMap<i32, i64>, Error> {
+        let commits = self.committed_with_metadata(group, topic).await?;
+        let without_metadata = |(partition, (offset, _))| (partition, offset);
+        Ok(commits.into_iter().map(without_metadata).collect())
+    }
+
+    /// Does the same as [`committed`](Self::committed), and returns each offset with its metadata.
+    ///
+    /// # Errors
+    /// If Kafka does not answer or refuses.
+    pub async fn committed_with_metadata(
+        &self,
+        group: &str,
+        topic: &str,
+    ) -> Result<BTreeMap<i32, (i64, String)>, Error> {
         let name = topic.to_owned();
         let what = format!("committed offsets of {group} in {topic}");
         self.query(&what, Some(group), move |consumer| {
@@ -74,7 +88,7 @@ impl TestKafka {
             for element in answer.elements() {
                 element.error()?;
                 if let Offset::Offset(offset) = element.offset() {
-                    committed.insert(element.partition(), offset);
+                    committed.insert(element.partition(), (offset, element.metadata().to_owned()));
                 }
             }
             Ok(committed)
@@ -141,13 +155,30 @@ impl TestKafka {
         topic: &str,
         offsets: impl IntoIterator<Item = (i32, i64)>,
     ) -> Result<(), Error> {
+        self.commit_with_metadata(group, topic, offsets, "").await
+    }
+
+    /// Does the same as [`commit`](Self::commit), with this metadata for each offset.
+    ///
+    /// # Errors
+    /// If Kafka refuses.
+    pub async fn commit_with_metadata(
+        &self,
+        group: &str,
+        topic: &str,
+        offsets: impl IntoIterator<Item = (i32, i64)>,
+        metadata: &str,
+    ) -> Result<(), Error> {
         let offsets: Vec<(i32, i64)> = offsets.into_iter().collect();
+        let metadata = metadata.to_owned();
         let name = topic.to_owned();
         let what = format!("commit for {group} in {topic}");
         self.query(&what, Some(group), move |consumer| {
             let mut list = TopicPartitionList::new();
             for (partition, offset) in offsets {
-                list.add_partition_offset(&name, partition, Offset::Offset(offset))?;
+                let mut element = list.add_partition(&name, partition);
+                element.set_offset(Offset::Offset(offset))?;
+                element.set_metadata(&metadata);
             }
             consumer.commit(&list, CommitMode::Sync)
         })

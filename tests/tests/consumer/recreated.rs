@@ -126,7 +126,7 @@ async fn without_a_group_the_other_topics_continue_at_their_positions() {
 
 // INV-130
 #[tokio::test]
-async fn a_position_of_the_old_topic_does_not_stay_committed_in_the_new_one() {
+async fn a_committed_position_of_the_old_topic_does_not_count_in_the_new_one() {
     let kafka = TestKafka::shared().await;
     let (topic, group) = (topic(kafka, 1).await, unique("group"));
     produce(kafka, &topic, 0, 0..5).await;
@@ -145,6 +145,25 @@ async fn a_position_of_the_old_topic_does_not_stay_committed_in_the_new_one() {
     })
     .await;
     first.close().await.unwrap();
+
+    let next = group_consumer(kafka, &topic, &group).build().await.unwrap();
+    assert_eq!(partition_offsets(&read(&next, 1).await)[0], (0, 0));
+    next.close().await.unwrap();
+}
+
+// INV-130
+#[tokio::test]
+async fn a_consumer_that_is_closed_before_it_notices_makes_its_group_skip_nothing() {
+    let kafka = TestKafka::shared().await;
+    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    produce(kafka, &topic, 0, 0..5).await;
+    let first = group_consumer(kafka, &topic, &group).build().await.unwrap();
+    read(&first, 5).await;
+
+    recreate(kafka, &topic, 8).await;
+    // This commits 5, unless the consumer has already noticed the new topic.
+    let _ = first.commit().await;
+    let _ = first.close().await;
 
     let next = group_consumer(kafka, &topic, &group).build().await.unwrap();
     assert_eq!(partition_offsets(&read(&next, 1).await)[0], (0, 0));

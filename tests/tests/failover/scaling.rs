@@ -116,20 +116,16 @@ async fn sessions_go_on_from_one_fresh_node_to_three_and_to_five() {
 /// makes each of them longer.
 const LEADER_DELAY: Duration = Duration::from_millis(120);
 
-/// Waits until a leader has started the change to four voters.
-async fn wait_for_change_to_four(cluster: &TestCluster, leader: usize) {
-    eventually(
-        DEADLINE,
-        "a change to four voters has started",
-        async || {
-            let mut changes = cluster.node(leader).log_lines().into_iter();
-            changes.any(|line| {
-                let voters = line["change"].as_str().unwrap_or_default();
-                line["message"] == "changing the members" && voters.split(", ").count() == 4
-            })
-        },
-    )
-    .await;
+/// Waits until a leader has started the change to four voters, and returns it.
+async fn wait_for_change_to_four(cluster: &TestCluster) -> usize {
+    let has_started = |node: &usize| {
+        cluster.node(*node).log_lines().iter().any(|line| {
+            let voters = line["change"].as_str().unwrap_or_default();
+            line["message"] == "changing the members" && voters.split(", ").count() == 4
+        })
+    };
+    let reason = "a change to four voters has started";
+    eventually(DEADLINE, reason, async || (0..3).find(has_started)).await
 }
 
 // INV-53
@@ -150,7 +146,7 @@ async fn sessions_go_on_if_the_leader_is_killed_while_it_changes_the_voters() {
         cluster.network().delay_requests(leader, slow, LEADER_DELAY);
     }
     cluster.begin_restart(3).await;
-    wait_for_change_to_four(&cluster, leader).await;
+    let leader = wait_for_change_to_four(&cluster).await;
     cluster.kill(leader).await;
     traffic.wait_for_polls(2).await;
     cluster.network().heal();

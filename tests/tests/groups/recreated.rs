@@ -1,7 +1,7 @@
 //! Tests topics that are deleted and created again before Kafka's clients notice.
 
 use serde_json::{Value, json};
-use sluice_tests::{TestSession, TestTopic, eventually, partition_offsets};
+use sluice_tests::{TestSession, TestTopic, eventually, partition_offsets, unique};
 
 use crate::groups::DEADLINE;
 
@@ -54,4 +54,114 @@ async fn a_topic_that_was_created_again_is_read_from_its_beginning() {
         latest.poll(json!({"timeout_ms": 0})).await;
         latest.wait_for_commits([(0, all.end)]).await;
     }
+}
+
+/// Lets a session read and commit 5 records. Then replaces the topic by one with 8 records, and
+/// returns the metadata of the commit.
+async fn metadata_from_deleted_topic(topic: &TestTopic) -> String {
+    topic.write(0, 5).await;
+    let session = topic.subscribe(json!({})).await;
+    session.read(5).await;
+    session.commit(()).await.expect(200);
+    let kafka = topic.kafka();
+    let commits = kafka.committed_with_metadata(session.group(), topic.name());
+    let (_, metadata) = commits.await.unwrap().remove(&0).unwrap();
+    session.delete().await;
+    topic.recreate(1).await;
+    topic.write(0, 8).await;
+    metadata
+}
+
+/// Returns a new group that has committed the offset 5 with this metadata.
+async fn group_at_five(topic: &TestTopic, metadata: &str) -> String {
+    let (kafka, group) = (topic.kafka(), unique("group"));
+    let committed = kafka.commit_with_metadata(&group, topic.name(), [(0, 5)], metadata);
+    committed.await.unwrap();
+    group
+}
+
+// INV-130
+#[tokio::test]
+async fn a_session_that_commits_and_ends_before_it_notices_makes_its_group_skip_nothing() {
+    let topic = TestTopic::create(1).await;
+    topic.write(0, 5).await;
+    let first = topic.subscribe(json!({})).await;
+    first.read(5).await;
+    topic.recreate(1).await;
+    topic.write(0, 8).await;
+    // This commits 5, unless the session has already noticed the new topic.
+    let _ = first.commit(()).await;
+    first.delete().await;
+
+    let next = topic.subscribe(json!({"group_id": first.group()})).await;
+    assert_eq!(next.positions().await[&0], 0);
+}
+
+// INV-130
+#[tokio::test]
+async fn a_commit_for_the_deleted_topic_is_ignored_and_replaced() {
+    let topic = TestTopic::create(1).await;
+    let metadata = metadata_from_deleted_topic(&topic).await;
+    for policy in ["earliest", "latest"] {
+        let group = group_at_five(&topic, &metadata).await;
+        let options = json!({"group_id": group, "auto_offset_reset": policy});
+        let session = topic.subscribe(options).await;
+        assert_eq!(partition_offsets(&session.read(1).await), [(0, 0)]);
+        assert_eq!(session.committed().await[&0], 0, "{policy}");
+    }
+
+    let group = group_at_five(&topic, &metadata).await;
+    let body = topic.subscribe_body(&json!({"group_id": group, "auto_offset_reset": "none"}));
+    let refused = topic.client().subscribe(body).await;
+    refused.expect_problem(422, "no_committed_offset");
+}
+
+// INV-130
+#[tokio::test]
+async fn a_manual_assignment_ignores_a_commit_for_the_deleted_topic() {
+    let topic = TestTopic::create(1).await;
+    let metadata = metadata_from_deleted_topic(&topic).await;
+    let group = group_at_five(&topic, &metadata).await;
+    // The session has not known the recreated topic before the assignment.
+    let other = TestTopic::create(1).await;
+    let session = other.subscribe(json!({"group_id": group})).await;
+    let partitions = json!({"topics": {topic.name(): [0]}});
+    let assigned = other.client().assign(session.id(), partitions).await;
+    assigned.expect(200);
+    assert_eq!(partition_offsets(&session.read(1).await), [(0, 0)]);
+}
+
+// INV-130
+#[tokio::test]
+async fn a_commit_that_was_copied_from_another_cluster_is_used() {
+    let topic = TestTopic::create(1).await;
+    let metadata = metadata_from_deleted_topic(&topic).await;
+    // The last field is `cluster/topic id`.
+    let (fields, origin) = metadata.rsplit_once(' ').unwrap();
+    let (cluster, topic_id) = origin.split_once('/').unwrap();
+    let other_cluster = !u32::from_str_radix(cluster, 16).unwrap();
+    let copied = format!("{fields} {other_cluster:08x}/{topic_id}");
+    // Other clients write no topic id.
+    for metadata in [copied.as_str(), ""] {
+        let group = group_at_five(&topic, metadata).await;
+        let session = topic.subscribe(json!({"group_id": group})).await;
+        assert_eq!(session.positions().await[&0], 5, "{metadata:?}");
+    }
+}
+
+// INV-130
+#[tokio::test]
+async fn a_manually_assigned_topic_that_was_created_again_is_read_from_its_beginning() {
+    let (subscribed, topic) = (TestTopic::create(1).await, TestTopic::create(1).await);
+    topic.write(0, 5).await;
+    let session = subscribed
+        .subscribe(json!({"auto_offset_reset": "latest"}))
+        .await;
+    let partitions = json!({"topics": {topic.name(): [0]}});
+    let assigned = topic.client().assign(session.id(), partitions).await;
+    assigned.expect(200);
+    // The registry now has the start 5, which is also inside the new log.
+    topic.recreate(1).await;
+    topic.write(0, 8).await;
+    read_until(&session, 0..8, false).await;
 }

@@ -84,7 +84,7 @@ impl SessionRegistry for InMemoryRegistry {
         _: &Claim,
         counts: BTreeMap<TopicName, i32>,
     ) -> Result<(), SessionRegistryError> {
-        self.session().record.latest_partition_counts = counts;
+        self.session().record.latest_partition_counts.extend(counts);
         Ok(())
     }
 

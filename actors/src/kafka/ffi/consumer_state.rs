@@ -1,6 +1,7 @@
 //! Reads the state of a consumer: its membership in the group, and its place in the logs.
 
 use std::ffi::CString;
+use std::time::Duration;
 
 use rdkafka::TopicPartitionList;
 use rdkafka::bindings as sys;
@@ -16,6 +17,21 @@ pub(crate) fn member_id<C: ConsumerContext>(consumer: &BaseConsumer<C>) -> Strin
     // is NUL-terminated. librdkafka has allocated it and frees it once, after it was copied.
     unsafe {
         let native = sys::rd_kafka_memberid(client);
+        let id = copy_text(native);
+        sys::rd_kafka_mem_free(client, native.cast());
+        id
+    }
+}
+
+/// Returns the id of the Kafka cluster, or an empty text if no metadata arrive within `wait`.
+/// rdkafka's `fetch_cluster_id` does the same, but never frees the text.
+pub(crate) fn cluster_id<C: ConsumerContext>(consumer: &BaseConsumer<C>, wait: Duration) -> String {
+    let client = consumer.client().native_ptr();
+    let wait_ms = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
+    // SAFETY: `client` lives as long as `consumer`. The returned text belongs to this function and
+    // is NUL-terminated, or null. librdkafka has allocated it and frees it once, after it was copied.
+    unsafe {
+        let native = sys::rd_kafka_clusterid(client, wait_ms);
         let id = copy_text(native);
         sys::rd_kafka_mem_free(client, native.cast());
         id

@@ -7,7 +7,7 @@
 //! commit_queue.rs     commits whose results come for each partition and on their own queue, so that
 //!                     they never wait behind unread records
 //! partition_list.rs   lists of partitions, with metadata that may not be UTF-8
-//! consumer_state.rs   member id, generation, positions and bounds of the logs
+//! consumer_state.rs   member id, cluster id, generation, positions and bounds of the logs
 //! delivery_status.rs  whether a record that was not acknowledged may have been written
 //! topic_ids.rs        the ids of topics
 //! client.rs           additional brokers, the token with which a client logs in, and settings of the
@@ -36,7 +36,7 @@ pub(crate) use client::raise_fatal_error;
 pub(super) use client::set_oauth_token;
 pub(crate) use client::{add_brokers, set_initial_rebalance_delay};
 pub(crate) use commit_queue::CommitQueue;
-pub(crate) use consumer_state::{cached_watermarks, generation, member_id, positions};
+pub(crate) use consumer_state::{cached_watermarks, cluster_id, generation, member_id, positions};
 pub(crate) use delivery_status::may_be_written;
 pub(crate) use native_record::NativeRecord;
 pub(crate) use partition_list::read_list;

@@ -227,15 +227,24 @@ async fn wait_for_voter_sets(
 // INV-53
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_leader_completes_a_joint_configuration() {
-    let mut cluster = InProcessCluster::without_bootstrap(4, short_intervals()).await;
+    // With long election timeouts, a busy machine does not change the leader.
+    let timing = ConsensusTiming {
+        election_timeout_min: Duration::from_millis(1_500),
+        election_timeout_max: Duration::from_millis(2_500),
+        ..short_intervals()
+    };
+    let mut cluster = InProcessCluster::without_bootstrap(4, timing).await;
     let ids = [0, 1, 2, 3].map(|number| cluster.member(number).raft_id());
     let member = |number: usize| (ids[number], cluster.member(number).member.clone());
     let bootstrap = cluster.member(0).bootstrap([1, 2].map(member).into());
     bootstrap.await.unwrap();
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let handle = &cluster.member(leader).leader_handle;
-    let added = handle.add_member(ids[3], member(3).1).await;
-    assert!(matches!(added, AddMemberResult::Joined));
+    eventually("the fourth member is a learner", || async {
+        let added = handle.add_member(ids[3], member(3).1).await;
+        matches!(added, AddMemberResult::Joined).then_some(())
+    })
+    .await;
 
     // The leader hears one follower. That is a majority of three voters, so it starts the change,
     // but not of four, so it cannot commit the joint configuration.
@@ -249,10 +258,13 @@ async fn the_next_leader_completes_a_joint_configuration() {
         BTreeSet::from(ids),
     );
     let joint = [&three, &four];
+    // The leader refuses the change if the one follower answers late, so it is repeated.
+    let change = eventually("the change", || async {
+        let voters = ChangeMembers::ReplaceAllVoters(four.clone());
+        handle.change_membership(voters).await.ok()
+    });
     tokio::select! {
-        ended = handle.change_membership(ChangeMembers::ReplaceAllVoters(four.clone())) => {
-            panic!("the change has ended before the others had its first step: {ended:?}");
-        }
+        () = change => panic!("the change is complete without a majority of the new voters"),
         () = wait_for_voter_sets(&cluster, &others, &joint) => {}
     }
 

@@ -109,7 +109,8 @@ impl GroupConnection {
         }
     }
 
-    pub(super) fn topic_ids(&self) -> MutexGuard<'_, BTreeMap<TopicName, TopicId>> {
+    /// Locks the ids that were noted.
+    pub(crate) fn topic_ids(&self) -> MutexGuard<'_, BTreeMap<TopicName, TopicId>> {
         self.topic_ids
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

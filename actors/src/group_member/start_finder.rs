@@ -114,7 +114,7 @@ impl StartFinder {
     ) -> Result<FoundStarts, Error> {
         let handover = metadata.pending_handover.as_ref();
         let creation_stamp = self.settings.creation_stamp;
-        // These count where Kafka was not asked for the id of a topic, or has returned none.
+        // If Kafka has not returned the id of a topic, the recorded id is used.
         let recorded = recorded_topic_ids(partitions, &metadata.latest_partition_counts);
         connection.note_topic_ids(&recorded);
         let commits = self.committed(connection, partitions).await?;
@@ -228,8 +228,8 @@ impl StartFinder {
         Ok(())
     }
 
-    /// Commits starts, such as those at the end of a log, so that they apply to the whole group and survive
-    /// every crash. Returns those that could not be committed.
+    /// Commits starts, such as those at the end of a log, so that they apply to the whole group and
+    /// survive every crash. Returns those that could not be committed.
     async fn commit_starts(&self, connection: &Arc<GroupConnection>, starts: Offsets) -> Offsets {
         if starts.is_empty() {
             return starts;

@@ -62,9 +62,8 @@ impl SessionActor {
             if let Err(error) = checked {
                 return refuse(reply, error);
             }
-            let known = &mut metadata.latest_partition_counts;
-            let recording =
-                record_topic_ids(&env, &open_request.claim, &partitions, &identity, known);
+            let claim = &open_request.claim;
+            let recording = record_topic_ids(&env, claim, &partitions, &identity, &mut metadata);
             let topic_ids = match recording.await {
                 Ok(topic_ids) => topic_ids,
                 Err(error) => return refuse(reply, error),

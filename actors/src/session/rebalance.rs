@@ -111,6 +111,10 @@ impl SessionActor {
             if !id_changes.recreated.is_empty() && !is_first {
                 return stop_session(EndReason::TopicRecreated);
             }
+            if is_first {
+                // An earlier attempt may have noted the id of a topic that was deleted since.
+                connection.topic_ids().clear();
+            }
             connection.note_topic_ids(&ids);
             id_changes.remove_recreated(&mut metadata);
             let found = match finder.find(&connection, &partitions, &metadata).await {

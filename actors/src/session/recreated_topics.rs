@@ -91,21 +91,21 @@ pub(super) async fn save_recreated(
 }
 
 /// Fetches the topic ids of partitions that are about to be assigned manually, and records those of
-/// topics that are new to the session. A recreated topic is left to the regular check.
+/// topics that are new to the session. A recreated topic starts at its beginning. Its id is not
+/// recorded, so that the regular check opens the session again.
 pub(super) async fn record_topic_ids(
     env: &Environment,
     claim: &Claim,
     partitions: &Partitions,
     identity: &KafkaIdentity,
-    latest_partition_counts: &mut BTreeMap<TopicName, i32>,
+    metadata: &mut SessionMetadata,
 ) -> TopicIdsResult {
     let topics = partitions.topics().keys().cloned().collect();
     let ids = env.topic_ids(topics, identity).await?;
-    let TopicIdChanges {
-        recreated,
-        mut new_ids,
-    } = compare_topic_ids(&ids, latest_partition_counts);
-    new_ids.retain(|topic, _| !recreated.contains(topic));
+    let changes = compare_topic_ids(&ids, &metadata.latest_partition_counts);
+    changes.remove_recreated(metadata);
+    let mut new_ids = changes.new_ids;
+    new_ids.retain(|topic, _| !changes.recreated.contains(topic));
     if !new_ids.is_empty() {
         let entries = encode_topic_ids(&new_ids);
         match env
@@ -113,7 +113,7 @@ pub(super) async fn record_topic_ids(
             .record_partition_counts(claim, entries.clone())
             .await
         {
-            Ok(()) => latest_partition_counts.extend(entries),
+            Ok(()) => metadata.latest_partition_counts.extend(entries),
             // The assignment is recorded next, with the same claim. That ends the session.
             Err(SessionRegistryError::StaleClaim) => {}
             Err(SessionRegistryError::Unavailable | SessionRegistryError::OutcomeUnknown) => {

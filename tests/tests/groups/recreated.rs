@@ -89,7 +89,8 @@ async fn a_session_that_commits_and_ends_before_it_notices_makes_its_group_skip_
     first.read(5).await;
     topic.recreate(1).await;
     topic.write(0, 8).await;
-    // This commits 5, unless the session has already noticed the new topic.
+    // This commits 5, unless the session has already noticed the new topic. The tests below make
+    // such a commit themselves.
     let _ = first.commit(()).await;
     first.delete().await;
 

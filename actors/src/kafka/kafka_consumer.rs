@@ -347,15 +347,15 @@ impl KafkaConsumer {
         number: u64,
     ) -> Result<(), Error> {
         let mut list = TopicPartitionList::with_capacity(offsets.len());
-        for (topic_partition, offset) in offsets.iter() {
-            let mut element = list.add_partition(
-                topic_partition.topic.as_str(),
-                topic_partition.partition.get(),
-            );
-            element
-                .set_offset(RawOffset::Offset(offset.get()))
-                .map_err(|error| Error::Internal(error.to_string()))?;
-            element.set_metadata(metadata(&topic_partition.topic));
+        for (topic, partitions) in offsets.topics() {
+            let metadata = metadata(topic);
+            for (partition, offset) in partitions {
+                let mut element = list.add_partition(topic.as_str(), partition.get());
+                element
+                    .set_offset(RawOffset::Offset(offset.get()))
+                    .map_err(|error| Error::Internal(error.to_string()))?;
+                element.set_metadata(&metadata);
+            }
         }
         self.parts()
             .commits

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use futures::FutureExt;
+use futures::future::join_all;
 use tokio::sync::watch;
+use tokio::task::unconstrained;
 
 use super::disk::{Disk, SplitMix64};
 use super::*;
@@ -201,22 +204,31 @@ async fn a_power_loss_at_any_change_loses_nothing_acknowledged_and_leaves_nothin
 }
 
 #[tokio::test]
-async fn what_waits_for_the_same_sync_is_written_in_the_order_of_asking() {
-    let (log, _failure, closed) = open(&new_disk()).unwrap();
-    let tasks = (1..200).map(|term| {
+async fn writes_that_share_a_sync_keep_the_order_of_their_requests() {
+    const VOTES: u64 = 50;
+    let disk = new_disk();
+    let (mut log, _failure, closed) = open(&disk).unwrap();
+    let syncs_before = disk.syncs();
+    assert!(perform(&mut log, LogOp::Vote(1)).await);
+    let syncs_of_one_write = disk.syncs() - syncs_before;
+
+    let request_vote = |term| {
         let mut log = log.clone();
-        async move { perform(&mut log, LogOp::Vote(term)).await }
-    });
-    let taken = futures::future::join_all(tasks).await;
-    assert!(taken.into_iter().all(|is_taken| is_taken));
-    let mut log = log;
-    assert_eq!(
-        read_contents(&mut log)
-            .await
-            .vote
-            .map(|vote| vote.leader_id.term),
-        Some(199)
-    );
+        // Without `unconstrained`, Tokio could make the first poll return before the request is made.
+        let mut write = Box::pin(unconstrained(async move {
+            perform(&mut log, LogOp::Vote(term)).await
+        }));
+        assert_eq!(write.as_mut().now_or_never(), None);
+        write
+    };
+    let syncs_before = disk.syncs();
+    let writes: Vec<_> = disk.while_blocked(|| (2..=VOTES).map(request_vote).collect());
+    assert!(join_all(writes).await.into_iter().all(|is_ok| is_ok));
+
+    // The writer takes the first requests and blocks. Then it takes all the others.
+    assert!(disk.syncs() - syncs_before <= 2 * syncs_of_one_write);
+    let vote = read_contents(&mut log).await.vote;
+    assert_eq!(vote.map(|vote| vote.leader_id.term), Some(VOTES));
     drop(log);
     closed.wait().await;
 }

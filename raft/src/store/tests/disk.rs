@@ -23,6 +23,8 @@ struct DiskState {
     changes_until_power_loss: Option<usize>,
     /// The number of changes so far.
     changes: usize,
+    /// How many of the changes were syncs.
+    syncs: usize,
 }
 
 #[derive(Debug)]
@@ -50,6 +52,17 @@ impl Disk {
     /// Returns how many changes there were.
     pub(super) fn changes(&self) -> usize {
         self.state().changes
+    }
+
+    /// Returns how many syncs there were.
+    pub(super) fn syncs(&self) -> usize {
+        self.state().syncs
+    }
+
+    /// Runs `action`. Until it returns, every thread that uses the disk is blocked.
+    pub(super) fn while_blocked<T>(&self, action: impl FnOnce() -> T) -> T {
+        let _state = self.state();
+        action()
     }
 
     /// Returns the disk after the power is back: what was synced, and a random part of the rest, in
@@ -101,6 +114,7 @@ impl Disk {
             None => {
                 state.synced = state.visible.clone();
                 state.unsynced.clear();
+                state.syncs += 1;
             }
         }
         state.unsynced.extend(request);

@@ -193,9 +193,11 @@ impl KafkaProducer {
             return 0;
         };
         let began = Instant::now();
-        // The remaining records are counted below.
-        let _ = producer.flush(wait);
-        let left = producer.in_flight_count();
+        let left = match producer.flush(wait) {
+            Ok(()) => 0,
+            // This also counts events that wait for the polling thread, such as statistics.
+            Err(_) => producer.in_flight_count(),
+        };
         // All refused records have now been passed to the retry.
         let alone = producer
             .context()

@@ -27,7 +27,7 @@ async fn read_partition(consumer: &Consumer, partition: i32) {
 // INV-113
 #[tokio::test]
 async fn a_leaderless_partition_does_not_block_the_others() {
-    for group in [Some("group"), None] {
+    let read_both = async |group: Option<&str>| {
         let broker = mock_broker(2);
         broker.partition_leader(TOPIC, 1, None).unwrap();
         let mut builder = Consumer::builder()
@@ -43,5 +43,6 @@ async fn a_leaderless_partition_does_not_block_the_others() {
         broker.partition_leader(TOPIC, 1, Some(1)).unwrap();
         read_partition(&consumer, 1).await;
         consumer.close().await.unwrap();
-    }
+    };
+    tokio::join!(read_both(Some("group")), read_both(None));
 }

@@ -160,9 +160,14 @@ mod tests {
         let client = client(brokers.bootstrap_servers(), &breaker);
         client.check_broker(long).unwrap();
         brokers.broker_down(1).unwrap();
-        client.check_broker(long).unwrap();
-        assert!(!breaker.is_in_doubt(), "the other broker answers");
-        brokers.broker_round_trip_time(2, 10 * short).unwrap();
+        // librdkafka may still choose the first broker, until it notices the closed connection.
+        let is_answered = (0..100).any(|_| {
+            let checked = client.check_broker(short);
+            assert!(!breaker.is_in_doubt(), "one broker is left");
+            checked.is_ok()
+        });
+        assert!(is_answered);
+        brokers.broker_round_trip_time(2, long).unwrap();
         client.check_broker(short).unwrap_err();
         assert!(!breaker.is_in_doubt(), "the other broker is slow");
         brokers.broker_down(2).unwrap();

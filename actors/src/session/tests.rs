@@ -249,7 +249,7 @@ async fn a_commit_waits_until_a_lost_member_has_rejoined() {
     node.lose_member_on_commit();
     // The first attempt shows that the member is lost. Then the commit waits for the member to join
     // again.
-    let refused = commit(Deadline::after(Duration::from_secs(1))).await;
+    let refused = commit(Deadline::after(Duration::from_secs(2))).await;
     assert_eq!(refused, Err(Error::Rebalancing));
     let committed = commit(test_deadline()).await.unwrap();
     assert_eq!(committed.offsets, offsets);

@@ -180,11 +180,18 @@ async fn the_description_and_its_page_come_from_the_binary() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_goes_away_ends_its_request() {
-    let node = NodeWithClient::start(&[]).await;
-    let body = serde_json::json!({"group_id": "g", "topics": ["t"]});
-    let asking = node.post("/api/consumers/subscribe").json(&body).send();
-    let impatient = tokio::time::timeout(Duration::from_millis(300), asking).await;
+    // A broker that refused connections would make the node answer early.
+    let silent_broker = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let bootstrap = silent_broker.local_addr().unwrap().to_string();
+    let node = NodeWithClient::start(&[("SLUICE_KAFKA__BOOTSTRAP_SERVERS", &bootstrap)]).await;
+    let body = r#"{"group_id": "g", "topics": ["t"]}"#;
+    let head = "POST /api/consumers/subscribe HTTP/1.1\r\nhost: node\r\n";
+    let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
+    let mut connection = TcpStream::connect(node.running.http[0]).await.unwrap();
+    connection.write_all(request.as_bytes()).await.unwrap();
+    let impatient = tokio::time::timeout(Duration::from_millis(300), connection.read_u8()).await;
     assert!(impatient.is_err(), "it was answered without a broker");
+    drop(connection);
     let line = "sluice_http_requests_aborted_total{method=\"POST\",\
                 route=\"/api/consumers/subscribe\"} 1";
     let end = Instant::now() + Duration::from_secs(5);

@@ -267,17 +267,6 @@ impl Consensus {
         }
     }
 
-    /// Returns whether a majority confirms that this member is the leader. The majority is asked
-    /// after the call. So if this returns true, no other member was the leader at the time of the
-    /// call.
-    ///
-    /// Returns false if no majority answers within the time, and while this member is stepping
-    /// down.
-    pub async fn verify_leadership(&self, within: Duration) -> bool {
-        let confirmed = self.leader_handle.read_index(Instant::now() + within);
-        self.leader_handle.is_leader() && matches!(confirmed.await, ReadIndex::Confirmed(_))
-    }
-
     /// Gives up the leadership, if this member is the leader. Returns true when it is not the
     /// leader any more. Returns false if no other member has taken over within the time: this
     /// member then continues as the leader.

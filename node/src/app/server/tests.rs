@@ -27,6 +27,8 @@ use crate::tls::test_certificates::{CertificateIssuer, TestFiles, connect_with_s
 use crate::tls::{ClientCertificate, PortSecurity, TlsMetrics};
 
 const DEADLINE: Duration = Duration::from_secs(20);
+/// How much a slow client reads at a time.
+const READ_BYTES: usize = 8 * 1024;
 const REQUEST: &str = "POST / HTTP/1.1\r\nhost: node\r\ncontent-length: 2\r\n\r\n{}";
 
 /// A connection of a client, with or without TLS.
@@ -58,7 +60,8 @@ fn start_server_with(
 ) -> SocketAddr {
     let variables = [
         ("KAFKA_BOOTSTRAP_SERVERS", "127.0.0.1:1"),
-        ("SLUICE_HTTP__HEADER_TIMEOUT", "1s"),
+        // This also limits a TLS handshake, so it must be longer than the delays of a busy machine.
+        ("SLUICE_HTTP__HEADER_TIMEOUT", "4s"),
     ];
     let env = Env::from(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let http = Config::parse("", &env, &Flags::default()).unwrap().http;
@@ -101,7 +104,7 @@ async fn read_answer(client: &mut (impl AsyncRead + Unpin), body_bytes: usize) -
 #[actix_web::test]
 async fn the_headers_of_every_request_must_arrive_in_time() {
     let address = start_server(None, |_| HttpResponse::Ok().finish());
-    for complete_requests in 0..3 {
+    let stop_in_the_headers = async |complete_requests| {
         let mut client = TcpStream::connect(address).await.unwrap();
         for _ in 0..complete_requests {
             client.write_all(REQUEST.as_bytes()).await.unwrap();
@@ -116,7 +119,8 @@ async fn the_headers_of_every_request_must_arrive_in_time() {
             rest.starts_with("HTTP/1.1 408 "),
             "{complete_requests}: {rest}"
         );
-    }
+    };
+    futures::future::join_all((0..3).map(stop_in_the_headers)).await;
 }
 
 // INV-360
@@ -209,7 +213,7 @@ fn tracked_answer(
 
 /// Reads some kilobytes and returns how many of them belong to the body.
 async fn read_body_part(client: &mut (impl AsyncRead + Unpin)) -> usize {
-    let mut buffer = vec![0; 8 * 1024];
+    let mut buffer = vec![0; READ_BYTES];
     let reading = timeout(DEADLINE, client.read(&mut buffer)).await;
     let count = reading.expect("the rest of the answer arrives").unwrap();
     assert!(count > 0, "the connection ended too early");
@@ -245,13 +249,22 @@ async fn a_delivered_answer_arrives_even_if_the_server_stops() {
         // Reads slowly, so that the buffers are full when the answer ends.
         let mut received = 0;
         let was_delivered = loop {
-            if let Ok(end) = is_delivered.recv_timeout(Duration::from_millis(5)) {
+            // The last part stays unread, however late the server reports the delivery.
+            let is_last_part = received + READ_BYTES >= BYTES;
+            let wait = match is_last_part {
+                true => DEADLINE,
+                false => Duration::from_millis(5),
+            };
+            if let Ok(end) = is_delivered.recv_timeout(wait) {
                 break end;
             }
+            assert!(
+                !is_last_part,
+                "the kernel has the end, but it is not delivered"
+            );
             received += read_body_part(&mut client).await;
         };
         assert!(was_delivered);
-        assert!(received < BYTES, "the end was still in the buffers");
         while received < BYTES {
             received += read_body_part(&mut client).await;
         }

@@ -202,7 +202,11 @@ async fn acks_are_sent_again_if_the_owner_did_not_read_them() {
 #[actix_web::test]
 async fn expired_acks_are_dropped() {
     let acks = ack_sender();
-    let owner = TestOwner::prepare().owner;
+    // A port that was free could be taken by another test.
+    let owner = Owner {
+        address: "127.0.0.1:1".parse().unwrap(),
+        ..TestOwner::prepare().owner
+    };
     let began = Instant::now();
     acks.enqueue(&owner, updates(1)[0]);
     acks.flushed().await;

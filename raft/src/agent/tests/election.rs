@@ -107,6 +107,11 @@ async fn a_restarted_leader_does_not_depose_its_successor() {
     nodes.crash(former).await;
     let others: Vec<usize> = (0..3).filter(|number| *number != former).collect();
     let leader = nodes.leader_among(&others).await;
+    // A new leader refuses pre-votes only after a majority has confirmed it.
+    eventually("a confirmed leader", || async {
+        nodes.agent(leader).has_leader().then_some(())
+    })
+    .await;
     let after = term(&nodes, leader);
     nodes.start(former).await;
     nodes.wait_until_all_live().await;

@@ -67,6 +67,11 @@ async fn metrics_show_the_state_and_the_moves_of_nodes() {
     for name in ["a", "b", "c"] {
         nodes.create_session(owner, name).await;
     }
+    eventually("the last session in all replicas", || async {
+        let has_session = |n| nodes.registry(n).lookup(&id("c")).is_some();
+        (0..3).all(has_session).then_some(())
+    })
+    .await;
     let all: Vec<Registry> = (0..3).map(|n| metrics_of(&nodes, n)).collect();
     let families = all[0].gather();
     assert!(families.len() >= 16, "{}", families.len());

@@ -83,6 +83,13 @@ impl TestNodes {
             .collect();
         nodes.process(0).consensus.bootstrap(others).await.unwrap();
         nodes.wait_until_all_live().await;
+        // A replica that has not applied the registration of a node yet shows it as dead.
+        eventually("all nodes in all replicas", || async {
+            let is_known = |node| (0..size).all(|n| nodes.state(n, &node) == NodeState::Alive);
+            let mut ids = (0..size).map(|number| nodes.process(number).node());
+            ids.all(is_known).then_some(())
+        })
+        .await;
         nodes
     }
 
@@ -317,7 +324,9 @@ impl TestNodes {
     ) -> (NodeId, Duration) {
         let start = Instant::now();
         let to = eventually(&format!("another owner of {name}"), || async {
-            Some(self.owner(number, name)).filter(|owner| owner != from)
+            // The replica may not have the session yet.
+            let session = self.registry(number).lookup(&id(name))?;
+            Some(session.owner.clone()).filter(|owner| owner != from)
         })
         .await;
         (to, start.elapsed())

@@ -31,10 +31,12 @@ async fn a_minority_declares_nobody_dead_and_grants_nothing() {
         }
     })
     .await;
-    assert_eq!(
-        nodes.delete_session(follower, "c").await,
-        Err(Error::NoQuorum)
-    );
+    // If the deadline ends while a request is under way, its outcome is unknown.
+    let refused = eventually("a known outcome", || async {
+        let outcome = nodes.delete_session(follower, "c").await;
+        Some(outcome).filter(|outcome| *outcome != Err(Error::OutcomeUnknown))
+    });
+    assert_eq!(refused.await, Err(Error::NoQuorum));
 
     for cut_off in [leader, follower] {
         nodes.wait_until_dead(rest[0], &all[cut_off]).await;

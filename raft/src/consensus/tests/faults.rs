@@ -140,7 +140,11 @@ async fn run_with_faults(seed: u64) {
     }
 
     cluster.leader().await;
-    cluster.create_session(0, "last").await;
+    // The short request timeout of this test can end before the write.
+    eventually("the last write", || async {
+        cluster.registry(0).propose(create("last", 1)).await.ok()
+    })
+    .await;
     let done = history.done.lock().unwrap().clone();
     let refused = history.refused.lock().unwrap().clone();
     for member in 0..MEMBERS {

@@ -3,6 +3,23 @@
 use tokio::time::Instant;
 
 use super::*;
+use crate::consensus::{Consensus, ReadIndex};
+
+/// Asks the other members once whether this one is their leader.
+async fn is_confirmed(member: &Consensus) -> bool {
+    let handle = &member.leader_handle;
+    let read_index = handle.read_index(Instant::now() + Duration::from_secs(1));
+    handle.is_leader() && matches!(read_index.await, ReadIndex::Confirmed(_))
+}
+
+/// Asks until the member is confirmed, because openraft waits only one heartbeat interval for the
+/// answers.
+async fn wait_until_confirmed(member: &Consensus) {
+    eventually("a confirmation", || async {
+        is_confirmed(member).await.then_some(())
+    })
+    .await;
+}
 
 // INV-62
 /// In its old term, the leader would not know which entries were committed, and would serve an old
@@ -106,8 +123,8 @@ async fn a_leader_that_steps_down_is_followed_by_another() {
     );
     let next = cluster.leader().await;
     assert_ne!(next, leader);
-    assert!(cluster.member(next).verify_leadership(patience).await);
-    assert!(!cluster.member(leader).verify_leadership(patience).await);
+    wait_until_confirmed(cluster.member(next)).await;
+    assert!(!is_confirmed(cluster.member(leader)).await);
     assert!(
         cluster.member(leader).step_down(patience).await,
         "it does not lead"
@@ -124,29 +141,14 @@ async fn a_leader_without_a_successor_stays_the_leader() {
             .await
     );
     cluster.create_session(0, "c").await;
-    assert!(
-        cluster
-            .member(0)
-            .verify_leadership(Duration::from_secs(5))
-            .await
-    );
+    wait_until_confirmed(cluster.member(0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_majority_is_not_confirmed() {
     let cluster = InProcessCluster::of(3).await;
     let leader = cluster.leader().await;
-    assert!(
-        cluster
-            .member(leader)
-            .verify_leadership(Duration::from_secs(5))
-            .await
-    );
+    wait_until_confirmed(cluster.member(leader)).await;
     cluster.cut_off(&[leader]);
-    assert!(
-        !cluster
-            .member(leader)
-            .verify_leadership(Duration::from_secs(1))
-            .await
-    );
+    assert!(!is_confirmed(cluster.member(leader)).await);
 }

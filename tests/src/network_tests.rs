@@ -38,13 +38,17 @@ fn request(from: usize) -> String {
 
 /// Sends a request as a node does, and returns whether it is answered.
 async fn reaches(network: &TestNetwork, from: usize, to: usize) -> bool {
+    reaches_within(network, from, to, SOON).await
+}
+
+async fn reaches_within(network: &TestNetwork, from: usize, to: usize, wait: Duration) -> bool {
     let Ok(mut stream) = TcpStream::connect(network.address(to)).await else {
         return false;
     };
     let asked = request(from);
     stream.write_all(asked.as_bytes()).await.unwrap();
     let mut answer = vec![0; asked.len()];
-    let read = timeout(SILENCE * 5, stream.read_exact(&mut answer)).await;
+    let read = timeout(wait, stream.read_exact(&mut answer)).await;
     matches!(read, Ok(Ok(_))) && answer == asked.as_bytes()
 }
 
@@ -53,7 +57,7 @@ async fn a_link_is_cut_for_one_sender_and_one_way_only() {
     let network = start_three().await;
     assert!(reaches(&network, 0, 2).await);
     network.drop_traffic(0, 2);
-    assert!(!reaches(&network, 0, 2).await);
+    assert!(!reaches_within(&network, 0, 2, SILENCE).await);
     assert!(reaches(&network, 1, 2).await);
     assert!(reaches(&network, 2, 0).await);
     network.heal();
@@ -65,7 +69,8 @@ async fn an_isolated_node_reaches_nobody_and_nobody_reaches_it() {
     let network = start_three().await;
     network.isolate(1);
     for (from, to) in [(0, 1), (2, 1), (1, 0), (1, 2)] {
-        assert!(!reaches(&network, from, to).await, "{from} -> {to}");
+        let is_reached = reaches_within(&network, from, to, SILENCE).await;
+        assert!(!is_reached, "{from} -> {to}");
     }
     assert!(reaches(&network, 0, 2).await);
 }
@@ -94,6 +99,8 @@ async fn a_fault_affects_open_connections_too() {
     network.drop_traffic(0, 2);
     stream.write_all(b"lost").await.unwrap();
     assert!(timeout(SILENCE, stream.read_u8()).await.is_err());
+    // The network has one thread, so it forwards this request after it has read the lost bytes.
+    assert!(reaches(&network, 1, 2).await);
     network.heal();
     // The lost data leaves a gap, so the connection cannot be used any more.
     assert!(timeout(SOON, stream.read_u8()).await.unwrap().is_err());

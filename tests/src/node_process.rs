@@ -260,6 +260,16 @@ impl TestNode {
         self.log().contains(text)
     }
 
+    /// Waits until the log contains `text`. The node writes a line a moment after the event.
+    ///
+    /// # Panics
+    /// If this takes longer than a minute.
+    pub async fn wait_for_log(&self, text: &str) {
+        let reason = format!("the log {} has {text}", self.log_file().display());
+        let is_logged = async || self.log_contains(text);
+        crate::eventually(Duration::from_secs(60), &reason, is_logged).await;
+    }
+
     /// Returns the lines of the log that are JSON.
     pub fn log_lines(&self) -> Vec<Value> {
         json_lines(&self.log()).collect()

@@ -21,6 +21,7 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{self, Signal};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use crate::{Error, wait};
@@ -110,12 +111,18 @@ impl ChildProcess {
         self.status
     }
 
-    /// Sends a signal. If the process has ended, nothing happens.
+    /// Sends a signal. If the process has ended, nothing happens. For SIGSTOP, this returns when all
+    /// threads have stopped: until one of them has handled the signal, the others still run.
     pub(crate) fn signal(&mut self, signal: Signal) {
         if self.status().is_none() {
             let number = i32::try_from(self.child.id()).expect("process ids fit an i32");
             // The process may end now, but its id stays valid until `wait` is called.
-            let _ = signal::kill(Pid::from_raw(number), signal);
+            let pid = Pid::from_raw(number);
+            if signal::kill(pid, signal).is_ok() && signal == Signal::SIGSTOP {
+                // With `WNOWAIT`, the exit status stays available.
+                let flags = WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
+                let _ = waitid(Id::Pid(pid), flags);
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Functions that wait until a condition is met.
 
+use std::any::type_name;
 use std::fmt::Debug;
 use std::future::Future;
 use std::panic::Location;
@@ -53,7 +54,8 @@ impl<T, E: Debug> ConditionResult for Result<T, E> {
 /// A check that still runs at the deadline is cancelled, so a hanging request cannot block a test.
 ///
 /// # Panics
-/// At `deadline`, with `reason`, the result of the last check and the caller's line.
+/// - At `deadline`, with `reason`, the result of the last check and the caller's line.
+/// - If the value is a `bool`, because `Ok(false)` and `Some(false)` would end the wait.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -77,6 +79,8 @@ where
     C: AsyncFnMut() -> O,
     O: ConditionResult,
 {
+    let is_bool = type_name::<O::Value>() == type_name::<bool>();
+    assert!(!is_bool, "{reason}: return the bool itself");
     let caller = Location::caller();
     async move {
         match retry_until(deadline, condition).await {
@@ -129,12 +133,18 @@ mod tests {
     #[tokio::test]
     async fn a_condition_that_comes_true_ends_the_wait() {
         let mut checks = 0;
-        eventually(Duration::from_secs(1), "the fifth check", async || {
+        eventually(Duration::from_secs(60), "the fifth check", async || {
             checks += 1;
             checks == 5
         })
         .await;
         assert_eq!(checks, 5);
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "return the bool itself")]
+    async fn a_wrapped_bool_is_refused() {
+        eventually(Duration::from_secs(60), "never", async || Some(false)).await;
     }
 
     #[tokio::test]

@@ -12,9 +12,9 @@ use tempfile::TempDir;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 const LISTENING_SCRIPT: &str = r#"
+trap 'exit 7' TERM
 echo "asked for $SLUICE_HTTP__BIND and $SLUICE_X__Y with $*"
 echo '{"fields":{"message":"listening","http":"127.0.0.1:1234","admin":"127.0.0.1:1235"}}'
-trap 'exit 7' TERM
 while :; do sleep 0.05; done
 "#;
 

@@ -214,8 +214,8 @@ async fn a_session_that_panics_keeps_its_member_in_a_kip_848_group() {
 async fn records_of_an_answer_that_was_not_committed_come_again_after_a_panic() {
     let fixture = PanicTestNode::start(1).await;
     let client = &fixture.client;
-    let id = fixture.subscribe(&fixture.group).await;
     fixture.kafka.fill(&fixture.topic, 10, 0).await.unwrap();
+    let id = fixture.subscribe(&fixture.group).await;
     let most = |count| json!({"timeout_ms": 30_000, "max_records": count});
     let first = client.consume(&id, most(4)).await.expect(200);
     client.commit(&id, ()).await.expect(200);

@@ -166,6 +166,12 @@ async fn a_connection_that_lost_bytes_is_reset_on_healing() {
     proxy.drop_traffic(Direction::ToServer);
     send(&mut stream, "b").await;
     expect_silence(&mut stream).await;
+    // The proxy has one thread, so it accepts this connection after it has read the bytes.
+    let _later = connect(&proxy).await;
+    eventually(SOON, "two connections", async || {
+        proxy.connection_count() == 2
+    })
+    .await;
     proxy.heal().await;
     expect_reset(&mut stream).await;
 }

@@ -254,7 +254,8 @@ async fn a_group_whose_right_is_taken_back_refuses_commits_and_takes_them_again(
         .revoke("alice", &GROUP_OPERATIONS, group)
         .await
         .unwrap();
-    wait_until_denied("commits are refused", async || commit(5).await).await;
+    wait_until_denied("commits are refused", async || commit(3).await).await;
+    expect_denied(commit(5).await);
     assert_eq!(place.committed().await[&0], 3);
 
     place.allow_group().await;

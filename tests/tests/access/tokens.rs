@@ -130,7 +130,8 @@ async fn a_wrong_secret_and_an_identity_provider_that_is_away_are_reported() {
     let node = node_builder(&kafka, &issuer, SECRET).start().await;
     let refused = node.client().subscribe(&session).await;
     refused.expect_problem(503, "kafka_unavailable");
-    assert!(node.log_contains("there is no token from sasl.oauthbearer.token.endpoint.url"));
+    node.wait_for_log("there is no token from sasl.oauthbearer.token.endpoint.url")
+        .await;
 
     issuer.set_away(false);
     eventually(DEADLINE, "the node gets a token", async || {

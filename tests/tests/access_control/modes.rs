@@ -13,11 +13,7 @@ async fn assert_mode(node: &TestNode, mode: &str, log: &str) {
         .await
         .expect(200);
     assert_eq!(ready["access"], mode);
-    assert!(
-        node.log_contains(log),
-        "{log} is not in the log:\n{}",
-        node.log()
-    );
+    node.wait_for_log(log).await;
 }
 
 /// Returns the metrics about access control.

@@ -131,6 +131,8 @@ async fn forwarded_polls_get_smaller_answers_when_the_budget_is_used_up() {
             "no record was lost or repeated"
         );
         next += i64::try_from(offsets.len()).unwrap();
+        // The next attempt needs records too.
+        produce(&topic, offsets.len(), 20_000).await;
         offsets.len() == 2
     })
     .await;
@@ -165,7 +167,7 @@ async fn an_answer_that_has_no_room_any_more_stays_with_its_owner() {
         })
         .await;
     assert_eq!(offsets(polled.records()), [0]);
-    assert!(cluster.node(0).log_contains("no room for an answer"));
+    cluster.node(0).wait_for_log("no room for an answer").await;
     slow.0.reset();
     let mut seen = 1;
     while seen < 3 {

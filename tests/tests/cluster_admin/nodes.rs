@@ -178,6 +178,12 @@ async fn without_a_majority_a_node_shows_what_it_knows_and_changes_nothing() {
     for left in [leader, (leader + 1) % 3] {
         let others: Vec<usize> = (0..3).filter(|number| *number != left).collect();
         let admin = cluster.node(left).admin();
+        wait_for_status(&admin, "all nodes are alive", |cluster| {
+            (0..3).all(|number| node_status(cluster, number)["state"] == "alive")
+        })
+        .await;
+        // Otherwise the second node could help to declare the first one dead.
+        others.iter().for_each(|number| cluster.freeze(*number));
         for number in &others {
             cluster.kill(*number).await;
         }

@@ -177,9 +177,14 @@ async fn each_record_comes_once_over_connections_cut_at_random() {
             .flat_map(|partition| (0..each).map(move |offset| (partition, offset)))
             .collect();
         assert_eq!(read, all);
-        let rest = session
-            .poll(json!({"after": last, "timeout_ms": 300}))
-            .await;
+        let rest = loop {
+            let reply = session
+                .consume(json!({"after": last, "timeout_ms": 300}))
+                .await;
+            if reply.code() != Some("superseded") {
+                break reply.expect(200);
+            }
+        };
         assert_eq!(rest.records(), [] as [Value; 0]);
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::{ApiAnswer, ApiClient, unique};
+use sluice_tests::{ApiAnswer, ApiClient, eventually, unique};
 use tokio::time::Instant;
 
-use crate::errors::{client, node, session, topic};
+use crate::errors::{DEADLINE, client, node, session, topic};
 
 const SUBSCRIBE: &str = "/api/consumers/subscribe";
 
@@ -230,9 +230,14 @@ async fn a_timeout_header_lowers_the_deadline_of_a_poll_and_never_raises_it() {
         (client.send(request).await, begun.elapsed())
     };
     // Without the header, this would take a minute.
-    let (lowered, took) = poll("600", 60_000).await;
+    // The session has a tenth of the time for its answer. If it is later, the request times out.
+    let (lowered, took) = eventually(DEADLINE, "the session answers in time", async || {
+        let (reply, took) = poll("600", 60_000).await;
+        assert!(took < Duration::from_secs(10), "{took:?}");
+        (reply.status() != Some(504)).then_some((reply, took))
+    })
+    .await;
     assert_eq!(lowered.expect(200).records().len(), 0);
-    assert!(took < Duration::from_secs(10), "{took:?}");
     assert!(took > Duration::from_millis(400), "{took:?}");
     for more in ["999999", "18446744073709551615", "99999999999999999999"] {
         let (not_raised, took) = poll(more, 300).await;

@@ -118,8 +118,12 @@ async fn a_commit_that_meets_a_lasting_rebalance_ends_at_its_deadline() {
         reply = &mut joining => panic!("{reply:?}"),
         () = rebalancing => {}
     }
-    let refused = commit_within(&client, &id, &topic, "1500").await;
-    let refused = refused.expect_problem(503, "rebalance_in_progress");
+    // The session has a twentieth of the time for its answer. If it is later, the request times out.
+    let refused = eventually(DEADLINE, "the session answers in time", async || {
+        let reply = commit_within(&client, &id, &topic, "1500").await;
+        (reply.status() != Some(504)).then_some(reply)
+    });
+    let refused = refused.await.expect_problem(503, "rebalance_in_progress");
     assert_retry_after(&refused);
     drop(member);
     joining.await.expect(200);

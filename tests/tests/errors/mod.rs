@@ -70,7 +70,8 @@ pub(crate) async fn session(client: &ApiClient, group: &str, topic: &str) -> Str
 pub(crate) async fn wait_until_group_empty(group: &str) {
     let kafka = TestKafka::shared().await;
     eventually(DEADLINE, "the group has no members", async || {
-        kafka.members(group).await.map(|members| members.is_empty())
+        let members = kafka.members(group).await;
+        members.is_ok_and(|members| members.is_empty())
     })
     .await;
 }

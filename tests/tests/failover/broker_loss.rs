@@ -14,13 +14,12 @@ async fn sessions_get_new_owners_while_a_broker_is_killed() {
     let traffic = start_traffic(4, &cluster, &kafka, &mut rng).await;
     let owner = follower_with_sessions(&cluster, &traffic, &mut rng).await;
     let owned = traffic.sessions_owned_by(&cluster, owner).await;
-    let leader = cluster.leader().await;
     let coordinator = kafka.coordinator(traffic.group()).await.unwrap();
     cluster.kill(owner).await;
     eventually(DEADLINE, "sessions get new owners", async || {
-        cluster
-            .node(leader)
-            .log_contains("giving sessions new owners")
+        !cluster
+            .log_lines_with("giving sessions new owners")
+            .is_empty()
     })
     .await;
     coordinator.kill();

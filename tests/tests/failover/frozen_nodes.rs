@@ -146,9 +146,9 @@ async fn a_new_owner_that_freezes_during_the_takeover_is_replaced() {
     let frozen = *rng.choose(&others);
     cluster.kill(killed).await;
     eventually(DEADLINE, "sessions get new owners", async || {
-        cluster
-            .node(leader)
-            .log_contains("giving sessions new owners")
+        !cluster
+            .log_lines_with("giving sessions new owners")
+            .is_empty()
     })
     .await;
     cluster.freeze(frozen);

@@ -91,7 +91,7 @@ async fn cluster_status(cluster: &TestCluster, node: usize) -> ApiAnswer {
 }
 
 /// Waits until there are this number of voters and all of them run.
-async fn wait_for_voters(cluster: &TestCluster, count: usize) {
+pub(crate) async fn wait_for_voters(cluster: &TestCluster, count: usize) {
     let leader = cluster.leader().await;
     let reason = format!("{count} nodes are voters");
     eventually(DEADLINE, &reason, async || {

@@ -193,7 +193,7 @@ async fn a_node_that_was_away_for_long_is_sent_a_snapshot_and_serves_every_sessi
     traffic.wait_for_new_records().await;
     cluster.restart(away).await;
     let taken = "\"installed a snapshot from the leader\"";
-    assert!(cluster.node(away).log_contains(taken));
+    cluster.node(away).wait_for_log(taken).await;
     // This node alone must know every existing session, and no deleted one.
     let client = cluster.client(away);
     for writer in writers.iter().chain([&late]) {

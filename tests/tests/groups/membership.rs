@@ -52,7 +52,8 @@ async fn a_slow_client_never_makes_the_group_rebalance() {
     let before = kafka.group(&group).await.unwrap().unwrap();
     assert_eq!(before.state, "Stable");
     eventually(DEADLINE, "the watcher has read all", async || {
-        watcher.poll(0).await.records().is_empty()
+        watcher.poll(500).await;
+        watcher.records().len() >= 3000
     })
     .await;
     let generation = watcher.poll(0).await["generation"].clone();

@@ -82,10 +82,8 @@ async fn a_subscribe_during_which_kafka_dies_leaves_nothing_behind() {
 
     kafka.restart().await.unwrap();
     eventually(DEADLINE, "the group has no members", async || {
-        kafka
-            .members(&group)
-            .await
-            .map(|members| members.is_empty())
+        let members = kafka.members(&group).await;
+        members.is_ok_and(|members| members.is_empty())
     })
     .await;
 }
@@ -234,6 +232,7 @@ async fn a_leader_that_ends_without_kafka_leaves_a_majority_to_the_other_node() 
     let topic = create_topic(&kafka, 1).await;
     let cluster = TestCluster::builder(kafka.bootstrap())
         .nodes(2)
+        .env("SLUICE_DRAIN__TIMEOUT", "15s")
         .start()
         .await;
     let leader = cluster.leader().await;

@@ -121,6 +121,8 @@ async fn check_loss_of_full_node(kafka: &TestKafka, sessions: usize) {
     for other in others {
         cluster.post_node_action(other, "undrain").await;
     }
+    // If that node has become the leader meanwhile, the draining nodes have lost their votes.
+    crate::failover::wait_for_voters(&cluster, 3).await;
     cluster.kill(lost).await;
     let other = cluster.client(others[0]);
     let polls = ids.iter().map(|id| read(other.clone(), id.clone(), 10));

@@ -187,7 +187,10 @@ async fn a_missing_topic_is_reported_at_once() {
 
 #[tokio::test]
 async fn many_readers_at_once_are_served_or_refused_with_429() {
-    let topic = TestTopic::create(5).await;
+    // On the shared node, other tests would be refused too.
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::builder().kafka(kafka).start().await;
+    let topic = TestTopic::create_for_node(&node, 5, &[]).await;
     let (client, name) = (topic.client(), topic.name());
     topic.kafka().fill(name, 1_000, 100).await.unwrap();
     let path = format!("/messages/{name}?limit=100");
@@ -235,8 +238,14 @@ async fn slow_readers_of_a_topic_leave_room_for_answers_of_sessions() {
     let session = client.subscribe(topic.subscribe_body(&json!({}))).await;
     let session = session.expect(200);
     let body = json!({"timeout_ms": 20_000, "max_bytes_total": 10_000_000});
-    let polled = client.consume(session.str_field("consumer_id"), body).await;
+    let poll = async || {
+        let polled = client
+            .consume(session.str_field("consumer_id"), &body)
+            .await;
+        polled.expect(200).records().len()
+    };
+    // The first batch in Kafka's log can be short.
+    let came = poll().await.max(poll().await);
     // Half of the 8 MiB is reserved for sessions, and one answer may use an eighth of that.
-    let came = polled.expect(200).records().len();
     assert!(came >= 5, "{came} records of 100 kB");
 }

@@ -167,10 +167,16 @@ async fn connections_that_are_no_requests_leave_nothing_in_the_log() {
         .start()
         .await;
     let client = node.client();
+    let mut probes = 0;
     eventually(DEADLINE, "the node is ready", async || {
+        probes += 1;
         client.call(Method::GET, "/readyz", ()).await.status() == Some(200)
     })
     .await;
+    node.wait_for_log("no access control").await;
+    if probes > 1 {
+        node.wait_for_log(r#""message":"ready""#).await;
+    }
     let address_of = |url: String| url.trim_start_matches("http://").to_owned();
     let listening = lines(&node)
         .into_iter()

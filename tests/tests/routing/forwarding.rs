@@ -218,7 +218,8 @@ async fn the_owner_counts_the_time_that_a_request_has_had() {
     let (id, owner, entry) = create_session_with_entry(&cluster, &topic).await;
     let (client, request_id) = (cluster.client(entry), unique("request"));
     let answered = forwarded_requests(cluster.node(entry), "answered").await;
-    cluster.network().refuse_connections(owner).await;
+    // The leader still reaches the owner, so it does not declare it dead.
+    cluster.network().drop_traffic(entry, owner);
     let poll_timeout = Duration::from_secs(10);
     let request = client
         .request(Method::POST, &format!("/api/consumers/{id}/consume"))
@@ -226,10 +227,11 @@ async fn the_owner_counts_the_time_that_a_request_has_had() {
         .json(&json!({"timeout_ms": poll_timeout.as_millis()}));
     let begun = Instant::now();
     let polling = tokio::spawn(async move { client.send(request).await });
-    // The entry node tries again every quarter of a second.
-    wait_for_failed_forwards(&cluster, entry, &request_id, 16).await;
-    let held = begun.elapsed();
-    cluster.network().accept_connections(owner).await;
+    // This is the time that must count. Healing resets the connection, and the entry node tries again.
+    let held = Duration::from_secs(4);
+    tokio::time::sleep(held).await;
+    cluster.network().heal();
+    wait_for_failed_forwards(&cluster, entry, &request_id, 1).await;
     let polled = polling.await.unwrap().expect(200);
     assert!(polled.records().is_empty());
     assert!(

@@ -320,6 +320,8 @@ async fn a_session_of_a_node_that_is_gone_waits_for_a_majority() {
     let (id, owner) = create_session_at(&cluster, 0, spec, |_| true).await;
     let left = (owner + 1) % 3;
     let client = cluster.client(left);
+    // After this, the replica of that node has the session.
+    client.describe(&id).await.expect(200);
     MajorityLoss::Killed.begin(&cluster, left).await;
     wait_until_lease_ends(&client).await;
     let polled = client.consume(&id, poll_body(500)).await.expect(200);

@@ -11,7 +11,7 @@ use sluice_actors::{
     OpenRequest, PollAnswer, PollRequest, ResumeFrom, SessionEnd, SessionHandle, SessionMetadata,
     SessionRegistry, SessionRegistryError, Sessions,
 };
-use sluice_tests::{TestKafka, unique};
+use sluice_tests::{TestKafka, eventually, unique};
 use sluice_types::{
     AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format, Handover,
     IsolationLevel, KafkaIdentity, Offset, OffsetReset, Offsets, Partition, PartitionMap,
@@ -333,6 +333,24 @@ pub(crate) async fn poll_after(
     let seen = parse_answer(&answer);
     answer.delivery_ack.ack();
     Ok(seen)
+}
+
+/// Polls until `count` records have come. Returns the last answer with the records of all answers.
+/// Records that are written while the session fetches can come with several answers.
+pub(crate) async fn poll_records(session: &SessionHandle, count: usize) -> AnswerContent {
+    let mut records = Vec::new();
+    let last = eventually(DEADLINE, "the records come", async || {
+        let answer = poll(session, 100)
+            .await
+            .map_err(|error| error.to_string())?;
+        records.extend_from_slice(&answer.partition_offsets);
+        (records.len() >= count)
+            .then_some(answer)
+            .ok_or(format!("{records:?}"))
+    });
+    let mut last = last.await;
+    last.partition_offsets = records;
+    last
 }
 
 /// Returns `count` records of partition 0, from this offset on.

@@ -9,7 +9,7 @@ use sluice_types::{AssignmentStrategy, Handover, Offsets, OverrideSource, SeekSe
 
 use super::fixture::{
     DEADLINE, FakeNode, MoveFixture, SHORT_POLL, deadline, offset, offsets_from, parse_answer,
-    poll, poll_request,
+    poll, poll_records, poll_request,
 };
 
 fn offsets(handed_over: &Handover) -> Offsets {
@@ -165,10 +165,7 @@ async fn after_a_move_that_failed_the_session_serves_as_before() {
     assert!(futures::poll!(&mut unwaited).is_pending());
     drop(unwaited);
     fixture.fill(10).await;
-    let next = eventually(DEADLINE, "the session answers polls", async || {
-        poll(&session, 100).await
-    })
-    .await;
+    let next = poll_records(&session, 10).await;
     assert_eq!(next.partition_offsets, offsets_from(10, 10));
     node.stop().await;
 }

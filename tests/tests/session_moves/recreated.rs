@@ -3,7 +3,7 @@
 use sluice_actors::{Commit, GroupMembershipOperation, Seek, SeekTarget};
 use sluice_types::OffsetReset;
 
-use super::fixture::{MoveFixture, deadline, offset, offsets_from, poll, poll_after};
+use super::fixture::{MoveFixture, deadline, offset, offsets_from, poll_after, poll_records};
 
 // INV-130
 #[tokio::test(flavor = "multi_thread")]
@@ -17,7 +17,7 @@ async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
         fixture.record_partition_counts(&one).await;
         let session = fixture.open_ready(&one).await;
         fixture.fill(5).await;
-        let first = poll(&session, 5).await.unwrap();
+        let first = poll_records(&session, 5).await;
         assert_eq!(first.partition_offsets, offsets_from(0, 5));
         if is_sought {
             let target = SeekTarget::Offset(offset(3));

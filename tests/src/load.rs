@@ -19,7 +19,7 @@ use tokio::time::timeout;
 /// How many nodes of clusters can always run for each processor. One test can always run for each.
 const NODES_PER_PROCESSOR: usize = 3;
 /// How many nodes can run for each processor if the load is low.
-const MAX_NODES_PER_PROCESSOR: usize = 6;
+const MAX_NODES_PER_PROCESSOR: usize = 12;
 /// The load is low if at most this many threads are runnable for each processor, on average.
 const MAX_LOAD_PER_PROCESSOR: f64 = 2.5;
 /// What a test or a node adds to the load when it starts, until the samples show its real load.

@@ -82,6 +82,7 @@ impl Jars {
             format!("-Xmx{heap_mib}m").into(),
             "-XX:+UseSerialGC".into(),
             "-XX:TieredStopAtLevel=1".into(),
+            "-XX:-UsePerfData".into(),
             "-Djava.awt.headless=true".into(),
             "-cp".into(),
             self.class_path(),

@@ -119,6 +119,9 @@ pub(crate) fn server_properties(
         common.initial_rebalance_delay_ms.to_string(),
     );
     set("group.min.session.timeout.ms", "1000".into());
+    // With KIP-848, each step of a rebalance waits for a heartbeat. The default is 5 s.
+    set("group.consumer.heartbeat.interval.ms", "1000".into());
+    set("group.consumer.min.heartbeat.interval.ms", "1000".into());
 
     // By default, an idle controller writes a record every 500 ms. Brokers that wait for the next
     // test would do this all the time.

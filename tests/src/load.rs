@@ -4,51 +4,31 @@
 //! than there are processors. But nodes that start, fail or move sessions need the processors. If
 //! too many of them did this at the same time, their requests would miss their deadlines.
 //!
-//! So a few tests and clusters can always run, and further ones start only while few threads wait for
-//! a processor. On a slow or busy machine, the tests take longer instead of failing.
+//! So a few tests and clusters can always run, and further ones start only while the load is low; see
+//! [`MachineLoad`]. On a slow or busy machine, the tests take longer instead of failing.
 
 use std::cell::OnceCell;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
+
+use crate::machine_load::MachineLoad;
 
 /// How many nodes of clusters can always run for each processor. One test can always run for each.
 const NODES_PER_PROCESSOR: usize = 3;
 /// How many nodes can run for each processor if the load is low.
 const MAX_NODES_PER_PROCESSOR: usize = 12;
-/// The load is low if at most this many threads are runnable for each processor, on average.
-const MAX_LOAD_PER_PROCESSOR: f64 = 2.5;
-/// What a test or a node adds to the load when it starts, until the samples show its real load.
-const LOAD_OF_START: f64 = 0.5;
 
-/// After this time, a test starts whatever the load is. The running tests may be waiting for something
-/// that they share with it.
+/// After this time at the head of the queue, a test starts whatever the load is. The running tests may
+/// be waiting for something that they share with it.
 const MAX_ADMISSION_WAIT: Duration = Duration::from_secs(120);
-
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// The weight of a sample in the moving average, which so covers about a second.
-const SAMPLE_WEIGHT: f64 = 0.05;
 
 static RUNNING_TESTS: AtomicUsize = AtomicUsize::new(0);
 static RUNNING_NODES: AtomicUsize = AtomicUsize::new(0);
-
-/// The average number of runnable threads on the machine. The kernel's own load average covers a
-/// minute, which is longer than most tests take.
-static LOAD: LazyLock<watch::Sender<f64>> = LazyLock::new(|| {
-    thread::spawn(sample_load);
-    watch::Sender::default()
-});
-
-/// The processors that share this load. In a container, they can be more than the tests may use.
-static MACHINE_PROCESSORS: LazyLock<usize> = LazyLock::new(|| {
-    let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let listed = info.lines().filter(|line| line.starts_with("processor"));
-    listed.count().max(processors())
-});
 
 /// Counts tests or nodes as running until it is dropped.
 #[derive(Debug)]
@@ -60,7 +40,7 @@ pub(crate) struct Reservation {
 impl Reservation {
     fn new(running: &'static AtomicUsize, count: usize) -> Self {
         running.fetch_add(count, Ordering::Relaxed);
-        LOAD.send_modify(|load| *load += LOAD_OF_START * count as f64);
+        MachineLoad::expect_starts(count);
         Self { running, count }
     }
 }
@@ -111,9 +91,8 @@ pub(crate) async fn reserve_nodes(nodes: usize) -> Reservation {
 
 /// Waits until `has_room` is true. It is called after each sample, and learns whether the load is low.
 async fn wait_for_room(has_room: impl Fn(bool) -> bool) {
-    let max_load = MAX_LOAD_PER_PROCESSOR * *MACHINE_PROCESSORS as f64;
-    let mut load = LOAD.subscribe();
-    let sampled = load.wait_for(|load| has_room(*load <= max_load)).await;
+    let mut load = MachineLoad::subscribe();
+    let sampled = load.wait_for(|load| has_room(load.is_low())).await;
     drop(sampled.expect("the sender is never dropped"));
 }
 
@@ -121,36 +100,4 @@ fn processors() -> usize {
     static COUNT: LazyLock<usize> =
         LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
     *COUNT
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "samples are taken at an interval"
-)]
-fn sample_load() {
-    loop {
-        thread::sleep(SAMPLE_INTERVAL);
-        // Without this file, the load counts as low.
-        let runnable = runnable_threads(&fs::read_to_string("/proc/loadavg").unwrap_or_default());
-        LOAD.send_modify(|load| *load += SAMPLE_WEIGHT * (f64::from(runnable) - *load));
-    }
-}
-
-/// Returns how many threads are runnable, besides the one that has read `/proc/loadavg`. Its fourth
-/// field is `runnable/total`.
-fn runnable_threads(loadavg: &str) -> u32 {
-    let field = loadavg.split_whitespace().nth(3);
-    let runnable = field.and_then(|field| field.split_once('/')?.0.parse::<u32>().ok());
-    runnable.unwrap_or(0).saturating_sub(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_thread_that_takes_the_sample_is_not_counted() {
-        assert_eq!(runnable_threads("25.07 24.95 21.63 7/1290 27435\n"), 6);
-        assert_eq!(runnable_threads(""), 0);
-    }
 }

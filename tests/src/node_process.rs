@@ -14,12 +14,11 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use rustls::ClientConfig;
 use serde_json::Value;
-use tokio::sync::OnceCell;
 
 use crate::certificates::{PortFiles, TestCa};
 use crate::process::{self, ChildProcess};
 use crate::run_dir::RunDir;
-use crate::{ApiClient, Error, TestKafka, TestNodeBuilder, wait};
+use crate::{ApiClient, Error, SharedFixture, TestKafka, TestNodeBuilder, wait};
 pub(crate) use node_log::json_lines;
 use node_log::{ListenAddresses, parse_addresses};
 
@@ -76,8 +75,7 @@ impl TestNode {
     /// # Panics
     /// If the node or Kafka cannot be started.
     pub async fn shared() -> &'static Self {
-        static SHARED: OnceCell<TestNode> = OnceCell::const_new();
-        crate::load::admit_test().await;
+        static SHARED: SharedFixture<TestNode> = SharedFixture::empty();
         let started = SHARED.get_or_init(async || {
             let kafka = TestKafka::shared().await;
             Self::builder().kafka(kafka).start().await
@@ -93,8 +91,7 @@ impl TestNode {
     /// # Panics
     /// If the node or Kafka cannot be started.
     pub async fn shared_with_tls() -> &'static Self {
-        static SHARED: OnceCell<(TestNode, PortFiles)> = OnceCell::const_new();
-        crate::load::admit_test().await;
+        static SHARED: SharedFixture<(TestNode, PortFiles)> = SharedFixture::empty();
         let started = SHARED.get_or_init(async || {
             let kafka = TestKafka::shared().await;
             let files = PortFiles::create(&TestCa::new());

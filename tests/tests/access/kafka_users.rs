@@ -9,9 +9,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use sluice_access::KeyHash;
 use sluice_tests::kafka::{Resource, TestRecord};
-use sluice_tests::{ApiClient, ApiResult, TestCluster, TestKafka, TestNode, eventually, unique};
+use sluice_tests::{
+    ApiClient, ApiResult, SharedFixture, TestCluster, TestKafka, TestNode, eventually, unique,
+};
 use tempfile::TempDir;
-use tokio::sync::OnceCell;
 
 use crate::access::{DEADLINE, expect_denied};
 
@@ -190,7 +191,7 @@ impl PrincipalClient {
 /// Returns the Kafka of this module. `alice` may use the topics and groups whose names begin with hers,
 /// and `bob` nothing.
 async fn kafka() -> &'static TestKafka {
-    static IS_ALLOWED: OnceCell<()> = OnceCell::const_new();
+    static IS_ALLOWED: SharedFixture<()> = SharedFixture::empty();
     let kafka = crate::access::kafka().await;
     let allow = async || {
         let topics = Resource::TopicsWithPrefix("alice.");

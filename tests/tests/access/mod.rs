@@ -11,9 +11,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sluice_tests::kafka::Resource;
 use sluice_tests::{
-    ApiAnswer, ApiClient, ApiResult, TestKafka, TestNode, TestNodeBuilder, eventually, unique,
+    ApiAnswer, ApiClient, ApiResult, SharedFixture, TestKafka, TestNode, TestNodeBuilder,
+    eventually, unique,
 };
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -25,7 +25,7 @@ const PASSWORD: &str = "alice-secret";
 
 /// Returns the Kafka that these tests share. `alice` may do only what a test has allowed.
 pub(crate) async fn kafka() -> &'static TestKafka {
-    static KAFKA: OnceCell<TestKafka> = OnceCell::const_new();
+    static KAFKA: SharedFixture<TestKafka> = SharedFixture::empty();
     let start = async || TestKafka::builder().sasl().start().await;
     KAFKA.get_or_init(start).await
 }
@@ -46,7 +46,7 @@ fn node_builder(kafka: &TestKafka, password: &str) -> TestNodeBuilder {
 
 /// Returns a client of the node that the tests with the right password share.
 async fn client() -> ApiClient {
-    static NODE: OnceCell<TestNode> = OnceCell::const_new();
+    static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || node_builder(kafka().await, PASSWORD).start().await;
     NODE.get_or_init(start).await.client()
 }

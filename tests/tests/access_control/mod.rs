@@ -35,8 +35,7 @@ mod visibility;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sluice_tests::{AccessFile, ApiClient, TestKafka, TestNode, unique};
-use tokio::sync::OnceCell;
+use sluice_tests::{AccessFile, ApiClient, SharedFixture, TestKafka, TestNode, unique};
 
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -90,7 +89,7 @@ struct NodeWithRules {
 impl NodeWithRules {
     /// Returns the node that the tests of this module share.
     async fn shared() -> &'static Self {
-        static SHARED: OnceCell<NodeWithRules> = OnceCell::const_new();
+        static SHARED: SharedFixture<NodeWithRules> = SharedFixture::empty();
         let start = async || {
             let access = AccessFile::create(&PRINCIPALS, RULES).unwrap();
             let node = TestNode::builder()

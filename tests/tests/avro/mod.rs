@@ -20,10 +20,9 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::StoredRecord;
 use sluice_tests::{
-    ApiAnswer, ApiClient, ApiResult, TestKafka, TestNode, TestNodeBuilder, TestSchemaRegistry,
-    unique,
+    ApiAnswer, ApiClient, ApiResult, SharedFixture, TestKafka, TestNode, TestNodeBuilder,
+    TestSchemaRegistry, unique,
 };
-use tokio::sync::OnceCell;
 
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -33,7 +32,7 @@ const URL_VARIABLE: &str = "SLUICE_SCHEMA_REGISTRY__URL";
 
 /// Returns the node that most tests share.
 async fn node() -> &'static TestNode {
-    static NODE: OnceCell<TestNode> = OnceCell::const_new();
+    static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         let registry = TestSchemaRegistry::shared().await;
         let node = node_builder(&registry.url()).await;

@@ -125,7 +125,7 @@ async fn a_user_or_a_token_is_shown_to_the_registry_and_to_nobody_else() {
     assert!(!node.log().contains("wrapped-token"));
     let (node, refused) = with_token("forged-token").await;
     refused.expect_problem(503, "schema_registry_unavailable");
-    node.wait_for_log("401").await;
+    node.wait_for_log("status 401").await;
     let (_, refused) = write_note(node_builder(&bearer.url()).await).await;
     refused.expect_problem(503, "schema_registry_unavailable");
     assert_eq!(bearer.authorizations.lock().unwrap().last(), Some(&None));

@@ -10,7 +10,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{
-    ApiAnswer, SeededRng, TestKafka, TestNode, TestSession, TestTopic, partition_offsets, unique,
+    ApiAnswer, SeededRng, TestKafka, TestNode, TestSession, TestTopic, eventually,
+    partition_offsets, unique,
 };
 use tokio::time::timeout;
 
@@ -177,14 +178,13 @@ async fn each_record_comes_once_over_connections_cut_at_random() {
             .flat_map(|partition| (0..each).map(move |offset| (partition, offset)))
             .collect();
         assert_eq!(read, all);
-        let rest = loop {
+        let rest = eventually(DEADLINE, "no earlier poll replaces this one", async || {
             let reply = session
                 .consume(json!({"after": last, "timeout_ms": 300}))
                 .await;
-            if reply.code() != Some("superseded") {
-                break reply.expect(200);
-            }
-        };
+            (reply.code() != Some("superseded")).then(|| reply.expect(200))
+        })
+        .await;
         assert_eq!(rest.records(), [] as [Value; 0]);
     }
 }

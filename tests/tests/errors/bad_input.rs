@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{ApiAnswer, ApiClient, ApiResult, TestNode};
+use sluice_tests::{ApiAnswer, ApiClient, ApiResult, SharedFixture, TestNode};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use crate::errors::raw_http;
@@ -17,7 +16,7 @@ const BODY_LIMIT: usize = 4096;
 
 /// Returns the node that these tests share. It has no broker: port 1 refuses connections.
 async fn node() -> &'static TestNode {
-    static NODE: OnceCell<TestNode> = OnceCell::const_new();
+    static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         TestNode::builder()
             .bootstrap("127.0.0.1:1")

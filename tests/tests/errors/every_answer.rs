@@ -8,7 +8,7 @@ use serde_json::json;
 use sluice_tests::{ApiAnswer, ApiClient, eventually, unique};
 use tokio::time::Instant;
 
-use crate::errors::{DEADLINE, client, node, session, topic};
+use crate::errors::{client, node, session, topic};
 
 const SUBSCRIBE: &str = "/api/consumers/subscribe";
 
@@ -229,11 +229,11 @@ async fn a_timeout_header_lowers_the_deadline_of_a_poll_and_never_raises_it() {
             .json(&json!({"timeout_ms": wait}));
         (client.send(request).await, begun.elapsed())
     };
-    // Without the header, this would take a minute.
-    // The session has a tenth of the time for its answer. If it is later, the request times out.
-    let (lowered, took) = eventually(DEADLINE, "the session answers in time", async || {
+    // The session has a tenth of the time for its answer. On a busy machine it can be late.
+    let a_few_attempts = Duration::from_secs(4);
+    let (lowered, took) = eventually(a_few_attempts, "the session answers in time", async || {
+        // Without the header, this would take a minute.
         let (reply, took) = poll("600", 60_000).await;
-        assert!(took < Duration::from_secs(10), "{took:?}");
         (reply.status() != Some(504)).then_some((reply, took))
     })
     .await;

@@ -27,8 +27,7 @@ mod web_pages;
 use std::time::Duration;
 
 use serde_json::json;
-use sluice_tests::{ApiAnswer, ApiClient, TestKafka, TestNode, eventually, unique};
-use tokio::sync::OnceCell;
+use sluice_tests::{ApiAnswer, ApiClient, SharedFixture, TestKafka, TestNode, eventually, unique};
 
 pub(crate) use bad_input::invalid_fields;
 
@@ -36,7 +35,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Returns the node that most tests share.
 pub(crate) async fn node() -> &'static TestNode {
-    static NODE: OnceCell<TestNode> = OnceCell::const_new();
+    static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         TestNode::builder()
             .kafka(TestKafka::shared().await)

@@ -232,6 +232,7 @@ async fn a_leader_that_ends_without_kafka_leaves_a_majority_to_the_other_node() 
     let topic = create_topic(&kafka, 1).await;
     let cluster = TestCluster::builder(kafka.bootstrap())
         .nodes(2)
+        // Shorter than the default, because the test waits for it.
         .env("SLUICE_DRAIN__TIMEOUT", "15s")
         .start()
         .await;

@@ -245,7 +245,9 @@ async fn slow_readers_of_a_topic_leave_room_for_answers_of_sessions() {
         polled.expect(200).records().len()
     };
     // The first batch in Kafka's log can be short.
-    let came = poll().await.max(poll().await);
+    let first = poll().await;
+    assert!(first > 0, "the poll has got no room for an answer");
+    let came = first.max(poll().await);
     // Half of the 8 MiB is reserved for sessions, and one answer may use an eighth of that.
     assert!(came >= 5, "{came} records of 100 kB");
 }

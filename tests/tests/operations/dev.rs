@@ -5,8 +5,7 @@ mod refused;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{ApiClient, TestNode, eventually, unique};
-use tokio::sync::OnceCell;
+use sluice_tests::{ApiClient, SharedFixture, TestNode, eventually, unique};
 
 use crate::operations::DEADLINE;
 
@@ -18,7 +17,7 @@ pub(crate) async fn start() -> TestNode {
 
 /// Returns the node of the tests that do not end it.
 async fn node() -> &'static TestNode {
-    static NODE: OnceCell<TestNode> = OnceCell::const_new();
+    static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     NODE.get_or_init(start).await
 }
 

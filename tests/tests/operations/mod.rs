@@ -15,15 +15,14 @@ mod readme;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sluice_tests::{ApiClient, TestKafka, TestNode, unique};
-use tokio::sync::OnceCell;
+use sluice_tests::{ApiClient, SharedFixture, TestKafka, TestNode, unique};
 
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Returns the node of the tests that change nothing.
 async fn node() -> &'static TestNode {
-    static NODE: OnceCell<TestNode> = OnceCell::const_new();
+    static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         TestNode::builder()
             .kafka(TestKafka::shared().await)

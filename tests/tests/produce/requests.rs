@@ -2,14 +2,13 @@
 //! at all.
 
 use serde_json::{Value, json};
-use sluice_tests::{ApiClient, TestNode};
-use tokio::sync::OnceCell;
+use sluice_tests::{ApiClient, SharedFixture, TestNode};
 
 use crate::errors::invalid_fields;
 use crate::produce::post;
 
 async fn client() -> ApiClient {
-    static NODE: OnceCell<TestNode> = OnceCell::const_new();
+    static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         TestNode::builder()
             .bootstrap("127.0.0.1:1")

@@ -97,7 +97,10 @@ async fn wait_for_failed_forwards(
 }
 
 /// Creates a session. Returns its id, its owner, and another node. Neither node is the leader.
-async fn create_session_with_entry(cluster: &TestCluster, topic: &str) -> (String, usize, usize) {
+pub(super) async fn create_session_with_entry(
+    cluster: &TestCluster,
+    topic: &str,
+) -> (String, usize, usize) {
     let leader = cluster.leader().await;
     let spec = || spec(topic, &json!({}));
     let (id, owner) = create_session_at(cluster, leader, spec, |at| at != leader).await;
@@ -317,61 +320,6 @@ async fn an_answer_that_its_entry_node_has_not_handed_over_when_it_is_killed_com
         cluster.restart(entry).await;
     }
     client.delete(&id).await.expect(204);
-}
-
-/// Polls through a node whose connections to the owner break in the middle of a large answer, until
-/// one has broken. Returns the answer, and whether a connection has broken.
-async fn poll_with_broken_answer(
-    cluster: &TestCluster,
-    [entry, owner]: [usize; 2],
-    id: &str,
-    body: &Value,
-) -> (ApiResult, bool) {
-    let lost = forwarded_requests(cluster.node(entry), "lost").await;
-    cluster.network().reset_mid_answer(entry, owner, 300_000);
-    let client = cluster.client(entry);
-    let polled = client.consume(id, body);
-    let breaks = eventually(DEADLINE, "the answer breaks off", async || {
-        forwarded_requests(cluster.node(entry), "lost").await > lost
-    });
-    tokio::pin!(polled);
-    tokio::select! {
-        small = &mut polled => return (small, false),
-        () = breaks => cluster.network().heal(),
-    }
-    (polled.await, true)
-}
-
-// INV-60
-/// The entry node already has parts of the answer, because the owner sends it while it is created.
-#[tokio::test]
-async fn a_large_answer_that_breaks_off_between_the_nodes_comes_whole() {
-    let kafka = TestKafka::shared().await;
-    let cluster = start_three(kafka).await;
-    let topic = unique("orders");
-    kafka.create_topic(&topic, 1).await.unwrap();
-    kafka.fill(&topic, 8_000, 1_000).await.unwrap();
-    for with_cursor in [false, true] {
-        let (id, owner, entry) = create_session_with_entry(&cluster, &topic).await;
-        let mut body = json!({"timeout_ms": 20_000, "max_records": 10_000});
-        let mut came = Vec::new();
-        let mut broken = 0;
-        while came.len() < 8_000 {
-            let (polled, broke) =
-                poll_with_broken_answer(&cluster, [entry, owner], &id, &body).await;
-            let polled = polled.expect(200);
-            came.extend(partition_offsets(polled.records()));
-            broken += usize::from(broke);
-            if with_cursor {
-                body["after"] = polled["cursor"].clone();
-            }
-        }
-        let expected: Vec<(i32, i64)> = (0..8_000).map(|offset| (0, offset)).collect();
-        assert_eq!(came, expected);
-        assert!(broken >= 3, "only {broken} answers broke off");
-        cluster.network().heal();
-        cluster.client(entry).delete(&id).await.expect(204);
-    }
 }
 
 /// Waits until no poll of the session waits at its owner.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! forwarding.rs               requests are forwarded to the owner
+//! broken_answers.rs           the connection breaks during a forwarded answer
 //! slow_clients.rs             clients that read a forwarded answer slowly, or not at all
 //! stale_registry.rs           the entry node's copy of the registry is outdated
 //! owner_change.rs             the owner is lost and there is no new one yet
@@ -11,6 +12,7 @@
 //! ```
 
 mod assigned_sessions;
+mod broken_answers;
 mod expiry_without_majority;
 mod forwarding;
 mod no_majority;

@@ -221,55 +221,64 @@ async fn read_body_part(client: &mut (impl AsyncRead + Unpin)) -> usize {
 }
 
 // INV-14, INV-210
-/// The server stops completely when it counts the answer as delivered. So the client gets only what
-/// the kernel has, and that must be everything.
 #[actix_web::test]
 async fn a_delivered_answer_arrives_even_if_the_server_stops() {
+    read_from_server_that_stops(false).await;
+}
+
+// INV-14, INV-210
+#[actix_web::test]
+async fn a_delivered_answer_arrives_over_tls_even_if_the_server_stops() {
+    read_from_server_that_stops(true).await;
+}
+
+/// The server stops completely when it counts the answer as delivered. So the client gets only what
+/// the kernel has, and that must be everything.
+async fn read_from_server_that_stops(uses_tls: bool) {
     // The last part is small, so that the HTTP server buffers it.
     const BYTES: usize = 30 * CLIENT_CHUNK_BYTES + 10_000;
     let ca = CertificateIssuer::new();
     let files = TestFiles::write(&ca.issue_until(2040), None);
-    for tls in [None, Some(&files)] {
-        let (delivered, is_delivered): (SyncSender<bool>, _) = sync_channel(1);
-        let (resume, stopped): (SyncSender<()>, Receiver<()>) = sync_channel(1);
-        let stopped = Arc::new(Mutex::new(stopped));
-        let address = start_server(
-            tls,
-            tracked_answer(BYTES, move |was_delivered| {
-                let _ = delivered.send(was_delivered);
-                // Blocks the thread of the server until the test has ended.
-                let _ = stopped.lock().unwrap().recv();
-            }),
-        );
-        let mut client: Box<dyn ClientStream> = match tls {
-            None => Box::new(connect_with_small_buffer(address).await),
-            Some(_) => Box::new(ca.connect(address, None).await),
+    let tls = uses_tls.then_some(&files);
+    let (delivered, is_delivered): (SyncSender<bool>, _) = sync_channel(1);
+    let (resume, stopped): (SyncSender<()>, Receiver<()>) = sync_channel(1);
+    let stopped = Arc::new(Mutex::new(stopped));
+    let address = start_server(
+        tls,
+        tracked_answer(BYTES, move |was_delivered| {
+            let _ = delivered.send(was_delivered);
+            // Blocks the thread of the server until the test has ended.
+            let _ = stopped.lock().unwrap().recv();
+        }),
+    );
+    let mut client: Box<dyn ClientStream> = match tls {
+        None => Box::new(connect_with_small_buffer(address).await),
+        Some(_) => Box::new(ca.connect(address, None).await),
+    };
+    client.write_all(REQUEST.as_bytes()).await.unwrap();
+    // Reads slowly, so that the buffers are full when the answer ends.
+    let mut received = 0;
+    let was_delivered = loop {
+        // The last part stays unread, however late the server reports the delivery.
+        let is_last_part = received + READ_BYTES >= BYTES;
+        let wait = match is_last_part {
+            true => DEADLINE,
+            false => Duration::from_millis(5),
         };
-        client.write_all(REQUEST.as_bytes()).await.unwrap();
-        // Reads slowly, so that the buffers are full when the answer ends.
-        let mut received = 0;
-        let was_delivered = loop {
-            // The last part stays unread, however late the server reports the delivery.
-            let is_last_part = received + READ_BYTES >= BYTES;
-            let wait = match is_last_part {
-                true => DEADLINE,
-                false => Duration::from_millis(5),
-            };
-            if let Ok(end) = is_delivered.recv_timeout(wait) {
-                break end;
-            }
-            assert!(
-                !is_last_part,
-                "the kernel has the end, but it is not delivered"
-            );
-            received += read_body_part(&mut client).await;
-        };
-        assert!(was_delivered);
-        while received < BYTES {
-            received += read_body_part(&mut client).await;
+        if let Ok(end) = is_delivered.recv_timeout(wait) {
+            break end;
         }
-        drop(resume);
+        assert!(
+            !is_last_part,
+            "the kernel has the end, but it is not delivered"
+        );
+        received += read_body_part(&mut client).await;
+    };
+    assert!(was_delivered);
+    while received < BYTES {
+        received += read_body_part(&mut client).await;
     }
+    drop(resume);
 }
 
 // INV-170

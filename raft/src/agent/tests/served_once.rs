@@ -106,7 +106,7 @@ async fn run_with_faults(seed: u64) {
         .map(|n| ServingProcess::of(nodes.process(n)))
         .collect();
     let mut rng = SplitMix64(seed);
-    for _ in 0..14 {
+    for _ in 0..10 {
         inject_fault(&mut nodes, &mut servers, &mut rng).await;
         // Gives the fault time to take effect. There is no event to wait for.
         let time = Duration::from_millis(200 + rng.below(2_500) as u64);
@@ -158,6 +158,7 @@ async fn an_assigned_session_is_served_by_one_process_whatever_happens() {
     );
     tokio::join!(
         run_with_faults(first),
-        run_with_faults(first.wrapping_add(1))
+        run_with_faults(first.wrapping_add(1)),
+        run_with_faults(first.wrapping_add(2))
     );
 }

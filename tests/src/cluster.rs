@@ -315,6 +315,20 @@ impl TestCluster {
         lines.collect()
     }
 
+    /// Waits until the log of any node contains `text`.
+    ///
+    /// # Panics
+    /// If this takes longer than a minute.
+    pub async fn wait_for_log(&self, text: &str) {
+        let is_logged = async || self.nodes.iter().any(|node| node.log_contains(text));
+        eventually(
+            Duration::from_secs(60),
+            &format!("a node logs {text}"),
+            is_logged,
+        )
+        .await;
+    }
+
     fn lock_disruptions(&self) -> MutexGuard<'_, Vec<Disruption>> {
         self.disruptions
             .lock()

@@ -10,7 +10,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use rdkafka::{Message, Offset};
 use sluice_tests::fault_proxy::Direction;
-use sluice_tests::kafka::{Resource, TestRecord};
+use sluice_tests::kafka::{AclOperation, Resource, TestRecord};
 use sluice_tests::{TestKafka, eventually, unique};
 use tokio::time::timeout;
 
@@ -231,7 +231,7 @@ async fn a_wrong_password_and_a_missing_right_are_refused() {
     send(kafka.sasl_config("admin"))
         .await
         .expect("admin may do everything");
-    let rights = ["Write", "Describe"];
+    let rights = [AclOperation::Write, AclOperation::Describe];
     kafka
         .allow("alice", &rights, Resource::Topic(&topic))
         .await

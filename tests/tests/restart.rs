@@ -265,10 +265,7 @@ async fn a_node_that_waits_for_peers_notices_when_they_are_removed_from_its_conf
         .config(&peers(r#""localhost:1", "localhost:2""#))
         .start()
         .await;
-    eventually(DEADLINE, "the node waits for its peers", async || {
-        node.log_contains("waiting for other nodes")
-    })
-    .await;
+    node.wait_for_log("waiting for other nodes").await;
     fs::write(node.folder().join("sluice.toml"), peers(r#""localhost:1""#)).unwrap();
     wait_until_ready(&node).await;
 }

@@ -181,8 +181,7 @@ async fn a_stopping_node_takes_no_new_sessions_and_ends_at_once_after_a_second_c
         .expect(200);
     // An orchestrator may repeat its signal.
     node.sigterm();
-    let warned = async || node.log_contains("already stopping");
-    eventually(DEADLINE, "the signal is logged", warned).await;
+    node.wait_for_log("already stopping").await;
     assert!(node.is_running());
     eventually(DEADLINE, "the node ends", async || {
         node.signal(Signal::SIGINT);
@@ -263,9 +262,8 @@ async fn signals_of_other_meanings_end_no_node_and_a_closed_terminal_stops_it_gr
     subscribe(&client, &group, &new_topic(kafka, 1).await).await;
     for signal in [Signal::SIGUSR1, Signal::SIGUSR2] {
         node.signal(signal);
-        let reason = format!("{signal} is logged");
         let logged = format!(r#""signal":"{signal}""#);
-        eventually(DEADLINE, &reason, async || node.log_contains(&logged)).await;
+        node.wait_for_log(&logged).await;
     }
     // These signals are not logged, because the log may be the file that is too large or the pipe
     // without a reader.

@@ -1,8 +1,20 @@
-//! Manages the passwords and ACLs of users of the SASL listener.
+//! Manages the ACLs of users of the SASL listener.
 
-use super::kafka::TestKafka;
-use super::settings::{JAAS_CONFIG, USERS, jaas_config};
-use crate::Error;
+use futures::future::try_join_all;
+use kacrab_protocol::generated::create_acls_request::{AclCreation, CreateAclsRequestData};
+use kacrab_protocol::generated::delete_acls_request::{DeleteAclsFilter, DeleteAclsRequestData};
+use kacrab_protocol::generated::describe_acls_request::DescribeAclsRequestData;
+
+use super::kafka::{REQUEST_TIMEOUT, TestKafka};
+use super::raw_request::{send_raw, text};
+use crate::{Error, wait};
+
+// The numbers of Kafka's `ResourceType`, `PatternType` and `AclPermissionType`.
+const TOPIC: i8 = 2;
+const GROUP: i8 = 3;
+const LITERAL: i8 = 3;
+const PREFIXED: i8 = 4;
+const ALLOW: i8 = 3;
 
 /// The Kafka resource that an ACL applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,43 +27,21 @@ pub enum Resource<'a> {
     Group(&'a str),
     /// All consumer groups whose ids have this prefix.
     GroupsWithPrefix(&'a str),
-    /// The producer with this `transactional.id`.
-    TransactionalId(&'a str),
-    /// The Kafka cluster itself.
-    Cluster,
 }
 
-impl Resource<'_> {
-    fn arguments(&self) -> Vec<&str> {
-        match *self {
-            Self::Topic(name) => vec!["--topic", name],
-            Self::TopicsWithPrefix(name) => {
-                vec!["--topic", name, "--resource-pattern-type", "prefixed"]
-            }
-            Self::Group(name) => vec!["--group", name],
-            Self::GroupsWithPrefix(name) => {
-                vec!["--group", name, "--resource-pattern-type", "prefixed"]
-            }
-            Self::TransactionalId(name) => vec!["--transactional-id", name],
-            Self::Cluster => vec!["--cluster"],
-        }
-    }
+/// The operation that an ACL allows, with its number in Kafka's protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AclOperation {
+    /// Reading a topic, or being a member of a group.
+    Read = 3,
+    /// Writing to a topic.
+    Write = 4,
+    /// Seeing that the resource exists. Each of the other operations includes this.
+    Describe = 8,
 }
 
 impl TestKafka {
-    /// Changes the password of a user. This takes effect at the next [`restart`](Self::restart).
-    ///
-    /// # Errors
-    /// If the settings of a broker cannot be written.
-    pub fn set_password(&self, user: &str, password: &str) -> Result<(), Error> {
-        let users = USERS.map(|(name, usual)| (name, if name == user { password } else { usual }));
-        let login = jaas_config(&users);
-        let mut brokers = self.brokers().iter();
-        brokers.try_for_each(|broker| broker.set_property(JAAS_CONFIG, &login))
-    }
-
-    /// Allows `user` to perform `operations` (Kafka's names: `Read`, `Write`, `Describe`, …) on
-    /// `resource`. This runs Kafka's `AclCommand` and takes a second or two.
+    /// Allows `user` to perform `operations` on `resource`, and waits until all brokers know this.
     ///
     /// # Errors
     /// If Kafka refuses, for example because it runs without
@@ -59,65 +49,101 @@ impl TestKafka {
     pub async fn allow(
         &self,
         user: &str,
-        operations: &[&str],
+        operations: &[AclOperation],
         resource: Resource<'_>,
     ) -> Result<(), Error> {
-        self.change_acl("--add", user, operations, resource).await
+        let what = format!("allow {user} {operations:?} on {resource:?}");
+        let acls = acls(user, operations, resource);
+        let request = CreateAclsRequestData::default().with_creations(acls.clone());
+        send_raw(self.first_address(), &what, &request).await?;
+        self.wait_for_acls(what, &acls, true).await
     }
 
-    /// Removes the permissions that [`allow`](Self::allow) has granted.
+    /// Removes permissions that [`allow`](Self::allow) has granted, and waits until all brokers know
+    /// this.
     ///
     /// # Errors
     /// If Kafka refuses.
     pub async fn revoke(
         &self,
         user: &str,
-        operations: &[&str],
+        operations: &[AclOperation],
         resource: Resource<'_>,
     ) -> Result<(), Error> {
-        self.change_acl("--remove", user, operations, resource)
-            .await
+        let what = format!("revoke {operations:?} on {resource:?} from {user}");
+        let acls = acls(user, operations, resource);
+        let filters = acls.iter().map(deletion).collect();
+        let request = DeleteAclsRequestData::default().with_filters(filters);
+        send_raw(self.first_address(), &what, &request).await?;
+        self.wait_for_acls(what, &acls, false).await
     }
 
-    /// Creates a user for the mechanism `SCRAM-SHA-512`. This runs Kafka's `ConfigCommand` and takes a
-    /// second or two.
-    ///
-    /// # Errors
-    /// If Kafka refuses.
-    pub async fn add_scram_user(&self, user: &str, password: &str) -> Result<(), Error> {
-        let config = format!("SCRAM-SHA-512=[password={password}]");
-        let arguments = [
-            "--alter",
-            "--entity-type",
-            "users",
-            "--entity-name",
-            user,
-            "--add-config",
-            &config,
-        ];
-        let arguments = arguments.map(str::to_owned).to_vec();
-        let main = "org.apache.kafka.tools.ConfigCommand";
-        self.run_tool("add_scram_user", main, arguments).await
-    }
-
-    async fn change_acl(
+    /// Waits until each broker has all of these ACLs, or none of them. The controller confirms a change
+    /// before the brokers have applied it. A broker answers `DescribeAcls` from the ACLs that it applies.
+    async fn wait_for_acls(
         &self,
-        action: &str,
-        user: &str,
-        operations: &[&str],
-        resource: Resource<'_>,
+        what: String,
+        acls: &[AclCreation],
+        exist: bool,
     ) -> Result<(), Error> {
-        let mut arguments: Vec<String> = vec![
-            "--force".into(),
-            action.to_owned(),
-            "--allow-principal".into(),
-            format!("User:{user}"),
-        ];
-        for operation in operations {
-            arguments.extend(["--operation".into(), (*operation).to_owned()]);
-        }
-        arguments.extend(resource.arguments().into_iter().map(str::to_owned));
-        let main = "org.apache.kafka.tools.AclCommand";
-        self.run_tool("allow", main, arguments).await
+        let requests: Vec<_> = acls.iter().map(description).collect();
+        let is_applied = async || {
+            let mut answers = Vec::new();
+            for address in self.bootstrap().split(',') {
+                answers.extend(requests.iter().map(|it| send_raw(address, &what, it)));
+            }
+            let answers = try_join_all(answers).await;
+            answers.is_ok_and(|all| all.iter().all(|it| it.resources.is_empty() != exist))
+        };
+        let applied = wait::wait_for(REQUEST_TIMEOUT, is_applied).await;
+        applied.ok_or(Error::Timeout {
+            what,
+            deadline: REQUEST_TIMEOUT,
+        })
     }
+}
+
+/// Returns one ACL for each operation.
+fn acls(user: &str, operations: &[AclOperation], resource: Resource<'_>) -> Vec<AclCreation> {
+    let (resource_type, pattern_type, name) = match resource {
+        Resource::Topic(name) => (TOPIC, LITERAL, name),
+        Resource::TopicsWithPrefix(prefix) => (TOPIC, PREFIXED, prefix),
+        Resource::Group(name) => (GROUP, LITERAL, name),
+        Resource::GroupsWithPrefix(prefix) => (GROUP, PREFIXED, prefix),
+    };
+    let acl = |operation: &AclOperation| {
+        AclCreation::default()
+            .with_resource_type(resource_type)
+            .with_resource_name(text(name))
+            .with_resource_pattern_type(pattern_type)
+            .with_principal(text(format!("User:{user}")))
+            .with_host(text("*"))
+            .with_operation(*operation as i8)
+            .with_permission_type(ALLOW)
+    };
+    operations.iter().map(acl).collect()
+}
+
+/// Returns the filter that deletes only this ACL.
+fn deletion(acl: &AclCreation) -> DeleteAclsFilter {
+    DeleteAclsFilter::default()
+        .with_resource_type_filter(acl.resource_type)
+        .with_resource_name_filter(Some(acl.resource_name.clone()))
+        .with_pattern_type_filter(acl.resource_pattern_type)
+        .with_principal_filter(Some(acl.principal.clone()))
+        .with_host_filter(Some(acl.host.clone()))
+        .with_operation(acl.operation)
+        .with_permission_type(acl.permission_type)
+}
+
+/// Returns the request that finds only this ACL.
+fn description(acl: &AclCreation) -> DescribeAclsRequestData {
+    DescribeAclsRequestData::default()
+        .with_resource_type_filter(acl.resource_type)
+        .with_resource_name_filter(Some(acl.resource_name.clone()))
+        .with_pattern_type_filter(acl.resource_pattern_type)
+        .with_principal_filter(Some(acl.principal.clone()))
+        .with_host_filter(Some(acl.host.clone()))
+        .with_operation(acl.operation)
+        .with_permission_type(acl.permission_type)
 }

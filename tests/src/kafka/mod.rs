@@ -14,7 +14,8 @@
 //! segments.rs       reads the segment files of a broker
 //! groups.rs         consumer groups
 //! tools.rs          runs Kafka's command-line programs
-//! acl.rs            users and their permissions
+//! users.rs          users and their passwords
+//! acl.rs            the permissions of users
 //! quotas.rs         quotas of clients
 //! raw_request.rs    sends requests that librdkafka cannot send
 //! raw_produce.rs    writes records that librdkafka cannot write
@@ -43,8 +44,9 @@ mod segments;
 mod settings;
 mod tools;
 mod topics;
+mod users;
 
-pub use acl::Resource;
+pub use acl::{AclOperation, Resource};
 pub use broker::Broker;
 pub use builder::TestKafkaBuilder;
 pub use groups::{Group, MemberDescription, PartitionLag};

@@ -1,13 +1,12 @@
 //! Sets the quotas of clients.
 
-use super::kafka::TestKafka;
-use super::raw_request::{RawRequest, put_string};
-use crate::Error;
+use kacrab_protocol::generated::alter_client_quotas_request::{
+    AlterClientQuotasRequestData, EntityData, EntryData, OpData,
+};
 
-/// API key and version of `AlterClientQuotas`. Version 0 is the last one without tagged fields.
-const ALTER_CLIENT_QUOTAS_V0: [i16; 2] = [49, 0];
-/// The position of the error code in the answer: after the throttle time and the number of entries.
-const ERROR_CODE_AT: usize = 4 + 4;
+use super::kafka::TestKafka;
+use super::raw_request::{send_raw, text};
+use crate::Error;
 
 impl TestKafka {
     /// Sets a quota for all clients with this `client.id` together. `quota` is Kafka's name, for example
@@ -17,21 +16,18 @@ impl TestKafka {
     /// # Errors
     /// If Kafka refuses.
     pub async fn set_quota(&self, client_id: &str, quota: &str, value: u32) -> Result<(), Error> {
-        let mut body = 1i32.to_be_bytes().to_vec(); // entries
-        body.extend(1i32.to_be_bytes()); // what the entry applies to: only a `client.id`
-        put_string(&mut body, "client-id");
-        put_string(&mut body, client_id);
-        body.extend(1i32.to_be_bytes()); // changes
-        put_string(&mut body, quota);
-        body.extend(f64::from(value).to_be_bytes());
-        body.push(0); // the value is set, not removed
-        body.push(0); // the change is not only checked
-        let request = RawRequest {
-            what: format!("set {quota} for {client_id}"),
-            api: ALTER_CLIENT_QUOTAS_V0,
-            body,
-            error_code_at: ERROR_CODE_AT,
-        };
-        request.send_to(self.first_address()).await
+        let clients = EntityData::default()
+            .with_entity_type(text("client-id"))
+            .with_entity_name(Some(text(client_id)));
+        let change = OpData::default()
+            .with_key(text(quota))
+            .with_value(f64::from(value));
+        let entry = EntryData::default()
+            .with_entity(vec![clients])
+            .with_ops(vec![change]);
+        let request = AlterClientQuotasRequestData::default().with_entries(vec![entry]);
+        let what = format!("set {quota} for {client_id}");
+        send_raw(self.first_address(), &what, &request).await?;
+        Ok(())
     }
 }

@@ -1,62 +1,122 @@
-//! Sends hand-made requests of Kafka's protocol, for what librdkafka cannot do.
+//! Sends requests of Kafka's protocol to one broker, for what librdkafka cannot do.
 
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use kacrab_protocol::frame::{RequestFrameSpec, decode_response_envelope, encode_request_frame};
+use kacrab_protocol::generated::{
+    AlterClientQuotasRequestData, AlterClientQuotasResponseData, ApiKey, CreateAclsRequestData,
+    CreateAclsResponseData, DeleteAclsRequestData, DeleteAclsResponseData, DescribeAclsRequestData,
+    DescribeAclsResponseData, DescribeConfigsRequestData, DescribeConfigsResponseData, ErrorCode,
+    IncrementalAlterConfigsRequestData, IncrementalAlterConfigsResponseData, ProduceRequestData,
+    ProduceResponseData,
+};
+use kacrab_protocol::{KafkaString, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
-use super::kafka::TestKafka;
+use super::kafka::{REQUEST_TIMEOUT, TestKafka};
 use crate::Error;
 
-/// The length of the correlation id, with which every answer begins.
-const CORRELATION_ID_BYTES: usize = 4;
+/// A request that the harness sends without librdkafka.
+pub(super) trait RawRequest: Sync {
+    const KEY: ApiKey;
+    const VERSION: i16;
+    type Answer;
 
-/// A request of Kafka's protocol, in a version without tagged fields.
-pub(super) struct RawRequest {
-    /// What the request does, for errors.
-    pub(super) what: String,
-    /// The API key and the version.
-    pub(super) api: [i16; 2],
-    pub(super) body: Vec<u8>,
-    /// The position of the error code in the answer, after the correlation id.
-    pub(super) error_code_at: usize,
+    fn encode(&self, buffer: &mut BytesMut) -> Result<(), ProtocolError>;
+
+    fn decode(body: &mut Bytes) -> Result<Self::Answer, ProtocolError>;
+
+    /// Returns the error codes of all parts of the answer.
+    fn error_codes(answer: &Self::Answer) -> impl Iterator<Item = i16>;
 }
 
-impl RawRequest {
-    /// Sends the request to a broker (`host:port`).
-    ///
-    /// # Errors
-    /// If Kafka refuses it or closes the connection.
-    pub(super) async fn send_to(&self, address: &str) -> Result<(), Error> {
-        let failed = || Error::io(self.what.as_str());
-        let exchange = async {
-            let mut stream = TcpStream::connect(address).await?;
-            stream.write_all(&self.to_bytes()).await?;
-            let length = stream.read_i32().await?;
-            let mut answer = vec![0; usize::try_from(length).unwrap_or(0)];
-            stream.read_exact(&mut answer).await?;
-            Ok(answer)
-        };
-        let answer = exchange.await.map_err(failed())?;
-        let code = answer.get(CORRELATION_ID_BYTES + self.error_code_at..);
-        match code.and_then(|rest| rest.first_chunk::<2>()) {
-            Some([0, 0]) => Ok(()),
-            code => Err(failed()(std::io::Error::other(format!(
-                "kafka answered with code {code:?}"
-            )))),
-        }
-    }
+macro_rules! raw_requests {
+    ($($key:ident $version:literal: $request:ident -> $answer:ident, |$it:ident| $parts:expr;)*) => {$(
+        impl RawRequest for $request {
+            const KEY: ApiKey = ApiKey::$key;
+            const VERSION: i16 = $version;
+            type Answer = $answer;
 
-    fn to_bytes(&self) -> Vec<u8> {
-        let mut content = Vec::new();
-        for number in self.api {
-            content.extend(number.to_be_bytes());
+            fn encode(&self, buffer: &mut BytesMut) -> Result<(), ProtocolError> {
+                self.write(buffer, $version)
+            }
+
+            fn decode(body: &mut Bytes) -> Result<$answer, ProtocolError> {
+                $answer::read(body, $version)
+            }
+
+            fn error_codes($it: &$answer) -> impl Iterator<Item = i16> {
+                $parts.into_iter().map(|part| part.error_code)
+            }
         }
-        content.extend(1i32.to_be_bytes()); // correlation id
-        put_string(&mut content, "sluice-tests");
-        content.extend(&self.body);
-        let mut request = Vec::new();
-        put_sized(&mut request, &content);
-        request
+    )*};
+}
+
+// The API, its version, the request and the answer, and the parts of the answer with an error code.
+raw_requests! {
+    AlterClientQuotas 1: AlterClientQuotasRequestData -> AlterClientQuotasResponseData,
+        |answer| &answer.entries;
+    CreateAcls 3: CreateAclsRequestData -> CreateAclsResponseData, |answer| &answer.results;
+    DeleteAcls 3: DeleteAclsRequestData -> DeleteAclsResponseData, |answer| &answer.filter_results;
+    DescribeAcls 3: DescribeAclsRequestData -> DescribeAclsResponseData, |answer| [answer];
+    DescribeConfigs 4: DescribeConfigsRequestData -> DescribeConfigsResponseData,
+        |answer| &answer.results;
+    IncrementalAlterConfigs 1: IncrementalAlterConfigsRequestData -> IncrementalAlterConfigsResponseData,
+        |answer| &answer.responses;
+    Produce 9: ProduceRequestData -> ProduceResponseData,
+        |answer| answer.responses.iter().flat_map(|topic| &topic.partition_responses);
+}
+
+/// Sends a request to a broker (`host:port`) and returns the answer. `what` says what the request
+/// does, for errors.
+///
+/// # Errors
+/// If Kafka refuses a part of the request, closes the connection or does not answer.
+pub(super) async fn send_raw<R: RawRequest>(
+    address: &str,
+    what: &str,
+    request: &R,
+) -> Result<R::Answer, Error> {
+    match timeout(REQUEST_TIMEOUT, exchange(address, request)).await {
+        Ok(answer) => answer.map_err(Error::io(what)),
+        Err(_) => Err(Error::Timeout {
+            what: what.to_owned(),
+            deadline: REQUEST_TIMEOUT,
+        }),
     }
+}
+
+async fn exchange<R: RawRequest>(address: &str, request: &R) -> io::Result<R::Answer> {
+    let header = RequestFrameSpec {
+        api_key: R::KEY,
+        api_version: R::VERSION,
+        correlation_id: 1,
+        client_id: "sluice-tests",
+        capacity_hint: 0,
+    };
+    let frame = encode_request_frame(header, |body| request.encode(body));
+    let frame = frame.map_err(io::Error::other)?;
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(&frame).await?;
+
+    let mut frame = vec![0; stream.read_u32().await? as usize];
+    stream.read_exact(&mut frame).await?;
+    let answer = decode_response_envelope(R::KEY, R::VERSION, frame.into())
+        .and_then(|mut envelope| R::decode(&mut envelope.body))
+        .map_err(io::Error::other)?;
+    let codes = R::error_codes(&answer).map(ErrorCode::from);
+    match codes.filter(ErrorCode::is_error).collect::<Vec<_>>()[..] {
+        [] => Ok(answer),
+        ref errors => Err(io::Error::other(format!("Kafka answered {errors:?}"))),
+    }
+}
+
+/// Converts a text to the type that the requests have.
+pub(super) fn text(text: impl Into<String>) -> KafkaString {
+    KafkaString::from(text.into())
 }
 
 impl TestKafka {
@@ -64,16 +124,4 @@ impl TestKafka {
     pub(super) fn first_address(&self) -> &str {
         self.bootstrap().split(',').next().unwrap_or_default()
     }
-}
-
-pub(super) fn put_string(out: &mut Vec<u8>, text: &str) {
-    let length = i16::try_from(text.len()).expect("names are short");
-    out.extend(length.to_be_bytes());
-    out.extend(text.as_bytes());
-}
-
-pub(super) fn put_sized(out: &mut Vec<u8>, content: &[u8]) {
-    let length = i32::try_from(content.len()).expect("requests are short");
-    out.extend(length.to_be_bytes());
-    out.extend(content);
 }

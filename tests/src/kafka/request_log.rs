@@ -3,22 +3,21 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use kacrab_protocol::generated::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequestData,
+};
 use serde_json::Value;
 
 use super::kafka::TestKafka;
-use super::raw_request::{RawRequest, put_string};
+use super::raw_request::{send_raw, text};
 use crate::Error;
 
 /// The logger for requests that have been answered, and the text before each description.
 const LOGGER: &str = "kafka.request.logger";
 const LOG_PREFIX: &str = "Completed request:";
 
-/// API key and version of `IncrementalAlterConfigs`. Version 0 is the last one without tagged fields.
-const INCREMENTAL_ALTER_CONFIGS_V0: [i16; 2] = [44, 0];
-/// The position of the error code in the answer: after the throttle time and the number of results.
-const ERROR_CODE_AT: usize = 4 + 4;
 /// Kafka's number for the loggers of a broker, as a resource with settings.
-const BROKER_LOGGER: u8 = 8;
+const BROKER_LOGGER: i8 = 8;
 
 impl TestKafka {
     /// Makes the brokers log all requests, for [`client_ids`](Self::client_ids).
@@ -29,21 +28,17 @@ impl TestKafka {
         for broker in self.managed_brokers("log_requests")? {
             // The next test does not need this log.
             broker.forbid_reuse();
-            let mut body = 1i32.to_be_bytes().to_vec(); // resources
-            body.push(BROKER_LOGGER);
-            put_string(&mut body, &broker.id().to_string());
-            body.extend(1i32.to_be_bytes()); // settings
-            put_string(&mut body, LOGGER);
-            body.push(0); // the value is set
-            put_string(&mut body, "DEBUG");
-            body.push(0); // the change is not only checked
-            let request = RawRequest {
-                what: format!("log the requests to broker {}", broker.id()),
-                api: INCREMENTAL_ALTER_CONFIGS_V0,
-                body,
-                error_code_at: ERROR_CODE_AT,
-            };
-            request.send_to(&broker.address()).await?;
+            let level = AlterableConfig::default()
+                .with_name(text(LOGGER))
+                .with_value(Some(text("DEBUG")));
+            let loggers = AlterConfigsResource::default()
+                .with_resource_type(BROKER_LOGGER)
+                .with_resource_name(text(broker.id().to_string()))
+                .with_configs(vec![level]);
+            let request =
+                IncrementalAlterConfigsRequestData::default().with_resources(vec![loggers]);
+            let what = format!("log the requests to broker {}", broker.id());
+            send_raw(&broker.address(), &what, &request).await?;
         }
         Ok(())
     }

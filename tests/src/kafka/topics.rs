@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kacrab_protocol::generated::describe_configs_request::{
+    DescribeConfigsRequestData, DescribeConfigsResource,
+};
 use rdkafka::TopicPartitionList;
 use rdkafka::admin::{AdminOptions, NewPartitions, NewTopic, TopicReplication};
 use rdkafka::consumer::Consumer;
@@ -13,12 +16,11 @@ use rdkafka::types::RDKafkaErrorCode;
 
 use super::broker::Broker;
 use super::kafka::{REQUEST_TIMEOUT, TestKafka, query};
-use super::raw_request::{RawRequest, put_string};
+use super::raw_request::{send_raw, text};
 use crate::{Error, wait};
 
-/// API key and version of `DescribeConfigs`.
-const DESCRIBE_CONFIGS_V1: [i16; 2] = [32, 1];
-const RESOURCE_TYPE_TOPIC: u8 = 2;
+/// Kafka's number for a topic, as a resource with settings.
+const RESOURCE_TYPE_TOPIC: i8 = 2;
 
 impl TestKafka {
     /// Creates a topic with the default replication factor and waits until all partitions can be
@@ -200,19 +202,12 @@ impl TestKafka {
 /// Whether each of these brokers knows the topic. librdkafka cannot tell, because it chooses the broker
 /// for a metadata request itself. A broker answers `DescribeConfigs` from its own metadata.
 async fn is_known_to_all(addresses: &[String], topic: &str) -> bool {
-    let mut body = 1i32.to_be_bytes().to_vec(); // resources
-    body.push(RESOURCE_TYPE_TOPIC);
-    put_string(&mut body, topic);
-    body.extend((-1i32).to_be_bytes()); // all keys
-    body.push(0); // no synonyms
-    let request = RawRequest {
-        what: format!("describe {topic}"),
-        api: DESCRIBE_CONFIGS_V1,
-        body,
-        // After the throttle time and the number of results.
-        error_code_at: 4 + 4,
-    };
-    let answers = addresses.iter().map(|address| request.send_to(address));
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(RESOURCE_TYPE_TOPIC)
+        .with_resource_name(text(topic));
+    let request = DescribeConfigsRequestData::default().with_resources(vec![resource]);
+    let what = format!("describe {topic}");
+    let answers = addresses.iter().map(|at| send_raw(at, &what, &request));
     try_join_all(answers).await.is_ok()
 }
 

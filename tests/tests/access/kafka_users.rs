@@ -8,7 +8,7 @@ use reqwest::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
 use sluice_access::KeyHash;
-use sluice_tests::kafka::{Resource, TestRecord};
+use sluice_tests::kafka::{AclOperation, Resource, TestRecord};
 use sluice_tests::{
     ApiClient, ApiResult, SharedFixture, TestCluster, TestKafka, TestNode, eventually, unique,
 };
@@ -195,10 +195,17 @@ async fn kafka() -> &'static TestKafka {
     let kafka = crate::access::kafka().await;
     let allow = async || {
         let topics = Resource::TopicsWithPrefix("alice.");
-        let operations = ["Read", "Write", "Describe"];
+        let operations = [
+            AclOperation::Read,
+            AclOperation::Write,
+            AclOperation::Describe,
+        ];
         kafka.allow("alice", &operations, topics).await.unwrap();
         let groups = Resource::GroupsWithPrefix("alice.");
-        kafka.allow("alice", &["Read"], groups).await.unwrap();
+        kafka
+            .allow("alice", &[AclOperation::Read], groups)
+            .await
+            .unwrap();
     };
     IS_ALLOWED.get_or_init(allow).await;
     kafka

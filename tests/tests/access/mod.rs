@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sluice_tests::kafka::Resource;
+use sluice_tests::kafka::{AclOperation, Resource};
 use sluice_tests::{
     ApiAnswer, ApiClient, ApiResult, SharedFixture, TestKafka, TestNode, TestNodeBuilder,
     eventually, unique,
@@ -59,8 +59,8 @@ struct AclFixture {
 }
 
 /// The operations that a session needs on its topic and on its group.
-const TOPIC_OPERATIONS: [&str; 2] = ["Read", "Describe"];
-const GROUP_OPERATIONS: [&str; 1] = ["Read"];
+const TOPIC_OPERATIONS: [AclOperation; 2] = [AclOperation::Read, AclOperation::Describe];
+const GROUP_OPERATIONS: [AclOperation; 1] = [AclOperation::Read];
 
 impl AclFixture {
     async fn new() -> Self {
@@ -75,7 +75,7 @@ impl AclFixture {
         }
     }
 
-    async fn allow_topic(&self, operations: &[&str]) {
+    async fn allow_topic(&self, operations: &[AclOperation]) {
         let topic = Resource::Topic(&self.topic);
         self.kafka
             .allow("alice", operations, topic)

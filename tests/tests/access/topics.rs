@@ -1,7 +1,7 @@
 //! Tests ACLs for topics.
 
 use serde_json::json;
-use sluice_tests::kafka::{Resource, TestRecord};
+use sluice_tests::kafka::{AclOperation, Resource, TestRecord};
 use sluice_tests::{eventually, unique};
 use tokio::time::Instant;
 
@@ -40,7 +40,7 @@ async fn a_poll_of_a_topic_that_may_only_be_described_is_refused() {
     let place = AclFixture::new().await;
     let (client, id) = (client().await, unique("c"));
     place.allow_group().await;
-    place.allow_topic(&["Describe"]).await;
+    place.allow_topic(&[AclOperation::Describe]).await;
     // With `latest`, the start position must be committed first, so the subscribe is already
     // refused.
     let mut at_the_end = place.subscribe_body(&id);
@@ -81,7 +81,10 @@ async fn a_forbidden_topic_does_not_block_other_topics() {
     client.subscribe(body).await.expect(200);
     let poll = async || client.consume(&id, json!({"timeout_ms": 2_000})).await;
     let topic = Resource::Topic(&other.topic);
-    let revoked = other.kafka.revoke("alice", &["Read"], topic).await;
+    let revoked = other
+        .kafka
+        .revoke("alice", &[AclOperation::Read], topic)
+        .await;
     revoked.unwrap();
     wait_until_denied("polls are refused", poll).await;
 
@@ -135,7 +138,10 @@ async fn a_topic_whose_right_is_taken_back_is_refused_and_read_on_when_it_return
     client.commit(&id, ()).await.expect(200);
 
     // First only `Read` is revoked, then `Describe` too.
-    for (round, rights) in [&["Read"][..], &TOPIC_OPERATIONS].into_iter().enumerate() {
+    for (round, rights) in [&[AclOperation::Read][..], &TOPIC_OPERATIONS]
+        .into_iter()
+        .enumerate()
+    {
         let topic = Resource::Topic(&place.topic);
         place.kafka.revoke("alice", rights, topic).await.unwrap();
         wait_until_denied("polls are refused", poll).await;
@@ -170,7 +176,7 @@ async fn a_topic_is_written_only_with_the_right_to() {
     };
     // Without `Describe`, the topic is not visible.
     expect_denied(produce().await);
-    place.allow_topic(&["Describe"]).await;
+    place.allow_topic(&[AclOperation::Describe]).await;
     // With `Describe` only, writing is refused. This is tested without and with a `Write`
     // permission for another topic.
     let elsewhere = AclFixture::new().await;
@@ -187,9 +193,11 @@ async fn a_topic_is_written_only_with_the_right_to() {
             },
         )
         .await;
-        elsewhere.allow_topic(&["Write", "Describe"]).await;
+        elsewhere
+            .allow_topic(&[AclOperation::Write, AclOperation::Describe])
+            .await;
     }
-    place.allow_topic(&["Write"]).await;
+    place.allow_topic(&[AclOperation::Write]).await;
     eventually(DEADLINE, "the records are written", async || {
         produce().await.status() == Some(200)
     })

@@ -5,12 +5,11 @@
 use std::io;
 
 use serde_json::{Value, json};
-use sluice_tests::eventually;
 use sluice_tests::kafka::TestRecord;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::avro::{AvroTopic, DEADLINE, node_builder, with_schema_id};
+use crate::avro::{AvroTopic, node_builder, with_schema_id};
 
 /// Starts a schema registry with these answers, and returns its URL. The first one describes the
 /// schema with the id 1, which is also version 1 of the subject `1`, and so on.
@@ -163,6 +162,6 @@ async fn the_log_says_why_a_schema_cannot_be_used() {
         "a definition of type record has no fields",
         "its type is PROTOBUF",
     ] {
-        eventually(DEADLINE, reason, async || node.log_contains(reason)).await;
+        node.wait_for_log(reason).await;
     }
 }

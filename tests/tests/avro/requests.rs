@@ -8,15 +8,11 @@ use futures::future::join_all;
 use serde_json::json;
 use sluice_tests::fault_proxy::{Direction, FaultProxy};
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{
-    TestCluster, TestKafka, TestNode, TestNodeBuilder, TestSchemaRegistry, eventually, unique,
-};
+use sluice_tests::{TestCluster, TestKafka, TestNode, TestNodeBuilder, TestSchemaRegistry, unique};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::avro::{
-    AvroTopic, DEADLINE, URL_VARIABLE, metric, node_builder, note_schema, with_schema_id,
-};
+use crate::avro::{AvroTopic, URL_VARIABLE, metric, node_builder, note_schema, with_schema_id};
 
 /// A proxy in front of the shared registry that accepts only requests with these credentials.
 struct AuthProxy {
@@ -227,10 +223,7 @@ async fn bytes_that_only_look_like_avro_cause_few_requests() {
     // Normally 11. More if reading takes longer than a second.
     assert!(asked < 100.0, "{asked}");
     let warning = "the schema registry does not have this id";
-    eventually(DEADLINE, "the log has a warning", async || {
-        node.log_contains(warning)
-    })
-    .await;
+    node.wait_for_log(warning).await;
     assert_eq!(node.log().matches(warning).count(), 1);
 }
 

@@ -277,7 +277,7 @@ async fn a_node_of_another_cluster_or_without_the_secret_stays_outside() {
             .await;
         // The second message comes after several attempts: a registration is given up after 3 s.
         for expected in ["waiting for other nodes", "not registered yet"] {
-            eventually(DEADLINE, expected, async || node.log_contains(expected)).await;
+            node.wait_for_log(expected).await;
         }
         let ready = node.client().call(Method::GET, "/readyz", ()).await;
         ready.expect_problem(503, "no_quorum");

@@ -4,7 +4,7 @@ use std::fs;
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::{TestCluster, TestKafka, TestNode, eventually, unique};
+use sluice_tests::{TestCluster, TestKafka, TestNode, unique};
 
 use crate::cluster_admin::{
     DEADLINE, NO_KAFKA, cluster_status, node_name, node_status, start, wait_for_status,
@@ -103,10 +103,10 @@ async fn one_node_goes_on_with_the_sessions_and_others_join_it_with_empty_volume
     // A member of the former cluster that comes back is refused.
     fs::rename(&of_before, cluster.volume(0)).unwrap();
     cluster.begin_restart(0).await;
-    eventually(DEADLINE, "the former member is refused", async || {
-        cluster.node(left).log_contains("foreign request refused")
-    })
-    .await;
+    cluster
+        .node(left)
+        .wait_for_log("foreign request refused")
+        .await;
     let client = cluster.client(0);
     let ready = client.call(Method::GET, "/readyz", ()).await;
     ready.expect_problem(503, "no_quorum");

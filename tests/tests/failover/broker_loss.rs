@@ -1,8 +1,8 @@
 //! Tests a broker failure while sessions get new owners.
 
-use sluice_tests::{AllowedErrors, SeededRng, TestKafka, eventually};
+use sluice_tests::{AllowedErrors, SeededRng, TestKafka};
 
-use crate::failover::{DEADLINE, follower_with_sessions, start_three, start_traffic};
+use crate::failover::{follower_with_sessions, start_three, start_traffic};
 
 // INV-59
 /// The killed broker is the group coordinator, which the new owners need to join the group.
@@ -16,12 +16,7 @@ async fn sessions_get_new_owners_while_a_broker_is_killed() {
     let owned = traffic.sessions_owned_by(&cluster, owner).await;
     let coordinator = kafka.coordinator(traffic.group()).await.unwrap();
     cluster.kill(owner).await;
-    eventually(DEADLINE, "sessions get new owners", async || {
-        !cluster
-            .log_lines_with("giving sessions new owners")
-            .is_empty()
-    })
-    .await;
+    cluster.wait_for_log("giving sessions new owners").await;
     coordinator.kill();
     for id in &owned {
         cluster.wait_until_moved(id, owner).await;

@@ -276,15 +276,13 @@ async fn stop_and_kill(cluster: &TestCluster, traffic: &Traffic, stopped: usize,
     moving.extend(traffic.sessions_owned_by(cluster, killed).await);
     cluster.network().delay(stopped, leader, HANDOVER_DELAY);
     cluster.terminate(stopped);
-    let log = |text| cluster.node(stopped).log_contains(text);
-    eventually(DEADLINE, "the node hands its sessions over", async || {
-        log("\"handing sessions over\"")
-    })
-    .await;
+    let node = cluster.node(stopped);
+    node.wait_for_log("\"handing sessions over\"").await;
     // From now on, the leader learns of no further handover until the other node is killed.
     cluster.network().hold_requests(stopped, leader);
     cluster.kill(killed).await;
-    assert!(!log("\"handed sessions over\""), "a drain is under way");
+    let is_drained = node.log_contains("\"handed sessions over\"");
+    assert!(!is_drained, "a drain is under way");
     cluster.network().heal();
     assert_eq!(cluster.wait_for_exit(stopped, DEADLINE).await, Some(0));
     cluster.entry_nodes().remove(stopped);

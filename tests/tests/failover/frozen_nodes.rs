@@ -35,12 +35,7 @@ async fn a_frozen_owner_is_replaced_and_does_not_take_its_sessions_back() {
     }
     traffic.wait_for_new_records().await;
     cluster.unfreeze(owner);
-    eventually(
-        DEADLINE,
-        "the former owner notices its replacement",
-        async || cluster.node(owner).log_contains("declared dead"),
-    )
-    .await;
+    cluster.node(owner).wait_for_log("declared dead").await;
     let end = traffic.wait_for_fencing().await;
     traffic.wait_for_polls(5).await;
     traffic.wait_for_new_records().await;
@@ -145,12 +140,7 @@ async fn a_new_owner_that_freezes_during_the_takeover_is_replaced() {
     let others: Vec<usize> = (0..5).filter(|n| ![killed, leader].contains(n)).collect();
     let frozen = *rng.choose(&others);
     cluster.kill(killed).await;
-    eventually(DEADLINE, "sessions get new owners", async || {
-        !cluster
-            .log_lines_with("giving sessions new owners")
-            .is_empty()
-    })
-    .await;
+    cluster.wait_for_log("giving sessions new owners").await;
     cluster.freeze(frozen);
     for id in traffic.ids() {
         let reason = format!("{id} is neither at the killed nor at the frozen node");

@@ -69,12 +69,7 @@ async fn freeze_while_opening(
 async fn unfreeze_new_owner(cluster: &TestCluster, kafka: &TestKafka) {
     kafka_proxy(kafka).heal().await;
     cluster.unfreeze(NEW_OWNER);
-    eventually(
-        DEADLINE,
-        "the former owner notices its replacement",
-        async || cluster.node(NEW_OWNER).log_contains("declared dead"),
-    )
-    .await;
+    cluster.node(NEW_OWNER).wait_for_log("declared dead").await;
 }
 
 // INV-59

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use sluice_tests::{ApiClient, TestCluster, TestKafka, eventually, partition_offsets, unique};
+use sluice_tests::{ApiClient, TestCluster, TestKafka, partition_offsets, unique};
 use tokio::time::Instant;
 
-use crate::failover::{DEADLINE, cluster_status};
+use crate::failover::cluster_status;
 
 /// The silence after which a node is declared dead.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -130,12 +130,7 @@ async fn freeze_the_leader(refuses_connections: bool) {
 
     cluster.network().accept_connections(leader).await;
     cluster.unfreeze(leader);
-    eventually(
-        DEADLINE,
-        "the former owner notices its replacement",
-        async || cluster.node(leader).log_contains("declared dead"),
-    )
-    .await;
+    cluster.node(leader).wait_for_log("declared dead").await;
     for id in &ids {
         let first = read_ten(&cluster.client(leader), id).await;
         assert_eq!(first, 20, "{id} through the former leader");

@@ -108,10 +108,7 @@ async fn a_request_that_comes_soon_after_the_loss_of_the_broker_waits_for_it() {
     produce(&client, &topic, false).await.expect(200);
     let broker = kafka.brokers()[0].proxy().unwrap();
     broker.refuse_connections().await;
-    eventually(DEADLINE, "the loss is noticed", async || {
-        node.log_contains("kafka cannot be reached")
-    })
-    .await;
+    node.wait_for_log("kafka cannot be reached").await;
     let comes_back = async {
         eventually(DEADLINE, "the record is in the queue", async || {
             let metrics = node.admin().call(Method::GET, "/metrics", ()).await;
@@ -144,10 +141,7 @@ async fn a_session_or_a_producer_that_is_still_connected_keeps_its_node_open() {
     // The client with which a node looks topics up, and checks whether Kafka answers.
     broker.cut_client("sluice-metadata").await;
     for node in [&reading, &writing] {
-        eventually(DEADLINE, "the loss is noticed", async || {
-            node.log_contains("kafka cannot be reached")
-        })
-        .await;
+        node.wait_for_log("kafka cannot be reached").await;
     }
     // Nothing is written or committed for much longer than the circuit breaker waits.
     let polled = reader.poll(20_000).await.expect(200);

@@ -12,7 +12,7 @@ const TESTS: &str = "sluice-tests";
 
 /// Third-party crates that only some of our crates may use.
 const RESERVED: [(&str, &[&str]); 7] = [
-    ("kacrab-protocol", &[QUEUES]),
+    ("kacrab-protocol", &[QUEUES, TESTS]),
     ("rdkafka", &[ACTORS, TESTS]),
     ("rdkafka-sys", &[ACTORS, TESTS]),
     ("actix-web", &[NODE]),

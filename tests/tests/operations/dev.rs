@@ -48,7 +48,7 @@ async fn the_dev_node_says_what_it_is_has_records_and_ends_cleanly() {
         "in memory only",
         &node.url(),
     ] {
-        eventually(DEADLINE, expected, async || node.log_contains(expected)).await;
+        node.wait_for_log(expected).await;
     }
     let client = node.client();
     for topic in ["orders", "events"] {

@@ -233,10 +233,7 @@ async fn counters_that_alerts_use_exist_from_the_start() {
 async fn whether_kafka_is_reachable_is_reported_without_any_request() {
     let away = "kafka cannot be reached";
     let node = TestNode::builder().bootstrap("127.0.0.1:1").start().await;
-    eventually(DEADLINE, "the outage is logged", async || {
-        node.log_contains(away)
-    })
-    .await;
+    node.wait_for_log(away).await;
     let log = node.log();
     let reported: Vec<&str> = log.lines().filter(|line| line.contains(away)).collect();
     assert_eq!(reported.len(), 1, "{reported:?}");

@@ -183,10 +183,7 @@ async fn accepted_records_are_written_before_sigterm_ends_the_node() {
         .collect();
     wait_until_queued(&node, 10).await;
     node.sigterm();
-    eventually(DEADLINE, "the node stops", async || {
-        node.log_contains("draining")
-    })
-    .await;
+    node.wait_for_log("draining").await;
     kafka.unfreeze().unwrap();
     for request in requests {
         // The record must be written even if the node has not waited for this connection.

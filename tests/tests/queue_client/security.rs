@@ -5,7 +5,7 @@ use std::time::Duration;
 use sluice_queues::Error;
 use sluice_tests::TestKafka;
 use sluice_tests::certificates::TestCa;
-use sluice_tests::kafka::{Resource, TestRecord};
+use sluice_tests::kafka::{AclOperation, Resource, TestRecord};
 use tokio::time::sleep;
 
 use super::{DEADLINE, QueueClient, VISIBILITY, queue, topic};
@@ -81,7 +81,7 @@ async fn kafka_sees_the_user_and_refuses_what_it_may_not_do() {
         matches!(refused, Err(Error::AccessDenied(_))),
         "{refused:?}"
     );
-    let read = &["Read", "Describe"];
+    let read = &[AclOperation::Read, AclOperation::Describe];
     kafka
         .allow("alice", read, Resource::Topic(&topic))
         .await
@@ -123,7 +123,7 @@ async fn scram_over_tls_needs_the_right_password_and_the_right_issuer() {
         .await;
     kafka.add_scram_user("carol", "carol-secret").await.unwrap();
     let admin = QueueClient::create(&kafka, 1, 1).await;
-    let read = &["Read", "Describe"];
+    let read = &[AclOperation::Read, AclOperation::Describe];
     kafka
         .allow("carol", read, Resource::Topic(admin.topic()))
         .await

@@ -77,10 +77,7 @@ async fn a_consumer_continues_when_the_node_of_its_session_is_killed() {
         );
     }
     let restarted = format!("{owner} runs again");
-    eventually(DEADLINE, "the node starts again", async || {
-        dev.log_contains(&restarted)
-    })
-    .await;
+    dev.wait_for_log(&restarted).await;
 
     dev.sigterm();
     let status = dev.wait_exit(DEADLINE).await.unwrap();

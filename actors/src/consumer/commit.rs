@@ -108,7 +108,8 @@ impl Worker {
             .committed
             .extend(done.map(|(topic_partition, offset)| (topic_partition, *offset)));
         commit.maybe_applied |= commit_result.maybe_applied;
-        let result = match (commit_result.outcome(false), self.fatal_error()) {
+        let may_retry = Instant::now() < until;
+        let result = match (commit_result.outcome(may_retry), self.fatal_error()) {
             (CommitOutcome::Committed, _) => Ok(()),
             (CommitOutcome::Fenced, _) => Err(Error::Fatal(
                 "another consumer uses the same group.instance.id".to_owned(),

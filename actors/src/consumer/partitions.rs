@@ -90,7 +90,9 @@ impl Worker {
             .has_group()
             .then(|| self.member.fetch_topic_ids(&connection, topics));
         async move {
-            // If the ids cannot be fetched, the next regular check notices a new topic.
+            // If the ids cannot be fetched, the next regular check notices a new topic. A session waits
+            // for them instead, because it knows whether its broker is librdkafka's mock cluster, which
+            // never returns them.
             if let Some(Ok(ids)) = OptionFuture::from(ids).await {
                 let changes = compare_topic_ids(&ids, &metadata.latest_partition_counts);
                 if !changes.recreated.is_empty() {

@@ -4,9 +4,6 @@
 //! other partitions. Records that no poll wants yet are buffered, up to a limit. If a partition
 //! uses more than its share of the buffer, it is not fetched until half of the share is free.
 
-use std::time::Duration;
-
-use futures::FutureExt;
 use sluice_types::Partitions;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -21,8 +18,6 @@ use crate::group_member::no_broker_error;
 const MAX_BUFFERED: (usize, u64) = (100_000, 8 * 1024 * 1024);
 /// By how much the limits may be exceeded in one step while partitions are being paused.
 const OVERRUN_STEP: (usize, u64) = (1000, 256 * 1024);
-/// How long a broker may take to answer a check.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Worker {
     /// Answers polls with the records that are there, and buffers the rest.
@@ -179,11 +174,8 @@ impl Worker {
         }
         match self.member.connection.clone() {
             Some(connection) if self.member.brokers_down => {
-                let topic = self.settings.topics[0].clone();
-                let asking = self
-                    .blocking
-                    .run(move || connection.consumer.probe(&topic, PROBE_TIMEOUT));
-                self.probe = Some(asking.map(|found| found.unwrap_or(false)).boxed());
+                let topic = self.settings.topics.first();
+                self.probe = Some(self.member.probe_broker(connection, topic));
             }
             _ => self.answer_overdue_polls(now, Ok),
         }

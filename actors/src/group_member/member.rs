@@ -23,6 +23,8 @@ use crate::{Error, SessionMetadata};
 
 /// How long Kafka may take to return topic ids.
 const TOPIC_IDS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a broker may take to answer a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The ids of topics in Kafka.
 pub(crate) type TopicIdsResult = Result<BTreeMap<TopicName, TopicId>, Error>;
@@ -157,6 +159,21 @@ impl<U> GroupMember<U> {
         topics: Vec<TopicName>,
     ) -> BoxFuture<'static, TopicIdsResult> {
         (self.fetch_topic_ids)(connection, topics)
+    }
+
+    /// Checks whether a broker answers the member's Kafka consumer. It asks for the metadata of `topic`,
+    /// and is false without one.
+    pub(crate) fn probe_broker(
+        &self,
+        connection: Arc<GroupConnection>,
+        topic: Option<&TopicName>,
+    ) -> BoxFuture<'static, bool> {
+        let topic = topic.cloned();
+        let probe = move |topic| connection.consumer.probe(&topic, PROBE_TIMEOUT);
+        let probing = self.blocking.run(move || topic.is_some_and(probe));
+        probing
+            .map(|is_reachable| is_reachable.unwrap_or(false))
+            .boxed()
     }
 
     /// Notes an error that librdkafka has reported. Returns its code if Kafka refuses the member.

@@ -17,7 +17,8 @@
 //! ```
 //!
 //! What differs between the users stays with them: what must be confirmed before partitions are
-//! assigned, when records count as received, and how many records are buffered.
+//! assigned, when records count as received, how many records are buffered, and how the Kafka
+//! consumer is replaced after a topic was created again. Each user also has its own loop for ops.
 
 mod assignment;
 mod commit_metadata;

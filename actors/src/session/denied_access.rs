@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use tokio::time::Instant;
@@ -23,8 +22,6 @@ use crate::group_member::{GroupConnection, MemberOp};
 /// If a repeated fetch is not refused within this time, access is allowed again. The broker may
 /// delay its answer by half a second, because it waits for data of other partitions.
 const MAX_DENIAL_DELAY: Duration = Duration::from_secs(1);
-/// How long a broker may take to answer a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What Kafka has refused, and how far the check has come whether it still does.
 #[derive(Clone, Copy, Debug)]
@@ -162,13 +159,8 @@ impl SessionActor {
         &self,
         connection: Arc<GroupConnection>,
     ) -> BoxFuture<'static, bool> {
-        let topic = self.open_request.spec.topics.first().cloned();
-        let probing = self.env.blocking.run(move || {
-            topic.is_some_and(|topic| connection.consumer.probe(&topic, PROBE_TIMEOUT))
-        });
-        probing
-            .map(|is_reachable| is_reachable.unwrap_or(false))
-            .boxed()
+        self.member
+            .probe_broker(connection, self.open_request.spec.topics.first())
     }
 
     fn on_access_restored(&mut self) {

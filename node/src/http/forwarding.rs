@@ -25,7 +25,6 @@ use std::time::Duration;
 use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
-use sluice_actors::Deadline;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::context::RequestContext;
@@ -34,9 +33,6 @@ use super::reply::Reply;
 use super::route::Effect;
 use crate::ownership::Owner;
 use crate::peer::{ForwardedRequest, PeerAnswer, PeerError};
-
-/// How long this node waits until its registry has a change that another node already knows.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long this node waits for the answer of a process whose node was declared dead. It may have been
 /// frozen or cut off, and run again.
@@ -102,12 +98,10 @@ impl Forwarding {
             }
             Ok(PeerAnswer::Misdirected { epoch }) => match (request.consumer_id(), epoch) {
                 (Some(id), Some(epoch)) if owner.epoch.is_none_or(|known| known < epoch) => {
-                    let end = request.times().remote_deadline;
-                    let left = end.saturating_duration_since(Instant::now());
-                    let deadline = Deadline::after(CATCH_UP_TIMEOUT.min(left));
+                    let deadline = request.times().catch_up_deadline();
                     let ownership = &request.state().ownership;
                     ownership.catch_up(&id, epoch, deadline).await;
-                    if Instant::now() >= end {
+                    if Instant::now() >= request.times().remote_deadline {
                         return Ok(Forwarded::TimedOut);
                     }
                 }

@@ -6,6 +6,7 @@ use actix_web::http::header::{HeaderMap, HeaderName};
 use sluice_actors::Deadline;
 use tokio::time::Instant;
 
+use crate::ownership::SubscribeDeadlines;
 use crate::peer::ELAPSED_MS;
 
 /// The header that lowers the time for a request, in milliseconds.
@@ -21,6 +22,9 @@ const POLL_GRACE: Duration = Duration::from_secs(5);
 /// How much longer this node waits for a part of a request than the node with that part waits for
 /// Kafka.
 const PART_RETURN_TIME: Duration = Duration::from_millis(100);
+
+/// How long this node waits until its registry has a change that another node already knows.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +57,8 @@ pub(crate) enum TimeLimit {
 /// So the error of the innermost wait arrives before the next one gives up. A request that is not a
 /// poll waits for an owner until `work_deadline`. The entry node and the owner compute the same
 /// limits, because the entry node sends the time that has passed.
+///
+/// The steps of a subscribe end another 10 % (max. 250 ms) before `work_deadline`.
 ///
 /// A request that finishes messages of a queue has one part for each node that holds some of them:
 ///
@@ -88,18 +94,17 @@ impl RequestTimes {
         };
         let total = requested.map_or(longest, |requested| requested.min(longest));
         let client_deadline = received_at + total;
-        let margin = |part: u32, most: u64| (total / part).min(Duration::from_millis(most));
-        let work_end = client_deadline - margin(20, 200);
+        let work_end = client_deadline - margin(total, 20, 200);
         let wait_end = wait.map_or(work_end, |wait| {
             // An answer needs some time, however short the limit is.
-            let margin = margin(10, 250).max(Duration::from_millis(10));
+            let margin = margin(total, 10, 250).max(Duration::from_millis(10));
             (client_deadline - margin).min(received_at + wait)
         });
         Self {
             received_at,
             wait_deadline: Deadline::at(wait_end),
             work_deadline: Deadline::at(work_end),
-            remote_deadline: client_deadline - margin(40, 100),
+            remote_deadline: client_deadline - margin(total, 40, 100),
             client_deadline,
         }
     }
@@ -108,6 +113,20 @@ impl RequestTimes {
     /// time of the whole request. It is never after `work_deadline`.
     pub(crate) fn step_deadline(&self, longest: Duration) -> Deadline {
         Deadline::after(longest).min(self.work_deadline)
+    }
+
+    /// Returns the limits for creating a session.
+    pub(crate) fn subscribe_deadlines(&self) -> SubscribeDeadlines {
+        let total = self.client_deadline - self.received_at;
+        SubscribeDeadlines {
+            steps: Deadline::at(self.work_deadline.instant() - margin(total, 10, 250)),
+            result: self.work_deadline,
+        }
+    }
+
+    /// Returns until when this node waits for its registry to catch up with that of another node.
+    pub(super) fn catch_up_deadline(&self) -> Deadline {
+        Deadline::after(CATCH_UP_TIMEOUT).min(Deadline::at(self.remote_deadline))
     }
 
     /// Returns until when this node waits for the results of the parts of a request, whose work must
@@ -121,6 +140,11 @@ impl RequestTimes {
         let requested = requested_time(headers).ok().flatten();
         Self::new(received_at, requested, TimeLimit::Default)
     }
+}
+
+/// Returns a part of a request's time: `total / divisor`, but at most `max_millis`.
+fn margin(total: Duration, divisor: u32, max_millis: u64) -> Duration {
+    (total / divisor).min(Duration::from_millis(max_millis))
 }
 
 /// Returns the time that the client allows for its request; `Err` if the header is not valid.
@@ -177,6 +201,18 @@ mod tests {
             assert!(times.wait_deadline.instant() < times.work_deadline.instant());
             assert!(times.remote_deadline < times.client_deadline);
             assert_eq!(times.client_deadline, received_at + total);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_subscribe_has_most_of_its_time_for_its_steps() {
+        for millis in [40, 250, 1_000, 30_000] {
+            let total = millis * MILLISECOND;
+            let times = RequestTimes::new(Instant::now(), Some(total), TimeLimit::Default);
+            let SubscribeDeadlines { steps, result } = times.subscribe_deadlines();
+            assert!(steps.remaining() >= total * 85 / 100, "{total:?}");
+            assert!(steps.instant() < result.instant());
+            assert!(result.instant() < times.remote_deadline);
         }
     }
 

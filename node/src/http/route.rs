@@ -36,7 +36,8 @@ pub(crate) enum Effect {
     /// did not get the answer is found by the same subscribe, or expires.
     Read,
     /// The same, and it waits for records. If this node stops meanwhile, the client polls again on
-    /// another node.
+    /// another node. Acknowledgements that it carries, and a queue that it creates, do last, but
+    /// repeating them changes nothing more.
     Poll,
     /// Something that lasts. If its answer is lost, the client is told that the request may have
     /// been applied.

@@ -58,6 +58,7 @@ pub use locate::LocalSession;
 pub use node_process::NodeProcess;
 pub use routed_request::{Owner, RoutedRequest, SessionLeft};
 pub use session_registry::ClusterSessionRegistry;
+pub use subscribe::SubscribeDeadlines;
 
 use crate::access::needed_rights;
 use crate::audit::AuditLog;
@@ -171,7 +172,7 @@ impl<H: SessionHost> Ownership<H> {
         id: ConsumerId,
         spec: SessionSpec,
         from: ResumeFrom,
-        deadline: Deadline,
+        deadlines: SubscribeDeadlines,
         request: &RoutedRequest,
     ) -> Result<SubscribeResult, Error> {
         if self.has_embedded_broker && !spec.assignment_strategy.is_cooperative() {
@@ -179,7 +180,7 @@ impl<H: SessionHost> Ownership<H> {
                 "use an assignment_strategy other than cooperative-sticky",
             )));
         }
-        subscribe::subscribe(&self.core, id, spec, from, deadline, request.clone()).await
+        subscribe::subscribe(&self.core, id, spec, from, deadlines, request.clone()).await
     }
 
     /// Finds the running session for a request. While the session is restarted, this waits.

@@ -22,8 +22,16 @@ use crate::access::SessionAccessError;
 
 /// The maximum time to wait until the group has assigned partitions.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The part of the deadline that is reserved for sending the answer.
-const ANSWER_MARGIN: Duration = Duration::from_millis(250);
+
+/// The time limits of a subscribe.
+#[derive(Clone, Copy, Debug)]
+pub struct SubscribeDeadlines {
+    /// Until when the subscribe waits for Kafka, the registry or the group.
+    pub steps: Deadline,
+    /// Until when the caller gets a result. It is a little later, so that the result is that of the
+    /// last step.
+    pub result: Deadline,
+}
 
 /// Creates a session, or finds the one with this id and specification.
 ///
@@ -34,7 +42,7 @@ pub(super) async fn subscribe<H: SessionHost>(
     id: ConsumerId,
     spec: SessionSpec,
     from: ResumeFrom,
-    deadline: Deadline,
+    deadlines: SubscribeDeadlines,
     request: RoutedRequest,
 ) -> Result<SubscribeResult, Error> {
     if core.is_stopping() {
@@ -50,11 +58,11 @@ pub(super) async fn subscribe<H: SessionHost>(
         from,
         client,
         request,
-        deadline: Deadline::after(deadline.remaining().saturating_sub(ANSWER_MARGIN)),
+        deadline: deadlines.steps,
     };
     let pending = core.begin_subscribe(&call.id, &call.spec);
     let work = core.spawn(span, call.run(pending));
-    match tokio::time::timeout_at(deadline.instant(), work).await {
+    match tokio::time::timeout_at(deadlines.result.instant(), work).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) => Err(Error::Session(sluice_actors::Error::Internal(
             "the subscribe panicked".to_owned(),

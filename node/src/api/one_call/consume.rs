@@ -134,7 +134,8 @@ impl RoutedInput for ConsumeOnce {
             // it, and its position must not change.
             let (id, spec, from) = (self.id.clone(), self.spec.clone(), ResumeFrom::Position);
             let ownership = &request.state().ownership;
-            let subscribing = ownership.subscribe(id, spec, from, work_deadline, request.routed());
+            let deadlines = request.times().subscribe_deadlines();
+            let subscribing = ownership.subscribe(id, spec, from, deadlines, request.routed());
             let subscribed = subscribing.await;
             let wait_window = self.wait_window.get();
             let join_time = started_at.elapsed();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use sluice_types::TopicName;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 use super::{default_group, schema};
 use crate::http::context::RequestContext;
@@ -57,7 +57,8 @@ pub(in crate::api) async fn health(
     _: NoParameters,
 ) -> Result<Reply, Problem> {
     let state = request.state();
-    let checking = timeout(KAFKA_TIMEOUT, state.sessions.was_kafka_reachable());
+    let deadline = request.times().step_deadline(KAFKA_TIMEOUT);
+    let checking = timeout_at(deadline.instant(), state.sessions.was_kafka_reachable());
     let is_connected = checking.await == Ok(true);
     let now = state.clock.now().rfc3339();
     let answer = Reply::json(&json!({

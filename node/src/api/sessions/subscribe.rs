@@ -93,14 +93,14 @@ impl RoutedInput for Subscribe {
     /// accepted it.
     async fn find_target(&self, request: &mut RequestContext) -> Result<SubscribeResult, Error> {
         let (id, spec, from) = (&self.id, &self.spec, &self.resume_from);
-        let deadline = request.times().work_deadline;
+        let deadlines = request.times().subscribe_deadlines();
         let ownership = &request.state().ownership;
         ownership
             .subscribe(
                 id.clone(),
                 spec.clone(),
                 from.clone(),
-                deadline,
+                deadlines,
                 request.routed(),
             )
             .await

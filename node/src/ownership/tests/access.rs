@@ -64,7 +64,7 @@ impl NodeFixture {
             id,
             spec,
             ResumeFrom::Committed,
-            default_deadline(),
+            subscribe_until(default_deadline()),
             &request,
         );
         subscribing.await

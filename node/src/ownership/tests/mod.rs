@@ -145,6 +145,14 @@ fn deadline_in(millis: u64) -> Deadline {
     Deadline::after(Duration::from_millis(millis))
 }
 
+/// Returns the limits of a subscribe that must have a result at `deadline`.
+fn subscribe_until(deadline: Deadline) -> SubscribeDeadlines {
+    SubscribeDeadlines {
+        steps: Deadline::at(deadline.instant() - Duration::from_millis(250)),
+        result: deadline,
+    }
+}
+
 /// Waits until a condition is true, in paused time.
 #[track_caller]
 fn wait_until(what: &'static str, mut condition: impl FnMut() -> bool) -> impl Future<Output = ()> {
@@ -165,7 +173,13 @@ impl NodeFixture {
         deadline: Deadline,
     ) -> Result<SubscribeResult, Error> {
         self.ownership
-            .subscribe(id(), spec, ResumeFrom::Committed, deadline, &FROM_CLIENT)
+            .subscribe(
+                id(),
+                spec,
+                ResumeFrom::Committed,
+                subscribe_until(deadline),
+                &FROM_CLIENT,
+            )
             .await
     }
 
@@ -184,7 +198,7 @@ impl NodeFixture {
                     id(),
                     spec,
                     ResumeFrom::Committed,
-                    default_deadline(),
+                    subscribe_until(default_deadline()),
                     &FROM_CLIENT,
                 )
                 .await

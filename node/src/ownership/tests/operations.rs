@@ -28,7 +28,7 @@ async fn without_a_quorum_nothing_changes_and_nothing_is_denied() {
             ConsumerId::random(),
             spec(&["orders"]),
             ResumeFrom::Committed,
-            default_deadline(),
+            subscribe_until(default_deadline()),
             &FROM_CLIENT,
         )
         .await;
@@ -108,7 +108,7 @@ async fn the_list_comes_in_pages() {
                 id,
                 spec(&["orders"]),
                 ResumeFrom::Committed,
-                default_deadline(),
+                subscribe_until(default_deadline()),
                 &FROM_CLIENT,
             )
             .await
@@ -190,7 +190,7 @@ async fn the_embedded_broker_refuses_other_strategies() {
             ConsumerId::random(),
             range,
             ResumeFrom::Committed,
-            default_deadline(),
+            subscribe_until(default_deadline()),
             &FROM_CLIENT,
         )
         .await;

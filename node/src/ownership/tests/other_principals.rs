@@ -20,7 +20,13 @@ async fn subscribe_as(
     }
     let from = ResumeFrom::Committed;
     ownership
-        .subscribe(id(), spec, from, default_deadline(), &request)
+        .subscribe(
+            id(),
+            spec,
+            from,
+            subscribe_until(default_deadline()),
+            &request,
+        )
         .await
 }
 
@@ -106,7 +112,8 @@ async fn a_shared_session_with_the_name_of_a_principal_exists_only_for_this_prin
         };
         let (from, deadline) = (ResumeFrom::Committed, default_deadline());
         let ownership = &node.ownership;
-        let subscribing = ownership.subscribe(id.clone(), spec, from, deadline, owner);
+        let subscribing =
+            ownership.subscribe(id.clone(), spec, from, subscribe_until(deadline), owner);
         subscribing.await.unwrap();
         let described = ownership.describe(&id, default_deadline(), other).await;
         assert_eq!(described.unwrap_err(), Error::ConsumerNotFound);

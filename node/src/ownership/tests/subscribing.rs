@@ -25,7 +25,7 @@ async fn a_subscribe_without_an_id_gets_one() {
                 ConsumerId::random(),
                 spec(&["orders"]),
                 ResumeFrom::Committed,
-                default_deadline(),
+                subscribe_until(default_deadline()),
                 &FROM_CLIENT,
             )
             .await;

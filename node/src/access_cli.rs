@@ -367,7 +367,7 @@ deny = ["payments.cards"]
     }
 
     #[test]
-    fn a_day_that_is_none_or_has_passed_is_refused() {
+    fn an_invalid_or_past_date_is_refused() {
         let key = ApiKey::generate().unwrap();
         let third_day = Timestamp::from_millis(2 * 24 * 60 * 60 * 1000);
         for (day, is_right) in [("1970-01-03", true), ("1970-01-02", false), ("soon", false)] {

@@ -1,4 +1,4 @@
-//! Defines messages.
+//! Defines the messages that a queue delivers from Kafka.
 
 use bytes::Bytes;
 use sluice_types::{Offset, Partition, TopicName};

@@ -1,4 +1,4 @@
-//! Defines the types that openraft is used with.
+//! Defines the type parameters of openraft.
 
 use std::io::Cursor;
 

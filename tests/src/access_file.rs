@@ -1,4 +1,4 @@
-//! An access file for nodes under test, with an API key for each principal.
+//! Creates an access file for nodes under test, with an API key for each principal.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! An HTTP client for Sluice's API.
+//! Sends the requests of tests to Sluice's HTTP API.
 
 use std::ops::Index;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A cluster of `sluice` nodes for tests, with methods to kill, freeze, drain and restart nodes.
+//! Runs a cluster of `sluice` nodes that tests can kill, freeze, drain and restart.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -188,7 +188,7 @@ impl TestCluster {
     }
 
     /// Sends SIGTERM to a node, as an orchestrator does. Clients continue to send requests to the
-    /// node; a refused connection then is no error.
+    /// node; a refused connection is then not an error.
     pub fn terminate(&self, number: usize) {
         self.begin_disruption(number, true);
         self.nodes[number].sigterm();

@@ -1,4 +1,4 @@
-//! A builder that starts a cluster of nodes for a test.
+//! Configures and starts a cluster of nodes for a test.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The nodes to which the clients of a test send their requests.
+//! Tracks the nodes to which the clients of a test send their requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

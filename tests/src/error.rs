@@ -1,4 +1,4 @@
-//! The errors of the test harness.
+//! Defines the errors of the test harness.
 
 use std::fmt;
 use std::io;

@@ -1,10 +1,15 @@
-//! The test harness of Sluice. It runs real Apache Kafka brokers and real node processes, and can
-//! break the network between them.
+//! This test harness runs real Apache Kafka brokers and real node processes, and can break the
+//! network between them.
 //!
-//! Nothing is mocked. [`TestKafka`] is a broker in its own JVM, [`TestNode`] is a `sluice` process,
+//! It mocks nothing. [`TestKafka`] is a broker in its own JVM, [`TestNode`] is a `sluice` process,
 //! and [`TestSchemaRegistry`] is an Apicurio Registry. [`fault_proxy::FaultProxy`] simulates
 //! network faults, and [`ApiClient`] sends HTTP requests like any other client. Tests use
 //! [`eventually`] to wait for a condition.
+//!
+//! To write a test, begin with [`TestTopic::create`], which uses the Kafka and the node that all tests
+//! share. There are examples in `tests/tests/consume.rs`. A test that breaks something starts its own
+//! [`TestCluster`], or its own broker with [`TestKafka::start`]. [`Traffic`] checks that no record is
+//! lost meanwhile. Add a new file as a module to `tests/tests/main.rs`.
 //!
 //! | variable | effect |
 //! |---|---|
@@ -14,8 +19,8 @@
 //! | `SLUICE_FAULT_MINUTES` | how many minutes the tests with random faults last |
 //! | `JAVA_HOME` | the Java that runs Kafka and the schema registry |
 //!
-//! Logs and data of these processes are in `target/test-runs`. They are kept if a test fails. The
-//! log of a shared Kafka is always kept for some hours.
+//! Logs and data of these processes are in `target/test-runs`. They are removed after the test,
+//! unless it fails. Those of a shared Kafka stay. A later run removes what is older than six hours.
 //!
 //! Every process that the harness starts ends with the test process, even if the test process is
 //! killed.

@@ -1,4 +1,4 @@
-//! A group member that is a plain librdkafka consumer instead of a Sluice session.
+//! Joins a consumer group with a plain librdkafka consumer instead of a Sluice session.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The network between the nodes of a test cluster. Each link of it can be broken separately.
+//! Connects the nodes of a test cluster. Each link between them can be broken separately.
 //!
 //! A *link* leads from one node to another and carries the connections that the first node opens.
 //! So each pair of nodes has two links. The addresses that nodes know of each other belong to the

@@ -1,4 +1,4 @@
-//! A builder that configures and starts a node process for a test.
+//! Configures and starts a node process for a test.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! A child process that ends when the test process ends.
+//! Runs a child process that ends when the test process ends.
 //!
 //! Destructors do not run for statics, and not when the test process is killed. So a watchdog ends
 //! the child: a shell starts the watchdog and then becomes the child itself. The watchdog reads a

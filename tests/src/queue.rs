@@ -1,4 +1,4 @@
-//! A queue under test, used through the HTTP API as its workers do.
+//! Uses a queue through the HTTP API, as its workers do.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! An HTTP client that can send incomplete requests and close a connection before the answer.
+//! Sends incomplete HTTP requests, and can close a connection before the answer.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A client that reads a session as the API docs recommend, and keeps a list of the records.
+//! Reads a session as the API docs recommend, and keeps a list of the records.
 
 use std::collections::{BTreeMap, BTreeSet};
 

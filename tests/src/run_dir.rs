@@ -1,4 +1,4 @@
-//! A folder for the files of one process: settings, data and log.
+//! Creates a folder for the files of one process: settings, data and log.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

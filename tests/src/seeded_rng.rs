@@ -1,4 +1,4 @@
-//! A random number generator with a seed, so that a random test can be repeated.
+//! Generates random numbers from a seed, so that a random test can be repeated.
 
 use std::{env, thread};
 

@@ -1,4 +1,4 @@
-//! A session under test, with its state as the API and Kafka report it.
+//! Reads the state of a session under test from the API and from Kafka.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

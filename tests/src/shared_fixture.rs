@@ -1,4 +1,4 @@
-//! A value that several tests use, such as a node or a broker.
+//! Creates a value once for all tests that use it, such as a node or a broker.
 
 use tokio::sync::OnceCell;
 

@@ -1,4 +1,4 @@
-//! An OIDC issuer for tests. It publishes its keys over HTTP, and signs tokens. A client can also
+//! Runs an OIDC issuer that publishes its keys over HTTP, and signs tokens. A client can also
 //! request its tokens with a secret.
 
 use std::io;
@@ -72,7 +72,7 @@ impl TestTokenIssuer {
         let served = Arc::clone(&state);
         tokio::spawn(async move {
             while let Ok((connection, _)) = listener.accept().await {
-                // A node that gives up is no error of the issuer.
+                // A node that gives up is not an error of the issuer.
                 let _ = answer(connection, address, &served).await;
             }
         });

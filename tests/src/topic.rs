@@ -1,4 +1,4 @@
-//! A topic for one test, and sessions that read it.
+//! Creates a topic for one test, and sessions that read it.
 
 use serde_json::{Value, json};
 

@@ -237,7 +237,7 @@ async fn a_poll_at_the_end_of_aborted_records_waits_for_the_next() {
 }
 
 #[tokio::test]
-async fn a_long_answer_is_compressed_for_who_asks() {
+async fn a_long_answer_is_compressed_on_request() {
     let topic = TestTopic::create(1).await;
     let value = "all work and no play ".repeat(500);
     topic.produce([TestRecord::value(value.as_str())]).await;

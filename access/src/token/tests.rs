@@ -161,7 +161,7 @@ fn only_signatures_by_a_key_of_the_issuer_count() {
     assert_eq!(refused(changed), ErrorKind::InvalidSignature);
     assert_eq!(refused(format!("{message}.")), ErrorKind::InvalidSignature);
 
-    // The key decides about the algorithm. Its public part is no secret for HMAC.
+    // The key decides about the algorithm. Its public part is not a secret for HMAC.
     let header = json!({"alg": "HS256", "kid": "one"});
     let message = format!("{}.{}", encode(&header), encode(&claims()));
     let public = hmac::Key::new(hmac::HMAC_SHA256, signer.key.public_key().as_ref());

@@ -1,4 +1,4 @@
-//! A Kafka producer: sends records, and reports their outcomes.
+//! A Kafka producer sends records, and reports their outcomes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

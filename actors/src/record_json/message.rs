@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_text_and_what_is_no_text_is_marked_base64() {
+    fn invalid_json_is_text_and_invalid_text_is_marked_base64() {
         let got = encoded(Some(b""), Some(b"{oops \"x\""), 0);
         assert_eq!(
             (&got["key"], &got["value"]),

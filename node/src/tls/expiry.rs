@@ -13,7 +13,7 @@ const VERSION: u8 = 0xa0;
 /// One DER element: its tag, its content, and the bytes after it.
 type Element<'a> = (u8, &'a [u8], &'a [u8]);
 
-/// Returns the time at which a certificate (DER) expires, or `None` if this is no certificate.
+/// Returns the time at which a certificate (DER) expires, or `None` if this is not a certificate.
 pub(super) fn expiry(certificate: &[u8]) -> Option<Timestamp> {
     let (_, certificate, _) = element(certificate)?;
     let (_, mut fields, _) = element(certificate)?;

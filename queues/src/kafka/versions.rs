@@ -127,7 +127,7 @@ mod tests {
         // Kafka 2.3 answers the unknown version of the request in the oldest format.
         let refused = connect_to_broker(&[0, 35, 0, 0, 0, 0]).await;
         assert_eq!(refused.err(), Some(Error::NoShareGroups));
-        // A damaged answer is no reason to stop either.
+        // A damaged answer is not a reason to stop either.
         let refused = connect_to_broker(&[0, 0, 255]).await;
         assert!(matches!(refused.err(), Some(Error::ConnectionLost { .. })));
     }

@@ -1,4 +1,4 @@
-//! What all measurements share: the Kafka, its topics and the duration.
+//! Holds what all measurements share: the Kafka, its topics and the duration.
 
 use std::time::Duration;
 

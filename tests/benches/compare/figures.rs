@@ -1,4 +1,4 @@
-//! The figures that several workloads or sides have.
+//! Defines the figures that several workloads or sides report.
 
 use sluice_tests::TestNode;
 use sluice_tests::bench::{Figure, ProduceResult, ReadRun, RecordDelays, percentile};

@@ -1,4 +1,4 @@
-//! The work that is measured.
+//! Defines the workloads that the benchmark measures.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The workers that use a queue over HTTP.
+//! Runs workers that use a queue over HTTP.
 
 use std::time::Duration;
 

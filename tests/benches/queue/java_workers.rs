@@ -1,4 +1,4 @@
-//! The workers that use Kafka's own share consumers in a Java process.
+//! Runs workers that use Kafka's own share consumers in a Java process.
 
 use sluice_tests::kafka::JavaProgram;
 use sluice_tests::{Error, TestKafka, unique};

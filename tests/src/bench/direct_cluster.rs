@@ -1,4 +1,4 @@
-//! A cluster for benchmarks, without proxies between the nodes.
+//! Starts a cluster for benchmarks, without proxies between the nodes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! An HTTP connection that needs very little memory and CPU time.
+//! Sends requests on one HTTP connection, with very little memory and CPU time.
 
 use std::io::Write;
 use std::ops::Range;

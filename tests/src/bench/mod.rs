@@ -1,4 +1,4 @@
-//! Shared code of the benchmarks in `tests/benches`.
+//! The benchmarks in `tests/benches` share this code.
 //!
 //! Each benchmark compares Sluice with a plain librdkafka client, or with another version of Sluice,
 //! on the same broker in the same run. The two sides run in alternating rounds, so other load on the

@@ -1,4 +1,4 @@
-//! A plain librdkafka consumer, which Sluice is compared with.
+//! Runs a plain librdkafka consumer, which Sluice is compared with.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! An HTTP client of one session that uses very little CPU time.
+//! Polls one session over HTTP, with very little CPU time.
 //!
 //! On a small machine, the client and the measured processes share the CPU. So this client keeps
 //! one connection and does not parse the answers: it only counts the records and reads the cursor

@@ -1,4 +1,4 @@
-//! A minimal HTTP relay, to measure the cost of any hop between a client and a node.
+//! Runs a minimal HTTP relay, to measure the cost of any hop between a client and a node.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! The history of a test: the events that clients have seen.
+//! Records the events that the clients of a test have seen.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

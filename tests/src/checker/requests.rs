@@ -87,12 +87,12 @@ pub(crate) fn check_requests(
 
 fn check_request(request: &ObservedRequest, answers: &AllowedAnswers) -> Option<ViolationKind> {
     let description = format!("{} of node {}", request.operation, request.node);
-    let mut disruptions = answers.disruptions.iter().filter(|trouble| {
-        let overlaps = trouble.from <= request.ended && trouble.to >= request.began;
-        trouble.node == request.node && overlaps
+    let mut disruptions = answers.disruptions.iter().filter(|disruption| {
+        let overlaps = disruption.from <= request.ended && disruption.to >= request.began;
+        disruption.node == request.node && overlaps
     });
     let is_unsent = matches!(request.outcome, RequestOutcome::NotConnected(_));
-    let is_disrupted = disruptions.any(|trouble| is_unsent || !trouble.connect_errors_only);
+    let is_disrupted = disruptions.any(|disruption| is_unsent || !disruption.connect_errors_only);
     let took = request.ended.saturating_sub(request.began);
     // A node that was frozen until after the deadline can only answer with a timeout.
     let was_too_late = is_disrupted && took > request.deadline;
@@ -170,9 +170,9 @@ mod tests {
     fn check_with_disruptions(
         took: u64,
         outcome: RequestOutcome,
-        troubles: &[(usize, u64, u64)],
+        disruptions: &[(usize, u64, u64)],
     ) -> Vec<ViolationKind> {
-        let trouble = |(node, from, to): &(usize, u64, u64)| Disruption {
+        let disruption = |(node, from, to): &(usize, u64, u64)| Disruption {
             node: *node,
             from: Duration::from_secs(*from),
             to: Duration::from_secs(*to),
@@ -180,7 +180,7 @@ mod tests {
         };
         let answers = AllowedAnswers {
             problems: vec![(503, "owner_unavailable")],
-            disruptions: troubles.iter().map(trouble).collect(),
+            disruptions: disruptions.iter().map(disruption).collect(),
             tolerance: Duration::from_secs(1),
         };
         check_outcome(took, outcome, &answers)

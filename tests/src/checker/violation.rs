@@ -1,4 +1,4 @@
-//! The violations that the checker can find.
+//! Lists the violations that the checker can find.
 
 use std::fmt;
 use std::time::Duration;

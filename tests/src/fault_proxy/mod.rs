@@ -1,4 +1,4 @@
-//! A TCP proxy that simulates network faults between any two processes.
+//! A TCP proxy simulates network faults between any two processes.
 //!
 //! | fault | what client and server see |
 //! |---|---|

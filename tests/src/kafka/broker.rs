@@ -1,4 +1,4 @@
-//! A Kafka broker in its own JVM process. It keeps its ports and its data when it restarts.
+//! Runs a Kafka broker in its own JVM process. It keeps its ports and its data when it restarts.
 
 use std::fs;
 use std::io::Write;

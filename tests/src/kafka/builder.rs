@@ -1,4 +1,4 @@
-//! A builder that configures and starts Kafka for a test.
+//! Configures and starts Kafka for a test.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A Kafka cluster for tests, with methods to disrupt its brokers.
+//! Runs a Kafka cluster whose brokers tests can disrupt.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The faults after which workers may lose the messages that they hold.
+//! Records the faults after which workers may lose the messages that they hold.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The history of a queue: what its workers have received and done.
+//! Records what the workers of a queue have received and done.
 
 use std::collections::BTreeMap;
 use std::fmt;

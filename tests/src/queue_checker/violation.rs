@@ -1,4 +1,4 @@
-//! The violations that the checker of queues can find.
+//! Lists the violations that the checker of queues can find.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A worker of a queue that sometimes fails.
+//! Runs a queue worker that sometimes fails.
 
 use std::mem;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The errors and repeated records that a test allows its clients to see.
+//! Lists the errors and repeated records that a test allows its clients to see.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A builder that configures and starts traffic.
+//! Configures and starts the producers and consumers of a test.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A client of one session that follows the rules of the API docs.
+//! Reads one session by the rules of the API docs.
 
 use std::time::Duration;
 

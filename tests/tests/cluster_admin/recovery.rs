@@ -163,7 +163,7 @@ async fn check_sessions_continue(
 }
 
 #[tokio::test]
-async fn what_is_no_volume_stays_as_it_is() {
+async fn a_folder_that_is_not_a_volume_is_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("missing");
     for (path, why) in [(folder.path(), "is empty"), (&missing, "cannot be read")] {

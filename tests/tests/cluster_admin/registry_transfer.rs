@@ -217,7 +217,7 @@ async fn positions_that_a_stopped_node_has_left_are_carried_over_exactly() {
 }
 
 #[tokio::test]
-async fn what_is_no_export_and_what_is_no_volume_are_refused_and_stay_as_they_are() {
+async fn invalid_exports_and_volumes_are_refused_and_unchanged() {
     let folder = tempfile::tempdir().unwrap();
     let (empty, missing) = (folder.path().join("empty"), folder.path().join("missing"));
     fs::create_dir(&empty).unwrap();

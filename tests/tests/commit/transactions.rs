@@ -1,5 +1,5 @@
 //! Tests commits after transactions. A transaction ends with a marker, which has an offset but
-//! is no record. Aborted records have offsets too.
+//! is not a record. Aborted records have offsets too.
 
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;

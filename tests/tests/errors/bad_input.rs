@@ -202,7 +202,7 @@ async fn all_errors_of_the_other_requests_are_reported_at_once() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_no_object_and_a_query_where_there_is_none_are_faults() {
+async fn a_non_object_body_and_an_unexpected_query_are_refused() {
     let client = client().await;
     for body in ["[]", "7", "\"text\"", "null", "true"] {
         let refused = post(&client, "/api/consumers/nobody/consume", body).await;

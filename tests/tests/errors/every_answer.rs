@@ -255,7 +255,7 @@ async fn a_timeout_header_lowers_the_deadline_of_a_poll_and_never_raises_it() {
 }
 
 #[tokio::test]
-async fn a_timeout_header_that_is_no_time_is_a_fault() {
+async fn an_invalid_timeout_header_is_refused() {
     let client = client().await;
     for odd in ["0", "-1", "1.5", "1e3", "soon", ""] {
         for (method, path) in [

@@ -44,8 +44,7 @@ async fn the_usual_limit_on_descriptors_is_raised() {
 // INV-135
 /// The hard limit is low too, as it may be in a container.
 #[tokio::test]
-async fn a_node_with_few_descriptors_says_what_it_takes_on_and_goes_on_when_strangers_use_them_up()
-{
+async fn a_node_reports_its_limits_and_survives_running_out_of_descriptors() {
     let (kafka, topic) = (TestKafka::shared().await, topic(10).await);
     let builder = TestNode::builder().kafka(kafka);
     let builder = builder.env("SLUICE_CLUSTER__DATA_DIR", "registry");

@@ -1,4 +1,4 @@
-//! A test with many workers that also fail, while brokers and nodes do.
+//! Tests many workers of a queue while workers, brokers and nodes fail.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, RwLock};

@@ -1,4 +1,4 @@
-//! A mock registry with one session, and nodes that can run this session.
+//! Creates a mock registry with one session, and nodes that can run this session.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! This state has the member's position in each of its partitions. It is pure code: it reads no
+//! Tracks a group member's position in each of its partitions. It is pure code: it reads no
 //! clock and does no I/O.
 //!
 //! Three offsets matter in a partition. The records before `position` were delivered completely.

@@ -118,9 +118,9 @@ fn the_model_reaches_the_cases_that_it_is_about() {
     ];
     let mut actions: Vec<ModelAction> =
         begin.chain([ModelAction::Pass(20)]).chain(assign).collect();
-    for trouble in [crash, freeze, cut] {
+    for fault in [crash, freeze, cut] {
         actions.push(ModelAction::Pass(100));
-        actions.extend(trouble);
+        actions.extend(fault);
     }
     for action in actions {
         model.perform(&action);

@@ -83,7 +83,7 @@ fn a_dead_node_is_granted_no_lease_and_told_so() {
 }
 
 #[test]
-fn a_leader_does_not_doubt_its_own_life() {
+fn a_leader_does_not_declare_itself_dead() {
     let mut cluster = FailoverCluster::new();
     cluster.crash(&node("l"));
     cluster.run_for(ms(20_000), |plan| panic!("{plan:?}"));

@@ -3,7 +3,7 @@
 mod any_order;
 mod format;
 mod handover;
-mod life;
+mod lifecycle;
 mod moves;
 mod nodes;
 mod opening;

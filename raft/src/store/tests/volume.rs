@@ -3,7 +3,7 @@
 use crate::store::{Volume, VolumeError};
 
 #[tokio::test]
-async fn a_directory_in_use_is_refused_until_it_is_let_go() {
+async fn a_directory_in_use_is_refused_until_it_is_released() {
     let dir = tempfile::tempdir().unwrap();
     let first = Volume::open(dir.path()).unwrap();
     let refused = Volume::open(dir.path()).unwrap_err();

@@ -1,4 +1,4 @@
-//! The faults of one of three nodes while the others run.
+//! Disrupts one of three nodes while the others run.
 
 use std::time::Duration;
 

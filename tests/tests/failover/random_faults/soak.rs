@@ -1,4 +1,4 @@
-//! A long test with many sessions, on nodes with the usual limit on file descriptors.
+//! Tests many sessions for a long time, on nodes with the usual limit on file descriptors.
 //!
 //! One node after another is killed, drained or stopped, and each one comes back.
 

@@ -69,9 +69,12 @@ impl TestKafka {
         let started = SHARED
             .get_or_try_init(async || match env::var("SLUICE_TEST_KAFKA") {
                 Ok(bootstrap) if !bootstrap.is_empty() => Self::connect(&bootstrap).await,
-                // Nobody kills this broker, and it must not count as dead when the machine is busy.
                 _ => {
-                    let builder = Self::builder().property("broker.session.timeout.ms", 60_000);
+                    let builder = Self::builder()
+                        // Nobody kills this broker, and it must not count as dead on a busy machine.
+                        .property("broker.session.timeout.ms", 60_000)
+                        // Kafka's default, because the benchmarks use this broker.
+                        .property("num.network.threads", 3);
                     builder.try_start().await
                 }
             })

@@ -110,6 +110,10 @@ pub(crate) fn server_properties(
     set("min.insync.replicas", in_sync.to_string());
     // The default of 128 MiB does not fit into the heap of a small broker.
     set("log.cleaner.dedupe.buffer.size", "8388608".into());
+    // Each network thread has hundreds of metrics, and nothing reads them over JMX. Both cost time at
+    // the start.
+    set("num.network.threads", "1".into());
+    set("metric.reporters", String::new());
     set("auto.create.topics.enable", "false".into());
     // Tests write records with old timestamps.
     set("log.retention.ms", "-1".into());

@@ -13,7 +13,7 @@
       <artifactId>kafka_2.13</artifactId>
       <version>4.4.0</version>
     </dependency>
-    <!-- AclCommand only; what it needs is in Kafka's own jars already. -->
+    <!-- ConfigCommand and FeatureCommand; what it needs is in Kafka's own jars already. -->
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka-tools</artifactId>

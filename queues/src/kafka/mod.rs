@@ -20,6 +20,7 @@ mod error;
 mod group;
 mod group_admin;
 mod login;
+mod lz4_frame;
 mod metadata;
 mod record_batch;
 mod records;

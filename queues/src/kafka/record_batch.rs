@@ -3,10 +3,11 @@
 //! A batch can have thousands of records of which one is wanted, because a broker sends whole batches.
 
 use bytes::{Buf, Bytes, BytesMut};
-use kacrab_protocol::compression::{Compression, gzip, lz4, snappy, zstd};
+use kacrab_protocol::compression::{Compression, gzip, snappy, zstd};
 use kacrab_protocol::crc::crc32c;
 use kacrab_protocol::record::Record;
 
+use super::lz4_frame;
 use super::records::RecordContent;
 
 /// The length of the base offset and of the batch's length, which does not include them.
@@ -107,7 +108,7 @@ fn decompress(codec: Compression, bytes: Bytes) -> Option<Bytes> {
         Compression::None => return Some(bytes),
         Compression::Gzip => gzip::decompress_bounded(&bytes, MAX_DECOMPRESSED_BYTES),
         Compression::Snappy => snappy::decompress_bounded(&bytes, MAX_DECOMPRESSED_BYTES),
-        Compression::Lz4 => lz4::decompress_bounded(&bytes, MAX_DECOMPRESSED_BYTES),
+        Compression::Lz4 => return lz4_frame::decompress(&bytes, MAX_DECOMPRESSED_BYTES),
         Compression::Zstd => zstd::decompress_bounded(&bytes, MAX_DECOMPRESSED_BYTES),
         _ => return None,
     };

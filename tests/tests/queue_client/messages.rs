@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rdkafka::producer::{FutureProducer, FutureRecord};
 use sluice_queues::{Action, Outcome};
 use sluice_tests::TestKafka;
 use sluice_tests::kafka::TestRecord;
@@ -56,6 +57,25 @@ async fn messages_come_until_they_are_acknowledged() {
         client.try_receive(10, SECOND, VISIBILITY).await,
         Ok(Vec::new())
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compressed_messages_are_read_with_every_codec() {
+    let kafka = TestKafka::shared().await;
+    let client = QueueClient::create(kafka, 1, 0).await;
+    // Each message is larger than the 64 KiB of an LZ4 block.
+    let codecs = ["gzip", "lz4", "snappy", "zstd"];
+    let written = codecs.map(|codec| codec.repeat(50_000));
+    for (codec, value) in codecs.iter().zip(&written) {
+        let mut config = kafka.client_config();
+        let producer: FutureProducer = config.set("compression.type", *codec).create().unwrap();
+        let record = FutureRecord::<str, str>::to(client.topic()).payload(value);
+        let sent = producer.send(record, DEADLINE).await;
+        sent.map_err(|(error, _)| error).unwrap();
+    }
+    let messages = client.receive_all(codecs.len()).await;
+    // `assert_eq!` would print a megabyte.
+    assert!(values(&messages) == written, "the values have changed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

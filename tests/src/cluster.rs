@@ -13,6 +13,7 @@ use crate::cluster_builder::{REGISTRY_DIR, TestClusterBuilder, node_name};
 use crate::load::Reservation;
 use crate::node_process::json_lines;
 use crate::ports::ReservedPort;
+use crate::wait::wait_until_logged;
 use crate::{ApiClient, EntryNodes, TestNetwork, TestNode, eventually};
 
 /// The longest time to wait for a node. A start takes far less, even on a busy machine.
@@ -320,13 +321,8 @@ impl TestCluster {
     /// # Panics
     /// If this takes longer than a minute.
     pub async fn wait_for_log(&self, text: &str) {
-        let is_logged = async || self.nodes.iter().any(|node| node.log_contains(text));
-        eventually(
-            Duration::from_secs(60),
-            &format!("a node logs {text}"),
-            is_logged,
-        )
-        .await;
+        let is_logged = || self.nodes.iter().any(|node| node.log_contains(text));
+        wait_until_logged(&format!("a node logs {text}"), is_logged).await;
     }
 
     fn lock_disruptions(&self) -> MutexGuard<'_, Vec<Disruption>> {

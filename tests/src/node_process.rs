@@ -263,8 +263,7 @@ impl TestNode {
     /// If this takes longer than a minute.
     pub async fn wait_for_log(&self, text: &str) {
         let reason = format!("the log {} has {text}", self.log_file().display());
-        let is_logged = async || self.log_contains(text);
-        crate::eventually(Duration::from_secs(60), &reason, is_logged).await;
+        wait::wait_until_logged(&reason, || self.log_contains(text)).await;
     }
 
     /// Returns the lines of the log that are JSON.

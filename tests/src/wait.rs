@@ -8,8 +8,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The time between two checks of a condition.
-const INTERVAL: Duration = Duration::from_millis(20);
+/// The limits of the pause between two checks of a condition. Between them, it is a tenth of the time
+/// that has passed: most checks are requests, and long waits would keep nodes and brokers busy.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a test waits for a line in a log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of one check: the condition is met and has a value, or it is not met yet.
 pub trait ConditionResult {
@@ -101,15 +106,35 @@ where
 
 /// Repeats the check until the condition is met. At the deadline, returns the result of the last
 /// check.
-pub(crate) async fn retry_until<C, O>(
+pub(crate) async fn retry_until<C, O>(deadline: Duration, condition: C) -> Result<O::Value, String>
+where
+    C: AsyncFnMut() -> O,
+    O: ConditionResult,
+{
+    retry_with_pauses(deadline, MAX_PAUSE, condition).await
+}
+
+/// Waits until `is_logged` is true. The pauses stay short, because tests cause faults at the moment of
+/// a log line.
+///
+/// # Panics
+/// With `reason`, if this takes longer than a minute.
+pub(crate) async fn wait_until_logged(reason: &str, is_logged: impl Fn() -> bool) {
+    let logged = retry_with_pauses(LOG_TIMEOUT, MIN_PAUSE, async || is_logged()).await;
+    assert!(logged.is_ok(), "{reason}: not within {LOG_TIMEOUT:?}");
+}
+
+async fn retry_with_pauses<C, O>(
     deadline: Duration,
+    max_pause: Duration,
     mut condition: C,
 ) -> Result<O::Value, String>
 where
     C: AsyncFnMut() -> O,
     O: ConditionResult,
 {
-    let end = Instant::now() + deadline;
+    let began = Instant::now();
+    let end = began + deadline;
     let mut seen = "none, the first check did not end".to_owned();
     loop {
         match timeout_at(end, condition()).await {
@@ -119,10 +144,11 @@ where
             },
             Err(_) => return Err(format!("{seen} (and a later check did not end)")),
         }
-        if Instant::now() + INTERVAL >= end {
+        let pause = (began.elapsed() / 10).clamp(MIN_PAUSE, max_pause);
+        if Instant::now() + pause >= end {
             return Err(seen);
         }
-        sleep(INTERVAL).await;
+        sleep(pause).await;
     }
 }
 

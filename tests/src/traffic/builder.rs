@@ -35,7 +35,7 @@ impl<'a> TrafficBuilder<'a> {
             partitions: 4,
             with_cursor: 2,
             without: 2,
-            write_interval: Duration::from_millis(100),
+            write_interval: Duration::from_millis(200),
             poll_timeout: None,
             shared_topic: None,
             options: json!({}),
@@ -55,7 +55,7 @@ impl<'a> TrafficBuilder<'a> {
         self
     }
 
-    /// Sets the interval at which a record is written to each partition. The default is 100 ms.
+    /// Sets the interval at which a record is written to each partition. The default is 200 ms.
     pub fn write_interval(mut self, interval: Duration) -> Self {
         self.write_interval = interval;
         self

@@ -11,7 +11,9 @@ use clap::{Args, Parser, Subcommand};
 use crate::access_cli::{self, AccessCommand, KeyCommand};
 use crate::app::{App, Options};
 use crate::config::{Config, ConfigErrors, Env, Flags};
-use crate::exit_status::{EXIT_INTERNAL, EXIT_INTERRUPTED, EXIT_TOO_OLD, EXIT_USAGE, EXIT_VOLUME};
+use crate::exit_status::{
+    EXIT_INTERNAL, EXIT_INTERRUPTED, EXIT_SUCCESS, EXIT_TOO_OLD, EXIT_USAGE, EXIT_VOLUME,
+};
 use crate::fatal_error::FatalError;
 use crate::terminal::print_stdout;
 use crate::{dev, recover, registry, signals, status, telemetry};
@@ -95,7 +97,7 @@ pub fn run(args: std::env::ArgsOs, env: &Env) -> ExitCode {
             return ExitCode::from(if parse_error.use_stderr() {
                 EXIT_USAGE
             } else {
-                0
+                EXIT_SUCCESS
             });
         }
     };
@@ -122,7 +124,7 @@ pub fn run(args: std::env::ArgsOs, env: &Env) -> ExitCode {
                         }),
                         ..Options::default()
                     };
-                    run_with_logging(env, self::serve(config, options))
+                    run_node_and_exit(env, self::serve(config, options))
                 }
                 Err(code) => code,
             }
@@ -169,7 +171,7 @@ fn dev(args: &dev::Args, env: &Env) -> ExitCode {
     };
     let config = load_config(None, env, &args.flags(&broker, env));
     match config.and_then(check_access_file) {
-        Ok(config) => run_with_logging(env, dev::run(args, config, broker)),
+        Ok(config) => run_node_and_exit(env, dev::run(args, config, broker)),
         Err(code) => code,
     }
 }
@@ -183,10 +185,10 @@ fn dev_node(args: &dev::NodeArgs, env: &Env) -> ExitCode {
                 shares_addresses: true,
                 ..Options::default()
             };
-            run_with_logging(env, async {
+            run_node_and_exit(env, async {
                 tokio::select! {
-                    code = serve(config, options) => code,
-                    () = dev::wait_for_parent_exit() => ExitCode::SUCCESS,
+                    status = serve(config, options) => status,
+                    () = dev::wait_for_parent_exit() => EXIT_SUCCESS,
                 }
             })
         }
@@ -231,38 +233,35 @@ fn report_config_errors(errors: &ConfigErrors) -> ExitCode {
     ExitCode::from(EXIT_USAGE)
 }
 
-fn run_with_logging(env: &Env, work: impl Future<Output = ExitCode>) -> ExitCode {
+/// Runs a node, and ends the process with the status that `work` returns. Kafka clients may still run
+/// then, above all after a fatal error. The cleanup of a normal exit could crash them, and the status
+/// would be lost.
+fn run_node_and_exit(env: &Env, work: impl Future<Output = u8>) -> ! {
     telemetry::init(env);
-    let code = run_on_runtime(work);
+    let status = run_on_runtime(work);
     telemetry::flush();
-    // Its Kafka clients may still run.
-    for status in [0, EXIT_INTERRUPTED] {
-        if code == ExitCode::from(status) {
-            sluice_actors::exit_without_cleanup(status);
-        }
-    }
-    code
+    sluice_actors::exit_without_cleanup(status)
 }
 
-fn run_on_runtime(work: impl Future<Output = ExitCode>) -> ExitCode {
+fn run_on_runtime<Status: From<u8>>(work: impl Future<Output = Status>) -> Status {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
     match runtime {
         Ok(runtime) => {
-            let code = runtime.block_on(work);
+            let status = runtime.block_on(work);
             // Does not wait for threads that hang in librdkafka.
             runtime.shutdown_background();
-            code
+            status
         }
         Err(error) => {
             telemetry::write_plain_text(&format!("the async runtime cannot start: {error}"));
-            ExitCode::from(EXIT_INTERNAL)
+            EXIT_INTERNAL.into()
         }
     }
 }
 
-async fn serve(config: Config, options: Options) -> ExitCode {
+async fn serve(config: Config, options: Options) -> u8 {
     let name = config.cluster.name.clone();
     tracing::info!(
         node = name.as_str(),
@@ -273,7 +272,7 @@ async fn serve(config: Config, options: Options) -> ExitCode {
         Ok(stop_signals) => stop_signals,
         Err(error) => {
             tracing::error!(%error, "cannot listen for signals");
-            return ExitCode::from(EXIT_INTERNAL);
+            return EXIT_INTERNAL;
         }
     };
     let running = match App::start(config, options).await {
@@ -287,11 +286,11 @@ async fn serve(config: Config, options: Options) -> ExitCode {
             let hint = (signal == "SIGINT").then_some("press Ctrl-C again to end the node at once");
             tracing::info!(signal, hint, "stopping");
             tokio::select! {
-                () = running.shutdown() => return ExitCode::SUCCESS,
+                () = running.shutdown() => return EXIT_SUCCESS,
                 failed = &mut failing => failed,
                 () = stop_signals.wait_for_second_interrupt() => {
                     audit.close().await;
-                    return ExitCode::from(EXIT_INTERRUPTED);
+                    return EXIT_INTERRUPTED;
                 }
             }
         }
@@ -303,10 +302,10 @@ async fn serve(config: Config, options: Options) -> ExitCode {
 
 /// Logs the error and returns the exit status. The node does not hand its sessions over, because it
 /// can no longer apply changes of the registry.
-fn report_fatal_error(failed: &FatalError) -> ExitCode {
+fn report_fatal_error(failed: &FatalError) -> u8 {
     tracing::error!(error = %failed, "the node must stop because of an error");
-    ExitCode::from(match failed {
+    match failed {
         FatalError::Volume(_) => EXIT_VOLUME,
         FatalError::TooOld => EXIT_TOO_OLD,
-    })
+    }
 }

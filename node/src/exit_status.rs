@@ -1,5 +1,8 @@
 //! Defines the exit statuses of the program. Most are those of sysexits.
 
+/// The command has done its work, or the node has stopped on request.
+pub(crate) const EXIT_SUCCESS: u8 = 0;
+
 /// The cluster has no leader or has a dead node, or the node that answers is not ready or does not
 /// reach Kafka.
 pub(crate) const EXIT_UNHEALTHY: u8 = 1;

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::process::ExitCode;
 
 use sluice_raft::VolumeError;
 
@@ -65,13 +64,13 @@ pub enum StartError {
 
 impl StartError {
     /// Logs the error, and returns the exit status of the process.
-    pub(crate) fn report(&self) -> ExitCode {
+    pub(crate) fn report(&self) -> u8 {
         let cause = std::error::Error::source(self).map(ToString::to_string);
         tracing::error!(error = %self, cause, "the node cannot start");
-        ExitCode::from(match self.is_volume_error() {
+        match self.is_volume_error() {
             true => EXIT_VOLUME,
             false => EXIT_INTERNAL,
-        })
+        }
     }
 
     /// Returns whether the volume needs attention. A volume that another process uses is not

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use futures::future::select_all;
@@ -23,7 +23,7 @@ use super::welcome::{ListedNode, Welcome};
 use super::{HTTP_BIND_VARIABLE, KAFKA_VARIABLE, print};
 use crate::app::{ADMIN_BIND, HTTP_BIND, ReservedAddress, StartError};
 use crate::config::Config;
-use crate::exit_status::EXIT_INTERNAL;
+use crate::exit_status::{EXIT_INTERNAL, EXIT_SUCCESS};
 use crate::signals::StopSignals;
 use crate::telemetry;
 
@@ -79,26 +79,26 @@ enum DevClusterError {
     },
 }
 
-/// Runs the nodes until a signal stops this process.
+/// Runs the nodes until a signal stops this process, and returns the exit status.
 pub(super) async fn run(
     count: u16,
     config: &Config,
     broker: &EmbeddedBroker,
     stop_signals: &mut StopSignals,
-) -> ExitCode {
+) -> u8 {
     let run = async {
         let cluster = DevCluster::new(count, config, broker)?;
         cluster.run(broker).await
     };
     tokio::select! {
         // The nodes are killed: nothing of them must be kept.
-        _ = stop_signals.next() => ExitCode::SUCCESS,
+        _ = stop_signals.next() => EXIT_SUCCESS,
         result = run => {
             let Err(error) = result;
             let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
             let cause = cause.unwrap_or_default();
             telemetry::write_plain_text(&format!("the nodes cannot run: {error}{cause}"));
-            ExitCode::from(EXIT_INTERNAL)
+            EXIT_INTERNAL
         }
     }
 }

@@ -10,14 +10,12 @@ mod cluster;
 mod topic;
 mod welcome;
 
-use std::process::ExitCode;
-
 use sluice_actors::EmbeddedBroker;
 use tokio::io::AsyncReadExt;
 
 use crate::app::{App, Options};
 use crate::config::{Config, ConfigError, ConfigErrors, Env, Flags};
-use crate::exit_status::{EXIT_INTERNAL, EXIT_INTERRUPTED};
+use crate::exit_status::{EXIT_INTERNAL, EXIT_INTERRUPTED, EXIT_SUCCESS};
 use crate::signals;
 use crate::terminal::print_stdout;
 use topic::DevTopic;
@@ -139,7 +137,8 @@ impl NodeArgs {
 }
 
 /// Runs the nodes until a signal stops this process. Prints to the terminal how to use them.
-pub async fn run(args: &Args, mut config: Config, broker: EmbeddedBroker) -> ExitCode {
+/// Returns the exit status.
+pub async fn run(args: &Args, mut config: Config, broker: EmbeddedBroker) -> u8 {
     tracing::warn!(
         broker = broker.bootstrap_servers(),
         "the embedded broker is not kafka and keeps its records in memory only"
@@ -148,10 +147,10 @@ pub async fn run(args: &Args, mut config: Config, broker: EmbeddedBroker) -> Exi
         Ok(stop_signals) => stop_signals,
         Err(error) => {
             tracing::error!(%error, "cannot listen for signals");
-            return ExitCode::from(EXIT_INTERNAL);
+            return EXIT_INTERNAL;
         }
     };
-    let code = if args.nodes == 1 {
+    let status = if args.nodes == 1 {
         adapt_to_broker(&mut config);
         run_node(config, &broker, &mut stop_signals).await
     } else {
@@ -162,15 +161,15 @@ pub async fn run(args: &Args, mut config: Config, broker: EmbeddedBroker) -> Exi
     if let Err(error) = ended {
         tracing::error!(%error, "the embedded broker did not stop cleanly");
     }
-    code
+    status
 }
 
-/// Runs a node in this process.
+/// Runs a node in this process, and returns the exit status.
 async fn run_node(
     config: Config,
     broker: &EmbeddedBroker,
     stop_signals: &mut signals::StopSignals,
-) -> ExitCode {
+) -> u8 {
     let options = Options {
         has_embedded_broker: true,
         ..Options::default()
@@ -189,8 +188,8 @@ async fn run_node(
     });
     stop_signals.next().await;
     tokio::select! {
-        () = running.shutdown() => ExitCode::SUCCESS,
-        () = stop_signals.wait_for_second_interrupt() => ExitCode::from(EXIT_INTERRUPTED),
+        () = running.shutdown() => EXIT_SUCCESS,
+        () = stop_signals.wait_for_second_interrupt() => EXIT_INTERRUPTED,
     }
 }
 

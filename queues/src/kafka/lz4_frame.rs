@@ -34,6 +34,8 @@ pub(super) fn decompress(mut frame: &[u8], max_bytes: usize) -> Option<Bytes> {
     loop {
         let header = frame.try_get_u32_le().ok()?;
         if header == 0 {
+            // Messages share this buffer, so its unused part would stay allocated with them.
+            output.shrink_to_fit();
             return Some(output.into());
         }
         let block = frame.split_off(..(header & !IS_UNCOMPRESSED) as usize)?;
@@ -82,6 +84,13 @@ mod tests {
             let read = decompress(&frame, content.len());
             assert!(read.is_some_and(|read| read == content), "{size:?}");
         }
+    }
+
+    #[test]
+    fn the_result_has_no_unused_capacity() {
+        let frame = compress(&[7; 100], FrameInfo::new());
+        let read = decompress(&frame, 100).unwrap();
+        assert_eq!(read.try_into_mut().unwrap().capacity(), 100);
     }
 
     #[test]

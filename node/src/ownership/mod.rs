@@ -16,6 +16,7 @@
 
 mod backoff;
 mod core;
+mod creation;
 mod deletion;
 mod error;
 mod handover;

@@ -300,7 +300,8 @@ async fn a_request_without_the_cluster_secret_is_refused_on_the_internal_port() 
         let refused = stranger.call(Method::POST, path, json!({})).await;
         assert_eq!(refused.status(), Some(401), "{path}");
     }
-    let log = cluster.nodes[0].log();
-    let reported = log.matches("refused a request on the internal port");
-    assert_eq!(reported.count(), 1, "this is logged once");
+    let refusal = "refused a request on the internal port";
+    cluster.nodes[0].wait_for_log(refusal).await;
+    let reported = cluster.nodes[0].log().matches(refusal).count();
+    assert_eq!(reported, 1, "this is logged once");
 }

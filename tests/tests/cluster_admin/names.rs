@@ -39,6 +39,14 @@ fn registration_count(node: &TestNode) -> usize {
     lines.filter(|line| line["message"] == "registered").count()
 }
 
+async fn wait_for_registrations(node: &TestNode, expected: usize) {
+    eventually(DEADLINE, "the registrations are logged", async || {
+        let count = registration_count(node);
+        (count == expected).then_some(()).ok_or(count)
+    })
+    .await;
+}
+
 // INV-138
 #[tokio::test]
 async fn a_second_process_cannot_take_the_name_of_a_running_node() {
@@ -49,13 +57,13 @@ async fn a_second_process_cannot_take_the_name_of_a_running_node() {
     assert_eq!(reported["node"], node_name(1));
     assert_eq!(reported["address"], cluster.network().address(1));
     cluster.wait_until_ready(1).await;
-    assert_eq!(registration_count(cluster.node(1)), 1);
+    wait_for_registrations(cluster.node(1), 1).await;
 
     // The running node keeps its name after a short absence.
     cluster.restart(1).await;
     cluster.wait_until_ready(1).await;
     wait_until_name_taken(&newcomer.client()).await;
-    assert_eq!(registration_count(cluster.node(1)), 2);
+    wait_for_registrations(cluster.node(1), 2).await;
 
     cluster.kill(1).await;
     eventually(DEADLINE, "the node is removed", async || {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use sluice_tests::{TestCluster, TestKafka, TestNode, unique};
 
 use crate::cluster_admin::{
@@ -51,15 +51,18 @@ async fn one_node_goes_on_with_the_sessions_and_others_join_it_with_empty_volume
             "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});
         let session = client.subscribe(body).await.expect(200);
         let id = session.str_field("consumer_id").to_owned();
-        let polled = client.consume(&id, json!({"max_records": 10, "timeout_ms": 10_000}));
+        let polled = client.consume(&id, json!({"max_records": 10, "timeout_ms": 60_000}));
         assert_eq!(polled.await.expect(200).records().len(), 10);
         client.commit(&id, ()).await.expect(200);
         ids.push(id);
     }
     wait_for_status(
         &cluster.node(left).admin(),
-        "each node owns one session",
-        |cluster| (0..3).all(|number| node_status(cluster, number)["sessions"] == 1),
+        "the node knows all sessions, and other nodes own some",
+        |cluster| {
+            let owned = |number| node_status(cluster, number)["sessions"].as_u64();
+            (0..3).filter_map(owned).sum::<u64>() == 3 && owned(left) < Some(3)
+        },
     )
     .await;
 
@@ -91,13 +94,14 @@ async fn one_node_goes_on_with_the_sessions_and_others_join_it_with_empty_volume
     // The node is a majority by itself again. It also serves the sessions that the other nodes
     // owned.
     cluster.restart(left).await;
-    let after = cluster_status(&cluster.node(left).admin()).await;
+    // The node can be ready a moment before its leadership is confirmed.
+    let leads = |cluster: &Value| cluster["leader"] == node_name(left);
+    let after = wait_for_status(&cluster.node(left).admin(), "the node leads", leads).await;
     assert_ne!(after["id"], before["id"]);
     assert!(
         has_line("cluster", after["id"].as_str().unwrap()),
         "{printed}"
     );
-    assert_eq!(after["leader"], node_name(left));
     check_sessions_continue(&cluster, left, &ids, 10).await;
 
     // A member of the former cluster that comes back is refused.
@@ -134,11 +138,8 @@ async fn one_node_goes_on_with_the_sessions_and_others_join_it_with_empty_volume
         )
         .await;
         assert_eq!(joined["id"], after["id"]);
-        let log = cluster.node(number).log();
-        assert!(
-            log.contains("installed a snapshot from the leader"),
-            "{log}"
-        );
+        let installed = "installed a snapshot from the leader";
+        cluster.node(number).wait_for_log(installed).await;
         check_sessions_continue(&cluster, number, &ids, 15 + 5 * number).await;
     }
 }

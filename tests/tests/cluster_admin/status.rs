@@ -131,6 +131,7 @@ async fn a_node_that_was_stopped_in_order_has_left_and_is_no_problem() {
             assert!(metrics.contains(&expected), "{expected} in {metrics}");
         }
     }
+    cluster.wait_for_log("a node has left").await;
     assert_eq!(cluster.log_lines_with("a node has left").len(), 1);
     let declared = cluster.log_lines_with("declaring a node dead");
     assert!(declared.is_empty(), "{declared:?}");

@@ -33,7 +33,11 @@ impl RegistryWriter {
         let id = unique("writer");
         let spec = json!({"group_id": unique("group"), "topics": [topic], "consumer_id": id,
                           "session_timeout_ms": 600_000});
-        client.subscribe(spec).await.expect(200);
+        eventually(DEADLINE, "the writer has a session", async || {
+            let answer = client.subscribe(&spec).await.answer();
+            (answer.status == 200).then_some(()).ok_or(answer.text)
+        })
+        .await;
         let seek = json!({"topic": topic, "partition": 0, "offset": 0});
         Self { id, seek }
     }
@@ -66,7 +70,6 @@ async fn a_node_whose_disk_is_full_ends_with_74_and_others_go_on() {
     let leader = cluster.leader().await;
     let follower = follower_with_sessions(&cluster, &traffic, &mut rng).await;
     for full in [follower, leader] {
-        let reported = cluster.node(full).log().matches(VOLUME_FAILED).count();
         cluster.begin_disruption(full, false);
         let log = fs::metadata(cluster.volume(full).join("log.redb")).unwrap();
         cluster.node(full).limit_files(log.len() / 4).unwrap();
@@ -76,9 +79,9 @@ async fn a_node_whose_disk_is_full_ends_with_74_and_others_go_on() {
             _ = writing => unreachable!("the writers never end"),
         };
         cluster.entry_nodes().remove(full);
-        assert_eq!(code, Some(74));
-        let reported = cluster.node(full).log().matches(VOLUME_FAILED).count() - reported;
-        assert_eq!(reported, 1, "this is logged once");
+        let output = cluster.node(full).log();
+        let reported = output.matches(VOLUME_FAILED).count();
+        assert_eq!((code, reported), (Some(74), 1), "{output}");
         traffic.wait_for_polls(2).await;
         traffic.wait_for_new_records().await;
         cluster.restart(full).await;

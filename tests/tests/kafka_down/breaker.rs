@@ -91,6 +91,7 @@ async fn after_some_time_without_a_broker_requests_are_refused_at_once_until_one
     fill_after_restart(&kafka, &topic, 8).await;
     reader.read_to(30).await;
     reader.check_complete(30);
+    node.wait_for_log("are served again").await;
     let log = node.log();
     for change in ["are refused until one does", "are served again"] {
         assert_eq!(log.matches(change).count(), 1, "{change}");

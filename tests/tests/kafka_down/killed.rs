@@ -295,6 +295,7 @@ async fn without_kafka_many_requests_at_once_all_fail_fast() {
         begun.elapsed()
     );
     // The same message must not be logged six hundred times.
+    node.wait_for_log("request not served").await;
     let refused = node.log().matches("request not served").count();
-    assert!((1..300).contains(&refused), "{refused}");
+    assert!(refused < 300, "{refused}");
 }

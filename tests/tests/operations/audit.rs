@@ -109,8 +109,9 @@ async fn every_request_is_recorded_once_on_the_node_that_got_it() {
         let all = logs.concat();
         let read = sum(&all, "consume", &topic, "requests");
         let written = sum(&all, "produce", &topic, "records");
-        let is_last = |line: &Value| line["action"] == "delete";
-        let is_complete = read == 3 && written == 3 && all.iter().any(is_last);
+        let has_line = |id| all.iter().any(|line| line["request_id"] == id);
+        let mut ids = expected.iter().map(|(_, answer, ..)| request_id(answer));
+        let is_complete = read == 3 && written == 3 && ids.all(has_line);
         is_complete.then_some(logs).ok_or((read, written))
     })
     .await;

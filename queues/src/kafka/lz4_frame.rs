@@ -15,8 +15,9 @@ const HAS_CONTENT_SIZE: u8 = 0x08;
 
 /// The bit in the length of a block that is stored without compression.
 const IS_UNCOMPRESSED: u32 = 1 << 31;
-/// One byte of a block stands for at most this many.
-const MAX_RATIO: usize = 255;
+/// A block does not say how large its content is. The buffer for it has these multiples of its length,
+/// one after the other, until the content fits. LZ4 cannot compress more than 255 times.
+const RATIOS: [usize; 3] = [8, 48, 255];
 
 /// Returns `None` if the frame is damaged, or has more than `max_bytes`. Its checksums are skipped,
 /// because the checksum of the batch covers the whole frame.
@@ -41,11 +42,7 @@ pub(super) fn decompress(mut frame: &[u8], max_bytes: usize) -> Option<Bytes> {
         let block = frame.split_off(..(header & !IS_UNCOMPRESSED) as usize)?;
         let _checksum = frame.split_off(..length_if(HAS_BLOCK_CHECKSUMS, 4))?;
         if header & IS_UNCOMPRESSED == 0 {
-            let start = output.len();
-            let room = block.len().saturating_mul(MAX_RATIO).min(max_block_bytes);
-            output.resize(start + room, 0);
-            let written = decompress_into(block, &mut output[start..]).ok()?;
-            output.truncate(start + written);
+            append_block(block, max_block_bytes, &mut output)?;
         } else {
             output.extend_from_slice(block);
         }
@@ -53,6 +50,17 @@ pub(super) fn decompress(mut frame: &[u8], max_bytes: usize) -> Option<Bytes> {
             return None;
         }
     }
+}
+
+fn append_block(block: &[u8], max_block_bytes: usize, output: &mut Vec<u8>) -> Option<()> {
+    let start = output.len();
+    let written = RATIOS.into_iter().find_map(|ratio| {
+        let room = block.len().saturating_mul(ratio).min(max_block_bytes);
+        output.resize(start + room, 0);
+        decompress_into(block, &mut output[start..]).ok()
+    })?;
+    output.truncate(start + written);
+    Some(())
 }
 
 #[cfg(test)]

@@ -20,8 +20,6 @@
 //! nothing that was not delivered, a repeated commit or seek changes nothing more, and a subscribe
 //! has its id from the first attempt on.
 
-use std::time::Duration;
-
 use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
@@ -30,13 +28,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::context::RequestContext;
 use super::error::{Applied, Code, Problem};
 use super::reply::Reply;
+use super::request_times::DEAD_NODE_TIMEOUT;
 use super::route::Effect;
 use crate::ownership::Owner;
 use crate::peer::{ForwardedRequest, PeerAnswer, PeerError};
-
-/// How long this node waits for the answer of a process whose node was declared dead. It may have been
-/// frozen or cut off, and run again.
-const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tracks the results of the attempts to forward one request.
 #[derive(Default)]
@@ -256,6 +251,8 @@ async fn has_quorum(request: &RequestContext) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use std::net::TcpListener;
 
     use actix_web::http::header::HeaderValue;

@@ -26,6 +26,26 @@ const PART_RETURN_TIME: Duration = Duration::from_millis(100);
 /// How long this node waits until its registry has a change that another node already knows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long this node waits for the answer of a process whose node was declared dead. It may have been
+/// frozen or cut off, and run again.
+pub(super) const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a subscribe waits until the group has assigned partitions.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A step that has its own limit, so that it does not use up the time of the whole request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RequestStep {
+    /// `GET /health` asks whether Kafka answers.
+    CheckKafka,
+    /// `POST /consume` got no message, and asks whether Kafka still has the topic.
+    CheckTopic,
+    /// The description of a queue asks Kafka how much is in the queue.
+    ReadQueueDepth,
+    /// A receive first finishes the messages in `ack`.
+    AckBeforeReceive,
+}
+
 /// How long a request can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeLimit {
@@ -109,9 +129,13 @@ impl RequestTimes {
         }
     }
 
-    /// Returns the end of a step that begins now and may take `longest`, so that it does not use up the
-    /// time of the whole request. It is never after `work_deadline`.
-    pub(crate) fn step_deadline(&self, longest: Duration) -> Deadline {
+    /// Returns the end of a step that begins now. It is never after `work_deadline`.
+    pub(crate) fn step_deadline(&self, step: RequestStep) -> Deadline {
+        let longest = Duration::from_secs(match step {
+            RequestStep::CheckKafka => 1,
+            RequestStep::CheckTopic => 2,
+            RequestStep::ReadQueueDepth | RequestStep::AckBeforeReceive => 5,
+        });
         Deadline::after(longest).min(self.work_deadline)
     }
 
@@ -121,6 +145,7 @@ impl RequestTimes {
         SubscribeDeadlines {
             steps: Deadline::at(self.work_deadline.instant() - margin(total, 10, 250)),
             result: self.work_deadline,
+            assignment: ASSIGNMENT_TIMEOUT,
         }
     }
 
@@ -209,7 +234,7 @@ mod tests {
         for millis in [40, 250, 1_000, 30_000] {
             let total = millis * MILLISECOND;
             let times = RequestTimes::new(Instant::now(), Some(total), TimeLimit::Default);
-            let SubscribeDeadlines { steps, result } = times.subscribe_deadlines();
+            let SubscribeDeadlines { steps, result, .. } = times.subscribe_deadlines();
             assert!(steps.remaining() >= total * 85 / 100, "{total:?}");
             assert!(steps.instant() < result.instant());
             assert!(result.instant() < times.remote_deadline);

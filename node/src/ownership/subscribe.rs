@@ -19,9 +19,6 @@ use super::locate::{LocalSession, locate, wait_for_move};
 use super::{Error, RoutedRequest, SubscribeResult};
 use crate::access::SessionAccessError;
 
-/// The maximum time to wait until the group has assigned partitions.
-const READY_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// The time limits of a subscribe.
 #[derive(Clone, Copy, Debug)]
 pub struct SubscribeDeadlines {
@@ -30,6 +27,8 @@ pub struct SubscribeDeadlines {
     /// Until when the caller gets a result. It is a little later, so that the result is that of the
     /// last step.
     pub result: Deadline,
+    /// How long the subscribe waits at most until the group has assigned partitions.
+    pub assignment: Duration,
 }
 
 /// Creates a session, or finds the one with this id and specification.
@@ -58,6 +57,7 @@ pub(super) async fn subscribe<H: SessionHost>(
         client,
         request,
         deadline: deadlines.steps,
+        assignment_timeout: deadlines.assignment,
     };
     let pending = core.begin_subscribe(&call.id, &call.spec);
     let work = core.spawn(span, call.run(pending));
@@ -89,6 +89,7 @@ pub(super) struct SubscribeCall<H: SessionHost> {
     /// Closed when the client no longer waits for the answer.
     client: oneshot::Sender<()>,
     pub(super) deadline: Deadline,
+    assignment_timeout: Duration,
     pub(super) request: RoutedRequest,
 }
 
@@ -303,7 +304,7 @@ impl<H: SessionHost> SubscribeCall<H> {
     }
 
     fn ready_deadline(&self) -> Deadline {
-        self.deadline.min(Deadline::after(READY_TIMEOUT))
+        self.deadline.min(Deadline::after(self.assignment_timeout))
     }
 }
 

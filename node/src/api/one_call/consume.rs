@@ -28,14 +28,12 @@ use crate::http::error::{
 };
 use crate::http::handler_error::HandlerError;
 use crate::http::reply::Reply;
-use crate::http::request_times::TimeLimit;
+use crate::http::request_times::{RequestStep, TimeLimit};
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 use crate::ownership::{Error, LocalSession};
 
 /// A call that has messages is answered when no further message has come for this long.
 const IDLE_GAP: Duration = Duration::from_millis(100);
-/// How long Kafka can take to say whether it still has a topic from which no message came.
-const TOPIC_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most bytes of keys, values and headers in an answer.
 const MAX_ANSWER_BYTES: NonZeroU64 = NonZeroU64::new(16 * 1024 * 1024).expect("not zero");
 
@@ -249,7 +247,7 @@ fn parse_ack(params: &ConsumeOnceRequest, id: &ConsumerId) -> Result<Option<Expl
 /// Returns whether Kafka no longer has the topic; `false` if Kafka does not answer. The session
 /// continues, and would read a new topic with the same name.
 async fn is_topic_deleted(request: &RequestContext, topic: &TopicName) -> bool {
-    let check_deadline = request.times().step_deadline(TOPIC_CHECK_TIMEOUT);
+    let check_deadline = request.times().step_deadline(RequestStep::CheckTopic);
     let topics = std::slice::from_ref(topic);
     let identity = request.caller().kafka_identity();
     let sessions = &request.state().sessions;

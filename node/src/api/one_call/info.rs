@@ -1,7 +1,5 @@
 //! Handles `GET /`, `GET /health` and `GET /topics`.
 
-use std::time::Duration;
-
 use serde_json::json;
 use sluice_types::TopicName;
 use tokio::time::timeout_at;
@@ -11,9 +9,8 @@ use crate::http::context::RequestContext;
 use crate::http::dispatch::NoParameters;
 use crate::http::error::Problem;
 use crate::http::reply::Reply;
+use crate::http::request_times::RequestStep;
 
-/// How long `GET /health` waits for Kafka.
-const KAFKA_TIMEOUT: Duration = Duration::from_secs(1);
 /// The names of Kafka's internal topics begin with this.
 const INTERNAL_PREFIX: &str = "__";
 
@@ -57,7 +54,7 @@ pub(in crate::api) async fn health(
     _: NoParameters,
 ) -> Result<Reply, Problem> {
     let state = request.state();
-    let deadline = request.times().step_deadline(KAFKA_TIMEOUT);
+    let deadline = request.times().step_deadline(RequestStep::CheckKafka);
     let checking = timeout_at(deadline.instant(), state.sessions.was_kafka_reachable());
     let is_connected = checking.await == Ok(true);
     let now = state.clock.now().rfc3339();

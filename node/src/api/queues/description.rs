@@ -1,7 +1,6 @@
 //! Describes queues.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde_json::json;
 use sluice_queues::ShareMemberStatus;
@@ -12,6 +11,7 @@ use crate::http::ask_nodes::ask_living_nodes;
 use crate::http::context::RequestContext;
 use crate::http::error::{Code, Problem};
 use crate::http::reply::Reply;
+use crate::http::request_times::RequestStep;
 use crate::http::state::AppState;
 use crate::queues::parse_queue_name;
 
@@ -24,9 +24,6 @@ pub(in crate::api) const DESCRIBE_ERRORS: &[&[Code]] = &[&[
 
 /// The path below which a node tells other nodes what a queue does on it. The name of the queue follows.
 pub(in crate::api) const QUEUE_USE_PATH: &str = "/queue-use";
-
-/// How long Kafka can take to say how much is in the queue.
-const DEPTH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Describes the queue: its configuration, how much is in it, and what clients do with it.
 #[utoipa::path(
@@ -62,7 +59,7 @@ pub(super) async fn describe_queue(
     let state = request.state();
     let (nodes, path) = (state.queues.nodes(), format!("{QUEUE_USE_PATH}/{name}"));
     let own = state.queues.local_status(name);
-    let deadline = request.times().step_deadline(DEPTH_TIMEOUT);
+    let deadline = request.times().step_deadline(RequestStep::ReadQueueDepth);
     let (depth, answers) = futures::join!(
         state.queues.depth(name, spec, deadline),
         ask_living_nodes(state, &nodes, &path, own)

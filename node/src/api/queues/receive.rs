@@ -16,7 +16,7 @@ use crate::http::context::RequestContext;
 use crate::http::dispatch::Input;
 use crate::http::error::{Code, Problem, schema_registry_not_configured};
 use crate::http::reply::{AckOnDelivery, JSON, Reply};
-use crate::http::request_times::TimeLimit;
+use crate::http::request_times::{RequestStep, TimeLimit};
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 use crate::queues::ReceivedMessages;
 
@@ -35,9 +35,6 @@ pub(in crate::api) const RECEIVE_ERRORS: &[&[Code]] = &[
 
 /// How much longer a request can take if it creates the queue.
 const CREATION_TIME: Duration = Duration::from_secs(10);
-
-/// How long the messages in `ack` can delay the answer.
-const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many bytes of an answer are written before other requests of this thread have their turn.
 const BYTES_PER_TURN: usize = 256 * 1024;
@@ -112,7 +109,7 @@ pub(in crate::api) async fn receive(
 
 async fn acknowledge(request: &RequestContext, input: &ReceiveInput) -> Option<Vec<Outcome>> {
     let receipts = input.parameters.ack.as_ref()?;
-    let deadline = request.times().step_deadline(ACK_TIMEOUT);
+    let deadline = request.times().step_deadline(RequestStep::AckBeforeReceive);
     let queue = &input.queue.name;
     let finishing = finish_at_nodes(request, queue, receipts, Action::Acknowledge, deadline);
     Some(finishing.await.results)

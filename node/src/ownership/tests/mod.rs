@@ -150,6 +150,7 @@ fn subscribe_until(deadline: Deadline) -> SubscribeDeadlines {
     SubscribeDeadlines {
         steps: Deadline::at(deadline.instant() - Duration::from_millis(250)),
         result: deadline,
+        assignment: Duration::from_secs(10),
     }
 }
 

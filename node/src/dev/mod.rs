@@ -187,9 +187,13 @@ async fn run_node(
         access_file: access_file.as_deref(),
     });
     stop_signals.next().await;
+    let audit = running.audit.clone();
     tokio::select! {
         () = running.shutdown() => EXIT_SUCCESS,
-        () = stop_signals.wait_for_second_interrupt() => EXIT_INTERRUPTED,
+        () = stop_signals.wait_for_second_interrupt() => {
+            audit.close().await;
+            EXIT_INTERRUPTED
+        }
     }
 }
 

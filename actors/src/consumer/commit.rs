@@ -10,7 +10,7 @@ use super::ops::{CallerOp, OpOutcome, QueuedOp};
 use super::request::ConsumerReply;
 use super::worker::{CloseResult, Worker};
 use crate::Error;
-use crate::group_member::{CommitKind, CommitOutcome, CommitResult, after_lost_answer};
+use crate::group_member::{CommitAttempts, CommitKind, CommitOutcome, CommitResult};
 
 /// How long one attempt may take. A rebalance waits for it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,8 +29,7 @@ pub(super) struct CallerCommit {
     trigger: CommitTrigger,
     /// What earlier attempts have committed.
     committed: Offsets,
-    /// Whether Kafka's answer to an earlier attempt was lost.
-    maybe_applied: bool,
+    attempts: CommitAttempts,
 }
 
 impl CallerCommit {
@@ -38,7 +37,7 @@ impl CallerCommit {
         Self {
             trigger,
             committed: Offsets::new(),
-            maybe_applied: false,
+            attempts: CommitAttempts::default(),
         }
     }
 
@@ -107,7 +106,7 @@ impl Worker {
         commit
             .committed
             .extend(done.map(|(topic_partition, offset)| (topic_partition, *offset)));
-        commit.maybe_applied |= commit_result.maybe_applied;
+        commit.attempts.record(commit_result);
         let may_retry = Instant::now() < until;
         let result = match (commit_result.outcome(may_retry), self.fatal_error()) {
             (CommitOutcome::Committed, _) => Ok(()),
@@ -129,10 +128,7 @@ impl Worker {
 
     /// Returns the result to the program, if it waits for it.
     pub(super) fn finish_commit(&mut self, commit: CallerCommit, result: Result<(), Error>) {
-        let outcome = match commit.maybe_applied {
-            true => result.map_err(after_lost_answer),
-            false => result,
-        };
+        let outcome = result.map_err(|error| commit.attempts.error_to_report(error));
         match commit.trigger {
             CommitTrigger::Caller(reply) => drop(reply.send(outcome.map(|()| commit.committed))),
             CommitTrigger::Close { reply } => {

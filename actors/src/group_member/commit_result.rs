@@ -82,18 +82,45 @@ impl CommitResult {
     }
 }
 
-/// Returns the error to report if Kafka's answer to an earlier attempt was lost. It must not say
-/// that nothing has changed.
-pub(crate) fn after_lost_answer(error: Error) -> Error {
-    match error {
-        Error::NotAssigned(_)
-        | Error::KafkaUnavailable(_)
-        | Error::KafkaTimeout
-        | Error::Rebalancing => Error::OutcomeUnknown(format!(
-            "kafka's answer was lost, and the next attempt failed: {error}"
-        )),
-        error => error,
+/// What the attempts of one commit have shown so far. A temporary error at its end must not hide this.
+#[derive(Debug, Default)]
+pub(crate) struct CommitAttempts {
+    /// Kafka's answer to an attempt was lost.
+    maybe_applied: bool,
+    /// Why Kafka refused some offsets in the last attempt.
+    refusal: Option<Error>,
+}
+
+impl CommitAttempts {
+    pub(crate) fn record(&mut self, attempt: &CommitResult) {
+        self.maybe_applied |= attempt.maybe_applied;
+        self.refusal.clone_from(&attempt.error);
     }
+
+    /// Returns the error for the caller of a commit that ends with `error`.
+    pub(crate) fn error_to_report(&self, error: Error) -> Error {
+        let error = match &self.refusal {
+            Some(refusal) if is_temporary(&error) => refusal.clone(),
+            _ => error,
+        };
+        match self.maybe_applied && is_temporary(&error) {
+            true => Error::OutcomeUnknown(format!(
+                "kafka's answer was lost, and the next attempt failed: {error}"
+            )),
+            false => error,
+        }
+    }
+}
+
+/// Returns whether the error says that nothing has changed, and that a later commit may succeed.
+fn is_temporary(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::NotAssigned(_)
+            | Error::KafkaUnavailable(_)
+            | Error::KafkaTimeout
+            | Error::Rebalancing
+    )
 }
 
 #[cfg(test)]
@@ -136,9 +163,34 @@ mod tests {
 
     #[test]
     fn after_a_lost_answer_no_error_says_that_nothing_was_committed() {
-        let error = after_lost_answer(Error::Rebalancing);
+        let mut attempts = CommitAttempts::default();
+        attempts.record(&CommitResult {
+            maybe_applied: true,
+            ..retriable()
+        });
+        attempts.record(&retriable());
+        let error = attempts.error_to_report(Error::Rebalancing);
         assert!(matches!(error, Error::OutcomeUnknown(_)), "{error}");
-        let refusal = Error::GroupHasMembers;
-        assert_eq!(after_lost_answer(refusal.clone()), refusal);
+        for kept in [Error::GroupHasMembers, Error::HandoverInProgress] {
+            assert_eq!(attempts.error_to_report(kept.clone()), kept);
+        }
+    }
+
+    #[test]
+    fn a_partly_refused_commit_that_runs_out_of_time_reports_the_refusal() {
+        let mut attempts = CommitAttempts::default();
+        attempts.record(&CommitResult {
+            error: Some(Error::GroupHasMembers),
+            ..retriable()
+        });
+        let error = attempts.error_to_report(Error::Rebalancing);
+        assert_eq!(error, Error::GroupHasMembers);
+        // The request is sent to the next owner.
+        let error = attempts.error_to_report(Error::HandoverInProgress);
+        assert_eq!(error, Error::HandoverInProgress);
+
+        attempts.record(&retriable());
+        let error = attempts.error_to_report(Error::Rebalancing);
+        assert_eq!(error, Error::Rebalancing);
     }
 }

@@ -46,9 +46,7 @@ impl SessionActor {
                 actor.record_commit_result(CommitKind::Client, &commit_result);
                 let may_retry = !deadline.remaining().is_zero();
                 let outcome = commit_result.outcome(may_retry);
-                if commit_result.maybe_applied {
-                    reply.set_maybe_applied();
-                }
+                reply.record_commit_attempt(&commit_result);
                 let answer = match outcome {
                     CommitOutcome::Committed => Ok(Committed {
                         offsets: commit_result.committed,

@@ -10,7 +10,7 @@ use super::ops::{CallerOp, OpOutcome, QueuedOp};
 use super::request::ConsumerReply;
 use super::worker::{CloseResult, Worker};
 use crate::Error;
-use crate::group_member::{CommitAttempts, CommitKind, CommitOutcome, CommitResult};
+use crate::group_member::{CommitKind, CommitOutcome, CommitResult, after_lost_answer};
 
 /// How long one attempt may take. A rebalance waits for it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,9 +27,10 @@ pub(super) enum CommitTrigger {
 /// A commit for the program, over all its attempts.
 pub(super) struct CallerCommit {
     trigger: CommitTrigger,
-    /// What earlier attempts have committed.
+    /// The offsets that earlier attempts have committed.
     committed: Offsets,
-    attempts: CommitAttempts,
+    /// Whether Kafka's answer to an earlier attempt was lost.
+    maybe_applied: bool,
 }
 
 impl CallerCommit {
@@ -37,7 +38,7 @@ impl CallerCommit {
         Self {
             trigger,
             committed: Offsets::new(),
-            attempts: CommitAttempts::default(),
+            maybe_applied: false,
         }
     }
 
@@ -106,9 +107,8 @@ impl Worker {
         commit
             .committed
             .extend(done.map(|(topic_partition, offset)| (topic_partition, *offset)));
-        commit.attempts.record(commit_result);
-        let may_retry = Instant::now() < until;
-        let result = match (commit_result.outcome(may_retry), self.fatal_error()) {
+        commit.maybe_applied |= commit_result.maybe_applied;
+        let result = match (commit_result.outcome(), self.fatal_error()) {
             (CommitOutcome::Committed, _) => Ok(()),
             (CommitOutcome::Fenced, _) => Err(Error::Fatal(
                 "another consumer uses the same group.instance.id".to_owned(),
@@ -128,7 +128,10 @@ impl Worker {
 
     /// Returns the result to the program, if it waits for it.
     pub(super) fn finish_commit(&mut self, commit: CallerCommit, result: Result<(), Error>) {
-        let outcome = result.map_err(|error| commit.attempts.error_to_report(error));
+        let outcome = match commit.maybe_applied {
+            true => result.map_err(after_lost_answer),
+            false => result,
+        };
         match commit.trigger {
             CommitTrigger::Caller(reply) => drop(reply.send(outcome.map(|()| commit.committed))),
             CommitTrigger::Close { reply } => {

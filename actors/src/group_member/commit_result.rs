@@ -40,17 +40,24 @@ pub(crate) enum CommitOutcome {
 }
 
 impl CommitResult {
-    /// Returns how the commit has ended. If some offsets were refused and others can be committed
-    /// again, the outcome is `Retriable` only with `may_retry`.
-    pub(crate) fn outcome(&self, may_retry: bool) -> CommitOutcome {
-        let has_retriable = !self.retriable.is_empty();
+    /// Returns how the commit has ended.
+    ///
+    /// It is `Retriable` as long as one offset can be committed again, even if others were refused
+    /// and no time is left. A refusal tells the caller that the other offsets are committed, and
+    /// that it need not commit again.
+    pub(crate) fn outcome(&self) -> CommitOutcome {
         match &self.error {
             _ if self.is_fenced => CommitOutcome::Fenced,
             _ if self.is_timed_out => CommitOutcome::Unknown,
-            Some(error) if !(has_retriable && may_retry) => CommitOutcome::Failed(error.clone()),
-            _ if has_retriable => CommitOutcome::Retriable,
-            _ => CommitOutcome::Committed,
+            _ if !self.retriable.is_empty() => CommitOutcome::Retriable,
+            Some(error) => CommitOutcome::Failed(error.clone()),
+            None => CommitOutcome::Committed,
         }
+    }
+
+    /// Returns whether Kafka has refused at least one offset.
+    pub(crate) fn has_error(&self) -> bool {
+        self.error.is_some()
     }
 
     pub(super) fn add_error(&mut self, error: Error) {
@@ -82,45 +89,18 @@ impl CommitResult {
     }
 }
 
-/// What the attempts of one commit have shown so far. A temporary error at its end must not hide this.
-#[derive(Debug, Default)]
-pub(crate) struct CommitAttempts {
-    /// Kafka's answer to an attempt was lost.
-    maybe_applied: bool,
-    /// Why Kafka refused some offsets in the last attempt.
-    refusal: Option<Error>,
-}
-
-impl CommitAttempts {
-    pub(crate) fn record(&mut self, attempt: &CommitResult) {
-        self.maybe_applied |= attempt.maybe_applied;
-        self.refusal.clone_from(&attempt.error);
-    }
-
-    /// Returns the error for the caller of a commit that ends with `error`.
-    pub(crate) fn error_to_report(&self, error: Error) -> Error {
-        let error = match &self.refusal {
-            Some(refusal) if is_temporary(&error) => refusal.clone(),
-            _ => error,
-        };
-        match self.maybe_applied && is_temporary(&error) {
-            true => Error::OutcomeUnknown(format!(
-                "kafka's answer was lost, and the next attempt failed: {error}"
-            )),
-            false => error,
-        }
-    }
-}
-
-/// Returns whether the error says that nothing has changed, and that a later commit may succeed.
-fn is_temporary(error: &Error) -> bool {
-    matches!(
-        error,
+/// Returns the error to report if Kafka's answer to an earlier attempt was lost. It must not say
+/// that nothing has changed.
+pub(crate) fn after_lost_answer(error: Error) -> Error {
+    match error {
         Error::NotAssigned(_)
-            | Error::KafkaUnavailable(_)
-            | Error::KafkaTimeout
-            | Error::Rebalancing
-    )
+        | Error::KafkaUnavailable(_)
+        | Error::KafkaTimeout
+        | Error::Rebalancing => Error::OutcomeUnknown(format!(
+            "kafka's answer was lost, and the next attempt failed: {error}"
+        )),
+        error => error,
+    }
 }
 
 #[cfg(test)]
@@ -141,56 +121,30 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_reported_when_nothing_more_can_be_committed() {
-        let failed = CommitOutcome::Failed(Error::GroupHasMembers);
+    fn a_refusal_is_reported_only_when_nothing_more_can_be_committed() {
         let mut commit_result = retriable();
-        assert_eq!(commit_result.outcome(false), CommitOutcome::Retriable);
+        assert_eq!(commit_result.outcome(), CommitOutcome::Retriable);
         commit_result.add_error(Error::GroupHasMembers);
-        assert_eq!(commit_result.outcome(true), CommitOutcome::Retriable);
-        assert_eq!(commit_result.outcome(false), failed);
+        assert_eq!(commit_result.outcome(), CommitOutcome::Retriable);
         commit_result.retriable = Offsets::new();
-        assert_eq!(commit_result.outcome(true), failed);
+        let failed = CommitOutcome::Failed(Error::GroupHasMembers);
+        assert_eq!(commit_result.outcome(), failed);
     }
 
     #[test]
     fn a_commit_without_a_result_or_of_a_fenced_member_is_not_repeated() {
         let mut commit_result = retriable();
         commit_result.is_timed_out = true;
-        assert_eq!(commit_result.outcome(true), CommitOutcome::Unknown);
+        assert_eq!(commit_result.outcome(), CommitOutcome::Unknown);
         commit_result.is_fenced = true;
-        assert_eq!(commit_result.outcome(true), CommitOutcome::Fenced);
+        assert_eq!(commit_result.outcome(), CommitOutcome::Fenced);
     }
 
     #[test]
     fn after_a_lost_answer_no_error_says_that_nothing_was_committed() {
-        let mut attempts = CommitAttempts::default();
-        attempts.record(&CommitResult {
-            maybe_applied: true,
-            ..retriable()
-        });
-        attempts.record(&retriable());
-        let error = attempts.error_to_report(Error::Rebalancing);
+        let error = after_lost_answer(Error::Rebalancing);
         assert!(matches!(error, Error::OutcomeUnknown(_)), "{error}");
-        for kept in [Error::GroupHasMembers, Error::HandoverInProgress] {
-            assert_eq!(attempts.error_to_report(kept.clone()), kept);
-        }
-    }
-
-    #[test]
-    fn a_partly_refused_commit_that_runs_out_of_time_reports_the_refusal() {
-        let mut attempts = CommitAttempts::default();
-        attempts.record(&CommitResult {
-            error: Some(Error::GroupHasMembers),
-            ..retriable()
-        });
-        let error = attempts.error_to_report(Error::Rebalancing);
-        assert_eq!(error, Error::GroupHasMembers);
-        // The request is sent to the next owner.
-        let error = attempts.error_to_report(Error::HandoverInProgress);
-        assert_eq!(error, Error::HandoverInProgress);
-
-        attempts.record(&retriable());
-        let error = attempts.error_to_report(Error::Rebalancing);
-        assert_eq!(error, Error::Rebalancing);
+        let refusal = Error::GroupHasMembers;
+        assert_eq!(after_lost_answer(refusal.clone()), refusal);
     }
 }

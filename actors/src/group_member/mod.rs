@@ -46,7 +46,7 @@ mod topic_ids;
 mod tests;
 
 pub(crate) use assignment::AssignmentSource;
-pub(crate) use commit_result::{CommitAttempts, CommitOutcome, CommitResult};
+pub(crate) use commit_result::{CommitOutcome, CommitResult, after_lost_answer};
 pub(crate) use commits::CommitKind;
 pub(crate) use connection::{CommitPermit, GroupConnection};
 pub use cursor::{Cursor, initial_cursor};

@@ -196,7 +196,7 @@ impl<U> GroupMember<U> {
             let until = Instant::now() + REQUEST_TIMEOUT;
             while !offsets.is_empty() {
                 let result = connection.commit_and_wait(offsets, seek_seq, until).await;
-                match result.outcome(true) {
+                match result.outcome() {
                     CommitOutcome::Committed => return,
                     // The other members also leave now, so the group may be rebalancing.
                     CommitOutcome::Retriable if Instant::now() + RETRY_DELAY < until => {

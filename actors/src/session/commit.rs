@@ -44,16 +44,16 @@ impl SessionActor {
             let commit_result = committing.await;
             then(move |actor, ctx| {
                 actor.record_commit_result(CommitKind::Client, &commit_result);
-                let may_retry = !deadline.remaining().is_zero();
-                let outcome = commit_result.outcome(may_retry);
-                reply.record_commit_attempt(&commit_result);
-                let answer = match outcome {
+                if commit_result.maybe_applied {
+                    reply.set_maybe_applied();
+                }
+                let answer = match commit_result.outcome() {
                     CommitOutcome::Committed => Ok(Committed {
                         offsets: commit_result.committed,
                         not_assigned,
                         generation: actor.member.state.generation(),
                     }),
-                    CommitOutcome::Retriable if may_retry => {
+                    CommitOutcome::Retriable => {
                         let retry = ClientOp::Commit {
                             what,
                             deadline,
@@ -61,7 +61,6 @@ impl SessionActor {
                         };
                         return actor.retry_client_op(retry, ctx);
                     }
-                    CommitOutcome::Retriable => Err(actor.overdue_error()),
                     CommitOutcome::Failed(error) => Err(error),
                     CommitOutcome::Unknown => Err(Error::OutcomeUnknown(format!(
                         "kafka did not confirm the commit of {:?} in time; commit again",
@@ -121,10 +120,11 @@ impl SessionActor {
 
     /// Updates the metrics with the result of a commit.
     pub(super) fn report_commit(&self, kind: CommitKind, commit_result: &CommitResult) {
-        let outcome = match commit_result.outcome(false) {
+        let outcome = match commit_result.outcome() {
             CommitOutcome::Fenced => "fenced",
             CommitOutcome::Unknown => "unknown",
             CommitOutcome::Failed(_) => "failed",
+            CommitOutcome::Retriable if commit_result.has_error() => "failed",
             CommitOutcome::Retriable => "retried",
             CommitOutcome::Committed if commit_result.committed.is_empty() => return,
             CommitOutcome::Committed => {

@@ -52,7 +52,7 @@ impl SessionActor {
     }
 
     /// The error for a client op whose deadline has passed.
-    pub(super) fn overdue_error(&self) -> Error {
+    fn overdue_error(&self) -> Error {
         match self.phase.serving() {
             Ok(serving) => self.member.overdue_error(&serving.ops),
             Err(refusal) => refusal,

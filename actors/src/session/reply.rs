@@ -3,15 +3,14 @@
 use tokio::sync::oneshot;
 
 use crate::Error;
-use crate::group_member::{CommitAttempts, CommitResult};
+use crate::group_member::after_lost_answer;
 
 /// Sends the answer to one request. If it is dropped by a panic, the caller gets
 /// [`Error::SessionFailed`] at once, because it could not find out the reason before the actor has
 /// ended. If it is dropped in any other way, it sends nothing.
 pub(crate) struct SessionReply<T> {
     sender: Option<oneshot::Sender<Result<T, Error>>>,
-    /// Only a commit has attempts. Boxed, because every request has a reply.
-    commit_attempts: Option<Box<CommitAttempts>>,
+    maybe_applied: bool,
 }
 
 impl<T> SessionReply<T> {
@@ -20,21 +19,22 @@ impl<T> SessionReply<T> {
         let (sender, answer) = oneshot::channel();
         let reply = Self {
             sender: Some(sender),
-            commit_attempts: None,
+            maybe_applied: false,
         };
         (reply, answer)
     }
 
-    /// Records an attempt of a commit, so that a later error does not hide its result.
-    pub(crate) fn record_commit_attempt(&mut self, attempt: &CommitResult) {
-        self.commit_attempts.get_or_insert_default().record(attempt);
+    /// Marks the request as possibly applied by an earlier attempt. No later attempt can then
+    /// report that nothing has changed.
+    pub(crate) fn set_maybe_applied(&mut self) {
+        self.maybe_applied = true;
     }
 
     /// Sends the answer, or returns it as the error if the caller no longer waits.
     pub(crate) fn send(mut self, answer: Result<T, Error>) -> Result<(), Result<T, Error>> {
-        let answer = match &self.commit_attempts {
-            Some(attempts) => answer.map_err(|error| attempts.error_to_report(error)),
-            None => answer,
+        let answer = match self.maybe_applied {
+            true => answer.map_err(after_lost_answer),
+            false => answer,
         };
         match self.sender.take() {
             Some(sender) => sender.send(answer),
@@ -79,9 +79,7 @@ mod tests {
     fn a_maybe_applied_request_is_not_reported_as_not_applied() {
         let reported_error = |error: Error| {
             let (mut reply, mut answer) = SessionReply::<()>::new();
-            let mut attempt = CommitResult::default();
-            attempt.maybe_applied = true;
-            reply.record_commit_attempt(&attempt);
+            reply.set_maybe_applied();
             reply.send(Err(error)).unwrap();
             answer.try_recv().unwrap().unwrap_err()
         };

@@ -1,6 +1,8 @@
 //! These tests run sessions with librdkafka's mock cluster, which can do what real Kafka does not
 //! do on demand.
 
+mod commits;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,20 +10,19 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use prometheus::Registry;
+use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
-use rdkafka::{ClientConfig, Offset as RawOffset, TopicPartitionList};
 use sluice_types::{
     AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format,
-    IsolationLevel, Offset, OffsetReset, Offsets, Partition, PartitionMap, Partitions, SeekSeq,
-    SessionSpec, StartOverride, SystemClock, Timestamp, TopicName, TopicPartition,
+    IsolationLevel, OffsetReset, Partition, PartitionMap, Partitions, SeekSeq, SessionSpec,
+    StartOverride, SystemClock, Timestamp, TopicName, TopicPartition,
 };
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
 use crate::mock_broker::{MockBroker, TOPIC, mock_broker};
 use crate::{
-    ClaimStatus, Commit, Config, Deadline, Error, GroupMembershipOperation, HeadersFormat,
+    ClaimStatus, Config, Deadline, Error, GroupMembershipOperation, HeadersFormat,
     NO_PARTITIONS_HINT, NoKafkaUsers, OpenRequest, PollRequest, ResumeFrom, SessionEnd,
     SessionHandle, SessionMetadata, SessionRegistry, SessionRegistryError, Sessions,
 };
@@ -164,26 +165,6 @@ impl SessionFixture {
         assert_eq!(read, Ok(count));
     }
 
-    /// Makes the group remove the member at its next commit.
-    fn lose_member_on_commit(&self) {
-        let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_ILLEGAL_GENERATION;
-        let commits = RDKafkaApiKey::OffsetCommit;
-        self.broker.request_errors(commits, &[error]);
-    }
-
-    /// The offset that the group has committed.
-    fn committed(&self) -> RawOffset {
-        let client: BaseConsumer = ClientConfig::new()
-            .set("bootstrap.servers", self.broker.bootstrap_servers())
-            .set("group.id", GROUP)
-            .create()
-            .unwrap();
-        let mut requested = TopicPartitionList::new();
-        requested.add_partition(TOPIC, 0);
-        let committed = client.committed_offsets(requested, Duration::from_secs(10));
-        committed.unwrap().elements()[0].offset()
-    }
-
     async fn stop(self) {
         let within = Deadline::after(Duration::from_secs(5));
         self.sessions
@@ -235,54 +216,6 @@ fn topic_partition(partition: i32) -> TopicPartition {
 
 fn test_deadline() -> Deadline {
     Deadline::after(Duration::from_secs(30))
-}
-
-// INV-111
-#[tokio::test]
-async fn a_commit_waits_until_a_lost_member_has_rejoined() {
-    let node = SessionFixture::start(false).await;
-    let offsets = Offsets::from_iter([(topic_partition(0), Offset::new(3).unwrap())]);
-    let commit = async |deadline| {
-        let commit = Commit::Offsets(offsets.clone());
-        node.session.commit(commit, deadline).await
-    };
-    node.lose_member_on_commit();
-    // The first attempt shows that the member is lost. Then the commit waits for the member to join
-    // again.
-    let refused = commit(Deadline::after(Duration::from_secs(2))).await;
-    assert_eq!(refused, Err(Error::Rebalancing));
-    let committed = commit(test_deadline()).await.unwrap();
-    assert_eq!(committed.offsets, offsets);
-    assert_eq!(node.committed(), RawOffset::Offset(3));
-    node.stop().await;
-}
-
-// INV-112
-#[tokio::test]
-async fn a_delete_waits_for_the_delivery_ack_and_commits() {
-    let node = SessionFixture::start(true).await;
-    let session = node.session.clone();
-    let answer = session.poll(poll(), test_deadline()).await.unwrap();
-    let read = i64::try_from(answer.record_count).unwrap();
-    let finishing = session.finish(test_deadline());
-    tokio::pin!(finishing);
-    let early = timeout(Duration::from_millis(300), &mut finishing).await;
-    assert!(early.is_err(), "the delivery is not acknowledged yet");
-    answer.delivery_ack.ack();
-    finishing.await;
-    assert_eq!(node.committed(), RawOffset::Offset(read));
-    node.stop().await;
-}
-
-// INV-240
-#[tokio::test]
-async fn a_session_that_has_lost_its_rights_commits_nothing() {
-    let node = SessionFixture::start(true).await;
-    node.read(5).await;
-    node.session.finish_without_commit(test_deadline()).await;
-    assert!(node.session.leave(test_deadline()).await);
-    assert_eq!(node.committed(), RawOffset::Invalid);
-    node.stop().await;
 }
 
 // INV-113

@@ -1,0 +1,124 @@
+//! Tests when a session commits, and what it reports if Kafka refuses a commit.
+
+use std::time::Duration;
+
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
+use rdkafka::{ClientConfig, Offset as RawOffset, TopicPartitionList};
+use sluice_types::{Offset, Offsets, TopicPartition};
+use tokio::time::timeout;
+
+use super::{GROUP, SessionFixture, poll, spec, test_deadline, topic_partition};
+use crate::mock_broker::{TOPIC, mock_broker};
+use crate::{Commit, Deadline, Error, ResumeFrom};
+
+impl SessionFixture {
+    /// Makes the group remove the member at its next commit.
+    fn lose_member_on_commit(&self) {
+        let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_ILLEGAL_GENERATION;
+        let commits = RDKafkaApiKey::OffsetCommit;
+        self.broker.request_errors(commits, &[error]);
+    }
+
+    /// The offset that the group has committed.
+    fn committed(&self) -> RawOffset {
+        let client: BaseConsumer = ClientConfig::new()
+            .set("bootstrap.servers", self.broker.bootstrap_servers())
+            .set("group.id", GROUP)
+            .create()
+            .unwrap();
+        let mut requested = TopicPartitionList::new();
+        requested.add_partition(TOPIC, 0);
+        let committed = client.committed_offsets(requested, Duration::from_secs(10));
+        committed.unwrap().elements()[0].offset()
+    }
+}
+
+// INV-111
+#[tokio::test]
+async fn a_commit_waits_until_a_lost_member_has_rejoined() {
+    let node = SessionFixture::start(false).await;
+    let offsets = Offsets::from_iter([(topic_partition(0), Offset::new(3).unwrap())]);
+    let commit = async |deadline| {
+        let commit = Commit::Offsets(offsets.clone());
+        node.session.commit(commit, deadline).await
+    };
+    node.lose_member_on_commit();
+    // The first attempt shows that the member is lost. Then the commit waits for the member to join
+    // again.
+    let refused = commit(Deadline::after(Duration::from_secs(2))).await;
+    assert_eq!(refused, Err(Error::Rebalancing));
+    let committed = commit(test_deadline()).await.unwrap();
+    assert_eq!(committed.offsets, offsets);
+    assert_eq!(node.committed(), RawOffset::Offset(3));
+    node.stop().await;
+}
+
+// INV-112
+#[tokio::test]
+async fn a_delete_waits_for_the_delivery_ack_and_commits() {
+    let node = SessionFixture::start(true).await;
+    let session = node.session.clone();
+    let answer = session.poll(poll(), test_deadline()).await.unwrap();
+    let read = i64::try_from(answer.record_count).unwrap();
+    let finishing = session.finish(test_deadline());
+    tokio::pin!(finishing);
+    let early = timeout(Duration::from_millis(300), &mut finishing).await;
+    assert!(early.is_err(), "the delivery is not acknowledged yet");
+    answer.delivery_ack.ack();
+    finishing.await;
+    assert_eq!(node.committed(), RawOffset::Offset(read));
+    node.stop().await;
+}
+
+// INV-240
+#[tokio::test]
+async fn a_session_that_has_lost_its_rights_commits_nothing() {
+    let node = SessionFixture::start(true).await;
+    node.read(5).await;
+    node.session.finish_without_commit(test_deadline()).await;
+    assert!(node.session.leave(test_deadline()).await);
+    assert_eq!(node.committed(), RawOffset::Invalid);
+    node.stop().await;
+}
+
+// INV-21
+#[tokio::test]
+async fn a_missing_topic_is_not_reported_while_other_offsets_are_not_committed() {
+    let broker = mock_broker(1);
+    broker.create_topic("payments", 1, 1).unwrap();
+    let payments = TopicPartition {
+        topic: "payments".parse().unwrap(),
+        ..topic_partition(0)
+    };
+    let mut spec = spec(false);
+    spec.topics.push(payments.topic.clone());
+    let node = SessionFixture::open(broker, spec);
+    let ready = node
+        .session
+        .wait_until_ready(ResumeFrom::Position, test_deadline());
+    let assignment = ready.await.unwrap().assignment.assignment;
+    assert_eq!(assignment.iter().count(), 2);
+
+    // An attempt has three requests: one for both topics, then one for each.
+    let missing = RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART;
+    let rebalance = RDKafkaRespErr::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS;
+    let errors = [missing, missing, rebalance].repeat(50);
+    node.broker
+        .request_errors(RDKafkaApiKey::OffsetCommit, &errors);
+    let offsets = Offsets::from_iter([topic_partition(0), payments].map(|it| (it, Offset::ZERO)));
+    let deadline = Deadline::after(Duration::from_secs(1));
+    let result = node
+        .session
+        .commit(Commit::Offsets(offsets), deadline)
+        .await;
+    // Which error it is depends on the step in which the time ends. Each makes the client repeat.
+    assert!(
+        matches!(
+            result,
+            Err(Error::Rebalancing | Error::OutcomeUnknown(_) | Error::KafkaTimeout)
+        ),
+        "{result:?}"
+    );
+    node.stop().await;
+}

@@ -8,8 +8,8 @@
 //!   an answer, or most errors     any                      the client gets it
 //!   an error of a node that is    any                      another attempt, if this node is not
 //!     cut off (`Code::applied`)                              cut off too
-//!   it is not the owner           any                      another attempt, when the local
-//!                                                            registry is up to date
+//!   it is not the owner, or it    any                      another attempt, when the local
+//!     is shutting down (421)                                 registry is up to date
 //!   unreachable                   any                      another attempt; the node is avoided
 //!   connection lost                                          for a moment
 //!   no memory for the answer      any                      another attempt, for a single record
@@ -251,9 +251,8 @@ async fn has_quorum(request: &RequestContext) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use std::net::TcpListener;
+    use std::time::Duration;
 
     use actix_web::http::header::HeaderValue;
     use actix_web::test::TestRequest;

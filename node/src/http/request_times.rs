@@ -1,4 +1,7 @@
 //! Computes all time limits of a request.
+//!
+//! The limits that protect the node's memory and connections do not depend on the request. They are
+//! in `stall_timer.rs`, `input/body.rs` and `peer/client.rs`.
 
 use std::time::Duration;
 
@@ -33,9 +36,18 @@ pub(super) const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a subscribe waits until the group has assigned partitions.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How much longer `POST /consume` can take while its session joins the group.
+pub(crate) const MAX_JOIN_TIME: Duration = Duration::from_secs(10);
+
+/// How much longer a receive can take if it creates its queue.
+pub(crate) const QUEUE_CREATION_TIME: Duration = Duration::from_secs(10);
+
 /// A step that has its own limit, so that it does not use up the time of the whole request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RequestStep {
+    /// A description asks the other nodes for their part. A healthy one answers in a few
+    /// milliseconds.
+    AskNodes,
     /// `GET /health` asks whether Kafka answers.
     CheckKafka,
     /// `POST /consume` got no message, and asks whether Kafka still has the topic.
@@ -132,7 +144,7 @@ impl RequestTimes {
     /// Returns the end of a step that begins now. It is never after `work_deadline`.
     pub(crate) fn step_deadline(&self, step: RequestStep) -> Deadline {
         let longest = Duration::from_secs(match step {
-            RequestStep::CheckKafka => 1,
+            RequestStep::AskNodes | RequestStep::CheckKafka => 1,
             RequestStep::CheckTopic => 2,
             RequestStep::ReadQueueDepth | RequestStep::AckBeforeReceive => 5,
         });

@@ -26,8 +26,8 @@ pub(crate) enum ResponseType {
     Other,
 }
 
-/// What a request changes. Whether it is sent to another node again, and what the client is told
-/// then, follows from this and from [`Code::applied`].
+/// Declares what the requests of a route change. Whether a request is sent to another node again,
+/// and what the client is told then, follows from this and from [`Code::applied`].
 ///
 /// A request that nodes forward to each other must have the same result when it is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Effect {
     }
 }
 
-/// Who can use a route. The topics and the group of a request are checked as well
+/// Declares who can use a route. The topics and the group of a request are checked as well
 /// ([`Input::required_rights`](super::dispatch::Input::required_rights)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RouteAccess {

@@ -108,7 +108,7 @@ impl PeerClient {
     }
 
     /// Gets a small document from another node. Returns `None` if that node does not answer in time.
-    pub(crate) async fn get(&self, node: &Node, path: &str, timeout: Duration) -> Option<Bytes> {
+    pub(crate) async fn get(&self, node: &Node, path: &str, deadline: Instant) -> Option<Bytes> {
         let receiver = Owner {
             node: node.id.clone(),
             address: node.address.clone(),
@@ -121,7 +121,7 @@ impl PeerClient {
             body: Bytes::new(),
             wants_one_record: false,
             is_for_process: false,
-            deadline: Instant::now() + timeout,
+            deadline,
         };
         match self.forward(&receiver, request).await {
             Ok(PeerAnswer::Reply { status, body, .. }) if status == StatusCode::OK => {

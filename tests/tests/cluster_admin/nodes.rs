@@ -48,6 +48,28 @@ async fn every_node_shows_the_same_cluster() {
 }
 
 #[tokio::test]
+async fn a_frozen_node_does_not_use_up_the_time_of_a_short_request() {
+    let cluster = start(NO_KAFKA, &[("SLUICE_CLUSTER__DEATH_AFTER", "60s")]).await;
+    let leader = leader_number(&cluster).await;
+    let frozen = (leader + 1) % 3;
+    cluster.freeze(frozen);
+    let admin = cluster.node(leader).admin();
+    // This is less than the second that the other nodes have without the header.
+    let seen = eventually(DEADLINE, "the status comes in time", async || {
+        let request = admin.request(Method::GET, "/api/cluster");
+        let answer = admin
+            .send(request.header("x-request-timeout-ms", 900))
+            .await;
+        (answer.status() == Some(200)).then(|| answer.answer().json)
+    })
+    .await;
+    let silent = node_status(&seen, frozen);
+    assert_eq!(silent["state"], "alive", "{seen}");
+    assert_eq!(silent["access_rules"], Value::Null, "{seen}");
+    assert_eq!(node_status(&seen, leader)["access_rules"], "none", "{seen}");
+}
+
+#[tokio::test]
 async fn a_node_gets_no_sessions_while_it_drains_and_gets_them_again_after() {
     let kafka = TestKafka::shared().await;
     let topic = unique("orders");

@@ -183,7 +183,7 @@ pub(in crate::api) async fn show(
     let report = state.node_admin.report().await;
     let nodes = report.nodes.iter().map(|reported| &reported.node);
     let own = state.access.fingerprint();
-    let answers = ask_living_nodes(state, nodes, ACCESS_RULES_PATH, own).await;
+    let answers = ask_living_nodes(request, nodes, ACCESS_RULES_PATH, own).await;
     let access_rules = answers.into_iter().filter_map(|(name, answer)| {
         let fingerprint = String::from_utf8(answer?.into()).ok()?;
         Some((name, fingerprint))

@@ -19,7 +19,7 @@ use tracing::Span;
 
 use super::input::ConsumeOnceRequest;
 use super::shared_session::{is_shared_session, shared_session};
-use super::wait_window::{MAX_JOIN_TIME, WaitWindow};
+use super::wait_window::WaitWindow;
 use super::{default_group, schema};
 use crate::http::context::RequestContext;
 use crate::http::dispatch::{Input, RoutedInput};
@@ -28,7 +28,7 @@ use crate::http::error::{
 };
 use crate::http::handler_error::HandlerError;
 use crate::http::reply::Reply;
-use crate::http::request_times::{RequestStep, TimeLimit};
+use crate::http::request_times::{MAX_JOIN_TIME, RequestStep, TimeLimit};
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 use crate::ownership::{Error, LocalSession};
 

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long joining the group can take without counting as part of `timeout`.
-pub(super) const MAX_JOIN_TIME: Duration = Duration::from_secs(10);
+use crate::http::request_times::MAX_JOIN_TIME;
 
 /// How long a call waits. Joining the group does not count, up to a limit.
 #[derive(Clone, Copy, Debug)]

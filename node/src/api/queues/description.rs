@@ -62,7 +62,7 @@ pub(super) async fn describe_queue(
     let deadline = request.times().step_deadline(RequestStep::ReadQueueDepth);
     let (depth, answers) = futures::join!(
         state.queues.depth(name, spec, deadline),
-        ask_living_nodes(state, &nodes, &path, own)
+        ask_living_nodes(request, &nodes, &path, own)
     );
     let answers = answers.into_iter();
     let status = ClusterStatus::sum(answers.map(|(node, json)| {
@@ -95,7 +95,7 @@ pub(super) async fn describe_queue(
     }))
 }
 
-/// What clients do with a queue on all nodes.
+/// Sums up the messages and the waiting clients of a queue on all nodes.
 #[derive(Debug, Default, PartialEq)]
 struct ClusterStatus {
     /// The sum of all nodes.

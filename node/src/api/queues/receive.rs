@@ -1,7 +1,6 @@
 //! Waits for messages of a queue.
 
 use std::io::Write;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use sluice_access::RequiredRights;
@@ -16,7 +15,7 @@ use crate::http::context::RequestContext;
 use crate::http::dispatch::Input;
 use crate::http::error::{Code, Problem, schema_registry_not_configured};
 use crate::http::reply::{AckOnDelivery, JSON, Reply};
-use crate::http::request_times::{RequestStep, TimeLimit};
+use crate::http::request_times::{QUEUE_CREATION_TIME, RequestStep, TimeLimit};
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 use crate::queues::ReceivedMessages;
 
@@ -32,9 +31,6 @@ pub(in crate::api) const RECEIVE_ERRORS: &[&[Code]] = &[
         Code::SchemaRegistryUnavailable,
     ],
 ];
-
-/// How much longer a request can take if it creates the queue.
-const CREATION_TIME: Duration = Duration::from_secs(10);
 
 /// How many bytes of an answer are written before other requests of this thread have their turn.
 const BYTES_PER_TURN: usize = 256 * 1024;
@@ -65,7 +61,7 @@ impl Input for ReceiveInput {
     fn time_limit(&self) -> TimeLimit {
         TimeLimit::Poll {
             wait: self.parameters.wait,
-            join: CREATION_TIME,
+            join: QUEUE_CREATION_TIME,
         }
     }
 }

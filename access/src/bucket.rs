@@ -53,10 +53,11 @@ impl NodeShare {
     }
 }
 
-/// How much of a limit was used. All times are measured from the same moment, which does not matter.
+/// Tracks how much of a rate limit was used. All times are measured from the same moment, which
+/// does not matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bucket {
-    /// What was used and is not paid back yet, in billionths.
+    /// The amount that was used and is not paid back yet, in billionths.
     used: u128,
     /// Until when it is paid back.
     updated_at: Duration,

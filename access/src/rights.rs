@@ -7,7 +7,8 @@ use sluice_types::{AdminRight, GroupId, KafkaUserName, Right, TopicName};
 use crate::pattern_list::PatternList;
 use crate::{Pattern, Rate};
 
-/// What a request needs. By default, nothing.
+/// Lists the topics, the group and the admin right that a request needs. The default needs no
+/// right.
 #[derive(Clone, Debug, Default)]
 pub struct RequiredRights<'a> {
     /// The topics that are read.
@@ -40,7 +41,7 @@ impl<'a> FromIterator<&'a Right> for RequiredRights<'a> {
     }
 }
 
-/// What one role allows.
+/// Holds the rights of one role for topics, groups and the admin port, and its limits.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct RoleRights {
     pub(crate) read: PatternList,
@@ -58,7 +59,7 @@ pub(crate) struct RoleRights {
     pub(crate) has_own_kafka_clients: bool,
 }
 
-/// What a principal may do: the rights of all its roles together. Without a role, nothing.
+/// Combines the rights of all roles of a principal. A principal without a role has no rights.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rights(Vec<Arc<RoleRights>>);
 

@@ -13,7 +13,7 @@ use crate::{
     RemoteEnd, Rights,
 };
 
-/// What happens to a request that the rules do not allow.
+/// Selects whether a request that the access rules do not allow is refused or only reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     /// It is refused.

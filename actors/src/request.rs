@@ -228,7 +228,7 @@ pub struct Assignment {
     pub generation: i32,
 }
 
-/// Where a session continues when a client subscribes it again.
+/// Selects the position from which a session continues when a client subscribes it again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResumeFrom {
     /// At its current position, because several clients share the session or it was just created.

@@ -8,7 +8,8 @@ use sluice_types::{
     AssignmentMode, Claim, Handover, PartitionMap, Partitions, SeekSeq, StartOverride, TopicName,
 };
 
-/// What the registry stores about a session for its owner.
+/// Holds the start overrides, assignment mode and partition counts that the registry stores for the
+/// owner of a session.
 #[derive(Clone, Debug)]
 pub struct SessionMetadata {
     /// The number of the last seek.
@@ -22,8 +23,8 @@ pub struct SessionMetadata {
     pub initial_partition_counts: BTreeMap<TopicName, i32>,
     /// The largest number of partitions that each topic was seen to have.
     pub latest_partition_counts: BTreeMap<TopicName, i32>,
-    /// What the previous owner has handed over, if no Kafka consumer has used it yet. It applies
-    /// only to the first assignment, and takes precedence over `start_overrides`.
+    /// The handover from the previous owner, if no Kafka consumer has used it yet. It applies only
+    /// to the first assignment, and takes precedence over `start_overrides`.
     pub pending_handover: Option<Handover>,
 }
 

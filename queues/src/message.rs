@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use sluice_types::{Offset, Partition, TopicName};
 
-/// What a message takes in memory besides its content: about 130 bytes for itself, 100 for its allocations,
-/// and 480 for its places in the maps of `state/held.rs`.
+/// Estimates the memory that a message takes besides its content: about 130 bytes for itself, 100
+/// for its allocations, and 480 for its places in the maps of `state/held.rs`.
 const MESSAGE_OVERHEAD: usize = 700;
 
 /// The same for a header.

@@ -115,7 +115,7 @@ impl Metrics {
     }
 }
 
-/// What all queues of a node do at the moment.
+/// Holds the current values of the gauges for all queues of a node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct QueueTotals {
     members: i64,

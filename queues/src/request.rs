@@ -44,7 +44,7 @@ impl Receive {
     }
 }
 
-/// What a client wants to happen to a message that it has received.
+/// Names the action that a client requests for a message that it has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// The message is done.
@@ -58,8 +58,8 @@ pub enum Action {
     Extend(Duration),
 }
 
-/// What has happened to a message. Clients and other nodes get it as text, for example
-/// `not_confirmed`.
+/// Gives the result of a client's action on a message. Clients and other nodes get it as text, for
+/// example `not_confirmed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {

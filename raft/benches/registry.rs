@@ -36,10 +36,10 @@ const SESSIONS: [usize; 3] = [1_000, 10_000, 100_000];
 /// The number of partitions of a session's topic.
 const PARTITIONS: i32 = 8;
 
-/// What the sessions contain.
+/// Selects whether the sessions of the benchmark have start overrides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scenario {
-    /// What they have after the subscribe.
+    /// The state of a session directly after the subscribe.
     Subscribed,
     /// A start override for each partition, as after a seek.
     WithStartOverrides,

@@ -84,7 +84,7 @@ pub struct PreviousLeader {
     pub last_contact_at: BootInstant,
 }
 
-/// What is known about one incarnation of a node.
+/// Records the heartbeats and probes of one incarnation of a node.
 #[derive(Clone, Copy, Debug)]
 struct NodeLiveness {
     known_since: BootInstant,

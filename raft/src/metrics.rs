@@ -15,7 +15,7 @@ use crate::{Command, CommandOutcome};
 /// The maximum number of requested moves that are remembered.
 const MAX_REQUESTED_MOVES: usize = 256;
 
-/// The counters of one process.
+/// Holds the metric counters of one process for Raft and failover.
 #[derive(Debug)]
 pub(crate) struct Counters {
     /// Leader changes that this member has seen.

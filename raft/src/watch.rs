@@ -51,7 +51,7 @@ impl RegistryWatch {
     }
 }
 
-/// Notifies the watches of changes.
+/// Notifies watchers when sessions or queues change in the registry.
 #[derive(Debug)]
 pub(crate) struct Watchers {
     sessions: Mutex<HashMap<ConsumerId, watch::Sender<Option<SessionView>>>>,

@@ -60,7 +60,7 @@ impl fmt::Display for WaitingClient {
     }
 }
 
-/// What all sides share.
+/// Holds the Kafka cluster, the node and the options that all measurements share.
 struct LatencyBenchmark<'a> {
     kafka: &'a TestKafka,
     node: &'a TestNode,

@@ -12,7 +12,7 @@ const MAX_RUNNABLE_PER_PROCESSOR: f64 = 2.5;
 /// threads that wake at the same moment, so many can be runnable although time is left.
 const MIN_IDLE_SHARE: f64 = 0.15;
 
-/// What a test or a node is expected to need when it starts, until the samples show its real load.
+/// Estimates the load of a test or a node that starts, until the samples show its real load.
 const THREADS_OF_START: f64 = 0.5;
 const PROCESSORS_OF_START: f64 = 0.1;
 

@@ -181,7 +181,7 @@ impl ReceivedMessage {
     }
 }
 
-/// What has become of a receipt.
+/// Gives the result of a worker's action on a message, for one receipt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReceiptOutcome {

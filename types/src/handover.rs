@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Offsets, PartitionMap, StartOverride};
 
-/// What an owner hands over to the next one in a planned move.
+/// Holds the partition positions and the idle time that a session's owner passes to the next owner
+/// in a planned move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
     /// Where each assigned partition continues: after the last delivered record.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{IsolationLevel, TopicName};
 
-/// Where a new queue starts in topics that already have records.
+/// Selects where a new queue starts in topics that already have records.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum QueueStart {
@@ -23,7 +23,7 @@ pub enum QueueStart {
 pub struct QueueSpec {
     /// 1 to 100 topics.
     pub topics: BTreeSet<TopicName>,
-    /// Where it starts.
+    /// Where the queue starts in topics that already have records.
     pub start: QueueStart,
     /// Which records of transactions it delivers.
     pub isolation_level: IsolationLevel,

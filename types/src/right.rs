@@ -19,7 +19,7 @@ pub enum Right {
     Admin(AdminRight),
 }
 
-/// What a principal may do at the admin port. Each right includes the ones before it.
+/// Names the right of a principal at the admin port. Each right includes the ones before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum AdminRight {
     /// To read the metrics.

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ConsumerId, GroupId, KafkaUserName, Principal, TopicName};
 
-/// Where a session starts to read if the group has committed nothing (`auto.offset.reset`).
+/// Selects where a session starts to read if the group has no committed offset
+/// (`auto.offset.reset`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OffsetReset {

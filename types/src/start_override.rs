@@ -21,11 +21,11 @@ pub struct StartOverride {
     pub offset: Offset,
     /// The group's commit when the override was written. Another commit ends the override.
     pub commit_at_write: Option<OffsetAndMetadata>,
-    /// What wrote the override.
+    /// The operation that wrote the override.
     pub source: OverrideSource,
 }
 
-/// What wrote a start override.
+/// Tells whether a seek, a manual assignment or a planned move wrote a start override.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum OverrideSource {
     /// A seek of the client, which has this number.

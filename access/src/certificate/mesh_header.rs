@@ -48,7 +48,7 @@ pub enum InvalidMeshHeader {
     UntrustedPeer {
         /// The name of the header.
         header: &'static str,
-        /// Who has sent it.
+        /// The IP address that has sent the header.
         address: IpAddr,
     },
     /// It has another format.

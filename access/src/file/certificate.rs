@@ -59,7 +59,7 @@ pub(super) fn parse(mut certificate: TableReader<'_>) -> Option<CertificateRule>
 }
 
 /// # Errors
-/// What is allowed.
+/// Returns a description of the values that are allowed for `under`.
 fn pattern(kind: NameKind, under: &str) -> Result<NamePattern, &'static str> {
     match kind {
         // Without the slash, it would also include domains that only begin like this one.

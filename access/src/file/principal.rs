@@ -8,7 +8,7 @@ use sluice_types::{RoleName, Timestamp};
 use super::reader::TableReader;
 use crate::KeyHash;
 
-/// What the file says about a principal.
+/// Holds the roles and the API keys that the access file lists for a principal.
 pub(super) struct PrincipalEntry {
     pub(super) roles: Vec<RoleName>,
     pub(super) keys: Vec<ListedKey>,

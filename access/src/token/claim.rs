@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use serde_json::Value;
 
-/// Where a claim is in a token: `sub`, or `realm_access.roles` for a claim inside another one.
+/// Holds the path of a claim in a token: `sub`, or `realm_access.roles` for a nested claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenClaimPath(String);
 

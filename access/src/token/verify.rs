@@ -44,7 +44,7 @@ pub enum InvalidToken {
 /// A valid token.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct VerifiedToken {
-    /// Who sends it, with all roles that the token names.
+    /// The principal that sends the token, with all roles that the token names.
     pub(crate) principal: Principal,
     /// When it stops being valid.
     pub(crate) end: Timestamp,

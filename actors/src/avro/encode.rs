@@ -11,7 +11,8 @@ use super::union_branch::parse_non_finite;
 /// Appends a value, which is given as a JSON text, as Avro data.
 ///
 /// # Errors
-/// Where the value does not fit the schema, and why. Drop what was appended in this case.
+/// Returns the place where the value does not fit the schema, and the reason. Drop what was
+/// appended in this case.
 pub(crate) fn encode_json(
     out: &mut Vec<u8>,
     schema: &Schema,
@@ -42,7 +43,7 @@ impl Depth {
     }
 }
 
-/// Where a value comes from.
+/// Tells whether a value to encode comes from the client or from a default in the Avro schema.
 #[derive(Clone, Copy)]
 enum ValueSource {
     Client,

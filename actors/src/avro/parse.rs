@@ -17,7 +17,7 @@ impl Schema {
     /// those that it uses itself.
     ///
     /// # Errors
-    /// What is wrong with the schema.
+    /// Returns the reason why the schema is not valid.
     pub(crate) fn parse(text: &str, references: &[String]) -> Result<Self, String> {
         let mut parser = Parser::default();
         for reference in references {

@@ -65,7 +65,8 @@ impl<U> GroupMember<U> {
         }
     }
 
-    /// What auto-commit has yet to commit of the acknowledged records. Nothing without auto-commit.
+    /// Returns the acknowledged offsets that auto-commit has not committed yet. The result is empty
+    /// without auto-commit.
     pub(crate) fn pending_auto_commit(&self) -> Offsets {
         match self.settings.auto_commit_interval {
             Some(_) => self.state.uncommitted(),
@@ -73,7 +74,8 @@ impl<U> GroupMember<U> {
         }
     }
 
-    /// What auto-commit commits last, for a reader that has received all delivered records.
+    /// Returns the offsets for the last auto-commit, for a reader that has received all delivered
+    /// records.
     pub(crate) fn final_auto_commit(&self) -> Offsets {
         match self.settings.auto_commit_interval {
             Some(_) => self.state.uncommitted_delivered(),

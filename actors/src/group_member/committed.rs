@@ -13,7 +13,7 @@ use super::connection::GroupConnection;
 use crate::Error;
 use crate::kafka::CommittedOffset;
 
-/// What a group has committed for some partitions.
+/// Holds the offsets that a consumer group has committed for some partitions.
 #[derive(Debug, Default)]
 pub(crate) struct GroupCommits {
     /// The commits that count. Partitions without one are left out.

@@ -67,7 +67,7 @@ struct PartitionBuffer {
     memory_size: u64,
 }
 
-/// What was noticed while records were taken from the Kafka consumer.
+/// Tells whether the Kafka consumer has returned records, and whether a position was out of range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct FetchSummary {
     /// The position of a partition is outside its log. librdkafka does not report which partition.

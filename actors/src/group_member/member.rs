@@ -76,7 +76,7 @@ pub(crate) enum AssignmentStatus {
 /// A member of a group, or a reader without a group. `U` are the ops that only its user has.
 pub(crate) struct GroupMember<U> {
     pub(crate) settings: MemberSettings,
-    /// What decides where partitions start, besides the offsets that the group has committed.
+    /// The metadata that decides where partitions start, besides the group's committed offsets.
     pub(crate) metadata: SessionMetadata,
     /// The Kafka consumer; `None` until there is one.
     pub(crate) connection: Option<Arc<GroupConnection>>,

@@ -44,7 +44,7 @@ pub(crate) enum QueuedMemberOp<U> {
     User(U),
 }
 
-/// The result of an op.
+/// Holds the result of an op of a consumer group member, such as a commit before a revoke.
 #[derive(Debug)]
 pub(crate) enum MemberOpResult {
     CommittedBeforeRevoke {
@@ -74,7 +74,8 @@ pub(crate) enum MemberOpResult {
     },
 }
 
-/// What the user of a member must know about an op that was applied.
+/// Reports the effects of an applied op to the user of a group member: a commit result, a refusal
+/// by Kafka, or recreated topics.
 #[derive(Debug, Default)]
 pub(crate) struct MemberOpEffects {
     /// The result of the commit that the op has made, and the kind of this commit.
@@ -85,7 +86,7 @@ pub(crate) struct MemberOpEffects {
     pub(crate) recreated: Option<TopicIdChanges>,
 }
 
-/// The ops that wait until they can start.
+/// Queues the ops of a consumer group member until they can start.
 pub(crate) struct MemberOpQueue<U> {
     ready: VecDeque<QueuedMemberOp<U>>,
     /// Failed ops, each with the time at which it is tried again.

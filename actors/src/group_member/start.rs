@@ -8,7 +8,7 @@ use sluice_types::{CreationStamp, Offset, OffsetAndMetadata, OffsetReset, StartO
 use super::commit_metadata::CommitMetadata;
 use crate::kafka::LogBounds;
 
-/// Where a partition starts.
+/// Specifies the offset at which reading starts in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartPosition {
     /// At this offset, up to which the previous owner has delivered.
@@ -23,7 +23,7 @@ pub(crate) enum StartPosition {
     NoOffset,
 }
 
-/// What the session knows about a partition when it is assigned.
+/// Holds the facts that decide the start offset of a newly assigned partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StartInputs<'a> {
     /// The start that the previous owner has handed over. It is set only in the first assignment of
@@ -31,7 +31,7 @@ pub(crate) struct StartInputs<'a> {
     pub(crate) handed_over: Option<&'a StartOverride>,
     /// The session's start override for the partition.
     pub(crate) start_override: Option<&'a StartOverride>,
-    /// What the group has committed, from a successful answer of Kafka.
+    /// The offset that the group has committed, from a successful answer of Kafka.
     pub(crate) committed: Option<&'a OffsetAndMetadata>,
     /// Whether the partition was created after the session, or replaces one that the group has read.
     pub(crate) is_new: bool,
@@ -84,7 +84,7 @@ fn is_valid(
     })
 }
 
-/// Where a partition continues whose position may be outside its log.
+/// Specifies where reading continues in a partition whose position may be outside its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResetTarget {
     /// At its position, which is inside the log.

@@ -24,7 +24,8 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// a leader takes a moment.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where partitions start.
+/// Holds the start offsets that were found for partitions, and lists the partitions that cannot
+/// start.
 #[derive(Debug, Default)]
 pub(crate) struct FoundStarts {
     /// The start of each partition.

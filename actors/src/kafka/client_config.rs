@@ -100,8 +100,8 @@ pub(crate) fn consumer_config(
 /// mechanism `OAUTHBEARER`) are checked together by [`check_login`](crate::check_login).
 ///
 /// # Errors
-/// What is wrong, to be written after the name of the property. A value that may be secret is not
-/// repeated.
+/// Returns the reason, as a text that follows the name of the property. A value that may be secret
+/// is not repeated.
 pub fn check_property(name: &str, value: &str) -> Result<(), String> {
     if oauth::is_own_property(name) {
         return Ok(());

@@ -98,7 +98,8 @@ fn set_token<C: ClientContext>(client: &Client<C>, token: &OauthToken) {
     }
 }
 
-/// What consumers and producers have in common. rdkafka has separate traits for them.
+/// Gives access to the librdkafka client inside a Kafka consumer or producer. rdkafka has separate
+/// traits for them.
 pub(crate) trait RdkafkaClient<C: ClientContext>: Send + Sync + 'static {
     fn base(&self) -> &Client<C>;
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// expected in a takeover, and the session reports it itself.
 const FENCED_MESSAGE: &str = "Static consumer fenced";
 
-/// What the messages about a bootstrap server contain, until its metadata are known.
+/// Identifies librdkafka's log messages about a bootstrap server whose metadata are not known yet.
 const BOOTSTRAP_SERVER: &str = "/bootstrap: ";
 
 /// The time between two log lines with the same warning.

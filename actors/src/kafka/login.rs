@@ -74,8 +74,8 @@ const CERTIFICATE_PROPERTIES: &[&str] = &[
     "ssl.keystore.password",
 ];
 
-/// What distinguishes the clients of one account from those of the others. The default is that of the
-/// node itself.
+/// Holds the Kafka user and the `client.id` of one account's Kafka clients. The default is the
+/// login of the node itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AccountLogin {
     /// As whom the clients log in; `None` for the node's own Kafka user.

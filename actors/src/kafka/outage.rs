@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// How long a request without an answer counts for other requests.
 const RESULT_TTL: Duration = Duration::from_secs(1);
 
-/// What a client knows about its brokers.
+/// Records whether all brokers are down, as seen by one Kafka client.
 #[derive(Default)]
 pub(super) struct Outage(Mutex<OutageState>);
 

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// How long a result is valid.
 const RESULT_TTL: Duration = Duration::from_secs(1);
 
-/// The result of the last check.
+/// Caches the result of the last check whether Kafka can be reached.
 #[derive(Default)]
 pub(crate) struct ReachabilityCache(Arc<Mutex<Option<(Instant, bool)>>>);
 

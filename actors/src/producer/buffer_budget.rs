@@ -32,7 +32,7 @@ pub struct BufferBudget(Arc<BufferBudgetInner>);
 
 struct BufferBudgetInner {
     limit: u64,
-    /// What a principal may use even if less is free.
+    /// The share of the buffer that a principal may use even if less is free.
     min_share: u64,
     used: AtomicU64,
     principals: Mutex<PrincipalTable>,

@@ -36,7 +36,8 @@ pub(super) struct SerializedRecord<'r> {
     pub(super) headers: Option<OwnedHeaders>,
 }
 
-/// What a producer needs in addition to its properties.
+/// Holds the resources that a Kafka producer needs besides its properties, such as metrics and the
+/// circuit breaker.
 #[derive(Clone)]
 pub(super) struct ProducerResources {
     pub(super) metrics: Arc<ProducerMetrics>,

@@ -189,7 +189,7 @@ pub enum RecordError {
     SchemaMismatch {
         /// `key` or `value`.
         what: &'static str,
-        /// Where it does not fit, and why.
+        /// The place in the key or value that does not fit, and the reason.
         mismatch: SchemaMismatch,
     },
     /// The topic does not have this partition.

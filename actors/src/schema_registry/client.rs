@@ -128,7 +128,7 @@ impl SchemaRegistryClient {
 
 impl SchemaRegistryEndpoint {
     /// # Errors
-    /// What is not valid.
+    /// Returns the reason why the URL or the settings of the schema registry cannot be used.
     fn new(url: &str, config: &SchemaRegistryConfig) -> Result<Self, String> {
         let parsed = Url::parse(url).map_err(|error| error.to_string())?;
         let mut http = http_client_builder()
@@ -196,7 +196,7 @@ fn describe_error(error: &SRCError) -> String {
 /// Checks that this is a list of certificates in PEM format.
 ///
 /// # Errors
-/// What is wrong, to be written after the name of the file.
+/// Returns the reason, as a text that follows the name of the file.
 pub fn check_certificates(pem: &[u8]) -> Result<(), &'static str> {
     match Certificate::from_pem_bundle(pem) {
         Ok(certificates) if !certificates.is_empty() => Ok(()),

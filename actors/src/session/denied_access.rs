@@ -23,7 +23,8 @@ use crate::group_member::{GroupConnection, MemberOp};
 /// delay its answer by half a second, because it waits for data of other partitions.
 const MAX_DENIAL_DELAY: Duration = Duration::from_secs(1);
 
-/// What Kafka has refused, and how far the check has come whether it still does.
+/// Records which access Kafka has refused, and the progress of the check whether Kafka still
+/// refuses it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum DeniedAccess {
     /// Kafka has refused a fetch.

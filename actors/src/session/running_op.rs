@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use futures::future::AbortHandle;
 
-/// What happens to the running op when a rebalance has waited for it too long. The op sets this
+/// Selects how the running op ends when a rebalance has waited for it too long. The op sets this
 /// value while it runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum TimeoutAction {
@@ -20,7 +20,7 @@ pub(super) enum TimeoutAction {
     Continue,
 }
 
-/// Who requires an op.
+/// Tells whether Kafka, the node or a client has caused an op of the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OpSource {
     /// The Kafka group, or the session itself.
@@ -61,7 +61,7 @@ impl RunningOp {
         self.timeout_action.clone()
     }
 
-    /// What happens to this op if it takes too long; `None` if it is no longer running.
+    /// Returns the action to take if this op takes too long; `None` if the op is no longer running.
     pub(super) fn timeout_action(&self, id: u64) -> Option<TimeoutAction> {
         (self.running.is_some() && self.last_id == id).then(|| self.timeout_action.get())
     }

@@ -14,7 +14,8 @@ use sluice_types::{
 use super::decisions::{DecisionSubject, Decisions};
 use super::needed_rights::{needed_rights, subscribe_rights};
 
-/// Who sends a request. Clones are cheap, and share the decisions about the request.
+/// Represents the sender of an HTTP request in access checks. Clones are cheap, and share the
+/// decisions about the request.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     /// `None` if no rules apply: there are none, or they are only observed and it is not known who
@@ -32,10 +33,11 @@ struct Restricted {
     mode: Mode,
 }
 
-/// Who sends a request, as the entry node has found out. It tells the owner of the session.
+/// Identifies the sender of a request, as authenticated by the entry node. The entry node passes
+/// this to the owner of the session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct IdentifiedSender {
-    /// Who it is.
+    /// The principal that sends the request.
     #[serde(flatten)]
     pub(crate) principal: Principal,
     /// How it has shown this.
@@ -46,7 +48,7 @@ pub(crate) struct IdentifiedSender {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{principal} lacks rights that the request needs")]
 pub struct AccessDenied {
-    /// Who has sent it.
+    /// The principal that has sent the request.
     pub principal: PrincipalName,
     /// The rights that are missing; never empty.
     pub missing: Vec<Right>,

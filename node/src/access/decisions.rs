@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use sluice_access::RequiredRights;
 use sluice_types::Right;
 
-/// What a decision is about, as a label of metrics.
+/// Names the subject of an access decision, as a label of metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DecisionSubject {
     /// The credential.
@@ -44,8 +44,8 @@ impl DecisionSubject {
     }
 }
 
-/// What the rules have decided about a request. Its rights may be checked several times, but count
-/// once. A refusal stays.
+/// Records the decisions of the access rules about one request. Its rights may be checked several
+/// times, but count once. A refusal stays.
 #[derive(Debug, Default)]
 pub(crate) struct Decisions {
     /// By subject. `None` if the request did not need it.

@@ -11,7 +11,7 @@ use sluice_access::{InvalidKeySet, InvalidUrl, Issuer, KeySet, SecureUrl};
 use sluice_actors::{http_client_builder, root_cause};
 use tokio::task::spawn_blocking;
 
-/// Where an issuer describes itself, below its URL.
+/// Gives the path of the OpenID Connect discovery document, below the URL of an issuer.
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// The largest answer that is read. Documents of issuers have a few kilobytes.

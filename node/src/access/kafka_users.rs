@@ -17,7 +17,7 @@ const JAAS_PREFIX: &str = "org.apache.kafka.common.security.";
 #[derive(Default)]
 pub(crate) struct KafkaUserFiles(RwLock<HashMap<KafkaUserName, KnownCredentials>>);
 
-/// What was last read for a Kafka user.
+/// Holds the credentials that were last read from the files of a Kafka user.
 struct KnownCredentials {
     definition: KafkaUser,
     /// The last ones that could be read.

@@ -35,7 +35,7 @@ pub(crate) enum RateLimit {
 pub(crate) struct RateLimited {
     /// Who has sent the request.
     pub(crate) principal: PrincipalName,
-    /// What is limited.
+    /// The kind of limit that is used up.
     pub(crate) limit: RateLimit,
     /// The limit for the whole cluster.
     pub(crate) rate: Rate,

@@ -60,7 +60,7 @@ const HANDLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The address of a node without an internal port. No other node uses it.
 pub(crate) const UNUSED_ADDRESS: &str = "localhost:1";
 
-/// Options that tests and `sluice dev` change.
+/// Holds the options of a node that tests and `sluice dev` change.
 #[derive(Clone)]
 pub struct Options {
     /// The source of the wall-clock time.

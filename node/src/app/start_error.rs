@@ -34,7 +34,7 @@ pub enum StartError {
     /// The audit log cannot be written.
     #[error("the audit log cannot be written to {target}")]
     Audit {
-        /// Where it should be written.
+        /// The destination of the audit log.
         target: String,
         /// The error of the system.
         source: io::Error,

@@ -3,7 +3,7 @@
 use actix_web::http::Method;
 use serde::Serialize;
 
-/// What a request does.
+/// Names the action of a request in the audit log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AuditedAction {

@@ -10,7 +10,7 @@ use sluice_types::{Clock, ConsumerId, KafkaUserName, NodeName, Timestamp};
 use super::operation::{Counts, Operation};
 use crate::telemetry::{LogOutput, OutputObserver};
 
-/// What all lines have.
+/// Formats lines of the audit log, and adds the time and the node's name to each.
 #[derive(Clone)]
 pub(super) struct LineFormat {
     pub(super) node: NodeName,

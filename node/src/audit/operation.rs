@@ -61,8 +61,8 @@ impl<'a> FromIterator<&'a TopicName> for RequestedTopics {
     }
 }
 
-/// What was done, by whom, and with which result. Requests for which all of this is the same can be
-/// joined.
+/// Describes a request for the audit log: its action, its principal and its outcome. Requests for
+/// which all of this is the same can be joined.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub(crate) struct Operation {
     /// `None` without access control, or if the credential was refused.
@@ -115,7 +115,7 @@ impl Operation {
     }
 }
 
-/// How much was read or written.
+/// Counts requests, records and bytes for the audit log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Counts {
     pub(crate) requests: u64,

@@ -38,13 +38,13 @@ const INTERVAL: KeyDefinition = KeyDefinition {
 /// The settings of the audit log.
 #[derive(Clone, Debug)]
 pub struct AuditSettings {
-    /// Where it is written. Without this, there is none.
+    /// The destination of the audit log. Without it, no audit log is written.
     pub target: Option<AuditTarget>,
     /// The interval over which requests that read or write are aggregated.
     pub interval: Duration,
 }
 
-/// Where the audit log is written.
+/// Selects whether the audit log is written to the standard output or to a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuditTarget {
     /// The standard output of the process.

@@ -1,6 +1,7 @@
 //! Lists properties of Java's Kafka clients that librdkafka does not know.
 
-/// What to do instead of setting a property, to be written after "belongs to Java clients: ".
+/// Maps properties of Java's Kafka clients to advice on what to do instead. The advice follows the
+/// text "belongs to Java clients: ".
 const REMEDIES: &[(&str, &str)] = &[
     (
         "sasl.jaas.config",

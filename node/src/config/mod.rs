@@ -69,7 +69,7 @@ pub struct Config {
     pub cors: CorsSettings,
     /// TLS on the ports.
     pub tls: TlsSettings,
-    /// Who may do what.
+    /// The settings of access control.
     pub access: AccessSettings,
     /// The log of who did what.
     pub audit: AuditSettings,

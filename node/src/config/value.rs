@@ -61,7 +61,7 @@ pub(super) fn text(value: &Value) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// What an error says about a text that ends with a line break.
+/// Gives the error message for a configuration value that ends with a line break.
 pub(super) const TRAILING_LINE_BREAK: &str = "ends with a line break, which is not part of the \
                                               value: remove it. If the value comes from a file, \
                                               write the file with `printf %s` instead of `echo`";

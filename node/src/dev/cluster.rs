@@ -51,7 +51,7 @@ struct DevCluster {
 
 struct DevNode {
     name: String,
-    /// Where clients reach only this node.
+    /// The HTTP address at which clients reach only this node.
     http: ReservedAddress,
     internal: ReservedAddress,
 }

@@ -23,7 +23,7 @@ pub(super) struct Welcome<'a> {
 pub(super) struct ListedNode {
     pub(super) name: String,
     pub(super) pid: u32,
-    /// Where clients reach only this node.
+    /// The HTTP address at which clients reach only this node.
     pub(super) http: SocketAddr,
 }
 

@@ -24,8 +24,8 @@ use super::reply::Reply;
 use super::route::PortKind;
 use crate::config::Config;
 
-/// Where the page is that sends a request, compared with the URL of the request. Browsers send this
-/// header over HTTPS and to their own machine.
+/// Names the header that tells whether a request comes from a page of the same origin or site as
+/// its URL. Browsers send this header over HTTPS and to their own machine.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");

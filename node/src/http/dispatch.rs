@@ -54,7 +54,8 @@ pub(crate) trait Input: Sized {
 
 /// The input of a request that only one node can serve.
 pub(crate) trait RoutedInput: Input {
-    /// What the handler needs on that node, for example the running session.
+    /// Holds the object that the handler needs on the serving node, for example the running
+    /// session.
     type Target;
 
     /// Finds the target, or returns the error [`OnOtherNode`](ownership::Error::OnOtherNode).

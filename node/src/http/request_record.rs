@@ -25,7 +25,8 @@ use crate::audit::{
 use crate::config::HttpSettings;
 use crate::telemetry::RecentLines;
 
-/// Where requests are recorded. A process has one.
+/// Records requests in the audit log, the access log and the metrics of access decisions. A process
+/// has one.
 pub(crate) struct RequestRecorder {
     pub(super) audit: AuditLog,
     /// Whether the node's log has a line for each request.
@@ -52,8 +53,9 @@ impl RequestRecorder {
     }
 }
 
-/// What a request is about, as far as it is known. Its parser and the nodes that serve it add to
-/// this. It is `None` if there is no log to write this to. Clones share it.
+/// Collects details of a request for the logs, such as its topics, group and session. Its parser
+/// and the nodes that serve it add to this. It is `None` if there is no log to write this to.
+/// Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestDetails(Option<Rc<RefCell<KnownDetails>>>);
 
@@ -126,7 +128,7 @@ pub(super) struct RequestRecord<'a> {
     answer: Option<AnswerSummary>,
 }
 
-/// What is recorded of an answer.
+/// Holds the HTTP status, error code, record count and body size of an answer, for the logs.
 struct AnswerSummary {
     status: StatusCode,
     code: Option<Code>,

@@ -54,7 +54,7 @@ struct ReceivedRequest<'a> {
     started_at: Instant,
 }
 
-/// Who sends the requests of a port.
+/// Tells whether the requests on a port come from clients or from other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestSource {
     /// Clients or operators, on this port.

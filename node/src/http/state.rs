@@ -24,9 +24,9 @@ use crate::queues::ClusterQueues;
 
 /// The state that all handlers share. A process has one.
 pub(crate) struct AppState {
-    /// Who may do what.
+    /// The access rules that are in force.
     pub(crate) access: AccessControl,
-    /// Where the requests of clients are recorded.
+    /// Records the requests of clients.
     pub(crate) recorder: RequestRecorder,
     /// How many requests and bytes principals send.
     pub(crate) limits: RequestLimits,

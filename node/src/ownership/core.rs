@@ -39,7 +39,7 @@ pub(super) struct Core<H> {
     pub(super) recent_placements: RecentPlacements,
     /// The duration of handovers. Set when the metric is registered.
     pub(super) handover_seconds: OnceLock<Histogram>,
-    /// Where it is recorded that sessions end because their principals lose a right.
+    /// The audit log, which records sessions that end because their principals lose a right.
     pub(super) audit: OnceLock<AuditLog>,
     /// Grows with every change on this node that does not change the registry, such as an opened or
     /// ended session.

@@ -37,7 +37,7 @@ pub(super) struct CurrentRules {
     since: Timestamp,
 }
 
-/// What the rules say about a session.
+/// Tells whether the access rules allow a session to continue.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum SessionAccess {
     /// It can go on.

@@ -57,7 +57,7 @@ struct TrackedSession {
     checked_rights: Option<(u64, u32)>,
 }
 
-/// What to do with a session that should run here, but does not.
+/// Names the next step for a session that should run on this node, but does not.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RecoveryStep {
     /// Delete it, because it has expired.

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-/// A sequence of non-empty parts. Answers from other nodes are not copied into one buffer, because
-/// that would cost as much as sending them.
+/// Holds an HTTP body as a sequence of non-empty parts. Answers from other nodes are not copied
+/// into one buffer, because that would cost as much as sending them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Body {
     parts: VecDeque<Bytes>,

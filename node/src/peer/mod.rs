@@ -68,7 +68,8 @@ pub(crate) const SERVED_MICROS: HeaderName = HeaderName::from_static("sluice-ser
 /// The current epoch of a session that does not run on the receiving node.
 pub(crate) const OWNER_EPOCH: HeaderName = HeaderName::from_static("sluice-epoch");
 
-/// Who sent the forwarded request, as JSON. The credential stays on the entry node.
+/// Names the header that identifies the sender of a forwarded request, as JSON. The credential
+/// stays on the entry node.
 const PRINCIPAL: HeaderName = HeaderName::from_static("sluice-principal");
 
 /// Returns the header that names the sender of a forwarded request.

@@ -37,7 +37,7 @@ struct TimedEntry<T> {
     value: T,
 }
 
-/// What happens to an entry when its timer has ended.
+/// Selects whether an entry is removed or its timer restarts after a timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AfterTimeout {
     /// The entry is dropped.

@@ -7,7 +7,7 @@ use sluice_queues::AnswerLimit;
 /// The most bytes of messages in an answer.
 const MAX_ANSWER_BYTES: u64 = 16 * 1024 * 1024;
 
-/// What an answer with messages can use of the memory for answers.
+/// Holds the memory budgets that limit the size of an answer with queue messages.
 #[derive(Debug)]
 pub(super) struct FreeAnswerBytes {
     /// The budget for all answers of the node.

@@ -13,8 +13,8 @@ use crate::config::LimitSettings;
 /// A principal can always have one waiting request and one message, if there is room.
 const MIN_SHARE: u64 = 1;
 
-/// What the clients of queues can use on this node. With access control, a principal can use only as
-/// much as is still free.
+/// Limits the waiting requests and the open messages of queue clients on this node. With access
+/// control, a principal can use only as much as is still free.
 #[derive(Clone, Debug)]
 pub(super) struct ClientLimits {
     /// Each waiting request counts as one byte.

@@ -13,7 +13,7 @@ const MAX_QUEUE_NAME_LENGTH: usize = 200;
 /// Parses the name of a queue. It can be part of a URL path and of the name of a topic.
 ///
 /// # Errors
-/// What the name must be, to be written after it.
+/// Returns the rule for queue names, as a text that follows the name.
 pub(crate) fn parse_queue_name(text: &str) -> Result<GroupId, String> {
     let is_valid = text.len() <= MAX_QUEUE_NAME_LENGTH && text.parse::<TopicName>().is_ok();
     let name = text.parse().ok().filter(|_| is_valid);

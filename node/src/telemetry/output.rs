@@ -18,7 +18,7 @@ use super::whole_line_writer::WholeLineWriter;
 /// The time between two calls of [`OutputObserver::tick`].
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Gets reports about dropped lines, and regular calls.
+/// Receives reports about dropped log lines, and a call at regular intervals.
 pub(crate) trait OutputObserver: Send + Sync + 'static {
     /// Counts a dropped line. It is called by the thread that logs, and must not log.
     fn count_dropped(&self);
@@ -55,7 +55,8 @@ struct LineQueue {
     capture: Option<LineCapture>,
 }
 
-/// What the writing thread logs itself. It is written before the queued lines.
+/// Collects the log lines that the writing thread logs itself. They are written before the queued
+/// lines.
 struct LineCapture {
     thread: ThreadId,
     lines: Vec<u8>,

@@ -61,7 +61,7 @@ struct CertificateFiles {
     port: PortTls,
     metrics: PortMetrics,
     clock: Arc<dyn Clock>,
-    /// What the files contained when they could be used last.
+    /// The last contents of the files that could be used.
     contents: FileContents,
     /// Why the files could not be used at the last look.
     last_fault: Option<Fault>,

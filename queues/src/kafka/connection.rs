@@ -35,7 +35,7 @@ const LOGIN_RENEWAL: f64 = 0.8;
 /// A broker refuses to renew a login that is younger than a second.
 const MIN_LOGIN_AGE: Duration = Duration::from_millis(1_100);
 
-/// What every connection of a client needs.
+/// Holds the settings and properties that all broker connections of a Kafka client share.
 #[derive(Clone)]
 pub(super) struct ConnectionContext {
     pub(super) settings: Arc<ClientSettings>,

@@ -4,7 +4,7 @@ use kacrab_protocol::KafkaString;
 use kacrab_protocol::generated::ErrorCode;
 use sluice_types::KafkaTokenError;
 
-/// What an operator has to do if the brokers do not offer share groups.
+/// Tells an operator what to do if the brokers do not offer share groups.
 const SHARE_GROUPS_NEEDED: &str = "queues need Kafka 4.2 or later with share groups enabled: upgrade \
     the brokers, then run `kafka-features.sh upgrade --feature share.version=1`";
 

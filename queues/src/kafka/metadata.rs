@@ -20,7 +20,7 @@ const GROUP_COORDINATOR: i8 = 0;
 /// The topics of a queue, as Kafka has them at the moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicLeaders {
-    /// Where each partition is read. One without a leader is missing.
+    /// The leader of each partition. Partitions without a leader are left out.
     pub(crate) partitions: BTreeMap<PartitionKey, PartitionLeader>,
     /// The topics that do not exist.
     pub(crate) missing: Vec<TopicName>,

@@ -13,7 +13,7 @@ use super::records::RecordContent;
 /// The length of the base offset and of the batch's length, which does not include them.
 const LENGTH_OF_START: usize = 12;
 
-/// Where the fields of a batch are that are read out of order.
+/// These constants give the byte positions of the record batch fields that are read out of order.
 const MAGIC: usize = 16;
 const CHECKSUM: usize = 17;
 const ATTRIBUTES: usize = 21;

@@ -17,7 +17,7 @@ pub(crate) struct AcquiredOffset {
     pub(crate) content: AcquiredContent,
 }
 
-/// What an acquired offset contains.
+/// Holds the record at an acquired offset, or tells that it is missing or unreadable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AcquiredContent {
     Record(RecordContent),

@@ -15,7 +15,7 @@ use super::requests::kafka_text;
 /// The setting that says what happens to old records of a topic.
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
 
-/// What settings belong to, as requests name it.
+/// Names the resource type in Kafka's configuration requests: a topic or a group.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ConfigResource {
     Topic = 2,

@@ -45,7 +45,8 @@ pub(super) struct ScramExchange<'a> {
     nonce: String,
 }
 
-/// What the server must send at the end, to show that it knows the password too.
+/// Verifies the last SCRAM message of the broker, which proves that the broker knows the password
+/// too.
 pub(super) struct ServerSignature {
     key: hmac::Key,
     message: String,

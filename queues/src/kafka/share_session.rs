@@ -35,7 +35,7 @@ pub(crate) struct ShareSession {
     partitions: BTreeSet<PartitionKey>,
 }
 
-/// What a fetch may return.
+/// Limits the messages, the bytes and the waiting time of a share fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FetchLimits {
     pub(crate) max_messages: usize,
@@ -70,7 +70,7 @@ pub(crate) enum PartitionFault {
     Failed(crate::Error),
 }
 
-/// What happens to a message.
+/// Names the type of acknowledgement that is sent to the broker for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub(crate) enum AckKind {
@@ -100,7 +100,7 @@ pub(crate) struct AckResponse {
     pub(crate) results: BTreeMap<PartitionKey, AckResult>,
 }
 
-/// What the broker did with all acknowledgements of a partition.
+/// Tells whether the broker has stored the acknowledgements of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckResult {
     /// They are stored.

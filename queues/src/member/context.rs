@@ -16,7 +16,7 @@ use crate::{DeadLetterWriter, Message, Outcome, Queue, QueueRegistry};
 /// The state of a queue, with the channels to the clients that wait.
 pub(super) type ShareMemberState = QueueState<oneshot::Sender<Received>, oneshot::Sender<Outcome>>;
 
-/// What a member needs from the node.
+/// Holds the Kafka clients and the other resources that the node gives to a share group member.
 #[derive(Clone)]
 pub(crate) struct ShareMemberResources {
     /// Sends requests as the Kafka user of the queue's clients.
@@ -29,7 +29,7 @@ pub(crate) struct ShareMemberResources {
     pub(crate) metrics: Metrics,
 }
 
-/// What the tasks of a member share.
+/// Holds the state that the tasks of a share group member have in common.
 pub(super) struct ShareMemberContext {
     /// The queue, as it was when the member started. Its topics stay the same. Later changes of the
     /// rest of its configuration are in the state.

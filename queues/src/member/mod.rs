@@ -48,7 +48,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a member that ends looks whether everything is done.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a client wants to happen to a message, and the channel for the outcome.
+/// Holds the receipt of a message, the action that a client requests, and the channel for the
+/// outcome.
 pub(crate) type FinishRequest = (ReceiptNumber, Action, oneshot::Sender<Outcome>);
 
 /// A member of a share group. When it is dropped, its connections are closed, and Kafka delivers its

@@ -37,7 +37,7 @@ pub(crate) enum BrokerStep {
     Leave,
 }
 
-/// What this member does at one broker.
+/// Tracks the fetches and acknowledgements of this share group member at one broker.
 pub(super) struct BrokerState<S> {
     /// The partitions that it leads.
     pub(super) partitions: Arc<BTreeSet<PartitionKey>>,

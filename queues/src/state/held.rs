@@ -34,7 +34,7 @@ pub(super) struct HeldMessage<S> {
     pub(super) _client_memory: Option<Box<dyn Send>>,
 }
 
-/// What happens to a message at the moment.
+/// Gives the current stage of a message that this share group member holds.
 pub(super) enum Stage<S> {
     /// It waits for a client, but not longer than until then.
     Spare(Instant),

@@ -21,7 +21,7 @@ const LAST_RETRY: Duration = Duration::from_secs(30);
 pub(crate) struct PendingLetter {
     /// Identifies the message.
     pub(crate) key: RecordKey,
-    /// Where to write it.
+    /// The topic for dead letters.
     pub(crate) topic: TopicName,
     pub(crate) message: Arc<Message>,
     pub(crate) reason: DeadLetterReason,

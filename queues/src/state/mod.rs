@@ -68,7 +68,7 @@ pub const MAX_HOLD: Duration = Duration::from_secs(3600);
 /// The messages of an answer.
 pub(crate) type Delivered = Vec<(ReceiptNumber, Arc<Message>)>;
 
-/// What a request for messages gets.
+/// Holds the result of a receive request: the delivered messages, or an error.
 pub(crate) type Received = Result<Delivered, Error>;
 
 /// Returns random numbers for receipts.
@@ -114,11 +114,12 @@ enum QueuePhase {
     Closed,
 }
 
-/// What the caller must do after a change.
+/// Lists the answers to send and the other work that the caller must do after a change of the
+/// queue's state.
 pub(crate) struct Effects<W, S> {
     /// Answers to requests for messages.
     pub(crate) answers: Vec<(W, Received)>,
-    /// What has happened to messages.
+    /// The outcomes of the clients' actions on messages.
     pub(crate) outcomes: Vec<(S, Outcome)>,
     /// The tasks that send requests or write dead letters must look for work.
     pub(crate) has_work: bool,

@@ -33,7 +33,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// Time between two checks whether a taken name is free.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What this process observes of the process that holds the name.
+/// Tells whether the process that holds this node's name appears to be alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NameHolder {
     /// There is none, or it has certainly ended.
@@ -56,7 +56,7 @@ pub(super) enum NameAvailability {
     Taken,
 }
 
-/// What this process has observed so far of the process that holds the name.
+/// Records the earlier observations of the process that holds this node's name.
 #[derive(Debug, Default)]
 pub(super) struct NameHolderHistory {
     heard_since: Option<Instant>,

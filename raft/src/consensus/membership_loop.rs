@@ -30,7 +30,8 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum number of log entries that a member may lack and still count as caught up.
 const MAX_LAG_ENTRIES: u64 = 100;
 
-/// What this member has observed over time.
+/// Records this member's observations over time, such as since when other Raft members are
+/// unreachable or draining.
 #[derive(Debug, Default)]
 struct MemberObservations {
     /// Since when members have not answered.

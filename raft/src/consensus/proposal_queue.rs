@@ -31,7 +31,7 @@ const MAX_BATCH_COMMANDS: usize = 256;
 /// Maximum size of one log entry in bytes. Only a single command may be larger.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// The result of a proposal.
+/// Holds the result of proposing a command to the Raft log.
 #[derive(Debug)]
 pub(crate) enum ProposalResult {
     /// The command has been applied, in the entry before `next_index`.
@@ -47,7 +47,7 @@ pub(crate) enum ProposalResult {
     OutcomeUnknown,
 }
 
-/// Accepts proposals. Clones share one queue.
+/// Queues the commands that are proposed to the Raft log. Clones share one queue.
 #[derive(Clone)]
 pub(crate) struct ProposalQueue(mpsc::Sender<QueuedProposal>);
 

@@ -49,8 +49,9 @@ impl Default for FailoverRate {
     }
 }
 
-/// The next steps. An empty plan must be made again at [`next_check_at`](Self::next_check_at), and
-/// whenever a fact or the registry has changed.
+/// Lists the nodes to probe, the nodes to declare dead, and the sessions to move. An empty plan
+/// must be made again at [`next_check_at`](Self::next_check_at), and whenever a fact or the
+/// registry has changed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailoverPlan {
     /// Nodes to whose address a connection must be tried, each at most once at a time.

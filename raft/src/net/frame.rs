@@ -194,7 +194,7 @@ pub(crate) struct RequestedMoveV1 {
     pub(crate) to: NodeId,
 }
 
-/// What the leader knows about a node from its last heartbeat.
+/// Summarises the last heartbeat that the leader has received from a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HeartbeatSummaryV1 {
     pub(crate) node: NodeId,

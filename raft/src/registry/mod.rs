@@ -50,7 +50,8 @@ use sessions::SessionTable;
 pub use tombstones::LostRights;
 use tombstones::Tombstones;
 
-/// The outcome of a command. Append-only, like [`Command`].
+/// Holds the outcome of applying a command from the Raft log to the registry. Append-only, like
+/// [`Command`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CommandOutcome {
     /// The session is as requested, because of this command or already before. Contains the session

@@ -11,7 +11,7 @@ use crate::QueueRevision;
 /// The most queues of a cluster. Every node keeps their configurations in memory.
 const MAX_QUEUES: usize = 1_000;
 
-/// What the registry has under the name of a queue.
+/// Holds the status and the revision that the registry stores under the name of a queue.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct QueueEntry {
     /// Grows with every change under this name. A command that was decided on another revision

@@ -51,8 +51,9 @@ pub struct Session {
     pub known_partition_counts: PartitionCounts,
     /// When it was created.
     pub created_at: Timestamp,
-    /// What the previous owner has handed over. It is valid for one partition assignment: the first
-    /// one after the consumer that is opened in this epoch has joined the group.
+    /// The handover from the previous owner, with the position of each partition. It is valid for
+    /// one partition assignment: the first one after the consumer that is opened in this epoch has
+    /// joined the group.
     ///
     /// The node that opens the session also gets the handover. Before it takes the partitions, the
     /// handover is removed here ([`Command::HandoverUsed`]), so that no later opening finds a used

@@ -14,10 +14,11 @@ const MIN_NEEDED_BYTES: u64 = 64 << 20;
 /// with little space should stop accepting requests before that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// What this process can still write, in bytes.
+    /// The number of bytes that this process can still write.
     pub free_bytes: u64,
-    /// What should be free, in bytes: as much as the log has now, since it grows by doubling, and
-    /// as much as the snapshot has now, since a new one is written beside it. At least 64 MiB.
+    /// The number of bytes that should be free: as many as the log has now, since it grows by
+    /// doubling, and as many as the snapshot has now, since a new one is written beside it. At
+    /// least 64 MiB.
     pub needed_bytes: u64,
 }
 

@@ -25,7 +25,7 @@ use crate::types::TypeConfig;
 /// The log entries by index.
 pub(super) const LOG_TABLE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 
-/// What is stored beside the log, by [`MetadataKey`].
+/// Defines the table for the metadata of the Raft log, such as the vote, by [`MetadataKey`].
 pub(super) const METADATA_TABLE: TableDefinition<'_, u8, &[u8]> = TableDefinition::new("marks");
 
 /// The maximum number of jobs that are written with one sync.

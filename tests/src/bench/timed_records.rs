@@ -26,7 +26,7 @@ const WARM_UP: usize = 50;
 /// Records that are written one by one at a steady rate, each with the time of writing as its value.
 #[derive(Debug, Clone, Copy)]
 pub struct TimedRecords<'a> {
-    /// Where they are written, to a new topic with one partition.
+    /// The Kafka cluster to which the records are written, in a new topic with one partition.
     pub kafka: &'a TestKafka,
     /// The number of records per second.
     pub rate: u32,

@@ -18,7 +18,7 @@ use crate::TestNode;
 /// The first requests of each writer are not measured, because connections and caches are cold.
 const WARM_UP: usize = 3;
 
-/// What is written, and with how many writers.
+/// Describes the records that a benchmark produces, and the number of writers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ProduceLoad {
     /// The topic.

@@ -53,7 +53,7 @@ pub enum EventKind {
     },
 }
 
-/// Where a group starts to read.
+/// Specifies the offsets at which a consumer group starts to read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum GroupStart {
     /// At the first record of each partition.

@@ -36,7 +36,7 @@ impl ObservedDelivery {
 /// A request of a worker for one of its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WorkerAction {
-    /// What the worker wanted.
+    /// The action that the worker requested.
     pub kind: WorkerActionKind,
     /// When it sent the request.
     pub began: Duration,
@@ -46,7 +46,7 @@ pub struct WorkerAction {
     pub result: Option<ReceiptOutcome>,
 }
 
-/// What a worker wants to happen to a message.
+/// Names the action that a worker requests for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkerActionKind {
     /// It is done.

@@ -28,7 +28,7 @@ pub use violation::{QueueViolation, QueueViolationKind};
 
 use crate::kafka::StoredRecord;
 
-/// What Kafka has in the end.
+/// Holds the records that a queue's topic and its dead letter topic contain at the end of a test.
 #[derive(Debug, Clone, Default)]
 pub struct QueueRecords {
     /// The records of the queue's topic.

@@ -36,7 +36,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause after a receive request that failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
-/// What the workers do.
+/// Selects how the workers of a test handle the messages of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WorkerMode {
     /// Finish most messages, and fail in every possible way with others.

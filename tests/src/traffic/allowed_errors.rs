@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::checker::AllowedRepeats;
 
-/// What clients may see while nodes fail.
+/// Lists the error answers and the repeated records that clients may get while nodes fail.
 #[derive(Debug, Clone, Default)]
 pub struct AllowedErrors {
     /// Which records clients without cursors may receive again.

@@ -39,7 +39,7 @@ const ANSWER_TOLERANCE: Duration = Duration::from_secs(4);
 /// intervals.
 const FENCING_TIME: Duration = Duration::from_secs(10);
 
-/// What the members do.
+/// Selects whether the group members of a test poll, pause or finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MemberMode {
     Read,

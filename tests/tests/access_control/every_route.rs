@@ -12,7 +12,7 @@ use super::{NODE_NAME, NodeWithRules, billing_session, create_topic, subscribe};
 /// The roles for the admin port. Each may do everything that the ones before it may.
 const ADMIN_ROLES: [&str; 3] = ["prometheus", "auditor", "operator"];
 
-/// Who can use a route.
+/// Tells which principals can use a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Access {
     /// Everybody.

@@ -17,7 +17,7 @@ const WORKERS: u64 = 60;
 /// How long workers have a message. Some of them take longer.
 const VISIBILITY: Duration = Duration::from_secs(2);
 
-/// What the workers know about the messages, by partition and offset.
+/// Records which messages the workers have finished or may have finished, by partition and offset.
 #[derive(Default)]
 struct WorkLog {
     /// When a message was confirmed as done.

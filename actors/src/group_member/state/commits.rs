@@ -5,12 +5,13 @@ use sluice_types::Offsets;
 use super::{PartitionState, SubscriptionState};
 
 impl SubscriptionState {
-    /// What a commit without a body commits: the offsets that this owner has delivered or sought.
+    /// Returns the offsets that this owner has delivered or sought. A commit request without a body
+    /// commits them.
     pub(crate) fn delivered_offsets(&self) -> Offsets {
         self.collect_offsets(PartitionState::committable_offset)
     }
 
-    /// What auto-commit has to commit: the offsets that are acknowledged and not committed.
+    /// Returns the offsets that are acknowledged and not committed. Auto-commit has to commit them.
     pub(crate) fn uncommitted(&self) -> Offsets {
         self.collect_offsets(|partition| {
             partition

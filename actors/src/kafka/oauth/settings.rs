@@ -35,7 +35,7 @@ const OWN_PROPERTIES: [&str; 9] = [
 pub struct InvalidProperty {
     /// The name of the property.
     pub name: &'static str,
-    /// What is wrong, to be written after the name.
+    /// The reason, as a text that follows the name of the property.
     pub reason: &'static str,
 }
 

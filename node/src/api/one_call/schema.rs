@@ -188,7 +188,7 @@ pub(in crate::api) struct ProduceOneRequest {
     value_schema: SchemaName,
 }
 
-/// Where the message was written.
+/// Gives the topic, partition and offset at which the message was written.
 #[derive(ToSchema)]
 #[schema(example = json!({"success": true, "topic": "orders", "partition": 0, "offset": 42}))]
 pub(in crate::api) struct ProduceOneAnswer {

@@ -88,7 +88,7 @@ pub(crate) fn parse_receive(
     }))
 }
 
-/// What a route does with the messages of a request.
+/// Selects whether a route acknowledges, releases, rejects or extends the messages of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FinishAction {
     /// `ack`.

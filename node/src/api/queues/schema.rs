@@ -85,8 +85,8 @@ pub(in crate::api) struct ReceiveRequest {
 pub(in crate::api) struct ReceiveAnswer {
     /// The messages. Empty if `wait_ms` has passed.
     messages: Vec<QueueMessage>,
-    /// What has become of the messages in `ack`, in the order of the request. Absent if the request has
-    /// no `ack`.
+    /// The results for the messages in `ack`, in the order of the request. Absent if the request
+    /// has no `ack`.
     #[schema(required = false)]
     ack_results: Vec<ApiReceiptResult>,
 }
@@ -103,10 +103,10 @@ pub(in crate::api) struct QueueMessage {
     record: Record,
 }
 
-/// What has become of a message. `confirmed`: the request had its effect, and Kafka has confirmed
-/// it; `expired`: you no longer have the message, and another client gets it unless it is done;
-/// `not_confirmed`: it is not known whether the request had its effect. Send it again, because the
-/// message may come again.
+/// Gives the result of the request for one message. `confirmed`: the request had its effect, and
+/// Kafka has confirmed it; `expired`: you no longer have the message, and another client gets it
+/// unless it is done; `not_confirmed`: it is not known whether the request had its effect. Send it
+/// again, because the message may come again.
 #[derive(Serialize, ToSchema)]
 #[schema(as = ReceiptResult)]
 #[serde(rename_all = "snake_case")]
@@ -159,7 +159,7 @@ pub(in crate::api) struct ExtendRequest {
     visibility_ms: i64,
 }
 
-/// What has become of messages.
+/// Lists the result for each message of the request.
 #[derive(ToSchema)]
 #[schema(example = json!({"results": ["confirmed"]}))]
 pub(in crate::api) struct ReceiptResultsAnswer {
@@ -190,7 +190,8 @@ pub(in crate::api) struct QueueConfiguration {
     dead_letter_topic: ApiTopicName,
 }
 
-/// Where a queue starts. `earliest`: at the oldest message; `latest`: after the newest one.
+/// Selects where a queue starts to read a topic. `earliest`: at the oldest message; `latest`: after
+/// the newest one.
 #[derive(Serialize, ToSchema)]
 #[schema(as = QueueStart)]
 #[serde(rename_all = "lowercase")]

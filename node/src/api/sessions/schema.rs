@@ -171,8 +171,8 @@ pub(in crate::api) struct ConsumeAnswer {
     hint: String,
 }
 
-/// What to commit: `offsets` or `cursor`. Without either, everything that has been delivered to the
-/// client.
+/// Selects the offsets to commit, with `offsets` or `cursor`. Without either, everything that has
+/// been delivered to the client is committed.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({}))]
@@ -293,8 +293,9 @@ pub(in crate::api) struct AssignmentAnswer {
     generation: i32,
 }
 
-/// What a session is doing. `running`: it has its partitions; `joining`: it waits for the group to
-/// assign partitions; `moving`: it is being reopened, after a failure or the loss of its node.
+/// Gives the state of a session. `running`: it has its partitions; `joining`: it waits for the
+/// group to assign partitions; `moving`: it is being reopened, after a failure or the loss of its
+/// node.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(in crate::api) enum ConsumerState {

@@ -2,8 +2,8 @@
 
 use super::Code;
 
-/// What an error says about whether the request was applied. Together with the effect of the route,
-/// this determines whether another node is asked, and what the client is told.
+/// Tells whether a request that ended with an error was applied. Together with the effect of the
+/// route, this determines whether another node is asked, and what the client is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
     /// The request was not applied, not by an earlier attempt either: it is refused.

@@ -124,7 +124,7 @@ pub enum Code {
     OutcomeUnknown,
 }
 
-/// What an error code means for a client.
+/// Describes an error code: its HTTP status, title, retry delay and origin.
 #[derive(Clone, Copy, Debug)]
 pub struct ErrorInfo {
     /// The code, as it appears in answers.
@@ -140,7 +140,7 @@ pub struct ErrorInfo {
     pub origin: Origin,
 }
 
-/// Where the cause of an error is.
+/// Tells whether the request, this node, Kafka or the schema registry has caused an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// In the request.

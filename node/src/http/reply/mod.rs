@@ -67,7 +67,7 @@ pub(crate) trait AckOnDelivery: Debug + Send + Sync {
     fn ack(self: Box<Self>);
 }
 
-/// What is acknowledged when the connection has taken the whole answer.
+/// Holds the delivery acknowledgement to send when the HTTP connection has taken the whole answer.
 #[derive(Debug)]
 enum ReplyAck {
     Local(DeliveryAck),

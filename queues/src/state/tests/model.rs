@@ -27,7 +27,7 @@ enum QueueOp {
     Freeze(Duration),
 }
 
-/// What the broker knows about a record.
+/// Tells whether a record is available, locked or done at the simulated broker.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum RecordOwner {
     Nobody,

@@ -18,7 +18,7 @@ use crate::store::tests::disk::SplitMix64;
 
 const MEMBERS: usize = 3;
 
-/// What all clients record.
+/// Records the outcomes of the registry requests of all test clients.
 #[derive(Default)]
 struct ClientHistory {
     registries: Mutex<Vec<Option<RegistryHandle>>>,

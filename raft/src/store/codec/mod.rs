@@ -43,7 +43,8 @@ const CONFIG: Configuration<LittleEndian, Varint, Limit<MAX_DECODED_BYTES>> =
 const SNAPSHOT_CONFIG: Configuration<LittleEndian, Varint, Limit<MAX_DECODED_SNAPSHOT_BYTES>> =
     bincode::config::standard().with_limit::<MAX_DECODED_SNAPSHOT_BYTES>();
 
-/// What encoded bytes contain. Append-only: the numbers are part of the bytes.
+/// Identifies the type of an encoded value, such as a Raft log entry, a vote or a snapshot.
+/// Append-only: the numbers are part of the bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum FormatKind {

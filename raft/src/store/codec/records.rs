@@ -40,7 +40,7 @@ impl From<LogIdV1> for LogId {
     }
 }
 
-/// A vote.
+/// Holds a Raft vote in its encoded format: the term, the candidate, and whether it is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct VoteV1 {
     term: u64,

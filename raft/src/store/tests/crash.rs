@@ -27,7 +27,7 @@ enum LogOp {
     Purge(u64),
 }
 
-/// What a log must contain.
+/// Holds the entries and the metadata that a Raft log is expected to contain.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct LogContents {
     identity: Option<RaftId>,

@@ -15,7 +15,7 @@ pub(super) struct Disk(Arc<Mutex<DiskState>>);
 struct DiskState {
     /// What a reader sees.
     visible: Vec<u8>,
-    /// What a power loss certainly leaves.
+    /// The bytes that are certain to survive a power loss.
     synced: Vec<u8>,
     /// What was written since the last sync, in order.
     unsynced: Vec<DiskWrite>,

@@ -48,7 +48,8 @@ fn errors_of_any_fault() -> AllowedErrors {
         .allow(504, "outcome_unknown")
 }
 
-/// Where a second group starts, and whether its sessions commit automatically.
+/// Lists the variants of a second consumer group: where it starts, and whether its sessions commit
+/// automatically.
 const OTHER_GROUPS: [(&str, bool); 3] = [("latest", false), ("latest", true), ("earliest", true)];
 
 /// Starts traffic of a second group with a few members and other options.

@@ -15,7 +15,7 @@ pub(in crate::api) enum ApiAccessMode {
     Enforce,
 }
 
-/// Who sends the request, and what they may do.
+/// Describes the principal that sends the request, with its rights and limits.
 #[derive(ToSchema)]
 #[schema(example = json!({
     "access": "enforce", "principal": "billing", "credential": "api_key", "roles": ["billing"],
@@ -41,8 +41,8 @@ pub(in crate::api) struct WhoamiAnswer {
     groups: Vec<String>,
     /// Topics that it may neither read nor write, whatever `read` and `write` say.
     deny: Vec<String>,
-    /// What it may do at the admin port: `metrics`, `read` or `write`, each of which includes the
-    /// ones before it; `null` if nothing.
+    /// The principal's right at the admin port: `metrics`, `read` or `write`, each of which
+    /// includes the ones before it; `null` if it has none.
     #[schema(required)]
     admin: Option<ApiAdminRight>,
     limits: PrincipalLimits,
@@ -62,7 +62,7 @@ pub(in crate::api) enum ApiCredentialKind {
     Anonymous,
 }
 
-/// What a principal may do at the admin port.
+/// Names the right of a principal at the admin port.
 #[derive(Serialize, ToSchema)]
 #[schema(as = AdminRight)]
 #[serde(rename_all = "lowercase")]

@@ -83,8 +83,8 @@ pub(in crate::api) struct ApiOffsets(BTreeMap<ApiTopicName, BTreeMap<PartitionSt
 #[schema(example = json!({"orders": [0, 1]}))]
 pub(in crate::api) struct ApiPartitions(BTreeMap<ApiTopicName, Vec<ApiPartition>>);
 
-/// Where reading starts in a partition for which the group has no committed offset: `earliest`,
-/// `latest`, or `none`, which makes it an error.
+/// Selects where reading starts in a partition for which the group has no committed offset:
+/// `earliest`, `latest`, or `none`, which makes it an error.
 #[derive(Serialize, ToSchema)]
 #[schema(as = OffsetReset)]
 #[serde(rename_all = "lowercase")]

@@ -90,7 +90,7 @@ pub(super) fn parse_by_partition<T>(
     map
 }
 
-/// What an offset must be, for error messages.
+/// Describes the valid offsets, for error messages.
 pub(super) const OFFSET_DESCRIPTION: &str = "an integer from 0 to 9223372036854775806";
 
 /// Parses an offset.

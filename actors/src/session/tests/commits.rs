@@ -84,7 +84,7 @@ async fn a_session_that_has_lost_its_rights_commits_nothing() {
 
 // INV-21
 #[tokio::test]
-async fn a_missing_topic_is_not_reported_while_other_offsets_are_not_committed() {
+async fn a_refused_topic_is_not_reported_while_other_offsets_are_not_committed() {
     let broker = mock_broker(1);
     broker.create_topic("payments", 1, 1).unwrap();
     let payments = TopicPartition {
@@ -100,10 +100,11 @@ async fn a_missing_topic_is_not_reported_while_other_offsets_are_not_committed()
     let assignment = ready.await.unwrap().assignment.assignment;
     assert_eq!(assignment.iter().count(), 2);
 
-    // An attempt has three requests: one for both topics, then one for each.
-    let missing = RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART;
+    // An attempt has three requests: one for both topics, then one for each. The topic is denied,
+    // not missing, because librdkafka itself repeats the request for a missing topic.
+    let denied = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
     let rebalance = RDKafkaRespErr::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS;
-    let errors = [missing, missing, rebalance].repeat(50);
+    let errors = [denied, denied, rebalance].repeat(50);
     node.broker
         .request_errors(RDKafkaApiKey::OffsetCommit, &errors);
     let offsets = Offsets::from_iter([topic_partition(0), payments].map(|it| (it, Offset::ZERO)));

@@ -23,7 +23,8 @@ const ONE_SECOND: Duration = Duration::from_secs(1);
 /// One request or byte. Amounts are measured in billionths of it, so no rounding error adds up.
 const ONE: u128 = 1_000_000_000;
 
-/// The part of a limit that one node allows. All nodes together allow the whole limit.
+/// Describes the part of a rate limit that one node allows. All nodes together allow the whole
+/// limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeShare {
     /// The limit for the whole cluster.
@@ -64,8 +65,8 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Uses this amount, however large it is, if at least one request or byte of the allowance is left.
-    /// With an amount of 0, this only checks.
+    /// Takes an amount from the rate limit, however large it is, if at least one request or byte of
+    /// the allowance is left. With an amount of 0, this only checks.
     ///
     /// # Errors
     /// After which time it can be tried again. Nothing was used.
@@ -84,7 +85,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Uses this amount in any case, because the request has already been accepted.
+    /// Takes an amount from the rate limit in any case, because the request has already been
+    /// accepted.
     pub fn use_more(&mut self, amount: u64, share: NodeShare, now: Duration) {
         self.pay_back(share, now);
         self.add(amount);

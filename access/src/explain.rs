@@ -1,4 +1,4 @@
-//! Explains why the rules allow something or refuse it.
+//! Explains why the access rules give a principal a right or refuse it.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::Rules;
 use crate::pattern_list::PatternList;
 use crate::rights::RoleRights;
 
-/// Why a principal has a right or not.
+/// Explains why a principal has a right or lacks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Explanation {
     /// This entry allows it.
@@ -21,7 +21,7 @@ pub enum Explanation {
     NotAllowed,
 }
 
-/// One value in a role of the access file: `[role.billing] read = "orders"`.
+/// Identifies one value in a role of the access file: `[role.billing] read = "orders"`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoleEntry {
     /// The role.

@@ -23,7 +23,7 @@ const MIN_HIDDEN_LEN: usize = 20;
 /// How a hash begins in the access file.
 const HASH_PREFIX: &str = "sha256:";
 
-/// A new API key. `Debug` hides it.
+/// Holds a new API key. `Debug` hides it.
 pub struct ApiKey(String);
 
 impl ApiKey {
@@ -79,14 +79,14 @@ fn encoded_len(text: &str) -> usize {
     text.bytes().take_while(is_encoded).count()
 }
 
-/// The SHA-256 hash of an API key, as the access file has it: `sha256:9f2c…`.
+/// Holds the SHA-256 hash of an API key, as the access file has it: `sha256:9f2c…`.
 ///
 /// A key has 256 random bits, so it cannot be guessed from its hash. A slow hash, as for passwords,
 /// would add nothing and would be computed for every request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct KeyHash([u8; SHA256_OUTPUT_LEN]);
 
-/// The text is not a hash of a key.
+/// Reports that a text is not the hash of an API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("sha256: and 64 hexadecimal digits, as `sluice key new` prints it")]
 pub struct InvalidKeyHash;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A name, or the beginning of names: `orders`, `payments.*`, `*`.
+/// Matches topics or groups by their name or its beginning: `orders`, `payments.*`, `*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pattern {
     /// Exactly this name.
@@ -12,7 +12,7 @@ pub enum Pattern {
     Prefix(String),
 }
 
-/// The text is not a pattern.
+/// Reports that a text is not a pattern for topics or groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a name, which can end with * to mean all names that begin like this")]
 pub struct InvalidPattern;

@@ -1,10 +1,10 @@
-//! Finds the pattern that matches a name, quickly even in a long list.
+//! Finds the pattern that matches the name of a topic or group, quickly even in a long list.
 
 use std::collections::HashSet;
 
 use crate::Pattern;
 
-/// The patterns under one key of a role.
+/// Holds the patterns for topics or groups under one key of a role.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct PatternList {
     /// All patterns, in the order of the access file.

@@ -1,22 +1,22 @@
-//! Parses limits per second.
+//! Parses limits on requests or bytes per second.
 
 use std::str::FromStr;
 
 use bytesize::ByteSize;
 
-/// A number of requests or bytes per second, at least 1.
+/// Holds a number of requests or bytes per second, at least 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rate {
     per_second: u64,
 }
 
-/// The text is not a rate.
+/// Reports that a text is not a number of requests or bytes per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a number per second, such as \"200/s\" or \"20MiB/s\"")]
 pub struct InvalidRate;
 
 impl Rate {
-    /// Returns the number per second.
+    /// Returns the number of requests or bytes per second.
     pub fn per_second(self) -> u64 {
         self.per_second
     }

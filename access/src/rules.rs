@@ -23,7 +23,7 @@ pub enum Mode {
     Observe,
 }
 
-/// The rules of one access file. They never change: another file makes new ones.
+/// Holds the rules of one access file. They never change: another file makes new ones.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     pub(crate) mode: Mode,
@@ -36,7 +36,7 @@ pub struct Rules {
     pub(crate) certificates: Vec<CertificateRule>,
 }
 
-/// An API key that the access file lists.
+/// Describes an API key that the access file lists.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyEntry {
     pub(crate) identity: Identity,
@@ -44,7 +44,7 @@ pub(crate) struct KeyEntry {
     pub(crate) end: Option<Timestamp>,
 }
 
-/// A principal with its rights. Clones are cheap.
+/// Holds a principal with its rights. Clones are cheap.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Identity {
     principal: Arc<Principal>,
@@ -52,19 +52,19 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Returns who it is.
+    /// Returns the principal.
     pub fn principal(&self) -> &Principal {
         &self.principal
     }
 
-    /// Returns what they may do.
+    /// Returns the rights of the principal.
     pub fn rights(&self) -> &Rights {
         &self.rights
     }
 }
 
 impl Rules {
-    /// Returns what happens to requests that are not allowed.
+    /// Returns whether requests that are not allowed are refused or only reported.
     pub fn mode(&self) -> Mode {
         self.mode
     }

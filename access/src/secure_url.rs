@@ -5,11 +5,11 @@ use std::str::FromStr;
 
 use url::{Host, Url};
 
-/// A URL that is safe from tampering in transit: `https`, or `http` to this machine.
+/// Holds a URL that is safe from tampering in transit: `https`, or `http` to this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecureUrl(String);
 
-/// The text is not a secure URL.
+/// Reports that a text is not a secure URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a URL with https (or with http if the host is this machine) and without a user name")]
 pub struct InvalidUrl;

@@ -11,8 +11,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 /// JSON.
 const FREE_SPACE_DIVISOR: u64 = 8;
 
-/// The limit for the total size of the answers that a node is sending, for its own sessions and for
-/// those of other nodes. Clones share it.
+/// Limits the total size of the answers that a node is sending, for its own sessions and for those
+/// of other nodes. Clones share it.
 #[derive(Clone, Debug)]
 pub struct AnswerBudget(Arc<AnswerBudgetInner>);
 
@@ -26,7 +26,7 @@ struct AnswerBudgetInner {
 }
 
 impl AnswerBudget {
-    /// Makes a budget of this many bytes, all of them free.
+    /// Makes a budget of `limit` bytes for answers, all of them free.
     pub fn new(limit: u64) -> Self {
         Self(Arc::new(AnswerBudgetInner {
             limit,
@@ -90,7 +90,7 @@ impl AnswerBudget {
     }
 }
 
-/// The bytes of an answer that is being sent. When it is dropped, they are free again.
+/// Counts the bytes of an answer that is being sent. When it is dropped, they are free again.
 #[derive(Debug)]
 pub struct HeldBytes {
     budget: AnswerBudget,
@@ -98,7 +98,7 @@ pub struct HeldBytes {
 }
 
 impl HeldBytes {
-    /// Returns how many bytes are counted.
+    /// Returns how many bytes of the answer are counted.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -12,7 +12,7 @@ const MAX_THREADS: usize = 64;
 /// How long a thread without work is kept.
 const THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A limited pool of threads for blocking calls. Clones share it.
+/// Runs blocking calls of librdkafka on a limited number of threads. Clones share it.
 #[derive(Clone)]
 pub(crate) struct BlockingPool(Arc<PoolRuntime>);
 
@@ -28,6 +28,7 @@ impl Drop for PoolRuntime {
 }
 
 impl BlockingPool {
+    /// Creates the thread pool for blocking calls of librdkafka.
     pub(crate) fn new() -> Result<Self, Error> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)

@@ -1,4 +1,4 @@
-//! Defines the configuration that a node passes to this crate.
+//! Defines the configuration that a node passes to its sessions and Kafka clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -28,7 +28,7 @@ const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(100);
 /// How long it may take to write the first records.
 const INITIAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A running broker with sample records.
+/// Runs a Kafka broker with sample records in this process.
 ///
 /// When it is dropped, the broker stops. This blocks for a short time.
 #[derive(Debug)]
@@ -50,8 +50,8 @@ impl EmbeddedBroker {
         Self::start_with([])
     }
 
-    /// Like [`start`](Self::start), with further topics, which are empty. A sample topic that is
-    /// given too gets that number of partitions.
+    /// Starts the broker like [`start`](Self::start), with further topics, which are empty. A
+    /// sample topic that is given too gets that number of partitions.
     ///
     /// # Errors
     /// Like [`start`](Self::start).

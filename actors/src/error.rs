@@ -2,7 +2,7 @@
 
 use sluice_types::{KafkaUserName, Offset, Partitions, TopicName, TopicPartition};
 
-/// Why a session or a consumer did not do what was requested.
+/// Tells why a session or a consumer did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The session has ended on this node, or never ran here. Look up its owner again.

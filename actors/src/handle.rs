@@ -38,7 +38,7 @@ pub struct OpenRequest {
     pub is_takeover: bool,
 }
 
-/// Why a session has ended on this node.
+/// Tells why a session has ended on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EndReason {
     /// No request has renewed it during the session timeout.
@@ -78,7 +78,7 @@ struct SessionHandleInner {
 }
 
 impl SessionHandle {
-    /// Creates the handle of an actor. `end_reason` is set before the actor has ended.
+    /// Creates the handle of a session's actor. `end_reason` is set before the actor has ended.
     pub(crate) fn new(
         claim: Claim,
         spec: SessionSpec,
@@ -93,12 +93,12 @@ impl SessionHandle {
         }))
     }
 
-    /// Returns the ownership under which the session runs.
+    /// Returns the claim (consumer id and epoch) under which the session runs.
     pub fn claim(&self) -> &Claim {
         &self.0.claim
     }
 
-    /// Returns what the client chose when it subscribed.
+    /// Returns the session's settings, which the client chose when it subscribed.
     pub fn spec(&self) -> &SessionSpec {
         &self.0.spec
     }
@@ -258,7 +258,8 @@ impl SessionHandle {
         handover
     }
 
-    /// Cancels a handover. The session continues at its current positions.
+    /// Cancels the handover of the session to another node. The session continues at its current
+    /// positions.
     pub fn resume(&self) {
         self.0.actor.do_send(SessionRequest::Resume);
     }

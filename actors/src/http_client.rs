@@ -26,7 +26,8 @@ pub fn http_client_builder() -> ClientBuilder {
     Client::builder()
 }
 
-/// Returns the innermost error. The outer ones repeat the URL, but not what went wrong.
+/// Returns the text of the innermost cause of an HTTP client's error. The outer ones repeat the
+/// URL, but not what went wrong.
 pub fn root_cause(error: &(dyn Error + 'static)) -> String {
     let causes = iter::successors(Some(error), |error| (*error).source());
     causes.last().unwrap_or(error).to_string()

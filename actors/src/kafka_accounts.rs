@@ -35,7 +35,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// records in their queues are written or have failed.
 const MIN_IDLE_TIME: Duration = Duration::from_secs(60);
 
-/// The accounts of a node: its own, and those of Kafka users and principals in the access rules.
+/// Holds the Kafka accounts of a node: its own, and those of Kafka users and principals in the
+/// access rules.
 pub(crate) struct KafkaAccounts {
     config: Config,
     own: Arc<KafkaAccount>,
@@ -51,7 +52,7 @@ pub(crate) struct KafkaAccounts {
 }
 
 impl KafkaAccounts {
-    /// Opens the node's own account.
+    /// Opens the node's own Kafka account.
     ///
     /// # Errors
     /// [`Error::Internal`] if librdkafka refuses a property.
@@ -82,12 +83,12 @@ impl KafkaAccounts {
         })
     }
 
-    /// Returns the account of the node itself.
+    /// Returns the Kafka account of the node itself.
     pub(crate) fn own(&self) -> &Arc<KafkaAccount> {
         &self.own
     }
 
-    /// Returns the circuit breaker, which all accounts share.
+    /// Returns the circuit breaker, which all Kafka accounts share.
     pub(crate) fn breaker(&self) -> &Arc<CircuitBreaker> {
         &self.breaker
     }
@@ -126,7 +127,7 @@ impl KafkaAccounts {
         })
     }
 
-    /// Returns the account for this identity, and opens it if necessary.
+    /// Returns the Kafka account for this identity, and opens it if necessary.
     ///
     /// # Errors
     /// [`Error::KafkaUserUnavailable`], [`Error::TooManyKafkaClients`].
@@ -158,7 +159,7 @@ impl KafkaAccounts {
         Ok(account)
     }
 
-    /// Returns all accounts that are open, also the node's own.
+    /// Returns all Kafka accounts that are open, also the node's own.
     pub(crate) fn all(&self) -> Vec<Arc<KafkaAccount>> {
         let mut all = lock(&self.open).clone();
         all.push(Arc::clone(&self.own));

@@ -13,7 +13,7 @@ use sluice_types::{ConsumerId, GroupId, TopicName};
 /// The label of groups that have no series of their own.
 const OTHER: &str = "other";
 
-/// The lag that the sessions of this node have reported. Clones share it.
+/// Stores the consumer lag that the sessions of this node have reported. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LagReports {
     reports: Arc<Mutex<HashMap<ConsumerId, SessionLag>>>,
@@ -27,8 +27,8 @@ struct SessionLag {
 }
 
 impl LagReports {
-    /// Makes an empty list of reports. `max_groups` groups get their own series, and the others are
-    /// counted together.
+    /// Makes an empty list of lag reports. `max_groups` groups get their own series, and the others
+    /// are counted together.
     pub(crate) fn new(max_groups: usize) -> prometheus::Result<Self> {
         let described = gauge()?.desc().first().map(|desc| (*desc).clone());
         let described = described.ok_or_else(|| {
@@ -58,8 +58,8 @@ impl LagReports {
         );
     }
 
-    /// Removes a session that has ended. When the last session of a group ends, so do the group's
-    /// series.
+    /// Removes the lag of a session that has ended. When the last session of a group ends, so do
+    /// the group's series.
     pub(crate) fn forget(&self, session: &ConsumerId) {
         self.reports
             .lock()

@@ -9,7 +9,7 @@ use crate::lag::LagReports;
 /// would not see the first increase.
 const CAUSES: [&str; 4] = ["panicked", "fenced", "lease_lost", "failed"];
 
-/// The metrics of all sessions on a node.
+/// Holds the metrics of all sessions on a node.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     /// Running sessions.
@@ -40,7 +40,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the metrics.
+    /// Registers the metrics of sessions with Prometheus.
     ///
     /// # Errors
     /// One of the names is already registered.

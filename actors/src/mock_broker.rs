@@ -6,9 +6,10 @@ use rdkafka::ClientConfig;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext, Producer};
 
-/// The topic of a mock cluster.
+/// Names the topic of a mock Kafka cluster.
 pub(crate) const TOPIC: &str = "orders";
 
+/// Simulates a Kafka cluster for tests, with librdkafka's mock cluster.
 pub(crate) type MockBroker = MockCluster<'static, DefaultProducerContext>;
 
 /// Creates a mock cluster with five records in each partition of [`TOPIC`].

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::group_member::Cursor;
 use crate::session::{AckId, DeliveryAck};
 
-/// A deadline is the time at which the client stops waiting for the answer.
+/// Holds the time at which the client stops waiting for the answer to its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline(Instant);
 
@@ -41,7 +41,7 @@ impl Deadline {
     }
 }
 
-/// The format of record headers in an answer.
+/// Selects the format of record headers in an answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HeadersFormat {
     /// `{"name":"value"}`. If a name is repeated, the last value is returned.
@@ -51,7 +51,7 @@ pub enum HeadersFormat {
     List,
 }
 
-/// The format of keys and values in messages of the one-call API.
+/// Selects the format of keys and values in messages of the one-call API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageFormat {
     /// The format of keys.
@@ -61,7 +61,7 @@ pub struct MessageFormat {
 }
 
 impl MessageFormat {
-    /// Returns the format that a client has chosen. By default, keys are text.
+    /// Returns the format of keys and values that a client has chosen. By default, keys are text.
     pub fn new(key: Option<Format>, value: Option<Format>) -> Self {
         Self {
             key: key.unwrap_or(Format::String),
@@ -69,14 +69,14 @@ impl MessageFormat {
         }
     }
 
-    /// Whether keys or values are Avro, so that the schema registry is needed.
+    /// Returns whether keys or values are Avro, so that the schema registry is needed.
     pub fn uses_avro(self) -> bool {
         self.key == Format::Avro || self.value == Some(Format::Avro)
     }
 }
 
-/// Options of a poll in a session that several clients share (one-call API). These polls wait in a
-/// queue, and only the first one collects records.
+/// Holds the options of a poll in a session that several clients share (one-call API). These polls
+/// wait in a queue, and only the first one collects records.
 #[derive(Clone, Copy, Debug)]
 pub struct SharedPoll {
     /// The poll is answered when no further record has arrived for this long.
@@ -89,7 +89,7 @@ pub struct SharedPoll {
     pub explicit_ack: Option<ExplicitAck>,
 }
 
-/// Options of a poll whose caller acknowledges the records with a later poll.
+/// Holds the options of a poll whose caller acknowledges the records with a later poll.
 #[derive(Clone, Copy, Debug)]
 pub struct ExplicitAck {
     /// The earlier answer that this poll acknowledges, if there is one.
@@ -101,7 +101,7 @@ pub struct ExplicitAck {
     pub is_ack_only: bool,
 }
 
-/// A request for records. Its limits have already been reduced to what the server allows.
+/// Asks a session for records. Its limits have already been reduced to what the server allows.
 #[derive(Clone, Debug)]
 pub struct PollRequest {
     /// How long to wait for the first record.
@@ -137,14 +137,14 @@ impl BodyChunks {
         (Self(sender), chunks)
     }
 
-    /// Reserves a place for one chunk. If there is none, the chunk is sent with the rest of the
-    /// answer.
+    /// Reserves a place for one chunk of the answer's body. If there is none, the chunk is sent
+    /// with the rest of the answer.
     pub(crate) fn reserve_chunk(&self) -> Option<Permit<'_, Bytes>> {
         self.0.try_reserve().ok()
     }
 }
 
-/// The answer to a poll: its body, and the delivery acknowledgement that must follow.
+/// Holds the answer to a poll: its body, and the delivery acknowledgement that must follow.
 #[derive(Debug)]
 pub struct PollAnswer {
     /// The JSON document, or the rest of it, in one or more chunks.
@@ -160,13 +160,13 @@ pub struct PollAnswer {
 }
 
 impl PollAnswer {
-    /// Whether the answer may still be sent, see [`DeliveryAck::may_send`].
+    /// Returns whether the answer may still be sent, see [`DeliveryAck::may_send`].
     pub fn may_send(&self) -> bool {
         self.delivery_ack.may_send()
     }
 }
 
-/// The offsets that a client wants to commit.
+/// Names the offsets that a client wants to commit.
 #[derive(Clone, Debug)]
 pub enum Commit {
     /// The offsets after everything that was delivered to the client, as far as this owner knows.
@@ -177,7 +177,7 @@ pub enum Commit {
     Cursor(String),
 }
 
-/// The result of a commit.
+/// Holds the result of an offset commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Committed {
     /// The offsets that the broker has acknowledged.
@@ -189,7 +189,7 @@ pub struct Committed {
     pub generation: i32,
 }
 
-/// The offset to which a seek moves a partition.
+/// Names the offset to which a seek moves a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeekTarget {
     /// This offset.
@@ -202,7 +202,7 @@ pub enum SeekTarget {
     Timestamp(Timestamp),
 }
 
-/// The partitions that a seek moves.
+/// Names the partitions that a seek moves, and their targets.
 #[derive(Clone, Debug)]
 pub enum Seek {
     /// These partitions, each to its own target.
@@ -211,14 +211,14 @@ pub enum Seek {
     Topic(TopicName, SeekTarget),
 }
 
-/// The result of a seek.
+/// Holds the offsets to which a seek has moved the partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeekResult {
     /// The new offset of each partition.
     pub offsets: Offsets,
 }
 
-/// The partitions that a session has.
+/// Lists the partitions that a session has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Assignment {
     /// The assigned partitions.
@@ -241,7 +241,7 @@ pub enum ResumeFrom {
     Cursor(Cursor),
 }
 
-/// The result of a subscribe, when the session can be polled.
+/// Holds the result of a subscribe, when the session can be polled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadySession {
     /// The partitions of the session.
@@ -250,7 +250,7 @@ pub struct ReadySession {
     pub cursor: String,
 }
 
-/// The next offset that a poll returns, for each assigned partition.
+/// Holds the next offset that a poll returns, for each assigned partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Positions {
     /// The offsets.
@@ -259,7 +259,7 @@ pub struct Positions {
     pub generation: i32,
 }
 
-/// Whether a session has its partitions.
+/// Tells whether a session has its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SnapshotState {
@@ -269,7 +269,8 @@ pub enum SnapshotState {
     Joining,
 }
 
-/// A description of a session. Taking it does not renew the session.
+/// Describes a session with its partitions, positions and committed offsets. Taking it does not
+/// renew the session.
 #[derive(Clone, Debug)]
 pub struct SessionSnapshot {
     /// The ownership under which it runs.

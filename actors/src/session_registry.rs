@@ -28,7 +28,7 @@ pub struct SessionMetadata {
     pub pending_handover: Option<Handover>,
 }
 
-/// The registry's answer about a claim.
+/// Tells whether a node still owns a session, as the registry's answer about its claim.
 #[derive(Clone, Debug)]
 pub enum ClaimStatus {
     /// The claim is valid.
@@ -40,7 +40,7 @@ pub enum ClaimStatus {
     Deleted,
 }
 
-/// Why the registry did not do what a session requested.
+/// Tells why the registry did not do what a session requested.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum SessionRegistryError {
     /// The registry has no majority now. Nothing has changed.
@@ -54,7 +54,7 @@ pub enum SessionRegistryError {
     StaleClaim,
 }
 
-/// The functions of the registry that sessions use.
+/// Lets a session check its claim and store its changes in the Raft registry.
 ///
 /// # Correctness
 /// An implementation must compare the claim's epoch in each command: if the claim is no longer

@@ -31,7 +31,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same after a check without an answer, so that a slow broker is not taken for a lost one.
 const SLOW_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The sessions that run on this node. It is cheap to clone.
+/// Opens, finds and ends the sessions that run on this node. It is cheap to clone.
 #[derive(Clone)]
 pub struct Sessions(Arc<SessionsInner>);
 
@@ -173,12 +173,12 @@ impl Sessions {
         self.0.env.answer_budget.clone()
     }
 
-    /// Whether a schema registry is configured, so that keys and values may be Avro.
+    /// Returns whether a schema registry is configured, so that keys and values may be Avro.
     pub fn has_schema_registry(&self) -> bool {
         self.0.env.schemas.is_some()
     }
 
-    /// Whether a broker answers now.
+    /// Returns whether a broker answers now.
     pub async fn is_kafka_reachable(&self) -> bool {
         self.check_kafka().await.is_ok()
     }
@@ -207,8 +207,8 @@ impl Sessions {
         self.0.env.accounts.breaker().check()
     }
 
-    /// Whether a broker answers, or did within the last second. Waits for about a second at most.
-    /// Any number of calls at the same time cause only one request to Kafka.
+    /// Returns whether a broker answers, or did within the last second. Waits for about a second at
+    /// most. Any number of calls at the same time cause only one request to Kafka.
     pub async fn was_kafka_reachable(&self) -> bool {
         self.0.env.was_kafka_reachable().await
     }

@@ -30,7 +30,7 @@ use crate::identity::NodeIdentity;
 use crate::node_health::NodeHealth;
 use crate::ownership::Destinations;
 
-/// The properties of this node that other nodes need.
+/// Holds the properties of this node that other nodes need.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeInfo {
     /// The name of the node.
@@ -58,7 +58,7 @@ impl NodeInfo {
     }
 }
 
-/// The membership of this node in its cluster. Its tasks run until [`shutdown`](Self::shutdown).
+/// Keeps this node a member of its cluster. Its tasks run until [`shutdown`](Self::shutdown).
 pub(crate) struct ClusterMember {
     registry: RegistryHandle,
     identity: NodeIdentity,
@@ -67,7 +67,7 @@ pub(crate) struct ClusterMember {
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// The Raft member and the agent of a node with a volume, in a cluster of one or more nodes.
+/// Holds the Raft member and the agent of a node with a volume, in a cluster of one or more nodes.
 #[derive(Clone)]
 pub(crate) struct RaftMembership {
     /// The Raft member.
@@ -102,7 +102,8 @@ impl ClusterMember {
         }
     }
 
-    /// Opens the volume. The node joins the cluster in [`join_cluster`](Self::join_cluster).
+    /// Opens the volume with the Raft log of this node. The node joins the cluster in
+    /// [`join_cluster`](Self::join_cluster).
     ///
     /// # Errors
     /// If the volume cannot be used.
@@ -216,8 +217,8 @@ impl ClusterMember {
         self.membership.clone()
     }
 
-    /// Becomes true when the node has registered for the first time since it started. Its copy of
-    /// the registry is up to date then.
+    /// Returns a channel that becomes true when the node has registered for the first time since it
+    /// started. Its copy of the registry is up to date then.
     pub(crate) fn has_joined(&self) -> watch::Receiver<bool> {
         self.has_joined.subscribe()
     }

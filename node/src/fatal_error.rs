@@ -2,7 +2,7 @@
 
 use sluice_raft::StoreFailure;
 
-/// An error after which a running node must exit.
+/// Names an error after which a running node must exit.
 #[derive(Debug, thiserror::Error)]
 pub enum FatalError {
     /// The volume has failed.

@@ -8,8 +8,8 @@ use sluice_raft::agent::{BootClock, MonotonicClock, NodePhase, NodeStatus};
 use sluice_types::{NodeId, NodeName};
 use tokio::sync::watch;
 
-/// The name and the incarnation of this process. The name never changes. After the process was
-/// declared dead, it gets a new incarnation. Clones share the same state.
+/// Holds the node name and the incarnation of this process. The name never changes. After the
+/// process was declared dead, it gets a new incarnation. Clones share the same state.
 #[derive(Clone)]
 pub struct NodeIdentity {
     status: watch::Receiver<NodeStatus>,

@@ -33,8 +33,9 @@ impl<'a> LocalIdKind<'a> {
     }
 }
 
-/// Names something that one process of one node has. As text: a prefix, then the time, the number,
-/// the incarnation and a checksum in hexadecimal, then `_` and the name of the node.
+/// Names an asynchronous produce request or a queue message that only one process of one node has.
+/// As text: a prefix, then the time, the number, the incarnation and a checksum in hexadecimal,
+/// then `_` and the name of the node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LocalId {
     /// The node and its incarnation when the id was made.
@@ -45,7 +46,7 @@ pub(crate) struct LocalId {
     pub(crate) number: u64,
 }
 
-/// The error for a text that is not a valid id of this kind.
+/// Reports that a text is not a valid id of an asynchronous request or of a queue message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the text is not a valid id")]
 pub(crate) struct InvalidLocalId;

@@ -48,7 +48,7 @@ pub(crate) fn register_kafka_reached(registry: &Registry) -> Result<IntGauge, Er
     Ok(reached)
 }
 
-/// The metrics of the HTTP API. Requests are counted by route template, not by path.
+/// Holds the metrics of the HTTP API. Requests are counted by route template, not by path.
 #[derive(Debug)]
 pub(crate) struct HttpMetrics {
     requests: IntCounterVec,
@@ -60,8 +60,8 @@ pub(crate) struct HttpMetrics {
     forward_overhead: Histogram,
 }
 
-/// The [`HttpMetrics`] that most requests of one route template change. Each worker thread has its
-/// own, so that it looks up their labels only once.
+/// Caches the [`HttpMetrics`] that most requests of one route template change. Each worker thread
+/// has its own, so that it looks up their labels only once.
 #[derive(Debug)]
 pub(crate) struct RouteMetrics {
     route: &'static str,
@@ -75,7 +75,7 @@ struct MethodMetrics {
     succeeded: OnceCell<IntCounter>,
 }
 
-/// A request that is being served. If it is dropped before it is finished, the client has
+/// Measures a request that is being served. If it is dropped before it is finished, the client has
 /// disconnected.
 #[derive(Debug)]
 pub(crate) struct InFlightRequest<'a> {
@@ -99,7 +99,7 @@ impl RouteMetrics {
 }
 
 impl HttpMetrics {
-    /// Registers the metrics.
+    /// Registers the metrics of the HTTP API.
     pub(crate) fn register(registry: &Registry) -> Result<Self, Error> {
         let metrics = Self {
             requests: IntCounterVec::new(

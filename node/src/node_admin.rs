@@ -8,14 +8,14 @@ use sluice_types::NodeName;
 
 use crate::cluster::RaftMembership;
 
-/// The nodes of the cluster, as this node knows them.
+/// Lists, drains and removes the nodes of the cluster, as this node knows them.
 #[derive(Clone)]
 pub(crate) struct NodeAdmin {
     registry: RegistryHandle,
     membership: Option<RaftMembership>,
 }
 
-/// The reason why a change of a node was refused.
+/// Explains why a change of a node was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NodeAdminError {
     /// The cluster refused the change.

@@ -36,7 +36,7 @@ const UNREACHABLE_HINT: &str = "check that these are the brokers (--kafka, \
                     certificates and credentials are correct (kafka.properties). The node keeps \
                     trying";
 
-/// The state of this node: whether it reaches Kafka, its sessions, and sessions with waiting
+/// Tracks the state of this node: whether it reaches Kafka, its sessions, and sessions with waiting
 /// requests.
 pub(crate) struct NodeHealth {
     /// 1 if Kafka is reachable, otherwise 0.
@@ -79,8 +79,8 @@ impl NodeHealth {
         }
     }
 
-    /// Stores the result of a check. Logs the first result and every change, and repeats an outage
-    /// every minute. Returns whether it did.
+    /// Stores the result of a check whether Kafka is reachable. Logs the first result and every
+    /// change, and repeats an outage every minute. Returns whether it did.
     pub(crate) fn record_check(&self, result: Result<(), Error>, bootstrap_servers: &str) -> bool {
         let (was_reached, is_reached) = (self.reaches_kafka(), result.is_ok());
         self.reaches_kafka.set(i64::from(is_reached));
@@ -114,7 +114,7 @@ impl NodeHealth {
         true
     }
 
-    /// Sets the sessions. Called once.
+    /// Sets the sessions about which this node reports. Called once.
     pub(crate) fn set_ownership(&self, ownership: Ownership) {
         // Only a second call could fail.
         let _ = self.ownership.set(ownership);
@@ -139,12 +139,13 @@ impl HeartbeatSource for NodeHealth {
     }
 }
 
-/// The last result of the readiness probes. They come every second, so only changes are logged.
+/// Remembers the last result of the node's readiness probes. They come every second, so only
+/// changes are logged.
 #[derive(Debug, Default)]
 pub(crate) struct ReadinessLog(Mutex<Option<Code>>);
 
 impl ReadinessLog {
-    /// Logs the result if it has changed. Returns whether it has.
+    /// Logs the result of a readiness probe if it has changed. Returns whether it has.
     pub(crate) fn log_change(&self, problem: Option<&Problem>) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let current = problem.map(|problem| problem.code);

@@ -41,7 +41,8 @@ impl Args {
     }
 }
 
-/// Prints the plan. If it is confirmed, carries it out and prints the result.
+/// Prints the plan for creating a new cluster from this node. If it is confirmed, carries it out
+/// and prints the result.
 pub(crate) async fn run(args: &Args, config: &Config) -> ExitCode {
     let (data_dir, address) = match volume_and_address(config) {
         Ok(place) => place,

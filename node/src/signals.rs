@@ -51,9 +51,9 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Starts to listen. Call this before anything starts that needs a graceful shutdown. Until
-    /// then, a signal kills the process, or is ignored if the process is the first one in a
-    /// container.
+    /// Starts to listen for the signals that stop the process. Call this before anything starts
+    /// that needs a graceful shutdown. Until then, a signal kills the process, or is ignored if the
+    /// process is the first one in a container.
     ///
     /// # Errors
     /// If the system does not allow signal handlers.

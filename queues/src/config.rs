@@ -1,6 +1,6 @@
 //! Defines the limits of a node's queues.
 
-/// The limits of a node's queues.
+/// Limits the share group members and the message memory of a node's queues.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// How many members of share groups can run on the node.

@@ -17,7 +17,7 @@ pub trait DeadLetterWriter: Send + Sync + 'static {
     async fn write(&self, letter: DeadLetter) -> Result<(), DeadLetterError>;
 }
 
-/// Why a dead letter may not have been written.
+/// Tells why a dead letter may not have been written to Kafka.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeadLetterError {
     /// Kafka does not have the topic for dead letters.
@@ -28,7 +28,7 @@ pub enum DeadLetterError {
     Other(String),
 }
 
-/// A message that is not delivered any more.
+/// Holds a message that its queue does not deliver any more.
 #[derive(Clone, Debug)]
 pub struct DeadLetter {
     /// The topic for dead letters.
@@ -41,7 +41,7 @@ pub struct DeadLetter {
     pub reason: DeadLetterReason,
 }
 
-/// Why a message became a dead letter.
+/// Tells why a message became a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeadLetterReason {
     /// A client rejected it.

@@ -2,7 +2,7 @@
 
 use sluice_types::{GroupId, TopicName};
 
-/// Why a queue did not do what was requested.
+/// Tells why a queue did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The brokers do not offer share groups: they are older than Kafka 4.2, or the feature is off. Or

@@ -8,13 +8,14 @@ use sluice_types::KafkaUserName;
 use crate::KafkaProperties;
 use crate::kafka::KafkaClient;
 
-/// The Kafka clients that members and requests use at the moment.
+/// Holds the Kafka clients that share group members and requests use at the moment.
 pub(crate) struct KafkaClients {
     properties: Arc<dyn KafkaProperties>,
     by_user: Mutex<HashMap<Option<KafkaUserName>, Weak<KafkaClient>>>,
 }
 
 impl KafkaClients {
+    /// Creates an empty table of Kafka clients that connect with these properties.
     pub(crate) fn new(properties: Arc<dyn KafkaProperties>) -> Self {
         Self {
             properties,
@@ -22,8 +23,8 @@ impl KafkaClients {
         }
     }
 
-    /// Returns the client of a user; `None` stands for the node's own. All members and requests of the user
-    /// share it.
+    /// Returns the client of a Kafka user; `None` stands for the node's own. All members and
+    /// requests of the user share it.
     pub(crate) fn of_user(&self, user: Option<&KafkaUserName>) -> Arc<KafkaClient> {
         let mut by_user = self.by_user.lock().unwrap_or_else(PoisonError::into_inner);
         by_user.retain(|_, client| client.strong_count() > 0);

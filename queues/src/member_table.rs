@@ -15,7 +15,7 @@ use crate::{Error, Queue};
 /// How often members are looked for that nobody uses.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The members of share groups that run on this node.
+/// Holds the members of share groups that run on this node.
 pub(crate) struct ShareMemberTable {
     max_members: usize,
     /// The runtime of the members. Requests can come from others, which may end earlier.
@@ -91,7 +91,7 @@ impl ShareMemberTable {
         self.lock().by_queue.get(queue).cloned().unwrap_or_default()
     }
 
-    /// Returns all members.
+    /// Returns all share group members on this node.
     pub(crate) fn all(&self) -> Vec<Arc<ShareMember>> {
         self.lock().all()
     }
@@ -102,15 +102,15 @@ impl ShareMemberTable {
         join_all(members.iter().flatten().map(|member| member.close())).await;
     }
 
-    /// Starts no members any more. Returns those that run. They stay in the table, so that clients can finish
-    /// their messages.
+    /// Stops the table from starting further share group members. Returns those that run. They stay
+    /// in the table, so that clients can finish their messages.
     pub(crate) fn stop(&self) -> Vec<Arc<ShareMember>> {
         let mut members = self.lock();
         members.is_stopping = true;
         members.all()
     }
 
-    /// Removes all members.
+    /// Removes all share group members from the table.
     pub(crate) fn clear(&self) {
         self.lock().by_queue.clear();
     }
@@ -130,7 +130,7 @@ impl ShareMemberTable {
     }
 }
 
-/// Makes members leave their groups that nobody uses, until the table is dropped.
+/// Makes unused members leave their share groups, until the table is dropped.
 pub(crate) async fn close_unused(table: Weak<ShareMemberTable>) {
     let mut ticks = interval(CLEANUP_INTERVAL);
     loop {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The memory for the messages that one client has received. The node implements it.
+/// Limits the memory for the messages that one client has received. The node implements it.
 pub trait ClientMemory: fmt::Debug + Send + Sync + 'static {
     /// Whether the client can receive further messages.
     fn has_room(&self) -> bool;
@@ -26,7 +26,7 @@ impl AnswerLimit for u64 {
     }
 }
 
-/// The memory for the messages of all queues. Clones share it.
+/// Limits the memory for the messages of all queues. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct MessageMemory {
     limit: u64,
@@ -34,6 +34,7 @@ pub(crate) struct MessageMemory {
 }
 
 impl MessageMemory {
+    /// Creates a memory limit of `limit` bytes for messages.
     pub(crate) fn new(limit: u64) -> Self {
         Self {
             limit,
@@ -41,17 +42,18 @@ impl MessageMemory {
         }
     }
 
-    /// Whether no more messages may be fetched. Those that are on their way can exceed the limit.
+    /// Returns whether no more messages may be fetched. Those that are on their way can exceed the
+    /// limit.
     pub(crate) fn is_full(&self) -> bool {
         self.used() >= self.limit
     }
 
-    /// Returns the number of bytes in use.
+    /// Returns how many bytes the messages of all queues use.
     pub(crate) fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Returns the share of one queue, which is empty at first.
+    /// Returns one queue's part of the message memory, which is empty at first.
     pub(crate) fn hold(&self) -> HeldMemory {
         HeldMemory {
             used: Arc::clone(&self.used),
@@ -60,7 +62,7 @@ impl MessageMemory {
     }
 }
 
-/// The share of one queue. It is free when this value is dropped.
+/// Counts one queue's part of the message memory. It is free when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct HeldMemory {
     used: Arc<AtomicU64>,
@@ -68,7 +70,7 @@ pub(crate) struct HeldMemory {
 }
 
 impl HeldMemory {
-    /// Changes the size of the share.
+    /// Sets how many bytes the queue's messages use.
     pub(crate) fn set(&mut self, bytes: u64) {
         let previous = std::mem::replace(&mut self.bytes, bytes);
         if previous <= bytes {

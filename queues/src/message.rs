@@ -14,7 +14,7 @@ const HEADER_OVERHEAD: usize = size_of::<(Bytes, Option<Bytes>)>();
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ReceiptNumber(pub u64);
 
-/// A message of a topic.
+/// Holds a Kafka record that a queue delivers, with its delivery count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The topic.

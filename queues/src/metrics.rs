@@ -12,7 +12,7 @@ const ACTIONS: [&str; 4] = ["ack", "release", "reject", "extend"];
 const OUTCOMES: [&str; 3] = ["confirmed", "expired", "not_confirmed"];
 const REASONS: [&str; 3] = ["rejected", "max_deliveries", "unreadable"];
 
-/// The counters of all queues on a node. Clones share them.
+/// Counts the messages and dead letters of all queues on a node. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Metrics {
     /// Messages in answers.
@@ -28,7 +28,8 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Registers the metrics. `status` returns what the queues do at the moment.
+    /// Registers the metrics of queues with Prometheus. `status` returns what the queues do at the
+    /// moment.
     ///
     /// # Errors
     /// One of the names is already registered.
@@ -88,7 +89,7 @@ impl Metrics {
         self.redelivered.inc_by(redelivered.count() as u64);
     }
 
-    /// Counts what has happened to a message.
+    /// Counts a client's action on a message, by its outcome.
     pub(crate) fn count_finished(&self, action: Action, outcome: Outcome) {
         let action = match action {
             Action::Acknowledge => ACTIONS[0],
@@ -128,7 +129,7 @@ pub(crate) struct QueueTotals {
 }
 
 impl QueueTotals {
-    /// Adds what a member does.
+    /// Adds the status of one share group member to the totals.
     pub(crate) fn add(&mut self, status: &ShareMemberStatus) {
         self.members += 1;
         self.open += status.open as i64;

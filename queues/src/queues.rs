@@ -24,7 +24,7 @@ use crate::{
 /// each crate that awaits an answer.
 type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
-/// The queues of a node. Clones share them.
+/// Serves the queues of a node with Kafka's share groups. Clones share them.
 #[derive(Clone)]
 pub struct Queues(Arc<QueuesInner>);
 
@@ -85,8 +85,9 @@ impl Queues {
         )
     }
 
-    /// Receives messages. Returns as soon as there are some, or without any when the time is over.
-    /// If the future is dropped, messages that it would have returned go to the next request.
+    /// Receives messages of a queue for a client's request. Returns as soon as there are some, or
+    /// without any when the time is over. If the future is dropped, messages that it would have
+    /// returned go to the next request.
     ///
     /// The first request of a queue on this node joins the share group, which takes about a second. If
     /// less time is left, it can take up to 4 s more than requested.
@@ -177,9 +178,9 @@ impl Queues {
         total
     }
 
-    /// Applies a changed configuration on this node. Clients keep their messages, unless the queue
-    /// reads other topics now: then its members are [closed](Self::close), and the next request starts a
-    /// new one.
+    /// Applies a changed configuration of a queue on this node. Clients keep their messages, unless
+    /// the queue reads other topics now: then its members are [closed](Self::close), and the next
+    /// request starts a new one.
     ///
     /// Releasing the messages would count as a delivery. After some changes, Kafka would drop a message
     /// whose dead letter cannot be written.

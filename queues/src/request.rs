@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::{AnswerLimit, ClientMemory};
 
-/// A queue, as a request uses it.
+/// Holds the name, the configuration and the Kafka user with which a request uses a queue.
 #[derive(Clone, Debug)]
 pub struct Queue {
     /// The name, which is the id of the share group.
@@ -20,7 +20,7 @@ pub struct Queue {
     pub user: Option<KafkaUserName>,
 }
 
-/// A request for messages.
+/// Asks a queue for messages.
 #[derive(Clone, Debug)]
 pub struct Receive {
     /// The most messages in the answer. At least 1.
@@ -37,7 +37,7 @@ pub struct Receive {
 }
 
 impl Receive {
-    /// Whether the client can receive messages.
+    /// Returns whether the client can receive messages.
     pub(crate) fn has_room(&self) -> bool {
         let memory = self.memory.as_ref();
         memory.is_none_or(|memory| memory.has_room())

@@ -1,10 +1,10 @@
-//! Defines how queues are described.
+//! Defines the status of a queue: its depth, its open messages and its waiting requests.
 
 use serde::{Deserialize, Serialize};
 use sluice_types::{Offset, Partition, TopicName};
 
-/// The numbers of messages and dead letters in a queue, as Kafka reports them. All numbers are
-/// approximate.
+/// Holds the numbers of messages and dead letters in a queue, as Kafka reports them. All numbers
+/// are approximate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueDepth {
     /// The messages that are not done, including the open ones; `None` if Kafka does not know it.
@@ -13,8 +13,8 @@ pub struct QueueDepth {
     pub dead_letters: Option<u64>,
 }
 
-/// The open messages and waiting requests of a queue, at one or more members of its share group.
-/// Nodes exchange it as JSON.
+/// Counts the open messages and waiting requests of a queue, at one or more members of its share
+/// group. Nodes exchange it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShareMemberStatus {
     /// The messages that clients have.
@@ -38,7 +38,8 @@ pub struct ShareMemberStatus {
 }
 
 impl ShareMemberStatus {
-    /// Adds the status of other members. Returns whether they have the oldest message of all.
+    /// Adds the status of other share group members. Returns whether they have the oldest message
+    /// of all.
     pub fn add(&mut self, other: Self) -> bool {
         self.open += other.open;
         self.redelivered += other.redelivered;
@@ -55,7 +56,7 @@ impl ShareMemberStatus {
     }
 }
 
-/// A message that a client has, or that waits for its delay.
+/// Describes a message that a client has, or that waits for its delay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenMessage {
     /// The topic.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A point in time on this machine's `CLOCK_BOOTTIME`, which also runs while the machine is
+/// Marks a point in time on this machine's `CLOCK_BOOTTIME`, which also runs while the machine is
 /// suspended. It is stored as the time since an arbitrary origin, so instants of two machines
 /// cannot be compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

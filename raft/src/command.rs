@@ -12,7 +12,7 @@ use sluice_types::{
 
 use crate::{NodeAddress, RaftId};
 
-/// A change of the registry, proposed to Raft.
+/// Describes a change of the registry that is proposed to Raft.
 ///
 /// Append-only: a released variant keeps its meaning and its fields forever. A command contains all
 /// times that it needs, so applying it reads no clock.
@@ -163,7 +163,7 @@ pub enum Command {
     },
 }
 
-/// A session to be created.
+/// Describes a session that the registry should create.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewSession {
     /// Its id.
@@ -183,7 +183,7 @@ pub struct NewSession {
     pub partition_counts: BTreeMap<TopicName, i32>,
 }
 
-/// A move of one session to a new owner.
+/// Describes the move of one session to a new owner.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Move {
     /// The epoch of the ownership that ends.
@@ -194,7 +194,7 @@ pub struct Move {
     pub handover: Option<Handover>,
 }
 
-/// A process that registers as a node.
+/// Describes a process that registers as a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeRegistration {
     /// Its name and incarnation.
@@ -230,7 +230,7 @@ impl QueueRevision {
     }
 }
 
-/// Whether a node can own sessions and accept more.
+/// Tells whether a node can own sessions and accept more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum NodeState {
     /// It owns sessions and accepts more.
@@ -241,12 +241,13 @@ pub enum NodeState {
     Dead,
 }
 
-/// A version of the commands and formats that nodes exchange and store. The first version is 1.
+/// Identifies a version of the commands and formats that nodes exchange and store. The first
+/// version is 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ProtocolVersion(u32);
 
 impl ProtocolVersion {
-    /// The version that every node supports.
+    /// Names the first protocol version, which every node supports.
     pub const FIRST: Self = Self(1);
 
     /// Creates the version with this number. 0 is treated as 1.
@@ -254,7 +255,7 @@ impl ProtocolVersion {
         Self(number.max(1))
     }
 
-    /// Returns the number.
+    /// Returns the protocol version as a number.
     pub fn get(self) -> u32 {
         self.0
     }

@@ -56,7 +56,7 @@ impl RegistryHandle {
         }
     }
 
-    /// Whether the content of the registry survives the end of this process.
+    /// Returns whether the content of the registry survives the end of this process.
     pub fn is_durable(&self) -> bool {
         self.inner.client.is_some()
     }

@@ -11,12 +11,12 @@ use uuid::Uuid;
 pub struct RaftId(u64);
 
 impl RaftId {
-    /// Creates the id with this number.
+    /// Creates the Raft id with this number.
     pub fn from_number(number: u64) -> Self {
         Self(number)
     }
 
-    /// Returns the number.
+    /// Returns the Raft id as a number.
     pub fn get(self) -> u64 {
         self.0
     }

@@ -1,4 +1,4 @@
-//! Leases allow a node to serve sessions for a short time without asking the leader.
+//! Defines leases, which allow a node to serve sessions for a short time without asking the leader.
 //!
 //! ```text
 //!   leader    t0 ---- quorum confirmed ---- heartbeat received, lease of 3 s - (now - t0) granted
@@ -23,7 +23,7 @@ use crate::BootInstant;
 /// about 0.01 %.
 const MAX_CLOCK_DRIFT: Duration = Duration::from_millis(50);
 
-/// The leases that a leader has granted in one term.
+/// Tracks the leases that a leader has granted in one term.
 #[derive(Clone, Debug)]
 pub struct GrantedLeases {
     lease_duration: Duration,
@@ -57,7 +57,7 @@ impl GrantedLeases {
         self.confirmed_at.map(|asked_at| now.since(asked_at))
     }
 
-    /// Whether the last confirmation is recent enough to grant a lease.
+    /// Returns whether the last confirmation of the leadership is recent enough to grant a lease.
     pub fn has_quorum(&self, now: BootInstant) -> bool {
         self.remaining(now).is_some()
     }
@@ -99,8 +99,8 @@ impl GrantedLeases {
     }
 }
 
-/// The lease that a node holds. It belongs to one incarnation: a new incarnation starts without
-/// one.
+/// Tracks the lease that a node holds. It belongs to one incarnation: a new incarnation starts
+/// without one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeLease {
     end: Option<BootInstant>,
@@ -113,8 +113,8 @@ impl NodeLease {
         self.end = self.end.max(Some(sent_at + duration));
     }
 
-    /// Whether the lease is valid. Checked when a request arrives, before each commit, and before
-    /// the first byte of an answer.
+    /// Returns whether the lease is valid. Checked when a request arrives, before each commit, and
+    /// before the first byte of an answer.
     pub fn is_valid(&self, now: BootInstant) -> bool {
         !self.remaining(now).is_zero()
     }

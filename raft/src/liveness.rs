@@ -25,7 +25,8 @@ use crate::{BootInstant, NodeState, Registry};
 /// process may be opening its port again.
 const REFUSAL_THRESHOLD: u32 = 2;
 
-/// The times that the nodes and the leader agree on.
+/// Sets the intervals and timeouts for heartbeats and leases that the nodes and the leader agree
+/// on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LivenessTiming {
     /// How long a lease lasts, counted from the time at which the quorum was asked.
@@ -50,7 +51,7 @@ impl Default for LivenessTiming {
     }
 }
 
-/// The result of a connection attempt to a node's address.
+/// Holds the result of a connection attempt to a node's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
     /// The connection was refused: no process listens there.
@@ -61,7 +62,7 @@ pub enum ProbeResult {
     Unknown,
 }
 
-/// The leader's response to a heartbeat.
+/// Holds the leader's response to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeartbeatResponse {
     /// A lease of this duration, counted from the time at which the heartbeat was sent.
@@ -74,7 +75,7 @@ pub enum HeartbeatResponse {
     IncarnationEnded,
 }
 
-/// The previous Raft leader, tracked until it sends its first heartbeat to the new leader.
+/// Tracks the previous Raft leader until it sends its first heartbeat to the new leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreviousLeader {
     /// The node, in the incarnation that led.
@@ -95,7 +96,7 @@ struct NodeLiveness {
     is_ready: bool,
 }
 
-/// Which nodes are alive, as far as the leader knows in one term.
+/// Tracks which nodes are alive, as far as the leader knows in one term.
 #[derive(Clone, Debug)]
 pub struct Liveness {
     timing: LivenessTiming,
@@ -108,8 +109,8 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// Creates the state at the start of a term. `leader` is the node that leads. `now` must be
-    /// after its election.
+    /// Creates the leader's record of live nodes at the start of a term. `leader` is the node that
+    /// leads. `now` must be after its election.
     pub fn new(
         leader: NodeName,
         timing: LivenessTiming,
@@ -192,9 +193,9 @@ impl Liveness {
         }
     }
 
-    /// Updates the state from the registry and the current time. Call it before each decision and
-    /// more often than [`LivenessTiming::stall_threshold`], after all heartbeats that have arrived
-    /// were handled.
+    /// Updates the record of live nodes from the registry and the current time. Call it before each
+    /// decision and more often than [`LivenessTiming::stall_threshold`], after all heartbeats that
+    /// have arrived were handled.
     pub fn refresh(&mut self, registry: &Registry, now: BootInstant) {
         if now.since(self.updated_at) >= self.timing.stall_threshold {
             self.listening_since = now;
@@ -211,7 +212,7 @@ impl Liveness {
         self.leases.remove_expired(now);
     }
 
-    /// Whether a majority has recently confirmed this leader.
+    /// Returns whether a majority has recently confirmed this leader.
     pub fn has_quorum(&self, now: BootInstant) -> bool {
         self.leases.has_quorum(now)
     }
@@ -221,8 +222,8 @@ impl Liveness {
         self.leases.quorum_age(now)
     }
 
-    /// Whether the node's process has ended: its heartbeat stream is broken, and its address has
-    /// refused two connections since then.
+    /// Returns whether the node's process has ended: its heartbeat stream is broken, and its
+    /// address has refused two connections since then.
     pub fn has_stopped(&self, node: &NodeId) -> bool {
         self.other_node(node).is_some_and(|node_liveness| {
             !node_liveness.is_connected && node_liveness.refused_probes >= REFUSAL_THRESHOLD
@@ -266,15 +267,15 @@ impl Liveness {
         Some(next_probe_at.unwrap_or(node_liveness.known_since))
     }
 
-    /// Whether the node can open sessions. A node that has just registered counts as ready, since
-    /// it registers only when its replica is up to date.
+    /// Returns whether the node can open sessions. A node that has just registered counts as ready,
+    /// since it registers only when its replica is up to date.
     pub fn is_ready(&self, node: &NodeId) -> bool {
         self.nodes
             .get(node)
             .is_none_or(|node_liveness| node_liveness.is_ready)
     }
 
-    /// Whether the node's heartbeat stream works.
+    /// Returns whether the node's heartbeat stream works.
     pub fn is_connected(&self, node: &NodeId) -> bool {
         self.nodes
             .get(node)

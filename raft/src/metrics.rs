@@ -37,6 +37,8 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
+    /// Creates the counters for Raft and failover, all at zero.
+    ///
     /// # Errors
     /// If prometheus refuses the name or the help text of a metric.
     pub(crate) fn new() -> Result<Self> {

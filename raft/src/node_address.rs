@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// A text that is not the address of a node.
+/// Reports a text that is not the address of a node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an address: it must be HOST:PORT with a port from 1 to 65535")]
 pub struct InvalidAddress(pub String);
 
-/// The address of a node's internal port: `HOST:PORT`. The host name is resolved for each
+/// Holds the address of a node's internal port: `HOST:PORT`. The host name is resolved for each
 /// connection.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -30,7 +30,7 @@ const MAX_REQUEST_WAIT: Duration = Duration::from_secs(30);
 /// [`RebalancePolicy::move_timeout`].
 const RETRY_DELAY_FACTOR: u32 = 10;
 
-/// A session that the leader requests its owner to hand over.
+/// Names a session that the leader requests its owner to hand over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestedMove {
     /// The session and the ownership that should end. If the claim is no longer valid, the move is
@@ -158,7 +158,7 @@ impl RebalancePlanner {
             .collect()
     }
 
-    /// Whether the node should report its longest idle sessions.
+    /// Returns whether the node should report its longest idle sessions.
     pub fn is_source(&self, node: &NodeId) -> bool {
         self.sources.contains(node)
     }

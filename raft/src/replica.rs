@@ -1,4 +1,4 @@
-//! Holds this process's copy of the registry and notifies those who wait for changes.
+//! Holds this process's copy of the registry and notifies the tasks that wait for changes.
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use crate::watch::Watchers;
 use crate::{Command, CommandOutcome, Registry, RegistryWatch, SessionView, SessionWatch};
 
-/// A copy of the registry. Commands are applied to it in the order of the log.
+/// Holds this node's copy of the registry. Commands are applied to it in the order of the log.
 #[derive(Debug)]
 pub(crate) struct Replica {
     registry: RwLock<Registry>,
@@ -18,6 +18,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
+    /// Creates an empty replica that has applied no log entry.
     pub(crate) fn new() -> Self {
         Self {
             registry: RwLock::default(),
@@ -78,23 +79,28 @@ impl Replica {
             .await;
     }
 
+    /// Returns the session with this id, even if it is being deleted.
     pub(crate) fn lookup(&self, id: &ConsumerId) -> Option<SessionView> {
         self.read().session(id).cloned()
     }
 
+    /// Watches a session, which does not have to exist yet.
     pub(crate) fn watch(&self, id: &ConsumerId) -> SessionWatch {
         let registry = self.read();
         self.watchers.watch(id, || registry.session(id).cloned())
     }
 
+    /// Watches all sessions and nodes.
     pub(crate) fn watch_all(&self) -> RegistryWatch {
         self.watchers.watch_all()
     }
 
+    /// Watches all queues.
     pub(crate) fn watch_queues(&self) -> RegistryWatch {
         self.watchers.watch_queues()
     }
 
+    /// Locks this node's copy of the registry for reading.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Registry> {
         self.registry.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::liveness::ProbeResult;
 use crate::{RaftServer, Transport, TransportError};
 
-/// The links between members, by their addresses. Clones are the same network.
+/// Simulates the links between Raft members, by their addresses. Clones are the same network.
 #[derive(Clone, Default)]
 pub(crate) struct InMemoryNetwork(Arc<Mutex<NetworkState>>);
 

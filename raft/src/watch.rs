@@ -42,8 +42,8 @@ pub struct RegistryWatch {
 }
 
 impl RegistryWatch {
-    /// Waits until any of them has changed since the last call. If the registry no longer exists,
-    /// this waits forever. No change is lost if the future is dropped.
+    /// Waits until any watched session, node or queue has changed since the last call. If the
+    /// registry no longer exists, this waits forever. No change is lost if the future is dropped.
     pub async fn changed(&mut self) {
         if self.receiver.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -60,6 +60,7 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
+    /// Creates the state of a registry that nobody watches yet.
     pub(crate) fn new() -> Self {
         Self {
             sessions: Mutex::default(),
@@ -132,12 +133,14 @@ impl Watchers {
         self.queue_change_count.send_modify(|count| *count += 1);
     }
 
+    /// Creates a watch of all sessions and nodes.
     pub(crate) fn watch_all(&self) -> RegistryWatch {
         RegistryWatch {
             receiver: self.change_count.subscribe(),
         }
     }
 
+    /// Creates a watch of all queues.
     pub(crate) fn watch_queues(&self) -> RegistryWatch {
         RegistryWatch {
             receiver: self.queue_change_count.subscribe(),

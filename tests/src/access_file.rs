@@ -9,8 +9,9 @@ use sluice_access::{ApiKey, KeyHash};
 use crate::run_dir::RunDir;
 use crate::{ApiClient, Error};
 
-/// An access file. Pass its path to nodes with [`TestNodeBuilder::access`] or
-/// [`TestClusterBuilder::access`]. It is removed when this value is dropped.
+/// Holds an access file with an API key for each principal of a test. Pass its path to nodes with
+/// [`TestNodeBuilder::access`] or [`TestClusterBuilder::access`]. It is removed when this value is
+/// dropped.
 ///
 /// ```no_run
 /// # async fn example(kafka: &sluice_tests::TestKafka) -> Result<(), sluice_tests::Error> {
@@ -57,7 +58,8 @@ impl AccessFile {
         Ok(file)
     }
 
-    /// Replaces the rules. The principals keep their keys. Nodes notice this within some seconds.
+    /// Replaces the rules in the access file. The principals keep their keys. Nodes notice this
+    /// within some seconds.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -79,7 +81,7 @@ impl AccessFile {
         format!("{rules}\n{}", principals.collect::<String>())
     }
 
-    /// Returns the path of the file.
+    /// Returns the path of the access file.
     pub fn path(&self) -> PathBuf {
         self.run.path().join("access.toml")
     }

@@ -1,4 +1,4 @@
-//! Certificates for nodes and clients under test.
+//! Creates TLS certificates for nodes and clients under test.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,11 +14,11 @@ use sluice_actors::crypto_provider;
 
 use crate::run_dir::RunDir;
 
-/// A certificate authority. Clones are the same authority.
+/// Issues TLS certificates as a certificate authority. Clones are the same authority.
 #[derive(Debug, Clone)]
 pub struct TestCa(Arc<CertifiedIssuer<'static, KeyPair>>);
 
-/// A certificate for `127.0.0.1` and `localhost` with its key, both in PEM format.
+/// Holds a certificate for `127.0.0.1` and `localhost` with its key, both in PEM format.
 #[derive(Debug, Clone)]
 pub struct TestCertificate {
     /// The certificate.
@@ -27,8 +27,8 @@ pub struct TestCertificate {
     pub key: String,
 }
 
-/// The certificate files of a port, with the names that cert-manager uses. They are removed when
-/// this is dropped.
+/// Holds the certificate files of a port, with the names that cert-manager uses. They are removed
+/// when this is dropped.
 #[derive(Debug)]
 pub struct PortFiles {
     ca: TestCa,
@@ -36,7 +36,7 @@ pub struct PortFiles {
 }
 
 impl TestCa {
-    /// Creates an authority with a new key.
+    /// Creates a certificate authority with a new key.
     ///
     /// # Panics
     /// Never in practice: the parameters are valid.
@@ -126,7 +126,7 @@ impl PortFiles {
         fs::write(self.path("tls.key"), &own.key).expect("the file can be written");
     }
 
-    /// Returns the authority.
+    /// Returns the certificate authority.
     pub fn ca(&self) -> &TestCa {
         &self.ca
     }

@@ -13,7 +13,7 @@ use sluice_actors::http_client_builder;
 /// The longest time that a request of a test may take. The longest poll of the API takes 300 s.
 const MAX_REQUEST_TIME: Duration = Duration::from_secs(330);
 
-/// A client of Sluice's HTTP API that sends all requests to one address.
+/// Sends requests to Sluice's HTTP API, all to one address.
 ///
 /// The request body can be any value that serialises, usually `json!({…})`. `()` sends no body.
 ///
@@ -244,7 +244,7 @@ fn with_body(request: RequestBuilder, body: impl Serialize) -> RequestBuilder {
     request.json(&body)
 }
 
-/// The result of a request: an answer with any status, or the error if there was no answer.
+/// Holds the result of a request: an answer with any status, or the error if there was no answer.
 #[derive(Debug)]
 #[must_use = "the result may be an error"]
 pub struct ApiResult(Result<ApiAnswer, FailedRequest>);
@@ -335,7 +335,7 @@ impl ApiResult {
     }
 }
 
-/// A complete answer. An index reads a field of its JSON body: `answer["consumer_id"]`.
+/// Holds a complete HTTP answer. An index reads a field of its JSON body: `answer["consumer_id"]`.
 #[derive(Debug, Clone)]
 pub struct ApiAnswer {
     request_line: String,

@@ -27,8 +27,8 @@ const RECOVERY_TIME: Duration = Duration::from_secs(2);
 /// more; the rest is time for a busy machine.
 const SHUTDOWN_WINDOW: Duration = Duration::from_secs(6);
 
-/// A cluster of nodes with a [`TestNetwork`] between them. Each node keeps its client address when
-/// it restarts.
+/// Runs a cluster of nodes with a [`TestNetwork`] between them. Each node keeps its client address
+/// when it restarts.
 ///
 /// The cluster records when each node was disrupted. From this, the [`checker`](crate::checker)
 /// knows which errors clients may have seen.
@@ -49,6 +49,7 @@ impl TestCluster {
         TestClusterBuilder::new(bootstrap)
     }
 
+    /// Creates a cluster from nodes that were started, and their network.
     pub(crate) fn new(
         nodes: Vec<TestNode>,
         network: TestNetwork,
@@ -162,7 +163,7 @@ impl TestCluster {
         self.end_disruption(number);
     }
 
-    /// Does the same as [`restart`](Self::restart), but returns when the node listens. The
+    /// Starts a node again like [`restart`](Self::restart), but returns when the node listens. The
     /// disruption lasts until [`end_disruption`](Self::end_disruption) is called.
     ///
     /// # Panics

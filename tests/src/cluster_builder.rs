@@ -8,7 +8,7 @@ use futures::future::{join_all, try_join_all};
 use crate::ports::ReservedPort;
 use crate::{AccessFile, Error, TestCluster, TestNetwork, TestNodeBuilder, load};
 
-/// The folder in which a node stores the registry, inside the node's own folder.
+/// Names the folder in which a node stores the registry, inside the node's own folder.
 pub(crate) const REGISTRY_DIR: &str = "registry";
 
 /// Configures a cluster before its start. Created by [`TestCluster::builder`].
@@ -24,6 +24,7 @@ pub struct TestClusterBuilder {
 }
 
 impl TestClusterBuilder {
+    /// Creates a builder for three nodes that use the Kafka at this address.
     pub(crate) fn new(bootstrap: &str) -> Self {
         Self {
             nodes: 3,
@@ -160,6 +161,7 @@ impl TestClusterBuilder {
 /// The log levels of the nodes: detailed enough to explain a failed test.
 const LOG_FILTER: &str = "info,sluice_node=debug,sluice_raft=debug,openraft=off";
 
+/// Returns the name of the node with this number, such as `sluice-0`.
 pub(crate) fn node_name(number: usize) -> String {
     format!("sluice-{number}")
 }

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::ApiClient;
 
-/// The addresses of the nodes, used in rotation as by a load balancer. All clones share one state.
+/// Chooses the node for each request in rotation, as a load balancer does. All clones share one
+/// state.
 #[derive(Debug, Clone)]
 pub struct EntryNodes(Arc<EntryNodesInner>);
 
@@ -17,6 +18,7 @@ struct EntryNodesInner {
 }
 
 impl EntryNodes {
+    /// Creates a rotation with the nodes of all these HTTP clients.
     pub(crate) fn new(clients: Vec<ApiClient>) -> Self {
         let in_rotation = clients.iter().map(|_| AtomicBool::new(true)).collect();
         Self(Arc::new(EntryNodesInner {

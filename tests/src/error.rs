@@ -8,7 +8,7 @@ use std::time::Duration;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use thiserror::Error;
 
-/// An error of the harness or of a process that it runs, as opposed to a failed assertion.
+/// Reports an error of the harness or of a process that it runs, as opposed to a failed assertion.
 ///
 /// `Debug` prints the same text as `Display`, so `unwrap()` in a test shows a readable message.
 #[derive(Error)]
@@ -99,11 +99,13 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns a function that wraps an I/O error and names the action that failed.
     pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::Io { what, source }
     }
 
+    /// Returns a function that wraps a Kafka error and names the action that failed.
     pub(crate) fn kafka(what: impl Into<String>) -> impl FnOnce(KafkaError) -> Self {
         let what = what.into();
         move |source| Self::Kafka { what, source }

@@ -33,7 +33,8 @@ static PROCESSORS: LazyLock<f64> = LazyLock::new(|| {
     listed.count().max(1) as f64
 });
 
-/// The load of the machine in about the last second. Without `/proc`, it counts as low.
+/// Holds the processor load of the machine in about the last second. Without `/proc`, it counts as
+/// low.
 #[derive(Debug, Default)]
 pub(crate) struct MachineLoad {
     runnable_threads: f64,
@@ -55,7 +56,7 @@ impl MachineLoad {
         });
     }
 
-    /// Returns whether there is room for more work.
+    /// Returns whether the processors have room for more tests or nodes.
     pub(crate) fn is_low(&self) -> bool {
         self.runnable_threads <= MAX_RUNNABLE_PER_PROCESSOR * *PROCESSORS
             || self.idle_share >= MIN_IDLE_SHARE

@@ -66,7 +66,7 @@ pub(crate) fn run<A: AsRef<OsStr>>(arguments: impl IntoIterator<Item = A>) -> Re
     }
 }
 
-/// An installed Java.
+/// Holds the path and the version of the installed Java that runs Kafka.
 pub(crate) struct Java {
     /// The path of the program.
     pub(crate) program: OsString,

@@ -9,7 +9,8 @@ use std::time::Duration;
 use crate::TestKafka;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 
-/// A librdkafka consumer that is polled in its own thread. When it is dropped, it leaves its group.
+/// Polls a librdkafka consumer in its own thread, as a member of a group. When it is dropped, it
+/// leaves its group.
 pub struct NativeMember {
     consumer: Arc<BaseConsumer>,
     stop_requested: Arc<AtomicBool>,
@@ -73,19 +74,20 @@ impl NativeMember {
         }
     }
 
-    /// Returns the partitions that are assigned to it now.
+    /// Returns the partitions that are assigned to this member now.
     pub fn assigned_partitions(&self) -> BTreeSet<i32> {
         let assignment = self.consumer.assignment().unwrap_or_default();
         let elements = assignment.elements();
         elements.iter().map(|element| element.partition()).collect()
     }
 
-    /// Stops polling. The heartbeats continue, but a rebalance has to wait for this member.
+    /// Stops polling the consumer. The heartbeats continue, but a rebalance has to wait for this
+    /// member.
     pub fn pause_polling(&self) {
         self.polling_paused.store(true, Ordering::Relaxed);
     }
 
-    /// Continues to poll.
+    /// Continues to poll the consumer.
     pub fn resume_polling(&self) {
         self.polling_paused.store(false, Ordering::Relaxed);
         if let Some(thread) = &self.thread {

@@ -35,7 +35,7 @@ const TLS_HANDSHAKE: u8 = 22;
 /// The time between two attempts to read the head of a request that is still incomplete.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The links between all nodes of a cluster.
+/// Connects all nodes of a cluster through links that tests can disrupt.
 #[derive(Debug)]
 pub struct TestNetwork {
     listeners: Vec<NodeListener>,

@@ -1,4 +1,4 @@
-//! Tests of [`TestNetwork`]: they check what both ends of a connection see.
+//! Tests [`TestNetwork`] by checking what both ends of a connection see.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

@@ -27,6 +27,7 @@ pub struct TestNodeBuilder {
 }
 
 impl TestNodeBuilder {
+    /// Creates a builder for a node (`sluice serve`) that listens on free ports of 127.0.0.1.
     pub(crate) fn new() -> Self {
         let environment = [
             ("SLUICE_HTTP__BIND", "127.0.0.1:0"),

@@ -25,8 +25,9 @@ use node_log::{ListenAddresses, parse_addresses};
 /// The time that a node has to listen, on a machine that may be busy with other tests.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A `sluice` node in its own process, with its own folder and a log file. The process is killed
-/// when this value is dropped. If the test fails, the files are kept and their path is printed.
+/// Runs a `sluice` node in its own process, with its own folder and a log file. The process is
+/// killed when this value is dropped. If the test fails, the files are kept and their path is
+/// printed.
 ///
 /// The addresses of the node are read from its JSON log: from the line with the message `listening`
 /// and the fields `http` and `admin`.
@@ -105,7 +106,7 @@ impl TestNode {
         node
     }
 
-    /// Starts the process and returns at once.
+    /// Starts the node's process and returns at once.
     pub(crate) fn launch(
         binary: PathBuf,
         arguments: Vec<OsString>,
@@ -182,7 +183,7 @@ impl TestNode {
         self.signal(Signal::SIGCONT);
     }
 
-    /// Sends a signal to the process.
+    /// Sends a signal to the node's process.
     pub fn signal(&self, signal: Signal) {
         self.state().process.signal(signal);
     }
@@ -227,7 +228,7 @@ impl TestNode {
         self.wait_until_listening().await
     }
 
-    /// Waits until the process ends and returns its exit status.
+    /// Waits until the node's process ends and returns its exit status.
     ///
     /// # Errors
     /// If it still runs at the deadline.
@@ -237,12 +238,12 @@ impl TestNode {
             .ok_or_else(|| self.error_with_log(format!("it still runs after {deadline:?}")))
     }
 
-    /// Returns whether the process exists. A frozen process counts as running.
+    /// Returns whether the node's process exists. A frozen process counts as running.
     pub fn is_running(&self) -> bool {
         self.state().process.status().is_none()
     }
 
-    /// Returns the process id.
+    /// Returns the process id of the node.
     pub fn pid(&self) -> u32 {
         self.state().process.id()
     }

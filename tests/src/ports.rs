@@ -17,7 +17,7 @@ use crate::Error;
 /// The range is below the usual ephemeral ports (Linux: from 32768) and above well-known services.
 const PORT_RANGE: std::ops::Range<u16> = 15_000..32_000;
 
-/// A port on 127.0.0.1. No other user of the harness gets it while this value exists.
+/// Reserves a TCP port on 127.0.0.1. No other user of the harness gets it while this value exists.
 #[derive(Debug)]
 pub struct ReservedPort {
     number: u16,

@@ -41,7 +41,8 @@ exec 3<&-
 exec "$@"
 "#;
 
-/// A child process, running or ended, whose output goes to a log file.
+/// Controls a child process, such as a broker or a node, whose output goes to a log file. The
+/// process may be running or have ended.
 #[derive(Debug)]
 pub(crate) struct ChildProcess {
     name: String,
@@ -96,6 +97,7 @@ impl ChildProcess {
         })
     }
 
+    /// Returns the process id.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
@@ -111,8 +113,9 @@ impl ChildProcess {
         self.status
     }
 
-    /// Sends a signal. If the process has ended, nothing happens. For SIGSTOP, this returns when all
-    /// threads have stopped: until one of them has handled the signal, the others still run.
+    /// Sends a signal to the process. If the process has ended, nothing happens. For SIGSTOP, this
+    /// returns when all threads have stopped: until one of them has handled the signal, the others
+    /// still run.
     pub(crate) fn signal(&mut self, signal: Signal) {
         if self.status().is_none() {
             let number = i32::try_from(self.child.id()).expect("process ids fit an i32");
@@ -177,7 +180,7 @@ pub(crate) async fn wait_exit(
     wait::wait_for(deadline, async || status()).await
 }
 
-/// Reads a log. Bytes that are not UTF-8 are replaced.
+/// Reads the log file of a process. Bytes that are not UTF-8 are replaced.
 pub(crate) fn read_log(log: &Path) -> String {
     fs::read(log).map_or_else(
         |error| format!("(cannot be read: {error})"),
@@ -200,7 +203,7 @@ pub(crate) fn run_command(command: &mut Command) -> io::Result<(ExitStatus, Stri
     Ok((output.status, text))
 }
 
-/// Does the same as [`run_command`] for a program that must succeed. `name` is used in errors.
+/// Runs a program that must succeed, in the same way as [`run_command`]. `name` is used in errors.
 pub(crate) fn run_to_success(name: &str, command: &mut Command) -> Result<String, Error> {
     let done = run_command(command).map_err(Error::io(format!("run {name}")));
     let (status, output) = done?;

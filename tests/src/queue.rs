@@ -12,8 +12,9 @@ use crate::{ApiAnswer, ApiClient, ApiResult, eventually, unique};
 /// The longest time to wait for messages, on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A queue and its topics. All requests go to the node of one client; [`through`](Self::through) uses
-/// another one. The first [`receive`](Self::receive) creates the queue.
+/// Sends the HTTP requests for one queue and its topics. All requests go to the node of one client;
+/// [`through`](Self::through) uses another one. The first [`receive`](Self::receive) creates the
+/// queue.
 #[derive(Debug, Clone)]
 pub struct TestQueue {
     client: ApiClient,
@@ -45,7 +46,7 @@ impl TestQueue {
         }
     }
 
-    /// Returns its name, which is also the name of its share group.
+    /// Returns the name of the queue, which is also the name of its share group.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -146,7 +147,7 @@ impl TestQueue {
     }
 }
 
-/// A message as a worker receives it, with the formats `string` and `object`.
+/// Holds a message as a worker receives it, with the formats `string` and `object`.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct ReceivedMessage {
     /// Identifies this delivery.

@@ -11,8 +11,8 @@ use tokio_rustls::client::TlsStream;
 
 use crate::ApiClient;
 
-/// A connection to a node, with TLS if the client uses it. A test can send a request on it without
-/// reading the answer.
+/// Holds a connection to a node, with TLS if the client uses it. A test can send a request on it
+/// without reading the answer.
 #[derive(Debug)]
 pub struct RawConnection {
     stream: RawStream,
@@ -57,8 +57,8 @@ impl RawConnection {
         Self::connect(client, None).await
     }
 
-    /// Does the same as [`open`](Self::open), but with a receive buffer of a few kilobytes. So most
-    /// of a long answer stays at the node until the test reads it.
+    /// Opens a connection like [`open`](Self::open), but with a receive buffer of a few kilobytes.
+    /// So most of a long answer stays at the node until the test reads it.
     ///
     /// # Panics
     /// If no process listens there.

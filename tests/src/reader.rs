@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{ApiAnswer, ApiClient};
 
-/// A record of a poll's answer.
+/// Holds a record of a poll's answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadRecord {
     /// The generation in the answer.
@@ -17,9 +17,9 @@ pub struct ReadRecord {
     pub offset: i64,
 }
 
-/// A client of one session. It sends the cursor of the last answer with each poll and commits by
-/// that cursor. It keeps a list of all records that it has read; the session must have only one
-/// topic.
+/// Reads the records of one session. It sends the cursor of the last answer with each poll and
+/// commits by that cursor. It keeps a list of all records that it has read; the session must have
+/// only one topic.
 #[derive(Debug)]
 pub struct CursorReader {
     client: ApiClient,

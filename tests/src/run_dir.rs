@@ -12,8 +12,9 @@ use crate::{Error, workspace};
 /// How long the folders of ended processes are kept for debugging.
 const RETENTION: Duration = Duration::from_secs(6 * 3600);
 
-/// The folder `target/test-runs/<test binary>-<pid>-<number>-<what>`. It is removed when this value
-/// is dropped, unless the test fails or an error has named its files.
+/// Holds the folder `target/test-runs/<test binary>-<pid>-<number>-<what>` for the files of a
+/// process, such as a broker or a node. It is removed when this value is dropped, unless the test
+/// fails or an error has named its files.
 #[derive(Debug)]
 pub(crate) struct RunDir {
     path: PathBuf,
@@ -22,6 +23,8 @@ pub(crate) struct RunDir {
 }
 
 impl RunDir {
+    /// Creates a new folder whose name ends with `what`. The first call removes the folders of old
+    /// runs.
     pub(crate) fn create(what: &str) -> Result<Self, Error> {
         static SWEEP: Once = Once::new();
         static NEXT: AtomicU32 = AtomicU32::new(0);
@@ -56,6 +59,7 @@ impl RunDir {
         self.is_kept.store(true, Ordering::Relaxed);
     }
 
+    /// Returns the path of the folder.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }

@@ -31,7 +31,7 @@ const PASSWORD: &str = "of-a-test";
 /// The time that the registry has to start: 15 s on an idle machine, much longer on a busy one.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A schema registry in its own JVM, which keeps its schemas in memory. It is killed when this
+/// Runs a schema registry in its own JVM, which keeps its schemas in memory. It is killed when this
 /// value is dropped.
 ///
 /// ```no_run
@@ -207,8 +207,9 @@ impl TestSchemaRegistry {
         self.register_with_references(subject, schema, &[]).await
     }
 
-    /// Does the same as [`register`](Self::register), for a schema that references others. Each
-    /// reference has a name, a subject and the version of that subject.
+    /// Registers an Avro schema that references others, in the same way as
+    /// [`register`](Self::register). Each reference has a name, a subject and the version of that
+    /// subject.
     ///
     /// # Panics
     /// If the registry refuses the schema.

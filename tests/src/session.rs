@@ -11,7 +11,7 @@ use crate::{ApiAnswer, ApiClient, ApiResult, TestKafka, eventually};
 /// The longest time to wait for a session, on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A session that reads one topic. Created by
+/// Sends the requests of a session that reads one topic, and reads its state. Created by
 /// [`TestTopic::subscribe`](crate::TestTopic::subscribe).
 #[derive(Debug)]
 pub struct TestSession {
@@ -23,6 +23,7 @@ pub struct TestSession {
 }
 
 impl TestSession {
+    /// Wraps the session that this answer to a subscribe request has created.
     pub(crate) fn new(
         kafka: &'static TestKafka,
         client: &ApiClient,
@@ -37,12 +38,12 @@ impl TestSession {
         }
     }
 
-    /// Returns its id.
+    /// Returns the session's id.
     pub fn id(&self) -> &str {
         self.subscribe_answer.str_field("consumer_id")
     }
 
-    /// Returns its group.
+    /// Returns the id of the session's consumer group.
     pub fn group(&self) -> &str {
         self.subscribe_answer.str_field("group_id")
     }

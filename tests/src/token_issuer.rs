@@ -20,8 +20,8 @@ use crate::{Error, unique};
 /// How long tokens are valid, in seconds.
 const TOKEN_LIFETIME: i64 = 3600;
 
-/// An issuer of tokens, such as a company's login server. It runs as long as the runtime of the test
-/// that has started it.
+/// Issues tokens, as a company's login server does. It runs as long as the runtime of the test that
+/// has started it.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), sluice_tests::Error> {
@@ -79,7 +79,7 @@ impl TestTokenIssuer {
         Ok(Self { address, state })
     }
 
-    /// Returns its URL, as tokens and the access file have it.
+    /// Returns the issuer's URL, as tokens and the access file have it.
     pub fn url(&self) -> String {
         url(self.address)
     }
@@ -118,7 +118,7 @@ impl TestTokenIssuer {
             .map_or(0, |client| client.tokens)
     }
 
-    /// Replaces the key. The former one is no longer published.
+    /// Replaces the key that signs tokens. The former one is no longer published.
     pub fn replace_key(&self) {
         let mut state = self.state();
         let State { key_id, key, .. } = State::new();

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::kafka::TestRecord;
 use crate::{ApiClient, TestKafka, TestNode, TestSession, unique};
 
-/// A new topic in the shared Kafka, with an HTTP client of a node.
+/// Holds a new topic in the shared Kafka, and an HTTP client of a node.
 #[derive(Debug)]
 pub struct TestTopic {
     kafka: &'static TestKafka,
@@ -31,8 +31,8 @@ impl TestTopic {
         Self::create_for_node(TestNode::shared().await, partitions, settings).await
     }
 
-    /// Does the same as [`create_with`](Self::create_with), but requests go to another node than
-    /// the shared one. That node must use the shared Kafka.
+    /// Creates a topic like [`create_with`](Self::create_with), but requests go to another node
+    /// than the shared one. That node must use the shared Kafka.
     ///
     /// # Panics
     /// If Kafka refuses the topic.
@@ -80,7 +80,7 @@ impl TestTopic {
         created.expect("the name is free");
     }
 
-    /// Returns its name.
+    /// Returns the name of the topic.
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -1,4 +1,4 @@
-//! Functions that wait until a condition is met.
+//! Waits until a condition of a test is met, for example until a node is ready.
 
 use std::any::type_name;
 use std::fmt::Debug;
@@ -16,7 +16,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// How long a test waits for a line in a log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The result of one check: the condition is met and has a value, or it is not met yet.
+/// Says after one check whether a test's condition is met and has a value, or is not met yet.
 pub trait ConditionResult {
     /// The value that is returned when the condition is met.
     type Value;
@@ -95,7 +95,7 @@ where
     }
 }
 
-/// Does the same as [`eventually`], but returns `None` at the deadline.
+/// Waits until `condition` is met like [`eventually`], but returns `None` at the deadline.
 pub(crate) async fn wait_for<C, O>(deadline: Duration, condition: C) -> Option<O::Value>
 where
     C: AsyncFnMut() -> O,

@@ -1,4 +1,4 @@
-//! Tests the ways in which clients can show who they are.
+//! Tests the ways in which clients can authenticate their requests.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests with a real Kafka and real node processes.
+//! Runs the tests that use a real Kafka and real node processes.
 //!
 //! All of them are one program, so that they run side by side and share the Kafka and the nodes
 //! that they do not break. A module or a single test can be chosen by its name:

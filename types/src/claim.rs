@@ -14,7 +14,7 @@ use crate::{ConsumerId, Partitions};
 pub struct Epoch(NonZeroU64);
 
 impl Epoch {
-    /// The epoch of a new session.
+    /// Marks the first epoch of a new session.
     pub const FIRST: Self = Self(NonZeroU64::MIN);
 
     /// Returns the next epoch.
@@ -70,7 +70,7 @@ impl CreationStamp {
 pub struct SeekSeq(u64);
 
 impl SeekSeq {
-    /// The number before the first seek.
+    /// Marks a session that has had no seek yet.
     pub const NONE: Self = Self(0);
 
     /// Returns the number of the next seek.
@@ -79,7 +79,7 @@ impl SeekSeq {
         Self(self.0.saturating_add(1))
     }
 
-    /// Returns the number, which is 0 before the first seek.
+    /// Returns the seek number, which is 0 before the first seek.
     pub fn get(self) -> u64 {
         self.0
     }
@@ -112,7 +112,7 @@ impl fmt::Display for Claim {
     }
 }
 
-/// How a session gets its partitions.
+/// Tells how a session gets its partitions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AssignmentMode {
     /// The consumer group assigns them.

@@ -45,7 +45,7 @@ pub trait Clock: Send + Sync + 'static {
     fn now(&self) -> Timestamp;
 }
 
-/// The clock of the machine.
+/// Reads the wall-clock time of the machine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 

@@ -1,4 +1,4 @@
-//! Defines what the owner of a session hands over to the next one.
+//! Defines the handover: the positions that the owner of a session passes to the next owner.
 
 use std::time::Duration;
 

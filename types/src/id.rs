@@ -2,7 +2,7 @@
 
 use uuid::Uuid;
 
-/// Why a text is not a valid id.
+/// Explains why a text is not a valid id or name, such as the id of a session or a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidId {
     /// The text is empty or too long.
@@ -23,6 +23,7 @@ pub enum InvalidId {
     ControlCharacter(char),
 }
 
+/// Checks that an id or a name has 1 to `max` characters.
 pub(crate) fn check_length(text: &str, max: usize) -> Result<(), InvalidId> {
     let got = text.chars().count();
     if got == 0 || got > max {
@@ -60,10 +61,10 @@ macro_rules! text_id {
         pub struct $name(std::sync::Arc<str>);
 
         impl $name {
-            /// The maximum number of characters.
+            /// Limits the number of characters of the id or name.
             pub const MAX_LEN: usize = $max;
 
-            /// Returns the text.
+            /// Returns the id or name as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -118,7 +119,7 @@ pub(crate) use text_conversions;
 pub(crate) use text_id;
 
 text_id! {
-    /// The id of a session (`consumer_id`): 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
+    /// Identifies a session (`consumer_id`): 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
     ///
     /// It is also the session's `group.instance.id` in Kafka. A URL path can contain it without
     /// escaping.
@@ -126,16 +127,15 @@ text_id! {
 }
 
 text_id! {
-    /// The id of a Kafka consumer group: 1 to 249 characters without control characters.
+    /// Identifies a Kafka consumer group: 1 to 249 characters without control characters.
     pub struct GroupId(max 249, check_printable);
 }
 
 impl ConsumerId {
-    /// The prefix of the ids of sessions that several clients share. Clients cannot choose such an
-    /// id.
+    /// Starts the id of every session that several clients share. Clients cannot choose such an id.
     pub const SHARED_PREFIX: &str = "sluice.consume.";
 
-    /// Makes a random id, a version 4 UUID.
+    /// Makes a random session id, a version 4 UUID.
     pub fn random() -> Self {
         Self(Uuid::new_v4().to_string().into())
     }

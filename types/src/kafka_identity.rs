@@ -2,8 +2,8 @@
 
 use crate::{KafkaUserName, PrincipalName};
 
-/// The Kafka identity of a request that does not go through the Kafka consumer of a session. Kafka's
-/// ACLs apply to the user, and its quotas to the user and to the `client.id`.
+/// Holds the Kafka identity of a request that does not go through the Kafka consumer of a session.
+/// Kafka's ACLs apply to the user, and its quotas to the user and to the `client.id`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KafkaIdentity {
     /// The Kafka user of the access file; `None` for the node's own.
@@ -14,7 +14,7 @@ pub struct KafkaIdentity {
 }
 
 impl KafkaIdentity {
-    /// The node itself.
+    /// Identifies the node itself to Kafka.
     pub const NODE: Self = Self {
         user: None,
         principal: None,

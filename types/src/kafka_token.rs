@@ -1,6 +1,7 @@
 //! Defines the error of a Kafka client that cannot get an OAuth token.
 
-/// Why there is no token with which a Kafka client could log in (SASL mechanism `OAUTHBEARER`).
+/// Explains why there is no token with which a Kafka client could log in (SASL mechanism
+/// `OAUTHBEARER`).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KafkaTokenError {
     /// The identity provider does not accept the credentials. The text is its reason.

@@ -9,13 +9,13 @@ use uuid::Uuid;
 
 use crate::id::text_conversions;
 
-/// Why a text is not a valid node name.
+/// Explains why a text is not a valid node name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a node name has 1 to 253 characters of A-Z a-z 0-9 . _ -, not {0:?}")]
 pub struct InvalidNodeName(pub String);
 
-/// The name of a node, which stays the same when the node restarts. It is a host name: 1 to 253
-/// characters of `A-Z a-z 0-9 . _ -`.
+/// Names a node, and stays the same when the node restarts. It is a host name: 1 to 253 characters
+/// of `A-Z a-z 0-9 . _ -`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(Arc<str>);

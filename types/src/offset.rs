@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a number is not a valid offset.
+/// Explains why a number is not a valid offset.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("an offset is a number from 0 to {max}, not {0}", max = i64::MAX - 1)]
 pub struct InvalidOffset(pub i64);
 
-/// An offset in a partition's log: 0 to 2^63 - 2, so that every record has a next offset.
+/// Holds an offset in a partition's log: 0 to 2^63 - 2, so that every record has a next offset.
 ///
 /// Positions and commits contain the offset of the *next* record to read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -17,10 +17,10 @@ pub struct InvalidOffset(pub i64);
 pub struct Offset(i64);
 
 impl Offset {
-    /// The first offset of a log.
+    /// Marks the first offset of a partition's log.
     pub const ZERO: Self = Self(0);
 
-    /// Makes an offset.
+    /// Makes an offset from a number.
     ///
     /// # Errors
     /// Refuses 2^63 - 1 and negative numbers, which include Kafka's logical offsets.

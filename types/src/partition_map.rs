@@ -14,7 +14,7 @@ pub struct PartitionMap<T> {
     topics: BTreeMap<TopicName, BTreeMap<Partition, T>>,
 }
 
-/// An offset for each of some partitions.
+/// Maps partitions to offsets.
 pub type Offsets = PartitionMap<Offset>;
 
 impl<T> Default for PartitionMap<T> {
@@ -26,7 +26,7 @@ impl<T> Default for PartitionMap<T> {
 }
 
 impl<T> PartitionMap<T> {
-    /// Makes an empty map.
+    /// Makes a map without any partition.
     pub fn new() -> Self {
         Self::default()
     }
@@ -69,12 +69,12 @@ impl<T> PartitionMap<T> {
         value
     }
 
-    /// Whether the partition has a value.
+    /// Returns whether the partition has a value.
     pub fn contains(&self, topic_partition: &TopicPartition) -> bool {
         self.get(topic_partition).is_some()
     }
 
-    /// Whether the map is empty.
+    /// Returns whether the map has no partition.
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
@@ -150,7 +150,7 @@ impl<T: fmt::Debug> fmt::Debug for PartitionMap<T> {
     }
 }
 
-/// A set of partitions. In JSON it is `{"orders":[0,1]}`.
+/// Holds a set of partitions. In JSON it is `{"orders":[0,1]}`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Partitions {
@@ -158,7 +158,7 @@ pub struct Partitions {
 }
 
 impl Partitions {
-    /// Makes an empty set.
+    /// Makes an empty set of partitions.
     pub fn new() -> Self {
         Self::default()
     }
@@ -183,14 +183,14 @@ impl Partitions {
         removed
     }
 
-    /// Whether the partition is in the set.
+    /// Returns whether the partition is in the set.
     pub fn contains(&self, topic_partition: &TopicPartition) -> bool {
         self.topics
             .get(&topic_partition.topic)
             .is_some_and(|partitions| partitions.contains(&topic_partition.partition))
     }
 
-    /// Whether the set is empty.
+    /// Returns whether the set has no partition.
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }

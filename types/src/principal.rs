@@ -1,10 +1,10 @@
-//! Defines who sends a request.
+//! Defines principals, which are the authenticated senders of requests.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::text_id;
 
-/// The authenticated sender of a request.
+/// Describes the authenticated sender of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Principal {
     /// The name.
@@ -15,23 +15,23 @@ pub struct Principal {
 }
 
 text_id! {
-    /// The name of a principal: 1 to 255 characters without control characters.
+    /// Names a principal: 1 to 255 characters without control characters.
     pub struct PrincipalName(max 255, check_printable);
 }
 
 text_id! {
-    /// The name of a role: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
+    /// Names a role of principals: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
     pub struct RoleName(max 64, check_url_safe);
 }
 
 text_id! {
-    /// The name that the access file gives an issuer of tokens: 1 to 64 characters of
+    /// Holds the name that the access file gives an issuer of tokens: 1 to 64 characters of
     /// `A-Z a-z 0-9 . _ -`. It is the part before the slash in the names of its principals.
     pub struct IssuerName(max 64, check_url_safe);
 }
 
 impl PrincipalName {
-    /// Returns the name for everybody who sends no credential.
+    /// Returns the principal name of every request without a credential.
     pub fn anonymous() -> Self {
         Self("anonymous".into())
     }

@@ -1,4 +1,4 @@
-//! Defines what a client can choose for a queue.
+//! Defines the options that a client can choose for a queue.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU8;
@@ -17,8 +17,8 @@ pub enum QueueStart {
     Latest,
 }
 
-/// The configuration of a queue, with the defaults filled in. Its name is the id of its share group
-/// in Kafka (KIP-932).
+/// Holds the configuration of a queue, with the defaults filled in. Its name is the id of its share
+/// group in Kafka (KIP-932).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueSpec {
     /// 1 to 100 topics.
@@ -35,9 +35,9 @@ pub struct QueueSpec {
 }
 
 impl QueueSpec {
-    /// The maximum number of deliveries of a message to clients, even if no client has failed.
-    /// Kafka delivers a message ten times at most, and then drops it. The last two times are for
-    /// dead letters whose writing was interrupted by the loss of a node. If they are interrupted
-    /// too, the message is lost without a dead letter.
+    /// Limits how often a message is delivered to clients, even if no client has failed. Kafka
+    /// delivers a message ten times at most, and then drops it. The last two times are for dead
+    /// letters whose writing was interrupted by the loss of a node. If they are interrupted too,
+    /// the message is lost without a dead letter.
     pub const MAX_DELIVERIES: u8 = 8;
 }

@@ -1,4 +1,4 @@
-//! Defines what a principal can be allowed to do.
+//! Defines the rights that a principal needs for its requests.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{GroupId, TopicName};
 
-/// Something that a request needs and that a role can allow.
+/// Names a permission that a request needs and that a role can grant.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Right {
     /// To read the records of a topic.
@@ -31,7 +31,7 @@ pub enum AdminRight {
 }
 
 impl AdminRight {
-    /// All rights, each of which includes the ones before it.
+    /// Lists all rights at the admin port, each of which includes the ones before it.
     pub const ALL: [Self; 3] = [Self::Metrics, Self::Read, Self::Write];
 
     /// Returns the right with this name in the access file.

@@ -1,4 +1,4 @@
-//! Defines what a client can choose when it subscribes a session.
+//! Defines the options that a client can choose when it subscribes a session.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub enum OffsetReset {
     None,
 }
 
-/// Which records of transactions a session returns (`isolation.level`).
+/// Selects which records of transactions a session returns (`isolation.level`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IsolationLevel {
@@ -30,7 +30,7 @@ pub enum IsolationLevel {
     ReadUncommitted,
 }
 
-/// The format of keys or values in the JSON of requests and answers.
+/// Selects the format of keys or values in the JSON of requests and answers.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
@@ -44,7 +44,7 @@ pub enum Format {
     Avro,
 }
 
-/// How a group distributes partitions among its members (`partition.assignment.strategy`).
+/// Selects how a group distributes partitions among its members (`partition.assignment.strategy`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AssignmentStrategy {
@@ -68,14 +68,14 @@ impl AssignmentStrategy {
         }
     }
 
-    /// Whether members keep their partitions during a rebalance (KIP-429).
+    /// Returns whether group members keep their partitions during a rebalance (KIP-429).
     pub fn is_cooperative(self) -> bool {
         self == Self::CooperativeSticky
     }
 }
 
-/// The specification of a session: its principal, and the options of the subscribe request with the
-/// defaults filled in.
+/// Holds the specification of a session: its principal, and the options of the subscribe request
+/// with the defaults filled in.
 ///
 /// Two subscribes with the same id mean the same session only if their specifications are equal.
 /// Topics are compared as a set, principals by their names. The Kafka user is not compared, so that a

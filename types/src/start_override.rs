@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Offset, SeekSeq};
 
-/// An offset that the group has committed for a partition, with its metadata.
+/// Holds an offset that the group has committed for a partition, with its metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OffsetAndMetadata {
     /// The offset of the next record to read.
@@ -14,7 +14,8 @@ pub struct OffsetAndMetadata {
     pub metadata: String,
 }
 
-/// The stored start offset of a partition. It applies until the group commits something newer.
+/// Holds the stored start offset of a partition. It applies until the group commits something
+/// newer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StartOverride {
     /// The offset of the next record to read.

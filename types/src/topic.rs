@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::text_conversions;
 
-/// Why a text is not a valid topic name, or a number not a valid partition. The message continues a
-/// sentence that begins with the text or its field.
+/// Explains why a text is not a valid topic name, or a number not a valid partition. The message
+/// continues a sentence that begins with the text or its field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTopic {
     /// The text is empty or longer than Kafka allows.
@@ -27,7 +27,7 @@ pub enum InvalidTopic {
     Partition(String),
 }
 
-/// The name of a Kafka topic: 1 to 249 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`.
+/// Names a Kafka topic: 1 to 249 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`.
 ///
 /// The rule is Kafka's own (`org.apache.kafka.common.internals.Topic`).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -35,10 +35,10 @@ pub enum InvalidTopic {
 pub struct TopicName(Arc<str>);
 
 impl TopicName {
-    /// The maximum number of characters.
+    /// Limits the number of characters of a topic name.
     pub const MAX_LEN: usize = 249;
 
-    /// Returns the name as text.
+    /// Returns the topic name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -67,24 +67,24 @@ impl FromStr for TopicName {
 
 text_conversions!(TopicName);
 
-/// The id that Kafka gives a topic when it is created. A topic that is deleted and created again has
-/// the same name and another id.
+/// Holds the id that Kafka gives a topic when it is created. A topic that is deleted and created
+/// again has the same name and another id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicId(NonZeroU128);
 
 impl TopicId {
-    /// Makes an id. Returns `None` for zero: the broker does not know topic ids.
+    /// Makes a topic id from a number. Returns `None` for zero: the broker does not know topic ids.
     pub fn new(number: u128) -> Option<Self> {
         NonZeroU128::new(number).map(Self)
     }
 
-    /// Returns the id as a number, which is never zero.
+    /// Returns the topic id as a number, which is never zero.
     pub fn get(self) -> u128 {
         self.0.get()
     }
 }
 
-/// The number of a partition in its topic: 0 to 2,147,483,647.
+/// Holds the number of a partition in its topic: 0 to 2,147,483,647.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "i32", into = "i32")]
 pub struct Partition(i32);
@@ -101,7 +101,7 @@ impl Partition {
         Ok(Self(number))
     }
 
-    /// Returns the number, which is never negative.
+    /// Returns the partition number, which is never negative.
     pub fn get(self) -> i32 {
         self.0
     }
@@ -147,7 +147,7 @@ impl fmt::Debug for Partition {
     }
 }
 
-/// A partition of a topic.
+/// Identifies a partition of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TopicPartition {
     /// The topic.

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use super::CertificateNames;
 
-/// A header in which a sidecar names the client whose certificate it has checked.
+/// Selects the HTTP header in which a sidecar names the client whose certificate it has checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MeshHeader {
     /// The header of Envoy, and so of Istio.
@@ -14,14 +14,14 @@ pub(crate) enum MeshHeader {
     LinkerdClientId,
 }
 
-/// A header, and who may send it.
+/// Names a sidecar's HTTP header and the senders from which a node accepts it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TrustedHeader {
     pub(crate) header: MeshHeader,
     pub(crate) from: Vec<TrustedPeer>,
 }
 
-/// A sender whose header is believed.
+/// Describes a sender from which a node accepts a sidecar's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TrustedPeer {
     /// Processes on the machine or in the pod of this node, whichever of its addresses they use.
@@ -30,7 +30,7 @@ pub(crate) enum TrustedPeer {
     Address(IpAddr),
 }
 
-/// The other end of the connection on which a request has arrived.
+/// Describes the other end of the connection on which a request has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteEnd {
     /// Its address.
@@ -39,8 +39,8 @@ pub struct RemoteEnd {
     pub is_this_machine: bool,
 }
 
-/// The reason why the header of a sidecar is not trusted. It is for the log: the sender must not
-/// see it.
+/// Explains why the header of a sidecar is not trusted. It is for the log: the sender must not see
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMeshHeader {
     /// It comes from somebody else.
@@ -56,21 +56,21 @@ pub enum InvalidMeshHeader {
     Malformed(&'static str),
 }
 
-/// The text is not the name of a supported header.
+/// Reports that a text is not the name of a supported HTTP header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("\"x-forwarded-client-cert\" or \"l5d-client-id\"")]
 pub(crate) struct UnknownMeshHeader;
 
-/// The text is not an address.
+/// Reports that a text is not the address of a trusted sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an IP address, or \"localhost\" for every address of the machine or pod itself")]
 pub(crate) struct InvalidTrustedPeer;
 
 impl MeshHeader {
-    /// All headers.
+    /// Lists all supported sidecar headers.
     pub(crate) const ALL: [Self; 2] = [Self::ForwardedClientCert, Self::LinkerdClientId];
 
-    /// Returns its name.
+    /// Returns the name of the HTTP header.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::ForwardedClientCert => "x-forwarded-client-cert",

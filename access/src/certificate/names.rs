@@ -3,7 +3,7 @@
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-/// The names of a client, from the subject alternative names of its certificate.
+/// Holds the names of a client, from the subject alternative names of its certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CertificateNames {
     /// The URIs, for example SPIFFE ids.

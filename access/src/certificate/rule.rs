@@ -6,7 +6,7 @@ use sluice_types::PrincipalName;
 
 use super::{CertificateNames, TrustedHeader};
 
-/// Which certificates belong to principals: `[certificate.mesh]` in the access file.
+/// Defines which client certificates belong to principals: `[certificate.mesh]` in the access file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateRule {
     /// The names that are principals.
@@ -16,7 +16,7 @@ pub(crate) struct CertificateRule {
     pub(crate) header: Option<TrustedHeader>,
 }
 
-/// Names in certificates that are principals.
+/// Selects the names in client certificates that are principals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NamePattern {
     /// URIs that begin with this text, which ends with a slash.
@@ -49,8 +49,8 @@ impl NamePattern {
     }
 }
 
-/// Returns the principal with these names. If several names match, it is not clear which one is
-/// meant, so none is.
+/// Returns the principal that the names in a client certificate identify. If several names match,
+/// it is not clear which one is meant, so none is.
 pub(crate) fn find_principal<'a>(
     rules: impl Iterator<Item = &'a CertificateRule>,
     names: &CertificateNames,

@@ -29,7 +29,8 @@ impl FromStr for NameKind {
     }
 }
 
-/// Reads which names are principals. Returns `None` if something required is missing or invalid.
+/// Reads which names in client certificates are principals. Returns `None` if something required is
+/// missing or invalid.
 pub(super) fn parse(mut certificate: TableReader<'_>) -> Option<CertificateRule> {
     let kind = certificate.required_text("name", "uri");
     let under: Option<String> = certificate.required_text("under", "spiffe://prod.example.com/");

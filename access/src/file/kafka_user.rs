@@ -8,8 +8,8 @@ use sluice_types::{KafkaUserName, PrincipalName, RoleName};
 use super::reader::{MistakeLog, TableReader};
 use crate::Rules;
 
-/// The credentials with which Sluice logs in to Kafka as a user other than its own. The files are
-/// not read here.
+/// Describes the credentials with which Sluice logs in to Kafka as a user other than its own. The
+/// files are not read here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KafkaUser {
     /// With a name and a password (SASL).
@@ -28,7 +28,7 @@ pub enum KafkaUser {
     },
 }
 
-/// Reads all Kafka users, and reports roles that name others.
+/// Reads all Kafka users, and reports roles that name an undefined user.
 pub(super) fn parse_all(file: &mut TableReader<'_>, rules: &mut Rules, log: &MistakeLog) {
     let mut names = BTreeSet::new();
     for (name, table) in file.named_tables::<KafkaUserName>("kafka") {

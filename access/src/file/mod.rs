@@ -36,7 +36,7 @@ use reader::{MistakeLog, TableReader};
 /// How many bytes of the file's hash its fingerprint has.
 const FINGERPRINT_BYTES: usize = 6;
 
-/// One mistake in an access file. It shows no API key, because nodes log it.
+/// Describes one mistake in an access file. It shows no API key, because nodes log it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
     pub(crate) key: String,
@@ -44,8 +44,8 @@ pub struct Mistake {
 }
 
 impl Mistake {
-    /// Creates a mistake. `key` is where it is, such as `role.billing.read`. `message` says what is
-    /// wrong, and what is allowed.
+    /// Creates a mistake about a key of the access file. `key` is where it is, such as
+    /// `role.billing.read`. `message` says what is wrong, and what is allowed.
     pub fn new(key: &str, message: &str) -> Self {
         Self {
             key: hide_keys(key),
@@ -54,7 +54,7 @@ impl Mistake {
     }
 }
 
-/// All mistakes in an access file; never empty.
+/// Lists all mistakes in an access file; never empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Mistakes(pub Vec<Mistake>);
 

@@ -14,7 +14,8 @@ pub(super) struct PrincipalEntry {
     pub(super) keys: Vec<ListedKey>,
 }
 
-/// A key in the list of a principal: `sha256:9f2c…`, or `sha256:9f2c… until 2027-03-31`.
+/// Holds an API key from the list of a principal: `sha256:9f2c…`, or
+/// `sha256:9f2c… until 2027-03-31`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ListedKey {
     pub(super) hash: KeyHash,
@@ -22,7 +23,7 @@ pub(super) struct ListedKey {
     pub(super) end: Option<Timestamp>,
 }
 
-/// The text is not an entry of a list of keys.
+/// Reports that a text is not a valid entry in a list of API keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the line that `sluice key new` prints: sha256: and 64 hexadecimal digits, and optionally \" until 2027-03-31\""

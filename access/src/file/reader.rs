@@ -1,4 +1,4 @@
-//! Reads the keys of a table, and collects all mistakes.
+//! Reads the keys of a TOML table in the access file, and collects all mistakes.
 
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -12,22 +12,25 @@ use super::Mistake;
 /// look like an API key.
 const SECRET_KEY: &str = "keys";
 
-/// The mistakes found so far. All readers of a file share it.
+/// Collects the mistakes found so far in an access file. All readers of a file share it.
 #[derive(Debug, Default)]
 pub(super) struct MistakeLog(RefCell<Vec<Mistake>>);
 
 impl MistakeLog {
+    /// Records a mistake about a key of the access file.
     pub(super) fn add(&self, key: impl AsRef<str>, message: impl AsRef<str>) {
         let mistake = Mistake::new(key.as_ref(), message.as_ref());
         self.0.borrow_mut().push(mistake);
     }
 
+    /// Returns all mistakes that were found in the access file.
     pub(super) fn into_mistakes(self) -> Vec<Mistake> {
         self.0.into_inner()
     }
 }
 
-/// Reads one table. Each key that is read is removed, so that the remaining ones are unknown.
+/// Reads one TOML table of the access file. Each key that is read is removed, so that the remaining
+/// ones are unknown.
 pub(super) struct TableReader<'a> {
     path: String,
     table: Table,
@@ -36,7 +39,8 @@ pub(super) struct TableReader<'a> {
 }
 
 impl<'a> TableReader<'a> {
-    /// Creates a reader. `path` is where the table is in the file, empty for the file itself.
+    /// Creates a reader for a table of the access file. `path` is where the table is in the file,
+    /// empty for the file itself.
     pub(super) fn new(path: String, table: Table, log: &'a MistakeLog) -> Self {
         Self {
             path,
@@ -74,7 +78,7 @@ impl<'a> TableReader<'a> {
         self.table.contains_key(key)
     }
 
-    /// Reads a value. `allowed` completes the sentence "must be …".
+    /// Reads the value of a key in this table. `allowed` completes the sentence "must be …".
     pub(super) fn value<T>(
         &mut self,
         key: &'static str,
@@ -89,13 +93,15 @@ impl<'a> TableReader<'a> {
         parsed
     }
 
-    /// Reads a text and parses it. The error of the parser completes the sentence "must be …".
+    /// Reads the text of a key in this table, and parses it. The error of the parser completes the
+    /// sentence "must be …".
     pub(super) fn text<T: FromStr<Err: Display>>(&mut self, key: &'static str) -> Option<T> {
         let value = self.take(key)?;
         self.parse_text(key, &value)
     }
 
-    /// Does the same as [`text`](Self::text), but reports a missing key. `example` is a valid value.
+    /// Reads and parses the text of a key like [`text`](Self::text), but reports a missing key.
+    /// `example` is a valid value.
     pub(super) fn required_text<T: FromStr<Err: Display>>(
         &mut self,
         key: &'static str,

@@ -8,7 +8,7 @@ use crate::Pattern;
 use crate::pattern_list::PatternList;
 use crate::rights::RoleRights;
 
-/// Reads what a role allows.
+/// Reads the rights and limits of a role.
 pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
     let rights = RoleRights {
         read: patterns(&mut role, "read"),

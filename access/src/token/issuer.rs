@@ -7,7 +7,7 @@ use sluice_types::IssuerName;
 use super::TokenClaimPath;
 use crate::SecureUrl;
 
-/// An OIDC issuer whose tokens are accepted.
+/// Describes an OIDC issuer whose tokens are accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issuer {
     /// Its name in the access file. The principals of its tokens are called `NAME/…`.

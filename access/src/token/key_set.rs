@@ -5,7 +5,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, Header};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The public keys of an issuer with which tokens can be checked.
+/// Holds the public keys of an issuer with which tokens can be checked.
 #[derive(Debug)]
 pub struct KeySet(Vec<IssuerKey>);
 
@@ -17,7 +17,7 @@ struct IssuerKey {
     key: DecodingKey,
 }
 
-/// The text is not a set of keys, or none of them can check a token.
+/// Reports that a text is not a JSON Web Key Set, or that none of its keys can check a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it has no key set, or no key for RS, PS, ES256, ES384 or EdDSA signatures")]
 pub struct InvalidKeySet;
@@ -28,8 +28,8 @@ struct Document {
 }
 
 impl KeySet {
-    /// Reads the document that an issuer publishes. Keys of unknown types, for encryption, and
-    /// secret keys are left out.
+    /// Reads the JSON Web Key Set that an issuer publishes. Keys of unknown types, for encryption,
+    /// and secret keys are left out.
     ///
     /// # Errors
     /// If no key remains.

@@ -19,7 +19,8 @@ static RING: CryptoProvider = CryptoProvider {
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// Selects `ring` for this process. Call it before the first token is checked.
+/// Selects `ring` to verify the signatures of tokens in this process. Call it before the first
+/// token is checked.
 pub(super) fn use_ring() {
     // This fails if it was selected before.
     let _ = RING.install_default();

@@ -1,4 +1,4 @@
-//! Checks a token, and returns who sends it.
+//! Checks a token, and returns its principal.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use sluice_types::{Principal, RoleName, Timestamp};
 use super::signature::use_ring;
 use super::{Issuer, KeySet};
 
-/// How much the clock of an issuer may differ from that of a node. Tokens are valid for this much
-/// longer at both ends.
+/// Limits how much the clock of a token's issuer may differ from that of a node. Tokens are valid
+/// for this much longer at both ends.
 pub const CLOCK_LEEWAY: Duration = Duration::from_secs(60);
 
-/// The reason why a token is not valid. It is for the log: the sender must not see it.
+/// Explains why a token is not valid. It is for the log: the sender must not see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     /// It has another format.
@@ -41,7 +41,7 @@ pub enum InvalidToken {
     NoName(String),
 }
 
-/// A valid token.
+/// Holds the principal and the expiry time of a valid token.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct VerifiedToken {
     /// The principal that sends the token, with all roles that the token names.

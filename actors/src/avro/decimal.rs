@@ -14,7 +14,7 @@ use super::schema::Decimal;
 const MAX_BYTES: usize = 1024;
 
 impl Decimal {
-    /// Encodes a text such as `"12.34"`, or a number.
+    /// Encodes a JSON text such as `"12.34"`, or a JSON number, as the bytes of an Avro decimal.
     pub(super) fn encode(self, json: &JsonValue<'_>) -> Result<Vec<u8>, SchemaMismatch> {
         let text = match json {
             JsonValue::String(text) => Cow::Borrowed(&**text),
@@ -82,7 +82,7 @@ impl Decimal {
         })
     }
 
-    /// Returns the decimal as text, or `None` if it has too many bytes. No bytes mean zero. The
+    /// Returns an Avro decimal as text, or `None` if it has too many bytes. No bytes mean zero. The
     /// precision is not checked, because other programs do not check it either when they write or
     /// read.
     pub(super) fn decode(self, bytes: &[u8]) -> Option<String> {

@@ -309,7 +309,7 @@ impl AvroEncoder<'_> {
     }
 }
 
-/// The fields of a duration, in the order of their bytes.
+/// Names the fields of an Avro duration, in the order of their bytes.
 pub(super) const DURATION_FIELDS: [&str; 3] = ["months", "days", "millis"];
 
 fn unknown_field(fields: &[Field], object: &JsonObject<'_>) -> SchemaMismatch {

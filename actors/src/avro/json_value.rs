@@ -12,7 +12,7 @@ use super::mismatch::SchemaMismatch;
 /// The largest exponent of a number that is read exactly. Those of doubles are smaller.
 const MAX_EXPONENT: usize = 400;
 
-/// A JSON value that is written as Avro.
+/// Holds a JSON value that is written as Avro.
 #[derive(Debug)]
 pub(super) enum JsonValue<'t> {
     Null,
@@ -24,9 +24,12 @@ pub(super) enum JsonValue<'t> {
     Object(JsonObject<'t>),
 }
 
+/// Holds the members of a JSON object by name.
 pub(super) type JsonObject<'t> = BTreeMap<Cow<'t, str>, JsonValue<'t>>;
 
 impl<'t> JsonValue<'t> {
+    /// Parses a JSON text, and keeps the exact digits of its numbers.
+    ///
     /// # Errors
     /// A number is too large, the value is nested too deeply, or the text is not JSON.
     pub(super) fn parse(json: &'t [u8]) -> Result<Self, SchemaMismatch> {
@@ -40,6 +43,7 @@ impl<'t> JsonValue<'t> {
             .map_err(|error| SchemaMismatch::invalid_json(text, &error))
     }
 
+    /// Returns the text of a JSON string, or `None` for another type.
     pub(super) fn as_str(&self) -> Option<&str> {
         match self {
             Self::String(text) => Some(text),
@@ -47,6 +51,7 @@ impl<'t> JsonValue<'t> {
         }
     }
 
+    /// Returns the members of a JSON object, or `None` for another type.
     pub(super) fn as_object(&self) -> Option<&JsonObject<'t>> {
         match self {
             Self::Object(members) => Some(members),
@@ -54,7 +59,7 @@ impl<'t> JsonValue<'t> {
         }
     }
 
-    /// Returns the nearest double to a number.
+    /// Returns the double that is nearest to a JSON number.
     pub(super) fn as_f64(&self) -> Option<f64> {
         match self {
             Self::Number(text) => text.parse().ok().filter(|number: &f64| number.is_finite()),
@@ -62,7 +67,7 @@ impl<'t> JsonValue<'t> {
         }
     }
 
-    /// Returns an integer, which may also be written as `10.0` or `1e3`.
+    /// Returns a JSON integer, which may also be written as `10.0` or `1e3`.
     pub(super) fn as_integer(&self) -> Option<i64> {
         let Self::Number(text) = self else {
             return None;
@@ -73,7 +78,7 @@ impl<'t> JsonValue<'t> {
         whole.parse().ok().filter(|_| is_whole)
     }
 
-    /// Returns an integer that is written without fraction and exponent.
+    /// Returns a JSON integer that is written without fraction and exponent.
     pub(super) fn as_plain_integer(&self) -> Option<i64> {
         match self {
             Self::Number(text) => text.parse().ok(),

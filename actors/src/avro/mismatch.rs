@@ -1,4 +1,4 @@
-//! Describes why a value does not fit its schema, and where.
+//! Describes why a JSON value does not fit its Avro schema, and where.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,8 +9,8 @@ use serde_json::value::RawValue;
 use super::MAX_DEPTH;
 use super::json_value::JsonValue;
 
-/// The place of a value that does not fit its schema, and the reason. Names from clients and
-/// schemas can have any length, and a mismatch can be kept for long. So both texts are limited.
+/// Tells where a JSON value does not fit its Avro schema, and why. Names from clients and schemas
+/// can have any length, and a mismatch can be kept for long. So both texts are limited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaMismatch {
     /// The path of the value. It is empty for the value as a whole.
@@ -22,7 +22,7 @@ pub struct SchemaMismatch {
 const MAX_TEXT_CHARS: usize = 512;
 
 impl SchemaMismatch {
-    /// Creates a mismatch. The message is written after the path.
+    /// Creates a schema mismatch with this message. The message is written after the path.
     pub(super) fn new(message: impl Into<String>) -> Self {
         Self {
             path: String::new(),
@@ -30,12 +30,12 @@ impl SchemaMismatch {
         }
     }
 
-    /// Creates a mismatch for a value of the wrong type.
+    /// Creates a schema mismatch for a JSON value of the wrong type.
     pub(super) fn expected(what: impl fmt::Display, found: &JsonValue<'_>) -> Self {
         Self::new(format!("must be {what}, not {}", json_type_name(found)))
     }
 
-    /// Creates a mismatch for valid JSON that cannot be parsed as a value.
+    /// Creates a schema mismatch for valid JSON that cannot be parsed as a value.
     pub(super) fn invalid_json(json: &str, error: &serde_json::Error) -> Self {
         let too_large = Self::find_oversized_number(json, MAX_DEPTH);
         too_large.unwrap_or_else(|| Self::new(format!("cannot be read: {error}")))
@@ -59,7 +59,7 @@ impl SchemaMismatch {
         is_number.then(|| Self::new("is a number that is too large"))
     }
 
-    /// Adds the field or the key that contains the value to the path.
+    /// Adds the field or the map key that contains the wrong value to the path of the mismatch.
     #[must_use]
     pub(super) fn in_field(self, name: &str) -> Self {
         // With one character too many, `shorten` marks that the name continues.
@@ -67,7 +67,7 @@ impl SchemaMismatch {
         self.prefix_path(&name)
     }
 
-    /// Adds the item that contains the value to the path.
+    /// Adds the array item that contains the wrong value to the path of the mismatch.
     #[must_use]
     pub(super) fn in_item(self, index: usize) -> Self {
         self.prefix_path(&format!("[{index}]"))
@@ -84,7 +84,7 @@ impl SchemaMismatch {
         }
     }
 
-    /// Returns how many bytes its texts use.
+    /// Returns how many bytes the path and the message of the mismatch use.
     pub(crate) fn text_bytes(&self) -> usize {
         self.path.capacity() + self.message.capacity()
     }

@@ -36,6 +36,6 @@ pub(crate) use schema::Schema;
 pub use wire::{InvalidSchemaRef, SchemaId, SchemaRef};
 pub(crate) use wire::{split_wire_header, wire_header};
 
-/// How deep arrays and objects may be nested in values that are written. Values that are read may
-/// have only half this depth, because of the JSON parsers of clients.
+/// Limits how deep arrays and objects may be nested in values that are written as Avro. Values that
+/// are read may have only half this depth, because of the JSON parsers of clients.
 pub(crate) const MAX_DEPTH: usize = 120;

@@ -13,8 +13,8 @@ use super::json_value::JsonValue;
 use super::schema::{DURATION_BYTES, Decimal, Field, Schema, Type, TypeId, TypeKind, UUID_BYTES};
 
 impl Schema {
-    /// Parses a schema. `references` are the schemas whose names it uses. Each one comes after
-    /// those that it uses itself.
+    /// Parses the JSON text of an Avro schema. `references` are the schemas whose names it uses.
+    /// Each one comes after those that it uses itself.
     ///
     /// # Errors
     /// Returns the reason why the schema is not valid.

@@ -1,4 +1,4 @@
-//! Tests which schemas are accepted, and what their names mean.
+//! Tests which Avro schemas are accepted, and what their names mean.
 
 use serde_json::{Value, json};
 

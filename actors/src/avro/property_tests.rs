@@ -1,4 +1,4 @@
-//! Tests the conversion with random schemas and values.
+//! Tests the conversion between JSON and Avro with random schemas and values.
 
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::writer::datum::GenericDatumWriter;

@@ -3,17 +3,18 @@
 
 use super::json_value::JsonValue;
 
-/// A parsed Avro schema.
+/// Holds the types of a parsed Avro schema.
 #[derive(Debug)]
 pub(crate) struct Schema {
     pub(super) types: Vec<Type>,
     pub(super) root: TypeId,
 }
 
-/// The index of a type in its schema.
+/// Identifies a type by its index in its Avro schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TypeId(pub(super) usize);
 
+/// Holds the kind and the name of a type in an Avro schema.
 #[derive(Debug)]
 pub(super) struct Type {
     pub(super) kind: TypeKind,
@@ -21,8 +22,8 @@ pub(super) struct Type {
     pub(super) name: String,
 }
 
-/// The types as they appear in JSON. A logical type that looks like the type that it annotates is
-/// stored as that type.
+/// Distinguishes the Avro types by how their values appear in JSON. A logical type that looks like
+/// the type that it annotates is stored as that type.
 #[derive(Debug)]
 pub(super) enum TypeKind {
     Null,
@@ -46,6 +47,7 @@ pub(super) enum TypeKind {
     Record(Vec<Field>),
 }
 
+/// Holds the precision and the scale of an Avro decimal, and its size if it is a `fixed`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Decimal {
     /// The maximum number of digits.
@@ -56,6 +58,7 @@ pub(super) struct Decimal {
     pub(super) fixed_size: Option<usize>,
 }
 
+/// Holds the name, the type and the default of a field in an Avro record.
 #[derive(Debug)]
 pub(super) struct Field {
     pub(super) name: String,
@@ -65,17 +68,19 @@ pub(super) struct Field {
 }
 
 impl Schema {
+    /// Returns the id of the schema's outermost type.
     pub(super) fn root(&self) -> TypeId {
         self.root
     }
 
+    /// Returns the Avro type with this id.
     pub(super) fn get_type(&self, id: TypeId) -> &Type {
         &self.types[id.0]
     }
 }
 
 impl TypeKind {
-    /// Returns the type that a logical type annotates. Defaults in a schema are values of that
+    /// Returns the Avro type that a logical type annotates. Defaults in a schema are values of that
     /// type.
     pub(super) fn underlying_kind(&self) -> Option<Self> {
         match self {
@@ -87,7 +92,7 @@ impl TypeKind {
     }
 }
 
-/// The size of the `fixed` that a UUID annotates.
+/// Gives the size of the Avro `fixed` that a UUID annotates.
 pub(super) const UUID_BYTES: usize = 16;
-/// The size of the `fixed` that a duration annotates.
+/// Gives the size of the Avro `fixed` that a duration annotates.
 pub(super) const DURATION_BYTES: usize = 12;

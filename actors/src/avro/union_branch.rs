@@ -1,4 +1,4 @@
-//! Chooses the branch of a union for a JSON value.
+//! Chooses the branch of an Avro union for a JSON value.
 //!
 //! Only the outermost level of the value is checked. To try whole branches could take very long if
 //! unions are nested.
@@ -9,7 +9,7 @@ use super::json_value::JsonValue;
 use super::mismatch::{SchemaMismatch, json_type_name};
 use super::schema::{Schema, TypeId, TypeKind};
 
-/// The chosen branch, and the value to write.
+/// Holds the chosen branch of an Avro union, and the JSON value to write.
 pub(super) struct BranchChoice<'j> {
     pub(super) index: usize,
     pub(super) type_id: TypeId,
@@ -19,8 +19,9 @@ pub(super) struct BranchChoice<'j> {
 }
 
 impl Schema {
-    /// Chooses a branch. `{"branch": value}` names one. The value alone is enough if there is only
-    /// one branch besides null, or if only one branch accepts such a value.
+    /// Chooses the branch of an Avro union for a JSON value. `{"branch": value}` names one. The
+    /// value alone is enough if there is only one branch besides null, or if only one branch
+    /// accepts such a value.
     pub(super) fn choose_branch<'j>(
         &self,
         branches: &[TypeId],
@@ -65,7 +66,8 @@ impl Schema {
         }
     }
 
-    /// Chooses a branch for a default, which does not name one: the first branch that accepts it.
+    /// Chooses the branch of an Avro union for a field's default: the first branch that accepts it.
+    /// A default does not name a branch.
     pub(super) fn choose_default_branch<'j>(
         &self,
         branches: &[TypeId],
@@ -85,8 +87,8 @@ impl Schema {
         })
     }
 
-    /// Returns the only branch besides null, if there is only one. Its values are written without
-    /// its name.
+    /// Returns the branch of an Avro union that is not null, if there is only one. Its values are
+    /// written without its name.
     pub(super) fn only_non_null_branch(&self, branches: &[TypeId]) -> Option<usize> {
         let mut others = (0..branches.len()).filter(|index| !self.is_null(branches[*index]));
         let only = others.next()?;
@@ -203,12 +205,13 @@ impl Schema {
         matches!(self.get_type(type_id).kind, TypeKind::Null)
     }
 
+    /// Returns the name of the Avro type with this id.
     pub(super) fn type_name(&self, type_id: TypeId) -> &str {
         &self.get_type(type_id).name
     }
 }
 
-/// Returns the number with this name, if it is one that JSON cannot represent.
+/// Parses the name of a number that JSON cannot represent, such as `NaN`.
 pub(super) fn parse_non_finite(text: &str) -> Option<f64> {
     match text {
         "NaN" => Some(f64::NAN),

@@ -10,17 +10,17 @@ use schema_registry_converter::schema_registry_common::{
 /// The maximum number of characters in a subject.
 const MAX_SUBJECT: usize = 512;
 
-/// The id of a schema in its schema registry.
+/// Identifies a schema in its schema registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SchemaId(u32);
 
 impl SchemaId {
-    /// Makes a schema id. Registries have no ids above 2,147,483,647.
+    /// Makes a schema id from a number. Registries have no ids above 2,147,483,647.
     pub fn new(number: u32) -> Option<Self> {
         i32::try_from(number).is_ok().then_some(Self(number))
     }
 
-    /// Returns the id as a number.
+    /// Returns the schema id as a number.
     pub(crate) fn get(self) -> u32 {
         self.0
     }
@@ -32,7 +32,7 @@ impl fmt::Display for SchemaId {
     }
 }
 
-/// How a client names a schema.
+/// Names a schema in a client's request: by its id, or as the latest version of a subject.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SchemaRef {
     /// The latest version of a subject.
@@ -41,7 +41,7 @@ pub enum SchemaRef {
     Id(SchemaId),
 }
 
-/// The text does not name a schema. The message is written after the text.
+/// Reports that a text does not name a schema. The message is written after the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "must be a number up to 2147483647, or a subject of 1 to {MAX_SUBJECT} characters without control characters"
@@ -75,12 +75,13 @@ impl fmt::Display for SchemaRef {
     }
 }
 
-/// Returns the header of data that is written with this schema.
+/// Returns the header of Avro data that is written with this schema.
 pub(crate) fn wire_header(id: SchemaId) -> Vec<u8> {
     get_payload(id.0, Vec::new())
 }
 
-/// Splits data into the schema id and the rest. Returns `None` if the header is not valid.
+/// Splits the key or value of a record into the schema id and the Avro data. Returns `None` if the
+/// header is not valid.
 pub(crate) fn split_wire_header(bytes: &[u8]) -> Option<(SchemaId, &[u8])> {
     match get_bytes_result(Some(bytes)) {
         BytesResult::Valid(id, data) => Some((SchemaId::new(id)?, data)),

@@ -102,8 +102,8 @@ impl KafkaConsumer {
             .map_err(|error| to_error(&error))
     }
 
-    /// *Blocking.* Continues at `targets`. `positions` has the offsets of all assigned partitions,
-    /// in case librdkafka needs a complete new assignment.
+    /// *Blocking.* Seeks partitions to the offsets in `targets`. `positions` has the offsets of all
+    /// assigned partitions, in case librdkafka needs a complete new assignment.
     ///
     /// If the fetcher of a partition has not started, or has stopped after an error, librdkafka
     /// cannot seek (`_STATE`). Then the partition is assigned again.

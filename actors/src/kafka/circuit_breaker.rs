@@ -28,7 +28,7 @@ use crate::Error;
 /// How long a doubt must last before requests are refused.
 const OPEN_AFTER: Duration = Duration::from_secs(8);
 
-/// The circuit breaker between a node and Kafka.
+/// Refuses a node's requests that need Kafka while no broker can be reached.
 pub(crate) struct CircuitBreaker {
     /// Since when no broker has answered, if there is a doubt.
     doubt_since: Mutex<Option<Instant>>,
@@ -41,6 +41,7 @@ pub(crate) struct CircuitBreaker {
 }
 
 impl CircuitBreaker {
+    /// Creates a circuit breaker that lets requests to Kafka pass.
     pub(crate) fn new() -> Result<Self, Error> {
         let open = IntGauge::new(
             "sluice_kafka_breaker_open",
@@ -72,7 +73,7 @@ impl CircuitBreaker {
         Err(Error::KafkaUnavailable(reason.to_owned()))
     }
 
-    /// Whether a check has got no answer, and no broker has answered since.
+    /// Returns whether a check of Kafka has got no answer, and no broker has answered since.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.is_in_doubt.load(Ordering::Relaxed)
     }

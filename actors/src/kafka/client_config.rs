@@ -13,7 +13,7 @@ use super::login::AccountLogin;
 use super::oauth;
 use crate::{Config, Error};
 
-/// How a Kafka consumer takes part in its group.
+/// Selects how a Kafka consumer takes part in its group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum GroupMembership<'a> {
     /// As a static member with this id (KIP-345). If another consumer joins with the same id, it
@@ -23,8 +23,8 @@ pub(crate) enum GroupMembership<'a> {
     Standalone,
 }
 
-/// The group id of consumers without a group, because librdkafka requires one for every assignment.
-/// No consumer joins this group or commits to it.
+/// Gives a group id to consumers without a group, because librdkafka requires one for every
+/// assignment. No consumer joins this group or commits to it.
 pub(crate) const UNUSED_GROUP_ID: &str = "sluice-no-group";
 
 /// Sluice's own settings. Comments explain the numbers that differ from librdkafka's defaults.

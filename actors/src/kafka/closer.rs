@@ -19,7 +19,7 @@ const THREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Closable = Box<dyn Any + Send>;
 
-/// The pool of threads. Clones share it.
+/// Closes Kafka consumers on a pool of threads. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Closer(Arc<CloserPool>);
 
@@ -41,8 +41,9 @@ struct CloserState {
 }
 
 impl Closer {
-    /// Creates a pool. If it takes longer than `timeout` to close a Kafka consumer, its thread is
-    /// abandoned: it gets a replacement, and ends when the call returns.
+    /// Creates a pool of threads that close Kafka consumers. If it takes longer than `timeout` to
+    /// close a Kafka consumer, its thread is abandoned: it gets a replacement, and ends when the
+    /// call returns.
     pub(crate) fn new(timeout: Duration) -> Self {
         Self(Arc::new(CloserPool {
             timeout,
@@ -52,7 +53,7 @@ impl Closer {
         }))
     }
 
-    /// Drops `job` on one of the pool's threads.
+    /// Closes the Kafka client in `job` by dropping it on one of the pool's threads.
     pub(crate) fn close(&self, job: Closable) {
         let mut state = self.0.lock();
         state.queue.push_back(job);
@@ -67,13 +68,13 @@ impl Closer {
         state.queue.len() + state.busy.len()
     }
 
-    /// Returns how many threads were abandoned so far.
+    /// Returns how many threads were abandoned so far while they closed a Kafka consumer.
     pub(crate) fn abandoned(&self) -> u64 {
         self.0.lock().abandoned
     }
 
-    /// Waits until everything is closed or abandoned, but not longer than `until`. Returns how many
-    /// Kafka consumers are left.
+    /// Waits until all Kafka consumers are closed or abandoned, but not longer than `until`.
+    /// Returns how many Kafka consumers are left.
     pub(crate) async fn wait_until_closed(&self, until: Instant) -> usize {
         loop {
             let done = self.0.done.notified();

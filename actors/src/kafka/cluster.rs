@@ -28,8 +28,8 @@ use crate::{Config, Deadline, Error};
 /// How long callbacks are processed in one call. The call takes as long if there are none.
 const CALLBACK_TIME: Duration = Duration::from_millis(1);
 
-/// A Kafka client without a group, for all requests of one account. Its methods block. When it is
-/// dropped, the closer's threads close it.
+/// Asks Kafka for topics and offsets, without a consumer group, for all requests of one account.
+/// Its methods block. When it is dropped, the closer's threads close it.
 pub(crate) struct KafkaCluster {
     client: Option<LibrdkafkaClient<BaseConsumer<ClusterContext>>>,
     bootstrap: Rebootstrap,
@@ -85,7 +85,7 @@ fn read(error: &Mutex<Option<String>>) -> Option<String> {
 }
 
 impl KafkaCluster {
-    /// Creates the client of an account. All clients share the circuit breaker.
+    /// Creates the Kafka client of an account. All clients share the circuit breaker.
     pub(crate) fn new(
         config: &Config,
         login: &AccountLogin,

@@ -18,7 +18,7 @@ use super::librdkafka_client::RefusedLogins;
 use super::librdkafka_log::forward_log;
 use super::offset_lookup::to_topic_partition;
 
-/// An event that was posted while librdkafka was polled.
+/// Reports a rebalance or an error that was posted while librdkafka was polled.
 #[derive(Debug)]
 pub(crate) enum KafkaEvent {
     /// The group assigns these partitions. librdkafka waits until they are assigned.
@@ -39,7 +39,7 @@ enum PendingRebalance {
     Revoke(Partitions),
 }
 
-/// The context that rdkafka's callbacks of a Kafka consumer get.
+/// Receives rdkafka's callbacks for a Kafka consumer, and stores their events.
 #[derive(Default)]
 pub(crate) struct CallbackContext {
     events: Mutex<VecDeque<KafkaEvent>>,
@@ -49,6 +49,7 @@ pub(crate) struct CallbackContext {
 }
 
 impl CallbackContext {
+    /// Creates the callback context of a Kafka consumer, without events.
     pub(super) fn new(refused_logins: RefusedLogins) -> Self {
         Self {
             refused_logins,
@@ -56,7 +57,7 @@ impl CallbackContext {
         }
     }
 
-    /// Takes the next event.
+    /// Takes the next rebalance or error that a callback has posted.
     pub(crate) fn next_event(&self) -> Option<KafkaEvent> {
         lock(&self.events).pop_front()
     }

@@ -1,11 +1,11 @@
-//! Represents events and lists of librdkafka as Rust types.
+//! Defines the Rust types that hold librdkafka's events and partition lists.
 
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::types::RDKafkaRespErr;
 
 use super::ffi::NativeRecord;
 
-/// The first event in a consumer's queue.
+/// Holds the first event in a consumer's queue, such as a record or a rebalance.
 pub(crate) enum QueueEvent<'q> {
     Record(NativeRecord<'q>),
     Failed {
@@ -26,7 +26,7 @@ pub(crate) enum QueueEvent<'q> {
     Other,
 }
 
-/// The result of one commit.
+/// Holds the result of one offset commit.
 #[derive(Debug)]
 pub(crate) struct CommitEvent {
     /// The number with which the commit was sent.
@@ -37,7 +37,7 @@ pub(crate) struct CommitEvent {
     pub(crate) partitions: Vec<RawTopicPartition>,
 }
 
-/// A partition in a list of librdkafka, with its committed offset.
+/// Holds a partition from a list of librdkafka, with its committed offset.
 #[derive(Debug)]
 pub(crate) struct RawTopicPartition {
     pub(crate) topic: String,

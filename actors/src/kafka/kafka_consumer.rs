@@ -27,10 +27,10 @@ use super::{
 };
 use crate::Error;
 
-/// The offset that a group has committed for a partition, with its metadata.
+/// Holds the offset that a group has committed for a partition, with its metadata.
 pub(crate) type CommittedOffset = OffsetAndMetadata;
 
-/// The result of [`KafkaConsumer::poll`].
+/// Holds the record, error or other event that [`KafkaConsumer::poll`] returns.
 pub(crate) enum PollOutcome<'a> {
     Record(NativeRecord<'a>),
     /// An error. It was posted as an event.
@@ -42,7 +42,8 @@ pub(crate) enum PollOutcome<'a> {
     Other,
 }
 
-/// A Kafka consumer. When it is dropped, the closer's threads close it, without leaving the group.
+/// Reads records from Kafka and commits offsets for a session. When it is dropped, the closer's
+/// threads close it, without leaving the group.
 pub(crate) struct KafkaConsumer {
     parts: Option<ConsumerParts>,
     closer: Closer,
@@ -66,7 +67,7 @@ impl Drop for ClosingConsumer {
     }
 }
 
-/// The name of a topic that does not exist.
+/// Names a topic that does not exist.
 pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
 
 impl Drop for KafkaConsumer {
@@ -118,11 +119,13 @@ impl KafkaConsumer {
         self.parts.as_ref().expect("taken only by drop")
     }
 
+    /// Returns the underlying Kafka consumer of rdkafka.
     pub(super) fn consumer(&self) -> &BaseConsumer<CallbackContext> {
         &self.parts().consumer
     }
 
-    /// Replaces the password for connections that are opened later. A certificate cannot be replaced.
+    /// Replaces the password for broker connections that are opened later. A certificate cannot be
+    /// replaced.
     pub(crate) fn set_credentials(&self, credentials: &KafkaCredentials) {
         let KafkaCredentials::Password { username, password } = credentials else {
             return;
@@ -172,7 +175,7 @@ impl KafkaConsumer {
         auto_answer_rebalances(self.consumer());
     }
 
-    /// Whether the group coordinator knows this consumer as a member.
+    /// Returns whether the group coordinator knows this consumer as a member.
     pub(crate) fn is_member(&self) -> bool {
         !self.member_id().is_empty()
     }
@@ -219,7 +222,7 @@ impl KafkaConsumer {
         })
     }
 
-    /// Takes the next event that `poll` has posted.
+    /// Takes the next rebalance or error that `poll` has posted.
     pub(crate) fn next_event(&self) -> Option<KafkaEvent> {
         self.consumer().context().next_event()
     }
@@ -229,7 +232,8 @@ impl KafkaConsumer {
         self.consumer().client().fatal_error()
     }
 
-    /// Whether the group has already taken the partitions away, so that commits are useless.
+    /// Returns whether the group has already taken the partitions away, so that commits are
+    /// useless.
     pub(crate) fn assignment_lost(&self) -> bool {
         self.consumer().assignment_lost()
     }
@@ -331,7 +335,7 @@ impl KafkaConsumer {
         topic_ids(self.consumer().client(), topics, wait)
     }
 
-    /// *Blocking.* Whether any broker answers a request.
+    /// *Blocking.* Returns whether any broker answers a request.
     pub(crate) fn probe(&self, topic: &TopicName, wait: Duration) -> bool {
         self.consumer()
             .fetch_metadata(Some(topic.as_str()), wait)

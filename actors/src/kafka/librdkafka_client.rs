@@ -14,8 +14,8 @@ use super::ffi;
 use super::oauth::{OauthToken, TokenFeed, TokenSource};
 use crate::Error;
 
-/// A consumer or a producer of librdkafka. If it logs in with tokens (SASL mechanism `OAUTHBEARER`),
-/// it gets each new one at once.
+/// Holds a Kafka consumer or producer of librdkafka. If it logs in with tokens (SASL mechanism
+/// `OAUTHBEARER`), it gets each new one at once.
 pub(crate) struct LibrdkafkaClient<T> {
     // Dropped before `client`. Otherwise, the thread that sets the tokens could be the last to have the
     // client, and would have to close it.
@@ -32,7 +32,8 @@ impl<T> Deref for LibrdkafkaClient<T> {
 }
 
 impl<T> LibrdkafkaClient<T> {
-    /// Creates a client. Its context gets the [`RefusedLogins`], and must tell them all errors.
+    /// Creates a Kafka consumer or producer. Its context gets the [`RefusedLogins`], and must tell
+    /// them all errors.
     ///
     /// # Errors
     /// [`Error::Internal`] if librdkafka refuses a property.
@@ -47,7 +48,8 @@ impl<T> LibrdkafkaClient<T> {
         Self::create_with(config, context, |_| {})
     }
 
-    /// Like [`create`](Self::create), but calls `prepare` before the client is shared.
+    /// Creates a Kafka client like [`create`](Self::create), but calls `prepare` before the client
+    /// is shared.
     pub(crate) fn create_with<C>(
         config: &ClientConfig,
         context: impl FnOnce(RefusedLogins) -> C,
@@ -76,7 +78,7 @@ impl<T> LibrdkafkaClient<T> {
         Ok(Self { tokens, client })
     }
 
-    /// Returns the client for queues and other objects that keep it.
+    /// Returns the Kafka client for librdkafka queues and other objects that keep it.
     pub(crate) fn shared(&self) -> Arc<T> {
         Arc::clone(&self.client)
     }
@@ -116,12 +118,12 @@ impl<C: ProducerContext + 'static> RdkafkaClient<C> for ThreadedProducer<C> {
     }
 }
 
-/// Has the token of a client renewed when a broker refuses it.
+/// Requests a new token for a Kafka client when a broker refuses the current token.
 #[derive(Default)]
 pub(crate) struct RefusedLogins(Option<Arc<TokenSource>>);
 
 impl RefusedLogins {
-    /// Records an error of the client.
+    /// Checks whether an error of the Kafka client means that a broker has refused its token.
     pub(crate) fn note(&self, error: &KafkaError) {
         let is_refusal = matches!(
             error.rdkafka_error_code(),

@@ -8,7 +8,7 @@ use sluice_types::KafkaUserName;
 
 use crate::Error;
 
-/// The credentials of a Kafka user. `Debug` hides them.
+/// Holds the password or the certificate of a Kafka user. `Debug` hides them.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KafkaCredentials {
     /// For SASL with the mechanism `PLAIN` or `SCRAM`.
@@ -46,7 +46,7 @@ pub trait KafkaUsers: Send + Sync + 'static {
     fn credentials(&self, user: &KafkaUserName) -> Result<Arc<KafkaCredentials>, String>;
 }
 
-/// The Kafka users of a node without access rules: there are none.
+/// Provides no Kafka users, for a node without access rules.
 #[derive(Clone, Copy, Debug)]
 pub struct NoKafkaUsers;
 
@@ -56,7 +56,7 @@ impl KafkaUsers for NoKafkaUsers {
     }
 }
 
-/// A Kafka user with its credentials.
+/// Holds a Kafka user with its credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KafkaLogin {
     pub(crate) user: KafkaUserName,
@@ -101,7 +101,7 @@ impl AccountLogin {
 }
 
 impl KafkaLogin {
-    /// Makes a client log in as this user. Its other settings stay as they are.
+    /// Makes a Kafka client log in as this user. Its other settings stay as they are.
     ///
     /// # Errors
     /// [`Error::KafkaUserUnavailable`] if Kafka would take the client for another user, because the

@@ -15,7 +15,7 @@ use super::events::RawTopicPartition;
 use super::ffi;
 use crate::{Error, SeekTarget};
 
-/// The first offset of a log, and the offset after its last record.
+/// Holds the first offset of a partition's log, and the offset after its last record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogBounds {
     pub(crate) first: Offset,
@@ -26,11 +26,12 @@ pub(crate) struct LogBounds {
 pub(crate) struct OffsetLookup<'a, C: ConsumerContext>(&'a BaseConsumer<C>);
 
 impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
+    /// Creates an offset lookup that uses this Kafka client.
     pub(crate) fn new(client: &'a BaseConsumer<C>) -> Self {
         Self(client)
     }
 
-    /// Returns the offsets of these targets. Partitions that have no leader now are left out.
+    /// Returns the offsets of these seek targets. Partitions that have no leader now are left out.
     pub(crate) fn resolve(
         &self,
         targets: &PartitionMap<SeekTarget>,
@@ -145,7 +146,7 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
     }
 }
 
-/// Returns the answers if there is one for every partition.
+/// Returns Kafka's answers if there is one for every partition.
 pub(crate) fn require_all<T>(
     answers: PartitionMap<T>,
     partitions: &Partitions,

@@ -50,7 +50,7 @@ impl Outage {
         is_down
     }
 
-    /// Whether another request has just got no answer because all brokers are down.
+    /// Returns whether another request has just got no answer because all brokers are down.
     pub(super) fn is_confirmed(&self, now: Instant) -> bool {
         let timed_out = self.lock().timed_out;
         timed_out.is_some_and(|missed| now.saturating_duration_since(missed) < RESULT_TTL)

@@ -14,8 +14,8 @@ const RESULT_TTL: Duration = Duration::from_secs(1);
 pub(crate) struct ReachabilityCache(Arc<Mutex<Option<(Instant, bool)>>>);
 
 impl ReachabilityCache {
-    /// Returns the last result if it is less than a second old. Otherwise runs `probe`. If there
-    /// are several callers, only one probe runs at a time.
+    /// Returns whether Kafka can be reached, from the last result if that is less than a second
+    /// old. Otherwise runs `probe`. If there are several callers, only one probe runs at a time.
     pub(crate) async fn is_reachable(
         &self,
         probe: impl Future<Output = bool> + Send + 'static,

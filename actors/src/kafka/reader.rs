@@ -1,4 +1,4 @@
-//! Reads ranges of partitions without a consumer group. All functions *block*.
+//! Reads offset ranges of partitions without a consumer group. All functions *block*.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -32,7 +32,7 @@ const READER_PROPERTIES: &[(&str, &str)] = &[
     ("auto.offset.reset", "earliest"),
 ];
 
-/// The range of offsets to read from a partition.
+/// Names the range of offsets to read from a partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OffsetRange {
     pub(crate) partition: Partition,
@@ -42,8 +42,8 @@ pub(crate) struct OffsetRange {
     pub(crate) until: i64,
 }
 
-/// A Kafka consumer that reads ranges of one topic at a time. When it is dropped, the closer's
-/// threads close it.
+/// Reads offset ranges of one topic at a time, with a Kafka consumer. When it is dropped, the
+/// closer's threads close it.
 pub(crate) struct PartitionReader {
     consumer: Option<LibrdkafkaClient<BaseConsumer<ReaderContext>>>,
     closer: Closer,
@@ -74,7 +74,7 @@ impl Drop for PartitionReader {
 }
 
 impl PartitionReader {
-    /// Creates a reader for an account.
+    /// Creates a partition reader for a Kafka account.
     pub(crate) fn create(
         config: &Config,
         login: &AccountLogin,
@@ -95,9 +95,9 @@ impl PartitionReader {
         self.consumer.as_ref().expect("taken only by drop")
     }
 
-    /// Reads these ranges and calls `each` for every record, with the index of its range. Records
-    /// of one range come in order, and offsets without a record are skipped. If `is_wanted` returns
-    /// false, the function returns early.
+    /// Reads these offset ranges and calls `each` for every record, with the index of its range.
+    /// Records of one range come in order, and offsets without a record are skipped. If `is_wanted`
+    /// returns false, the function returns early.
     ///
     /// # Errors
     /// [`Error::TopicNotFound`], [`Error::AccessDenied`]; [`Error::KafkaTimeout`] at the deadline.

@@ -23,7 +23,7 @@ use super::ffi;
 const FIRST_DELAY: Duration = Duration::from_secs(5);
 const MAX_DELAY: Duration = Duration::from_secs(60);
 
-/// The bootstrap servers of a client, and since when it has reached no broker.
+/// Stores the bootstrap servers of a Kafka client, and since when the client has reached no broker.
 pub(crate) struct Rebootstrap {
     servers: CString,
     unreachable: Mutex<Option<UnreachableState>>,

@@ -14,7 +14,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const COST_FACTOR: u32 = 50;
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The last answer of Kafka.
+/// Caches the topic ids from Kafka's last answer.
 #[derive(Default)]
 pub(crate) struct TopicIdCache(Mutex<CachedTopicIds>);
 
@@ -61,7 +61,7 @@ impl TopicIdCache {
         Some(std::mem::take(&mut cache.wanted).into_iter().collect())
     }
 
-    /// Stores Kafka's answer, or `None` if there was none.
+    /// Stores the topic ids from Kafka's answer, or `None` if there was no answer.
     pub(crate) fn store_answer(&self, ids: Option<BTreeMap<TopicName, TopicId>>) {
         let mut cache = self.lock();
         let mut interval = MIN_INTERVAL;

@@ -12,7 +12,7 @@ use crate::kafka::{AccountLogin, CircuitBreaker, Closer, KafkaCluster};
 use crate::producer::AccountProducers;
 use crate::{Config, Error};
 
-/// The clients that all requests with the same [`KafkaIdentity`] share.
+/// Holds the Kafka clients that all requests with the same [`KafkaIdentity`] share.
 pub(crate) struct KafkaAccount {
     pub(super) identity: KafkaIdentity,
     pub(crate) login: AccountLogin,
@@ -22,6 +22,7 @@ pub(crate) struct KafkaAccount {
 }
 
 impl KafkaAccount {
+    /// Creates the Kafka account for an identity, with its client for topics and offsets.
     pub(super) fn open(
         config: &Config,
         identity: KafkaIdentity,
@@ -41,15 +42,17 @@ impl KafkaAccount {
         })
     }
 
+    /// Records that a request uses the Kafka account now.
     pub(super) fn note_use(&self) {
         *lock(&self.last_used) = Instant::now();
     }
 
+    /// Returns how long no request has used the Kafka account.
     pub(super) fn idle_time(&self) -> Duration {
         lock(&self.last_used).elapsed()
     }
 
-    /// Whether the account belongs to a single principal.
+    /// Returns whether the Kafka account belongs to a single principal.
     pub(super) fn has_principal(&self) -> bool {
         self.identity.principal.is_some()
     }

@@ -1,4 +1,4 @@
-//! Tests how many accounts are open, and with which credentials.
+//! Tests how many Kafka accounts are open, and with which credentials.
 
 use super::*;
 use crate::KafkaCredentials;

@@ -20,14 +20,14 @@ use crate::kafka::KafkaCluster;
 /// each would only take longer.
 const BUSY_REQUESTS: usize = 8;
 
-/// The producers of one Kafka account, and the topics to which it has written. A producer is created
-/// when it is first used.
+/// Holds the producers of one Kafka account, and the topics to which the account has written. A
+/// producer is created when it is first used.
 pub(crate) struct AccountProducers {
     pub(super) topics: TopicCache,
     by_codec: [CodecProducers; Compression::ALL.len()],
 }
 
-/// The producers of one codec.
+/// Holds the producers of one compression codec.
 #[derive(Default)]
 pub(super) struct CodecProducers {
     configured: ProducerSlot,
@@ -35,10 +35,10 @@ pub(super) struct CodecProducers {
     open_requests: Arc<AtomicUsize>,
 }
 
-/// Counts a request as open. It is dropped when Kafka has acknowledged the records.
+/// Counts a produce request as open. It is dropped when Kafka has acknowledged the records.
 pub(super) struct UnacknowledgedRequest(Arc<AtomicUsize>);
 
-/// The place of a producer, which is created when it is first used.
+/// Holds a Kafka producer, which is created when it is first used.
 #[derive(Default)]
 pub(super) struct ProducerSlot {
     pub(super) producer: RwLock<Option<Arc<KafkaProducer>>>,
@@ -55,6 +55,7 @@ impl AccountProducers {
         }
     }
 
+    /// Returns the producers for this compression codec.
     pub(super) fn codec(&self, compression: Compression) -> &CodecProducers {
         &self.by_codec[compression as usize]
     }
@@ -68,6 +69,7 @@ impl AccountProducers {
 }
 
 impl CodecProducers {
+    /// Returns the slot of the producer with this linger time.
     pub(super) fn slot(&self, linger: Linger) -> &ProducerSlot {
         match linger {
             Linger::Configured => &self.configured,
@@ -75,7 +77,8 @@ impl CodecProducers {
         }
     }
 
-    /// Whether so many requests are open that a further one should share batches with them.
+    /// Returns whether so many produce requests are open that a further one should share batches
+    /// with them.
     pub(super) fn is_busy(&self) -> bool {
         self.open_requests.load(Ordering::Relaxed) >= BUSY_REQUESTS
     }

@@ -21,12 +21,12 @@ use sluice_types::PrincipalName;
 /// The table of principals looks for idle ones when it has at least this many.
 const MIN_SWEEP_SIZE: usize = 64;
 
-/// The budget has no memory for a request.
+/// Reports that the budget has no memory for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("other requests leave no memory for this one")]
 pub struct BufferExhausted;
 
-/// The limit for the bytes of all requests. Clones share it.
+/// Limits the bytes that all requests of a node hold in memory. Clones share it.
 #[derive(Clone)]
 pub struct BufferBudget(Arc<BufferBudgetInner>);
 
@@ -70,9 +70,9 @@ impl PrincipalTable {
 }
 
 impl BufferBudget {
-    /// Creates a budget of `limit` bytes. A principal may always use `min_share`, as long as there is
-    /// room: this must be enough for the largest request. The gauge, if there is one, shows how many
-    /// bytes are used.
+    /// Creates a budget of `limit` bytes for requests. A principal may always use `min_share`, as
+    /// long as there is room: this must be enough for the largest request. The gauge, if there is
+    /// one, shows how many bytes are used.
     pub fn new(limit: u64, min_share: u64, gauge: impl Into<Option<IntGauge>>) -> Self {
         Self(Arc::new(BufferBudgetInner {
             limit,
@@ -97,7 +97,7 @@ impl BufferBudget {
         }
     }
 
-    /// Returns how many bytes are used.
+    /// Returns how many bytes all requests use.
     pub fn used(&self) -> u64 {
         self.0.used.load(Ordering::Relaxed)
     }
@@ -112,7 +112,7 @@ impl fmt::Debug for BufferBudget {
     }
 }
 
-/// The bytes that a request uses. When it is dropped, they are free again.
+/// Counts the bytes that a request uses. When it is dropped, they are free again.
 #[derive(Debug)]
 pub struct BufferedBytes {
     budget: BufferBudget,
@@ -132,7 +132,7 @@ impl BufferedBytes {
         }
     }
 
-    /// Adds this many bytes, or none if there is no room.
+    /// Adds this many bytes to the request's count, or none if the budget has no room.
     ///
     /// # Errors
     /// [`BufferExhausted`] if the budget does not have enough, or if the principal would use more than
@@ -155,7 +155,8 @@ impl BufferedBytes {
         Ok(())
     }
 
-    /// Adds this many bytes, although there may be no room. Requests that come later are refused then.
+    /// Adds this many bytes to the request's count, although the budget may have no room. Requests
+    /// that come later are refused then.
     pub fn grow_beyond_limit(&mut self, bytes: u64) {
         let inner = &*self.budget.0;
         inner.used.fetch_add(bytes, Ordering::Relaxed);

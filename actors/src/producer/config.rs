@@ -22,7 +22,7 @@ pub struct ProducerConfig {
     pub max_record_bytes: usize,
 }
 
-/// How long a producer waits for further records before it sends a batch.
+/// Selects how long a producer waits for further records before it sends a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Linger {
     /// As long as the operator has set, by default not at all.
@@ -86,7 +86,7 @@ const MAX_QUEUE_KBYTES: u64 = 2_147_483_647;
 const MAX_QUEUE_MESSAGES: u64 = 2_147_483_647;
 
 impl ProducerConfig {
-    /// Whether the operator has set how long producers wait for further records.
+    /// Returns whether the operator has set how long producers wait for further records.
     pub(super) fn sets_linger(&self, config: &Config) -> bool {
         let mut names = config.properties.keys().chain(self.properties.keys());
         names.any(|name| name == "linger.ms" || ALIASES.contains(&(name, "linger.ms")))

@@ -13,8 +13,8 @@ use super::metrics::ProducerMetrics;
 use super::record::{RecordError, RecordOutcome};
 use crate::Deadline;
 
-/// The outcomes of the records of one request. It lives as long as one of them is pending, and
-/// holds their bytes in the budget. So long, the request counts as open.
+/// Collects the outcomes of the records of one produce request. It lives as long as one of them is
+/// pending, and holds their bytes in the budget. So long, the request counts as open.
 pub(super) struct DeliveryTracker {
     outcomes: Mutex<TrackedOutcomes>,
     completed: Notify,
@@ -30,6 +30,7 @@ struct TrackedOutcomes {
 }
 
 impl DeliveryTracker {
+    /// Creates the tracker for a produce request whose records are all pending.
     pub(super) fn new(
         records: usize,
         partitions: i32,
@@ -80,7 +81,7 @@ impl DeliveryTracker {
     }
 }
 
-/// A record whose outcome is not known yet, and must be reported.
+/// Reports the outcome of one record, which is not known yet and must be reported.
 pub(super) struct PendingRecord {
     tracker: Arc<DeliveryTracker>,
     index: usize,
@@ -90,6 +91,7 @@ pub(super) struct PendingRecord {
 }
 
 impl PendingRecord {
+    /// Creates the pending record with this index in its produce request.
     pub(super) fn new(tracker: &Arc<DeliveryTracker>, index: usize) -> Self {
         Self {
             tracker: Arc::clone(tracker),
@@ -105,7 +107,7 @@ impl PendingRecord {
         self.tracker.complete(self.index, outcome);
     }
 
-    /// Cancels the report, because the record was not put into the queue.
+    /// Cancels the report of the outcome, because the record was not put into the producer's queue.
     pub(super) fn withdraw(mut self) {
         self.is_completed = true;
     }
@@ -121,8 +123,8 @@ impl Drop for PendingRecord {
     }
 }
 
-/// The records of one request, which are all in the queue or refused. If it is dropped, they are
-/// still sent.
+/// Waits for the outcomes of one request's records, which are all in the producer's queue or
+/// refused. If it is dropped, they are still sent.
 pub struct Delivery {
     pub(super) tracker: Arc<DeliveryTracker>,
     pub(super) producer: Option<Arc<KafkaProducer>>,
@@ -133,15 +135,16 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Whether it is already known that none of the records was or will be written.
+    /// Returns whether it is already known that none of the records was or will be written.
     pub fn has_failed(&self) -> bool {
         let outcomes = self.tracker.lock();
         let mut all = outcomes.all.iter();
         all.all(|outcome| matches!(outcome, Some(Err(_))))
     }
 
-    /// Waits until all outcomes are known, or until the deadline. Records that are still pending
-    /// then have an unknown outcome. Returns the outcomes in the order of the request.
+    /// Waits until the outcomes of all records are known, or until the deadline. Records that are
+    /// still pending then have an unknown outcome. Returns the outcomes in the order of the
+    /// request.
     pub async fn outcomes(self, deadline: Deadline) -> Vec<RecordOutcome> {
         let completed = async {
             while !self.tracker.is_complete() {

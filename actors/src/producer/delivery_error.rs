@@ -5,7 +5,7 @@ use sluice_types::Partition;
 
 use super::record::RecordError;
 
-/// Whether Kafka may have a record that was not acknowledged.
+/// Tells whether Kafka may have a record that was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteStatus {
     /// Kafka does not have it, and will not get it.
@@ -14,8 +14,8 @@ pub(super) enum WriteStatus {
     MaybeWritten,
 }
 
-/// Whether Kafka may have refused the record because of another one in the same batch, or because
-/// of the whole batch.
+/// Returns whether Kafka may have refused the record because of another one in the same batch, or
+/// because of the whole batch.
 pub(super) fn may_concern_other_record(code: Code) -> bool {
     matches!(
         code,

@@ -14,7 +14,7 @@ use super::metrics::ProducerMetrics;
 use super::record::{ProduceRequest, ProducerHeaders, ProducerRecord, RecordError};
 use super::serializer::Serializer;
 
-/// How far the records of a request were put into the queue.
+/// Tells how far the records of a request were put into the producer's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EnqueueProgress {
     /// All of them are in the queue, or were refused.
@@ -25,7 +25,7 @@ pub(super) enum EnqueueProgress {
     FatalError,
 }
 
-/// Puts the records of one request into the queue.
+/// Puts the records of one request into the producer's queue.
 pub(super) struct Enqueuer {
     pub(super) request: ProduceRequest,
     pub(super) key_serializer: Serializer,
@@ -45,7 +45,7 @@ pub(super) struct Enqueuer {
 }
 
 impl Enqueuer {
-    /// Puts as many records as possible into the queue. Does not wait.
+    /// Puts as many records as possible into the producer's queue. Does not wait.
     pub(super) fn enqueue_all(&mut self) -> EnqueueProgress {
         while let Some(record) = self.request.records.get(self.next) {
             let refused = match self.enqueue_record(record) {

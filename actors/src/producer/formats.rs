@@ -22,8 +22,8 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// The maximum number of errors that are reported for the headers of one record.
 const MAX_HEADER_ERRORS: usize = 16;
 
-/// Converts a key or a value to bytes. `what` names it in error messages. The text must be valid
-/// JSON. Avro is not converted here, because it needs a schema.
+/// Converts the key or the value of a record to bytes. `what` names it in error messages. The text
+/// must be valid JSON. Avro is not converted here, because it needs a schema.
 pub(super) fn encode<'t>(
     text: &'t [u8],
     format: Format,
@@ -87,7 +87,7 @@ fn json_type_name(text: &[u8]) -> &'static str {
     }
 }
 
-/// An error in the headers of a record.
+/// Describes an error in the headers of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeadersError {
     /// Where the error is within the headers, for example `[0].value`. It is empty for the headers
@@ -97,8 +97,8 @@ pub struct HeadersError {
     pub message: String,
 }
 
-/// Reads headers and calls `each` for every one, in order. The text must be valid JSON: `[{"key",
-/// "value"}]` or `{"key": "value"}`. Values are strings or null.
+/// Reads the headers of a record from JSON and calls `each` for every header, in order. The text
+/// must be valid JSON: `[{"key", "value"}]` or `{"key": "value"}`. Values are strings or null.
 ///
 /// # Errors
 /// All errors, but not more than 16.

@@ -1,4 +1,4 @@
-//! A Kafka producer sends records, and reports their outcomes.
+//! Sends records with a Kafka producer, and reports their outcomes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ use crate::{Config, Error};
 /// tried.
 const DROP_FLUSH_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A record with the bytes that Kafka gets.
+/// Holds a record with the bytes that Kafka gets.
 pub(super) struct SerializedRecord<'r> {
     pub(super) key: Option<&'r [u8]>,
     pub(super) value: Option<&'r [u8]>,
@@ -48,6 +48,7 @@ pub(super) struct ProducerResources {
 }
 
 impl ProducerResources {
+    /// Collects the resources that a Kafka producer needs.
     pub(super) fn new(
         kafka: &Config,
         metrics: &Arc<ProducerMetrics>,
@@ -66,8 +67,8 @@ impl ProducerResources {
 /// How long a new producer may wait for a topic's metadata. After that, it continues without them.
 const INIT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A Kafka producer. When it is dropped, it still sends the records in its queue, on the blocking
-/// pool.
+/// Sends records to Kafka, and reports their outcomes. When it is dropped, it still sends the
+/// records in its queue, on the blocking pool.
 pub(super) struct KafkaProducer {
     producer: Option<LibrdkafkaClient<ThreadedProducer<DeliveryContext>>>,
     blocking: BlockingPool,
@@ -112,8 +113,8 @@ impl KafkaProducer {
         })
     }
 
-    /// Puts a record into the queue. Does not wait. If this is not possible, returns the error code
-    /// and the pending record.
+    /// Puts a record into the producer's queue. Does not wait. If this is not possible, returns the
+    /// error code and the pending record.
     pub(super) fn send(
         &self,
         topic: &str,
@@ -154,7 +155,7 @@ impl KafkaProducer {
         })
     }
 
-    /// Whether the producer has failed permanently, and accepts no more records.
+    /// Returns whether the producer has failed permanently, and accepts no more records.
     pub(super) fn has_fatal_error(&self) -> bool {
         let context = self.producer.as_ref().map(|producer| producer.context());
         context.is_none_or(|context| context.has_fatal_error.load(Ordering::Acquire))
@@ -188,7 +189,7 @@ impl KafkaProducer {
         }
     }
 
-    /// Waits until the queue is empty. Returns how many records are left. Blocks.
+    /// Waits until the producer's queue has no records. Returns how many records are left. Blocks.
     pub(super) fn flush(&self, wait: Duration) -> i32 {
         let Some(producer) = &self.producer else {
             return 0;
@@ -208,6 +209,7 @@ impl KafkaProducer {
         left + alone.map_or(0, |alone| alone.flush(wait.saturating_sub(began.elapsed())))
     }
 
+    /// Makes the producer fail permanently, for tests.
     #[cfg(test)]
     pub(super) fn raise_fatal_error(&self) {
         if let Some(producer) = &self.producer {

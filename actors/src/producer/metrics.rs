@@ -6,7 +6,7 @@ use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, 
 
 use super::record::{RecordError, RecordMetadata};
 
-/// The metrics of all producers on a node.
+/// Holds the metrics of all producers on a node.
 pub(super) struct ProducerMetrics {
     /// Records in the producers' queues, which Kafka has not acknowledged yet.
     pub(super) queued: IntGauge,
@@ -28,14 +28,15 @@ pub(super) struct ProducerMetrics {
     sent_bytes: IntCounterVec,
 }
 
-/// Counts what one producer has sent. librdkafka reports totals, so only the increase is added.
+/// Counts the bytes that one producer has sent. librdkafka reports totals, so only the increase is
+/// added.
 pub(super) struct SentByteCounters {
     plain: (IntCounter, AtomicI64),
     sent: (IntCounter, AtomicI64),
 }
 
 impl SentByteCounters {
-    /// Adds what was sent since the last report of these totals.
+    /// Adds the bytes that the producer has sent since the last report of these totals.
     pub(super) fn add_totals(&self, plain: i64, sent: i64) {
         for ((counter, known), total) in [(&self.plain, plain), (&self.sent, sent)] {
             let more = total - known.swap(total, Ordering::Relaxed);
@@ -45,7 +46,7 @@ impl SentByteCounters {
 }
 
 impl ProducerMetrics {
-    /// Registers the metrics.
+    /// Registers the metrics of producers with Prometheus.
     pub(super) fn register(registry: &Registry) -> prometheus::Result<Self> {
         let metrics = Self {
             queued: IntGauge::new(
@@ -135,7 +136,7 @@ impl ProducerMetrics {
         self.records.get()
     }
 
-    /// Counts an error.
+    /// Counts the error of a record.
     pub(super) fn count_error(&self, error: &RecordError) {
         self.errors.with_label_values(&[error.code()]).inc();
     }

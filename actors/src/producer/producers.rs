@@ -71,6 +71,7 @@ impl Producers {
         )
     }
 
+    /// Prepares the producers for these Kafka accounts, and registers their metrics.
     pub(super) fn new(
         kafka: Config,
         accounts: Arc<KafkaAccounts>,
@@ -264,6 +265,7 @@ impl Producers {
         Ok(made)
     }
 
+    /// Returns the metrics of the node's producers.
     #[cfg(test)]
     pub(super) fn metrics(&self) -> &ProducerMetrics {
         &self.0.metrics

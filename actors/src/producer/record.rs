@@ -13,7 +13,7 @@ const RECORD_OVERHEAD: u64 = 600;
 /// The same for a header.
 const HEADER_OVERHEAD: u64 = 100;
 
-/// The compression codec for batches.
+/// Names the compression codec for record batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Compression {
     /// No compression.
@@ -30,7 +30,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// All codecs.
+    /// Lists all compression codecs.
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
 
     /// Returns the name of the codec, which is the same in Kafka.
@@ -45,7 +45,7 @@ impl Compression {
     }
 }
 
-/// The headers of a record to write.
+/// Holds the headers of a record to write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ProducerHeaders {
     /// There are none.
@@ -83,7 +83,7 @@ impl ProducerHeaders {
     }
 }
 
-/// A record to write. Key and value are still as their client sent them.
+/// Holds a record to write to Kafka. Key and value are still as their client sent them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerRecord {
     /// A JSON text; `None` is a Kafka null. With [`Format::Json`], any bytes are written unchanged.
@@ -110,7 +110,7 @@ impl ProducerRecord {
     }
 }
 
-/// A request to write records to a topic.
+/// Asks to write records to a topic.
 #[derive(Clone, Debug)]
 pub struct ProduceRequest {
     /// The topic to write to.
@@ -134,11 +134,11 @@ pub struct ProduceRequest {
 }
 
 impl ProduceRequest {
-    /// The maximum number of headers in all records together. Each header uses far more memory than
-    /// its text.
+    /// Limits the number of headers in all records of a request together. Each header uses far more
+    /// memory than its text.
     pub const MAX_HEADERS: usize = 100_000;
 
-    /// Whether keys or values are Avro.
+    /// Returns whether the keys or values of the records are Avro.
     pub(super) fn needs_schemas(&self) -> bool {
         [self.key_format, self.value_format].contains(&Format::Avro)
     }
@@ -156,7 +156,7 @@ impl ProduceRequest {
     }
 }
 
-/// The position of a record that all in-sync replicas have.
+/// Holds the partition, offset and timestamp of a record that all in-sync replicas have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordMetadata {
     /// The partition of the record.
@@ -168,10 +168,10 @@ pub struct RecordMetadata {
     pub timestamp: Option<Timestamp>,
 }
 
-/// The outcome of writing a record.
+/// Tells where a record was written, or gives its error.
 pub type RecordOutcome = Result<RecordMetadata, RecordError>;
 
-/// Why a record was not written, or why its outcome is unknown. With all errors except
+/// Tells why a record was not written, or why its outcome is unknown. With all errors except
 /// [`OutcomeUnknown`](Self::OutcomeUnknown), it was not written and will not be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
@@ -224,7 +224,8 @@ pub enum RecordError {
     Internal(String),
 }
 
-/// A schema that cannot be used. All records of a request share this.
+/// Names a schema that cannot be used for a produce request, and gives the reason. All records of a
+/// request share this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingSchema {
     /// The schema that the client named, or that follows from the topic's name.

@@ -33,7 +33,7 @@ pub(super) struct SingleRetry {
 }
 
 impl SingleRetry {
-    /// Creates the retry for the producer with these properties.
+    /// Prepares to send single records again for the producer with these properties.
     pub(super) fn new(client: &ClientConfig, resources: ProducerResources) -> Self {
         Self {
             client: single_record_config(client),
@@ -74,7 +74,7 @@ impl SingleRetry {
             })
     }
 
-    /// Returns its producer, if it has created one.
+    /// Returns the producer for single records, if it has been created.
     pub(super) fn current(&self) -> Option<Arc<KafkaProducer>> {
         self.lock().clone()
     }

@@ -20,7 +20,7 @@ const MIN_REFRESH_AGE: Duration = Duration::from_secs(1);
 /// The maximum number of cached topics.
 const MAX_TOPICS: usize = 10_000;
 
-/// The topics to which requests have written. Clones share them.
+/// Caches the partition counts of the topics to which requests have written. Clones share them.
 #[derive(Clone)]
 pub(super) struct TopicCache(Arc<TopicCacheInner>);
 
@@ -44,6 +44,7 @@ struct CachedCount {
 }
 
 impl TopicCache {
+    /// Creates an empty cache that asks this Kafka client for partition counts.
     pub(super) fn new(cluster: Arc<KafkaCluster>, blocking: BlockingPool) -> Self {
         Self(Arc::new(TopicCacheInner {
             topics: Mutex::default(),

@@ -1,4 +1,4 @@
-//! These functions write Kafka records as JSON, directly from borrowed bytes into an answer's body.
+//! Writes Kafka records as JSON, directly from borrowed bytes into an answer's body.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +13,7 @@ use crate::HeadersFormat;
 use crate::avro::SchemaId;
 use crate::group_member::RecordRef;
 
-/// The format in which a client gets keys, values and headers.
+/// Selects the format in which a client gets keys, values and headers.
 #[derive(Clone, Copy)]
 pub(crate) struct RecordFormat<'s> {
     pub(crate) key: Format,
@@ -37,7 +37,7 @@ pub(crate) fn write_record(out: &mut Vec<u8>, record: &RecordRef<'_>, format: Re
     out.push(b'}');
 }
 
-/// Appends the members of this object, without its braces, so that others can be added.
+/// Appends the members of a record's JSON object, without its braces, so that others can be added.
 pub(crate) fn write_members(out: &mut Vec<u8>, record: &RecordRef<'_>, format: RecordFormat<'_>) {
     write_position(out, record);
     out.extend_from_slice(b",\"timestamp\":");
@@ -67,8 +67,9 @@ pub(super) fn write_position(out: &mut Vec<u8>, record: &RecordRef<'_>) {
     write_integer(out, record.offset.get());
 }
 
-/// Writes `,"name":…`. Bytes that do not have the format are written as base64, followed by
-/// `,"name_encoding":"base64"`. Without a format, JSON is written as JSON, and text as text.
+/// Writes the key or the value of a record as the JSON member `,"name":…`. Bytes that do not have
+/// the format are written as base64, followed by `,"name_encoding":"base64"`. Without a format,
+/// JSON is written as JSON, and text as text.
 pub(super) fn write_payload(
     out: &mut Vec<u8>,
     name: &[u8],
@@ -128,10 +129,12 @@ fn write_json(out: &mut Vec<u8>, bytes: &[u8]) -> JsonOutcome {
     }
 }
 
+/// Appends an integer as a JSON number.
 pub(crate) fn write_integer(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
+/// Appends bytes as a JSON string in base64.
 pub(super) fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
     let start = out.len();

@@ -11,7 +11,7 @@ use crate::group_member::{RecordHeaders, RecordRef};
 use crate::schema_registry::CachedSchemaRegistry;
 use crate::{Deadline, Error, HeadersFormat, Sessions};
 
-/// The parts of a record, as Kafka has them.
+/// Holds the parts of a record, as Kafka has them.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordParts<'a> {
     /// The topic.
@@ -30,7 +30,7 @@ pub struct RecordParts<'a> {
     pub headers: &'a [(Bytes, Option<Bytes>)],
 }
 
-/// The format in which a client gets records.
+/// Selects the format in which a client gets records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutputFormat {
     /// The format of keys.
@@ -42,7 +42,7 @@ pub struct OutputFormat {
 }
 
 impl OutputFormat {
-    /// Whether keys or values are Avro, so that the schema registry is needed.
+    /// Returns whether keys or values are Avro, so that the schema registry is needed.
     pub fn uses_avro(self) -> bool {
         [self.key, self.value].contains(&Format::Avro)
     }

@@ -1,5 +1,4 @@
-//! These functions write text as a JSON string. They copy whole blocks, because most text has
-//! nothing to escape.
+//! Writes text as a JSON string. They copy whole blocks, because most text has nothing to escape.
 
 /// Number of bytes that are checked together, in the CPU's vector registers.
 const BLOCK_SIZE: usize = 32;
@@ -54,8 +53,8 @@ pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
     write_escaped(out, text.as_bytes());
 }
 
-/// Appends the bytes as [`write_string`] does. If they are not UTF-8, appends nothing and returns
-/// false.
+/// Appends UTF-8 bytes as a JSON string, as [`write_string`] does. If they are not UTF-8, appends
+/// nothing and returns false.
 pub(super) fn write_string_if_utf8(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
     let is_text = bytes.is_ascii() || std::str::from_utf8(bytes).is_ok();
     if is_text {

@@ -1,5 +1,5 @@
-//! Record headers are kept in one buffer and written as JSON. A record of one megabyte can have
-//! half a million headers.
+//! Keeps the headers of a record in one buffer, and writes them as JSON. A record of one megabyte
+//! can have half a million headers.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,8 @@ use super::escape::{write_string, write_string_if_utf8};
 use super::readable::is_readable_name;
 use crate::group_member::RecordHeaders;
 
-/// Writes `,"headers":{…}`. If several headers have the same name, only the last one is written.
+/// Writes the headers of a record as a JSON object: `,"headers":{…}`. If several headers have the
+/// same name, only the last one is written.
 pub(super) fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
     out.extend_from_slice(b",\"headers\":{");
     let mut binary_names = Vec::new();
@@ -64,7 +65,7 @@ fn overridden(headers: &RecordHeaders) -> impl Fn(usize, &[u8]) -> bool {
     }
 }
 
-/// Writes `,"headers":[…]` with all headers, in their order.
+/// Writes all headers of a record as a JSON array, in their order: `,"headers":[…]`.
 pub(super) fn write_headers_list(out: &mut Vec<u8>, headers: &RecordHeaders) {
     out.extend_from_slice(b",\"headers\":[");
     for (index, header) in headers.iter().enumerate() {

@@ -24,7 +24,7 @@ const MISS_DELAY: Duration = Duration::from_secs(1);
 /// ascending order.
 const MAX_ID_DISTANCE: u32 = 100_000;
 
-/// The Avro schemas that were looked up.
+/// Stores the Avro schemas that were looked up in the schema registry.
 #[derive(Default)]
 pub(crate) struct KnownSchemas {
     by_id: HashMap<SchemaId, KnownSchema>,

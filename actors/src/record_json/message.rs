@@ -10,7 +10,7 @@ use crate::MessageFormat;
 use crate::avro::SchemaId;
 use crate::group_member::RecordRef;
 
-/// Writes messages in one format.
+/// Writes Kafka records as messages of the one-call API, in one format.
 #[derive(Clone, Copy)]
 pub(crate) struct MessageEncoder<'s> {
     pub(crate) format: MessageFormat,

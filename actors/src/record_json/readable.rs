@@ -1,6 +1,6 @@
-//! Sluice returns a value as JSON only if common JSON parsers can read it, otherwise as base64. A
-//! parser refuses a document as a whole: one value beyond its limits would make the whole answer
-//! unreadable, with all its records.
+//! Checks whether common JSON parsers can read the value of a record. If they cannot, Sluice
+//! returns the value as base64 instead of JSON. A parser refuses a document as a whole: one value
+//! beyond its limits would make the whole answer unreadable, with all its records.
 //!
 //! The limits are the strictest defaults of common parsers:
 //!
@@ -18,7 +18,7 @@
 
 use std::ops::Range;
 
-/// Most levels of nested arrays and objects.
+/// Limits the levels of nested arrays and objects in a value that is returned as JSON.
 pub(crate) const MAX_DEPTH: usize = 60;
 /// Most characters in a number.
 const MAX_NUMBER_LEN: usize = 1_000;
@@ -27,7 +27,7 @@ const MAX_NAME_LEN: usize = 50_000;
 /// Number of bytes that are checked together in vector registers.
 const BLOCK_SIZE: usize = 64;
 
-/// Whether common parsers can read all of `json`, which must be valid JSON.
+/// Returns whether common parsers can read all of `json`, which must be valid JSON.
 pub(super) fn is_readable(json: &str) -> bool {
     let has_escapes = json.contains('\\');
     if has_escapes && !has_complete_surrogates(json) {
@@ -42,7 +42,7 @@ pub(super) fn is_readable(json: &str) -> bool {
     !may_exceed || is_within_limits(bytes)
 }
 
-/// Whether parsers accept this name of an object member.
+/// Returns whether JSON parsers accept this name of an object member.
 pub(crate) fn is_readable_name(name: &str) -> bool {
     name.len() <= MAX_NAME_LEN && !name.starts_with('\0')
 }

@@ -50,6 +50,8 @@ struct SchemaRegistryEndpoint {
 }
 
 impl SchemaRegistryClient {
+    /// Creates an HTTP client for the addresses of the schema registry.
+    ///
     /// # Errors
     /// [`Error::Internal`]: an address or a certificate is not valid.
     pub(super) fn new(
@@ -75,12 +77,12 @@ impl SchemaRegistryClient {
         self.get(SrCall::GetById(id.get())).await
     }
 
-    /// Returns the latest version of a subject.
+    /// Returns the latest schema version of a subject.
     pub(super) async fn latest(&self, subject: &str) -> Result<RawRegisteredSchema, SchemaError> {
         self.get(SrCall::GetLatest(&path_segment(subject))).await
     }
 
-    /// Returns a version of a subject.
+    /// Returns one schema version of a subject.
     pub(super) async fn version(
         &self,
         subject: &str,
@@ -193,7 +195,7 @@ fn describe_error(error: &SRCError) -> String {
     }
 }
 
-/// Checks that this is a list of certificates in PEM format.
+/// Checks that `pem` is a list of certificates in PEM format.
 ///
 /// # Errors
 /// Returns the reason, as a text that follows the name of the file.

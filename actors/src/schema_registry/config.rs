@@ -24,7 +24,7 @@ pub struct SchemaRegistryConfig {
     pub cache_entries: u64,
 }
 
-/// The credentials for the schema registry.
+/// Holds the password or the bearer token for the schema registry.
 #[derive(Clone, PartialEq, Eq)]
 pub enum SchemaRegistryCredentials {
     /// HTTP basic authentication.

@@ -2,7 +2,7 @@
 
 use prometheus::{IntCounterVec, Opts, Registry};
 
-/// The metrics of the schema registry.
+/// Counts the requests to the schema registry.
 #[derive(Clone)]
 pub(super) struct SchemaRegistryMetrics {
     /// Requests by `outcome`: ok, not_found, failed.
@@ -10,6 +10,7 @@ pub(super) struct SchemaRegistryMetrics {
 }
 
 impl SchemaRegistryMetrics {
+    /// Registers the counter of requests to the schema registry with Prometheus.
     pub(super) fn register(registry: &Registry) -> prometheus::Result<Self> {
         let requests = IntCounterVec::new(
             Opts::new(

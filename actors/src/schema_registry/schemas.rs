@@ -28,14 +28,14 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 /// The schema registry's name for the type of Avro schemas.
 const AVRO_TYPE: &str = "AVRO";
 
-/// A schema that the schema registry has returned, with its id.
+/// Holds a schema that the schema registry has returned, with its id.
 #[derive(Debug)]
 pub(crate) struct RegisteredSchema {
     pub(crate) id: SchemaId,
     pub(crate) schema: Schema,
 }
 
-/// Why a schema is not available.
+/// Tells why a schema is not available.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SchemaError {
     /// The schema registry does not have it.
@@ -81,7 +81,8 @@ struct CachedSchemaRegistryInner {
 }
 
 impl CachedSchemaRegistry {
-    /// Creates the cache. Call it within the tokio runtime on which requests must run.
+    /// Creates the cache for the schemas of the schema registry. Call it within the tokio runtime
+    /// on which requests must run.
     ///
     /// # Errors
     /// [`Error::Internal`]: an address or a certificate is not valid, or the name of a metric is

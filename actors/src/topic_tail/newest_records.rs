@@ -7,7 +7,7 @@ use crate::record_json::{KnownSchemas, MessageEncoder};
 use crate::schema_registry::CachedSchemaRegistry;
 use crate::{Deadline, Error, MessageFormat};
 
-/// The records that were selected from the ends of the logs.
+/// Holds the records that were selected from the ends of the partitions' logs.
 pub(super) struct NewestRecords {
     pub(super) tails: Vec<PartitionTail>,
     /// The oldest one first. Each is given by the index of its partition and its index there.

@@ -11,7 +11,7 @@ use crate::group_member::{BufferedRecord, RecordRef};
 const SPAN_GROWTH: u64 = 4;
 const SPARSE_SPAN_GROWTH: u64 = 8;
 
-/// The last records of a partition's log, up to its end at the time of the first read.
+/// Holds the last records of a partition's log, up to its end at the time of the first read.
 pub(super) struct PartitionTail {
     pub(super) topic_partition: TopicPartition,
     /// The first offset of the log.
@@ -52,12 +52,12 @@ impl PartitionTail {
         }
     }
 
-    /// Whether the log has no older records.
+    /// Returns whether the log has no older records.
     pub(super) fn is_complete(&self) -> bool {
         self.read_from <= self.log_start
     }
 
-    /// Whether older records were dropped, so that none need to be read.
+    /// Returns whether older records were dropped, so that none need to be read.
     pub(super) fn is_truncated(&self) -> bool {
         self.is_truncated
     }
@@ -72,7 +72,8 @@ impl PartitionTail {
         self.records[place].as_record_ref(&self.topic_partition)
     }
 
-    /// Begins a read further back. Returns its first offset, and the offset after its last one.
+    /// Begins to read older records of the partition. Returns its first offset, and the offset
+    /// after its last one.
     pub(super) fn extend_back(&mut self) -> (i64, i64) {
         self.reading_from = self
             .read_from
@@ -91,7 +92,7 @@ impl PartitionTail {
         }
     }
 
-    /// Completes the current read.
+    /// Completes the current read of the partition's records.
     pub(super) fn finish_read(&mut self, max_records: usize) {
         let found = self.being_read.len() as u64;
         // Many offsets have no record, for example in a compacted log. Their number is not known

@@ -59,7 +59,7 @@ struct IdleReader {
     reader: PartitionReader,
 }
 
-/// The newest records of a topic, as an answer for the client.
+/// Holds the newest records of a topic, as an answer for the client.
 #[derive(Debug)]
 pub struct TailRecords {
     /// The records, as a JSON array.

@@ -1,4 +1,4 @@
-//! Stores the buckets of the principals that have a limit.
+//! Stores the leaky buckets of the principals that have a rate limit.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ const MIN_SWEEP_SIZE: usize = 64;
 /// The most principals in a table, which takes less than a megabyte then.
 const MAX_TABLE_SIZE: usize = 4_096;
 
-/// The buckets of some of the principals.
+/// Holds the rate limit buckets of some of the principals.
 #[derive(Default)]
 pub(super) struct BucketTable {
     by_principal: HashMap<PrincipalName, PrincipalBuckets>,
@@ -20,7 +20,7 @@ pub(super) struct BucketTable {
     sweep_size: usize,
 }
 
-/// The buckets of one principal.
+/// Holds the rate limit buckets of one principal.
 #[derive(Default)]
 pub(super) struct PrincipalBuckets {
     pub(super) requests: Bucket,

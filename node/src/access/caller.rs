@@ -1,4 +1,4 @@
-//! Describes who sends a request, and what they may do.
+//! Describes the sender of a request and the sender's rights.
 
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -44,7 +44,7 @@ pub(crate) struct IdentifiedSender {
     pub(crate) credential: CredentialKind,
 }
 
-/// The rules do not allow a request.
+/// Reports that the access rules do not allow a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{principal} lacks rights that the request needs")]
 pub struct AccessDenied {
@@ -54,7 +54,7 @@ pub struct AccessDenied {
     pub missing: Vec<Right>,
 }
 
-/// Why a caller cannot use a session.
+/// Explains why a caller cannot use a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SessionAccessError {
     /// For this caller, the session does not exist.
@@ -64,7 +64,7 @@ pub(crate) enum SessionAccessError {
 }
 
 impl Caller {
-    /// A caller on a node without access rules.
+    /// Stands for the sender of any request on a node without access rules.
     pub(crate) const UNRESTRICTED: Self = Self {
         restricted: None,
         decisions: None,
@@ -114,13 +114,14 @@ impl Caller {
         Self::restricted(identity, CredentialKind::ApiKey, rules.mode())
     }
 
-    /// Returns who it is; `None` without access rules, and if it is not known.
+    /// Returns the principal of the request; `None` without access rules, and if it is not known.
     pub(crate) fn principal(&self) -> Option<&Principal> {
         let restricted = self.restricted.as_ref()?;
         Some(restricted.identity.principal())
     }
 
-    /// Returns who it is and how it has shown this, for another node; `None` without access rules.
+    /// Returns the principal and the kind of its credential, for another node; `None` without
+    /// access rules.
     pub(crate) fn sender(&self) -> Option<IdentifiedSender> {
         let restricted = self.restricted.as_ref()?;
         Some(IdentifiedSender {
@@ -148,14 +149,15 @@ impl Caller {
         }
     }
 
-    /// Returns who it is and what they may do; `None` without access rules.
+    /// Returns the principal of the request with its rights; `None` without access rules.
     pub(crate) fn identity(&self) -> Option<&Identity> {
         self.restricted
             .as_ref()
             .map(|restricted| &restricted.identity)
     }
 
-    /// Returns how the caller has shown who it is; `None` without access rules.
+    /// Returns the kind of credential with which the request was authenticated; `None` without
+    /// access rules.
     pub(crate) fn credential(&self) -> Option<CredentialKind> {
         self.restricted
             .as_ref()
@@ -306,7 +308,8 @@ impl Caller {
         }
     }
 
-    /// Takes what the rules have decided about the request. Call it once, when the request ends.
+    /// Takes the decisions of the access rules about the request. Call it once, when the request
+    /// ends.
     pub(crate) fn take_decisions(&self) -> Decisions {
         let decisions = self.lock_decisions();
         decisions.map_or_else(Decisions::default, |mut decisions| {

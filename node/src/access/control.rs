@@ -18,7 +18,7 @@ use super::tokens::TokenVerifier;
 use super::{Caller, IdentifiedSender};
 use crate::tls::ClientCertificate;
 
-/// The access rules that are in force. Clones share them.
+/// Authenticates requests with the access rules that are in force. Clones share the rules.
 #[derive(Clone)]
 pub(crate) struct AccessControl {
     /// `None` without an access file: everybody can do everything.
@@ -27,7 +27,7 @@ pub(crate) struct AccessControl {
     clock: Arc<dyn Clock>,
 }
 
-/// It is not known who sends a request, so it is refused.
+/// Explains why a request is refused because its sender is not known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NotIdentified {
     /// The request has no credential.

@@ -9,7 +9,8 @@ use sluice_access::{InvalidMeshHeader, InvalidToken};
 
 const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 
-/// The reason why a credential is not valid. It is for the log: the sender must not see it.
+/// Explains why the credential of a request is not valid. It is for the log: the sender must not
+/// see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidCredential {
     /// The credential is not text.

@@ -23,6 +23,7 @@ pub(crate) enum DecisionSubject {
 }
 
 impl DecisionSubject {
+    /// Lists all subjects of access decisions.
     pub(super) const ALL: [Self; 6] = [
         Self::Credential,
         Self::Read,
@@ -32,6 +33,7 @@ impl DecisionSubject {
         Self::Session,
     ];
 
+    /// Returns the name of the subject, as the label of the metrics has it.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Credential => "credential",
@@ -62,7 +64,7 @@ impl Decisions {
         Arc::new(Mutex::new(decisions))
     }
 
-    /// Adds a decision.
+    /// Adds an access decision about the request.
     pub(super) fn add(&mut self, subject: DecisionSubject, is_allowed: bool) {
         let decided = &mut self.allowed[subject as usize];
         *decided = Some(is_allowed && decided.unwrap_or(true));
@@ -127,7 +129,7 @@ impl Decisions {
         (self.missing, self.exceeded)
     }
 
-    /// Returns everything that is missing, as a text for the log.
+    /// Returns all that the request lacks (rights, credential, session ownership), for the log.
     pub(crate) fn missing_text(&self) -> String {
         let others = [
             (DecisionSubject::Credential, "a valid credential"),

@@ -17,7 +17,7 @@ const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 /// The largest answer that is read. Documents of issuers have a few kilobytes.
 const MAX_ANSWER_BYTES: usize = 1 << 20;
 
-/// The reason why the keys of an issuer are not known.
+/// Explains why the keys of a token issuer could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
     #[error("{} cannot be read: {source}", path.display())]

@@ -29,7 +29,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request waits for keys.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
-/// The keys of one issuer. A task renews them as long as a clone exists.
+/// Holds the public keys of one token issuer. A task renews them as long as a clone exists.
 #[derive(Clone)]
 pub(super) struct IssuerKeys {
     issuer: Arc<Issuer>,
@@ -80,7 +80,7 @@ impl IssuerKeys {
         keys
     }
 
-    /// Returns whose keys they are.
+    /// Returns the token issuer to which the keys belong.
     pub(super) fn issuer(&self) -> &Issuer {
         &self.issuer
     }
@@ -90,8 +90,8 @@ impl IssuerKeys {
         self.state.borrow().failures > 0
     }
 
-    /// Returns the keys. Directly after the start, waits for the first attempt to fetch them. Later,
-    /// `None` is returned at once while the issuer cannot be reached.
+    /// Returns the public keys of the token issuer. Directly after the start, waits for the first
+    /// attempt to fetch them. Later, `None` is returned at once while the issuer cannot be reached.
     ///
     /// Keep only a `Weak` of the keys: when the issuer has others, these must be dropped, so that the
     /// tokens that were checked with them are checked again.

@@ -17,7 +17,8 @@ struct IssuerMetric {
     empty: IntGaugeVec,
 }
 
-/// Registers the metric. It has no values if the access rules name no issuer.
+/// Registers the metric that shows whether the keys of each token issuer can be fetched. It has no
+/// values if the access rules name no issuer.
 pub(crate) fn register_issuers(access: &AccessControl, registry: &Registry) -> Result<(), Error> {
     let options = Opts::new(
         "sluice_issuer_fetch_failed",

@@ -12,8 +12,8 @@ use sluice_types::KafkaUserName;
 /// How the settings of a Java client begin that have a password in them.
 const JAAS_PREFIX: &str = "org.apache.kafka.common.security.";
 
-/// The credentials of all Kafka users, as they were last read. `rules_file.rs` has them read again
-/// regularly, so requests never wait for a file.
+/// Holds the credentials of all Kafka users, as they were last read. `rules_file.rs` has them read
+/// again regularly, so requests never wait for a file.
 #[derive(Default)]
 pub(crate) struct KafkaUserFiles(RwLock<HashMap<KafkaUserName, KnownCredentials>>);
 

@@ -21,7 +21,7 @@ use super::node_count::NodeCount;
 /// The buckets are in this many tables, so that requests rarely wait for each other.
 const TABLES: usize = 32;
 
-/// A limit of a role.
+/// Names one of the rate limits of a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RateLimit {
     /// The number of requests.
@@ -30,7 +30,7 @@ pub(crate) enum RateLimit {
     Produce,
 }
 
-/// A principal has used up a limit.
+/// Reports that a request is refused because its principal has used up a rate limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RateLimited {
     /// Who has sent the request.
@@ -187,7 +187,8 @@ impl RequestLimits {
 }
 
 impl ByteCounter<'_> {
-    /// Counts bytes that have arrived. The request has been accepted, so they may exceed the limit.
+    /// Counts bytes of the produce request that have arrived. The request has been accepted, so
+    /// they may exceed the limit.
     pub(crate) fn add(&self, bytes: usize) {
         if let Some(limited) = &self.limited {
             limited.update(|bucket, share, now| bucket.use_more(bytes as u64, share, now));

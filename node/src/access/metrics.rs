@@ -20,7 +20,7 @@ pub(crate) struct DecisionMetrics {
 }
 
 impl DecisionMetrics {
-    /// Registers the metric.
+    /// Registers the metric that counts access decisions.
     ///
     /// # Errors
     /// If a metric with this name is already registered.
@@ -66,7 +66,7 @@ pub(super) struct RulesFileMetrics {
 }
 
 impl RulesFileMetrics {
-    /// Registers the metrics. Nodes without an access file do not have them.
+    /// Registers the metrics of the access file. Nodes without an access file do not have them.
     pub(super) fn register(registry: &Registry) -> prometheus::Result<Self> {
         let gauge = |name: &str, help: &str| {
             let gauge = IntGauge::new(name, help)?;
@@ -85,12 +85,12 @@ impl RulesFileMetrics {
         })
     }
 
-    /// Records that the file was loaded.
+    /// Records that the access file was loaded.
     pub(super) fn set_loaded(&self, now: Timestamp) {
         self.loaded_at.set(now.as_millis() / 1_000);
     }
 
-    /// Records whether the file as it is now cannot be used.
+    /// Records whether the current content of the access file cannot be used.
     pub(super) fn set_rejected(&self, is_rejected: bool) {
         self.is_rejected.set(is_rejected.into());
     }

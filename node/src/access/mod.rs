@@ -1,5 +1,5 @@
-//! Checks who sends a request, and what they may do. The rules are those of the crate
-//! `sluice-access`.
+//! Authenticates the sender of a request, and checks the sender's rights. The rules are those of
+//! the crate `sluice-access`.
 //!
 //! ```text
 //!   entry node                                       owner of the session

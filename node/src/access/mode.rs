@@ -8,7 +8,7 @@ use super::AccessControl;
 /// The fingerprint of a node that has no access file.
 const NO_RULES: &str = "none";
 
-/// Whether access is controlled.
+/// Tells whether access rules are off, only observed, or enforced for requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AccessMode {
     /// There are no rules: everybody can do everything.
@@ -20,7 +20,7 @@ pub(crate) enum AccessMode {
 }
 
 impl AccessMode {
-    /// All modes.
+    /// Lists all modes of access control.
     pub(super) const ALL: [Self; 3] = [Self::Off, Self::Observe, Self::Enforce];
 
     /// Returns the name of the mode, as answers and metrics have it.

@@ -14,7 +14,7 @@ struct ModeMetric {
     by_mode: IntGaugeVec,
 }
 
-/// Registers the metric.
+/// Registers the metric that shows the mode of access control.
 pub(crate) fn register_mode(access: &AccessControl, registry: &Registry) -> Result<(), Error> {
     let options = Opts::new(
         "sluice_access_control",

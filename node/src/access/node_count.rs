@@ -9,7 +9,7 @@ use sluice_raft::{NodeState, RegistryHandle};
 /// How old the number of nodes can be.
 const NODE_COUNT_TTL: Duration = Duration::from_secs(1);
 
-/// The number of nodes that clients can reach.
+/// Counts the nodes that clients can reach.
 pub(super) struct NodeCount {
     registry: RegistryHandle,
     count: AtomicU32,
@@ -18,6 +18,7 @@ pub(super) struct NodeCount {
 }
 
 impl NodeCount {
+    /// Creates a counter for the nodes in this registry.
     pub(super) fn new(registry: RegistryHandle) -> Self {
         Self {
             registry,

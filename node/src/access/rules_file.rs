@@ -24,7 +24,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// and with half of the rules, sessions would end whose rights come in the other half.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
-/// The reason why an access file cannot be used.
+/// Explains why an access file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RulesFileError {
     /// The file cannot be read.

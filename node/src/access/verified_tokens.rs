@@ -10,11 +10,11 @@ use sluice_types::Timestamp;
 /// The maximum number of tokens that are remembered.
 const MAX_TOKENS: usize = 8192;
 
-/// The senders of the tokens that were used last, by the hash of the token.
+/// Caches the senders of the tokens that were used last, by the hash of the token.
 #[derive(Default)]
 pub(super) struct VerifiedTokens(Mutex<RecentlyUsed<CachedToken>>);
 
-/// The result of a check, and what it depends on.
+/// Holds the result of checking a token, with the rules and keys on which the result depends.
 pub(super) struct CachedToken {
     pub(super) identity: Identity,
     /// When the token stops being valid.

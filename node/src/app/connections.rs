@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use prometheus::{Error, IntGauge, IntGaugeVec, Opts, Registry};
 
-/// The connection metrics of all ports.
+/// Holds the connection metrics of all ports.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionMetrics {
     open: IntGaugeVec,
     max: IntGaugeVec,
 }
 
-/// The connections of one port. Clones share the same count.
+/// Counts the open connections of one port. Clones share the same count.
 #[derive(Clone, Debug)]
 pub(super) struct PortConnections(Arc<PortState>);
 
@@ -25,12 +25,12 @@ struct PortState {
     is_full: AtomicBool,
 }
 
-/// An open connection. It is counted until it is dropped.
+/// Marks a connection as open. The connection is counted until this value is dropped.
 #[derive(Debug)]
 pub(super) struct OpenConnection(PortConnections);
 
 impl ConnectionMetrics {
-    /// Registers the metrics.
+    /// Registers the metrics of connections.
     pub(super) fn register(registry: &Registry) -> Result<Self, Error> {
         let register_gauges = |name: &str, help: &str| {
             let gauge = IntGaugeVec::new(Opts::new(name, help), &["port"])?;

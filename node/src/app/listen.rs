@@ -12,18 +12,19 @@ use crate::tls::PortSecurity;
 /// The number of connections that can wait to be accepted.
 const LISTEN_BACKLOG: i32 = 1024;
 
-/// The setting with the addresses for clients, as an error names it: the flag, the key in the
+/// Names the setting with the addresses for clients, as an error shows it: the flag, the key in the
 /// configuration file, and the variable.
 pub(crate) const HTTP_BIND: &str = "--http (http.bind, SLUICE_HTTP__BIND)";
 
-/// The setting with the address for operators.
+/// Names the setting with the address for operators.
 pub(crate) const ADMIN_BIND: &str = "--admin (admin.bind, SLUICE_ADMIN__BIND)";
 
-/// The setting with the address for other nodes.
+/// Names the setting with the address for other nodes.
 pub(super) const CLUSTER_BIND: &str = "cluster.bind (SLUICE_CLUSTER__BIND)";
 
-/// Listens on an address, which this setting has. If it is shared, other processes of the same user
-/// can listen there too, and the system passes each connection to one of them.
+/// Listens for TCP connections on the address that `setting` configures. If the address is shared,
+/// other processes of the same user can listen there too, and the system passes each connection to
+/// one of them.
 pub(super) fn listen(
     address: SocketAddr,
     setting: &'static str,
@@ -56,7 +57,7 @@ fn bind(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// An address that this process keeps free for nodes in other processes, which share it.
+/// Keeps an address free for nodes in other processes, which share it.
 #[derive(Debug)]
 pub(crate) struct ReservedAddress {
     address: SocketAddr,
@@ -65,7 +66,7 @@ pub(crate) struct ReservedAddress {
 }
 
 impl ReservedAddress {
-    /// Reserves an address, which this setting has. Port 0 selects a free port.
+    /// Reserves the address that `setting` configures. Port 0 selects a free port.
     ///
     /// # Errors
     /// If another process listens there.
@@ -89,6 +90,7 @@ impl ReservedAddress {
     }
 }
 
+/// Returns the addresses of the listeners, with the ports that are actually in use.
 pub(super) fn local_addresses(
     listeners: &[TcpListener],
     configured: &[SocketAddr],
@@ -99,6 +101,7 @@ pub(super) fn local_addresses(
         .collect()
 }
 
+/// Returns the address of a listener, with the port that is actually in use.
 pub(super) fn local_address(
     listener: &TcpListener,
     configured: SocketAddr,
@@ -109,7 +112,8 @@ pub(super) fn local_address(
     })
 }
 
-/// Logs the addresses, and who can do what there. It is a warning if other machines can connect.
+/// Logs the addresses of the node's ports, and who has access to each port. It is a warning if
+/// other machines can connect.
 pub(super) fn log_listening(
     http: &[SocketAddr],
     admin: SocketAddr,

@@ -57,7 +57,7 @@ pub use start_error::StartError;
 /// How long closing a Kafka consumer may take before the node stops waiting.
 const HANDLE_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The address of a node without an internal port. No other node uses it.
+/// Serves as the address of a node without an internal port. No other node uses it.
 pub(crate) const UNUSED_ADDRESS: &str = "localhost:1";
 
 /// Holds the options of a node that tests and `sluice dev` change.

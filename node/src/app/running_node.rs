@@ -44,9 +44,11 @@ const DRAIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The time that is reserved for closing connections after the sessions have ended.
 const CONNECTION_CLOSE_TIME: Duration = Duration::from_secs(2);
 
+/// Holds the handle that stops an HTTP server, and the task that runs the server.
 pub(super) type RunningServer = (ServerHandle, JoinHandle<io::Result<()>>);
 
-/// A running node. If it is dropped without [`shutdown`](Self::shutdown), it continues to run.
+/// Gives access to a running node. If it is dropped without [`shutdown`](Self::shutdown), the node
+/// continues to run.
 pub struct RunningNode {
     /// The addresses for clients, with the ports that are actually in use.
     pub http: Vec<SocketAddr>,

@@ -43,7 +43,7 @@ const MAX_UNSENT_BYTES: u32 = 64 * 1024;
 /// How long a connection may take to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Creates a server for these listeners. The caller must run it. Each worker thread calls
+/// Creates an HTTP server for these listeners. The caller must run it. Each worker thread calls
 /// `new_handler` once for each listener. When the maximum number of connections is reached, further
 /// ones wait until they are accepted.
 ///

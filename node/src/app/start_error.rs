@@ -9,7 +9,7 @@ use crate::access::RulesFileError;
 use crate::exit_status::{EXIT_INTERNAL, EXIT_VOLUME};
 use crate::tls::TlsError;
 
-/// The reason why a node did not start.
+/// Explains why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The node cannot listen on an address.

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use crate::access::Caller;
 use crate::config::LimitSettings;
 
-/// How long the result of a finished request is kept.
+/// Limits how long the result of a finished produce request is kept.
 pub(crate) const RETENTION: Duration = Duration::from_secs(30 * 60);
-/// The maximum time that a request can be pending. By default, librdkafka gives up on records
-/// earlier.
+/// Limits how long an asynchronous produce request can be pending. By default, librdkafka gives up
+/// on records earlier.
 pub(crate) const MAX_PENDING_TIME: Duration = Duration::from_secs(10 * 60);
 
 /// The memory of a request without its records, in bytes.
@@ -23,7 +23,7 @@ const REQUEST_BYTES: u64 = 256;
 /// The memory of a record without the text of its error, in bytes.
 const RECORD_BYTES: u64 = size_of::<RecordOutcome>() as u64;
 
-/// The asynchronous requests of a node. Clones share the same state.
+/// Stores the status of the asynchronous produce requests of a node. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestLog {
     budget: BufferBudget,
@@ -45,7 +45,7 @@ struct RequestEntry {
     status: RequestStatus,
 }
 
-/// The status of a request.
+/// Describes the status of an asynchronous produce request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RequestStatus {
     /// Kafka has not acknowledged or refused all of its records yet.
@@ -54,7 +54,7 @@ pub(crate) enum RequestStatus {
     Finished(Arc<FinishedRequest>),
 }
 
-/// The results of a finished request.
+/// Holds the results of a finished produce request.
 #[derive(Debug, PartialEq)]
 pub(crate) struct FinishedRequest {
     /// The topic of its records.
@@ -136,8 +136,8 @@ fn memory_of(records: usize) -> u64 {
     REQUEST_BYTES + RECORD_BYTES * records as u64
 }
 
-/// A request whose result is still missing. If this is dropped without a result, the request is
-/// removed from the log.
+/// Tracks a produce request whose result is still missing. If this is dropped without a result, the
+/// request is removed from the log.
 #[derive(Debug)]
 pub(crate) struct PendingRequest {
     log: RequestLog,

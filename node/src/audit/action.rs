@@ -49,7 +49,7 @@ pub(crate) enum AuditedAction {
     View,
 }
 
-/// How the requests of an action are recorded.
+/// Selects how the audit log records the requests of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ActionKind {
     /// It changes something that lasts: each request has a line.
@@ -91,6 +91,7 @@ impl AuditedAction {
         }
     }
 
+    /// Returns how the audit log records the requests of this action.
     pub(super) fn kind(self) -> ActionKind {
         match self {
             Self::Subscribe

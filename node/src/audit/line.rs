@@ -25,7 +25,7 @@ struct Line<'a, T> {
     event: &'a T,
 }
 
-/// The requests of an interval that have the same operation.
+/// Summarizes the requests of an interval that have the same operation.
 #[derive(Serialize)]
 pub(super) struct SummaryLine<'a> {
     pub(super) since: &'a str,
@@ -35,7 +35,7 @@ pub(super) struct SummaryLine<'a> {
     pub(super) counts: Counts,
 }
 
-/// A session that has ended without a request of its client.
+/// Describes a session that has ended without a request of its client.
 #[derive(Serialize)]
 pub(super) struct EndedSession<'a> {
     pub(super) session: &'a ConsumerId,

@@ -42,7 +42,7 @@ pub(crate) fn register_dropped_lines(metrics: &Registry) -> prometheus::Result<I
     Ok(dropped)
 }
 
-/// The audit log of a node, or none if it is not configured. Clones share it.
+/// Records requests in the audit log of a node, if that log is configured. Clones share it.
 #[derive(Clone)]
 pub(crate) struct AuditLog(Option<Arc<AuditLogInner>>);
 
@@ -53,7 +53,7 @@ struct AuditLogInner {
 }
 
 impl AuditLog {
-    /// A node without an audit log.
+    /// Records no requests, for a node without an audit log.
     pub(crate) const OFF: Self = Self(None);
 
     /// Starts the audit log if it is configured. `dropped` counts the lines that are missing in it.
@@ -158,7 +158,8 @@ impl AuditLog {
         });
     }
 
-    /// Writes everything that was recorded. Call it when the node has served its last request.
+    /// Writes all recorded requests and events to the audit log. Call it when the node has served
+    /// its last request.
     pub(crate) async fn close(&self) {
         let Some(log) = self.0.clone() else { return };
         log.write_summary();

@@ -11,7 +11,7 @@ use super::AuditedAction;
 /// The maximum number of topics that a line lists.
 const MAX_TOPICS: usize = 100;
 
-/// How a request ended.
+/// Tells how a request ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AuditedOutcome {
@@ -27,7 +27,7 @@ pub(crate) enum AuditedOutcome {
     Aborted,
 }
 
-/// The topics of a request, up to a maximum number.
+/// Lists the topics of a request, up to a maximum number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 pub(crate) struct RequestedTopics {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -46,6 +46,7 @@ fn is_zero(number: &usize) -> bool {
 }
 
 impl RequestedTopics {
+    /// Returns whether the request names no topic.
     pub(crate) fn is_empty(&self) -> bool {
         self.topics.is_empty()
     }
@@ -102,7 +103,7 @@ fn serialize_rights<S: serde::Serializer>(
 }
 
 impl Operation {
-    /// Returns about how many bytes of names this has.
+    /// Returns about how many bytes the names of the request's topics, group and principal take.
     pub(super) fn name_bytes(&self) -> usize {
         let topics = self.topics.topics.iter().map(|topic| topic.as_str().len());
         let principal = self
@@ -128,6 +129,7 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
+    /// Adds the requests, records and bytes of `other` to these counts.
     pub(super) fn add(&mut self, other: Self) {
         let sum = |one: Option<u64>, other: Option<u64>| Some(one? + other?);
         *self = match self.requests {
@@ -141,7 +143,7 @@ impl Counts {
     }
 }
 
-/// A request that has ended.
+/// Describes a request that has ended, for the audit log.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct AuditedRequest<'a> {
     pub(crate) request_id: &'a str,

@@ -11,7 +11,7 @@ use crate::config::AuditTarget;
 /// The permissions of a new file. The group can read it, for example a container that collects it.
 const FILE_MODE: u32 = 0o640;
 
-/// Opens the output.
+/// Opens the file, pipe or stream for the audit log.
 pub(super) fn open(target: &AuditTarget) -> io::Result<Box<dyn Write + Send>> {
     Ok(match target {
         // A separate file handle, without the lock and the buffer of the standard library.

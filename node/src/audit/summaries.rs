@@ -16,7 +16,7 @@ const MAX_NAME_BYTES: usize = 2 * 1024 * 1024;
 /// would fill the disk.
 const MAX_SINGLE_REFUSALS: u32 = 1_000;
 
-/// The requests since the last summary.
+/// Aggregates the requests since the last summary in the audit log.
 #[derive(Debug)]
 pub(super) struct Summaries {
     since: Timestamp,
@@ -27,7 +27,7 @@ pub(super) struct Summaries {
     single_refusals: u32,
 }
 
-/// The requests of one interval.
+/// Holds the aggregated requests of one interval.
 #[derive(Debug, PartialEq)]
 pub(super) struct IntervalSummary {
     /// The start of the interval.
@@ -38,6 +38,7 @@ pub(super) struct IntervalSummary {
 }
 
 impl Summaries {
+    /// Begins an interval without requests at `since`.
     pub(super) fn new(since: Timestamp) -> Self {
         Self {
             since,

@@ -77,7 +77,7 @@ const MIN_CONNECTIONS: usize = 16;
 /// The maximum number of connections that one thread serves, however many descriptors there are.
 const MAX_CONNECTIONS_PER_THREAD: usize = 25_600;
 
-/// The numbers of sessions, queues and connections that this node accepts.
+/// Holds the numbers of sessions, queues and connections that this node accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Capacity {
     /// The maximum number of new sessions. A node may take over half as many again from lost nodes.

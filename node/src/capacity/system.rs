@@ -8,8 +8,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 /// The stack size that the C library uses for threads if the limit is unlimited.
 const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
-/// The limits of this process. `usize::MAX` means that there is no limit, or that it cannot be
-/// read.
+/// Holds the resource limits of this process. `usize::MAX` means that there is no limit, or that it
+/// cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SystemLimits {
     /// The number of threads: the smallest limit of the cgroups, the user and the kernel.
@@ -23,7 +23,7 @@ pub(super) struct SystemLimits {
 }
 
 impl SystemLimits {
-    /// Reads the limits. `root` is `/`, except in tests.
+    /// Reads the resource limits of this process. `root` is `/`, except in tests.
     pub(super) fn read(root: &Path) -> Self {
         let proc = root.join("proc/self");
         let limits = fs::read_to_string(proc.join("limits")).unwrap_or_default();

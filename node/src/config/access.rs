@@ -1,4 +1,4 @@
-//! Defines `[access]`: the rules for who may do what.
+//! Defines `[access]`: the file with the access rules for requests.
 
 use std::path::PathBuf;
 
@@ -6,6 +6,7 @@ use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;
 use super::value::text;
 
+/// Defines the keys of the configuration section `[access]`.
 pub(super) const ACCESS: SectionDefinition = SectionDefinition {
     name: "access",
     description: "Access control: see [security.md](security.md).",
@@ -21,7 +22,7 @@ const FILE: KeyDefinition = KeyDefinition {
             that this node can.",
 };
 
-/// The settings of access control.
+/// Holds the settings of access control.
 #[derive(Clone, Debug)]
 pub struct AccessSettings {
     /// The access file. Without one, everybody can do everything.
@@ -29,6 +30,7 @@ pub struct AccessSettings {
 }
 
 impl AccessSettings {
+    /// Parses the section `[access]`.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let file = section.get(&FILE, text).map(PathBuf::from);
         section.reject_unknown_keys();

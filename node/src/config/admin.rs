@@ -6,6 +6,7 @@ use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;
 use super::value::{ALLOWED_HOST_NAMES, address, host_name, list};
 
+/// Defines the keys of the configuration section `[admin]`.
 pub(super) const ADMIN: SectionDefinition = SectionDefinition {
     name: "admin",
     description: "The port for operators: metrics, lists of sessions and nodes, and commands that \
@@ -29,7 +30,7 @@ const ALLOWED_HOSTS: KeyDefinition = KeyDefinition {
             names are always refused.",
 };
 
-/// The settings of the admin port.
+/// Holds the settings of the admin port.
 #[derive(Clone, Debug)]
 pub struct AdminSettings {
     /// The address to listen on. Port 0 selects a free port.
@@ -40,6 +41,7 @@ pub struct AdminSettings {
 }
 
 impl AdminSettings {
+    /// Parses the section `[admin]`.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let checked = Self {
             bind: section.get_or_default(&BIND, address),

@@ -1,4 +1,4 @@
-//! Defines `[audit]`: the log of who did what.
+//! Defines `[audit]`: the log of requests and their senders.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,6 +10,7 @@ use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;
 use super::value::{duration_within, text};
 
+/// Defines the keys of the configuration section `[audit]`.
 pub(super) const AUDIT: SectionDefinition = SectionDefinition {
     name: "audit",
     description: "The [audit log](security.md#audit-log): who did what, from where, and whether it \
@@ -35,7 +36,7 @@ const INTERVAL: KeyDefinition = KeyDefinition {
             smaller, a shorter one makes it more exact.",
 };
 
-/// The settings of the audit log.
+/// Holds the settings of the audit log.
 #[derive(Clone, Debug)]
 pub struct AuditSettings {
     /// The destination of the audit log. Without it, no audit log is written.
@@ -72,6 +73,7 @@ fn target(value: &Value) -> Option<AuditTarget> {
 }
 
 impl AuditSettings {
+    /// Parses the section `[audit]`.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let checked = Self {
             target: section.get(&FILE, target),

@@ -16,6 +16,7 @@ use super::value::{
     HostPort, address, duration_within, host_port, list, number_within, size_within, text,
 };
 
+/// Defines the keys of the configuration section `[cluster]`.
 pub(super) const CLUSTER: SectionDefinition = SectionDefinition {
     name: "cluster",
     description: "The identity of this node, and the cluster that it belongs to.",
@@ -153,8 +154,8 @@ const SNAPSHOT_EVERY: KeyDefinition = KeyDefinition {
 
 const ALLOWED_DURATION: &str = r#"a duration from 100ms to 365days, such as "5s""#;
 
-/// The identity of this node, and the cluster that it belongs to. With one peer or none, the node
-/// is a cluster of its own.
+/// Holds the identity of this node, and the settings of the cluster that it belongs to. With one
+/// peer or none, the node is a cluster of its own.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
     /// The name of the node. It stays the same across restarts.
@@ -187,8 +188,8 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Parses the section. Without a secret, `tls_identifies_nodes` must be true on ports that other
-    /// machines can reach.
+    /// Parses the section `[cluster]`. Without a secret, `tls_identifies_nodes` must be true on
+    /// ports that other machines can reach.
     pub(super) fn parse(
         mut section: SectionParser<'_>,
         env: &Env,

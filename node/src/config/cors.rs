@@ -7,6 +7,7 @@ use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;
 use super::value::list;
 
+/// Defines the keys of the configuration section `[http.cors]`.
 pub(super) const CORS: SectionDefinition = SectionDefinition {
     name: "http.cors",
     description: "The web pages that can use the client port, besides its own page at `/docs`. \
@@ -22,7 +23,7 @@ const ALLOWED_ORIGINS: KeyDefinition = KeyDefinition {
             other credentials. So `*` is not possible.",
 };
 
-/// The settings of CORS.
+/// Holds the CORS settings of the client port.
 #[derive(Clone, Debug)]
 pub struct CorsSettings {
     /// The origins whose pages can use the client port.
@@ -30,6 +31,7 @@ pub struct CorsSettings {
 }
 
 impl CorsSettings {
+    /// Parses the section `[http.cors]`.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let allowed_origins =
             section.get_or_default(&ALLOWED_ORIGINS, |value| list(value, parse_origin));

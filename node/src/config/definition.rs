@@ -5,7 +5,7 @@
 
 use toml::{Table, Value};
 
-/// A section of the configuration file.
+/// Describes a section of the configuration file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SectionDefinition {
     pub(super) name: &'static str,
@@ -15,7 +15,7 @@ pub(super) struct SectionDefinition {
     pub(super) keys: &'static [&'static KeyDefinition],
 }
 
-/// A key of a section.
+/// Describes a key in a section of the configuration file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyDefinition {
     pub(super) name: &'static str,
@@ -26,7 +26,7 @@ pub(super) struct KeyDefinition {
     pub(super) description: &'static str,
 }
 
-/// The value of a key that is not set.
+/// Describes the value of a configuration key that is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyDefault {
     /// This literal, as it would be written in the file.
@@ -41,7 +41,7 @@ pub(super) enum KeyDefault {
     Subsection,
 }
 
-/// An example value, as it would be written in the file.
+/// Holds an example value, as it would be written in the configuration file.
 pub(super) type Example = &'static str;
 
 impl KeyDefinition {

@@ -6,6 +6,7 @@ use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;
 use super::value::duration_within;
 
+/// Defines the keys of the configuration section `[drain]`.
 pub(super) const DRAIN: SectionDefinition = SectionDefinition {
     name: "drain",
     description: "How a node shuts down after SIGTERM or SIGINT. It accepts no new sessions and \
@@ -37,7 +38,7 @@ const TIMEOUT: KeyDefinition = KeyDefinition {
             for one.",
 };
 
-/// The time limits of a shutdown.
+/// Holds the time limits of a node's shutdown.
 #[derive(Clone, Debug)]
 pub struct DrainSettings {
     /// How long a node that shuts down continues to forward requests to other nodes.
@@ -47,6 +48,7 @@ pub struct DrainSettings {
 }
 
 impl DrainSettings {
+    /// Parses the section `[drain]`.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let checked = Self {
             linger: section.get_or_default(&LINGER, |value| duration_within(value, 0..=600_000)),

@@ -14,7 +14,7 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// An error about a key without a value to show.
+    /// Creates an error about a configuration key without a value to show.
     pub(crate) fn new(key: impl Into<String>, allowed: impl Into<String>) -> Self {
         Self {
             key: key.into(),
@@ -33,7 +33,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-/// All errors of a configuration; never empty.
+/// Lists all errors of a configuration; never empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 

@@ -9,6 +9,7 @@ use super::network::{IpNetwork, ip_network};
 use super::section::SectionParser;
 use super::value::{ALLOWED_HOST_NAMES, address, boolean, duration_within, host_name, list};
 
+/// Defines the keys of the configuration section `[http]`.
 pub(super) const HTTP: SectionDefinition = SectionDefinition {
     name: "http",
     description: "The port for clients.",
@@ -70,7 +71,7 @@ const TRUSTED_PROXIES: KeyDefinition = KeyDefinition {
             that has opened the connection.",
 };
 
-/// The settings of the client port.
+/// Holds the settings of the client port.
 #[derive(Clone, Debug)]
 pub struct HttpSettings {
     /// The addresses to listen on. Port 0 selects a free port.
@@ -97,6 +98,7 @@ fn are_distinct(addresses: &[SocketAddr]) -> bool {
 }
 
 impl HttpSettings {
+    /// Parses the section `[http]`.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let checked = Self {
             bind: section.get_or_default(&BIND, |value| {

@@ -94,7 +94,8 @@ const REMEDIES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Returns what to do instead of setting this property. `None` if it is not one of Java's.
+/// Returns advice on what to use instead of this property of Java's Kafka clients. `None` if it is
+/// not one of Java's.
 pub(super) fn remedy(property: &str) -> Option<&'static str> {
     let found = REMEDIES.iter().find(|(name, _)| *name == property);
     found.map(|(_, remedy)| *remedy)

@@ -14,6 +14,7 @@ use super::raw::{Env, RawValue};
 use super::section::SectionParser;
 use super::value::{HostPort, TRAILING_LINE_BREAK, ends_with_line_break, host_port, list};
 
+/// Defines the keys of the configuration section `[kafka]`.
 pub(super) const KAFKA: SectionDefinition = SectionDefinition {
     name: "kafka",
     description: "The connection to Kafka.",
@@ -62,7 +63,7 @@ const fn properties_key(name: &'static str, description: &'static str) -> KeyDef
     }
 }
 
-/// The connection to Kafka.
+/// Holds the settings of the connection to Kafka.
 #[derive(Clone, Debug)]
 pub struct KafkaSettings {
     /// The brokers that are contacted first. Taken from `KAFKA_BOOTSTRAP_SERVERS` if it is not set
@@ -78,7 +79,7 @@ pub struct KafkaSettings {
     pub producer: Properties,
 }
 
-/// librdkafka properties by name. `Debug` shows only the names, because values may be secret.
+/// Holds librdkafka properties by name. `Debug` shows only the names, because values may be secret.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Properties(pub BTreeMap<String, String>);
 
@@ -88,8 +89,8 @@ impl fmt::Debug for Properties {
     }
 }
 
-/// Consumer properties that Sluice sets itself, each with the reason why a configuration may not
-/// set it.
+/// Lists the consumer properties that Sluice sets itself, each with the reason why a configuration
+/// may not set it.
 pub(super) const RESERVED_CONSUMER_PROPERTIES: &[(&str, &str)] = &[
     ("bootstrap.servers", "is set by kafka.bootstrap_servers"),
     ("metadata.broker.list", "is set by kafka.bootstrap_servers"),
@@ -138,8 +139,8 @@ pub(super) const RESERVED_CONSUMER_PROPERTIES: &[(&str, &str)] = &[
     ("max.poll.records", "is set by the max_records of each poll"),
 ];
 
-/// Producer properties that Sluice sets itself, each with the reason why a configuration may not
-/// set it.
+/// Lists the producer properties that Sluice sets itself, each with the reason why a configuration
+/// may not set it.
 pub(super) const RESERVED_PRODUCER_PROPERTIES: &[(&str, &str)] = &[
     ("bootstrap.servers", "is set by kafka.bootstrap_servers"),
     ("metadata.broker.list", "is set by kafka.bootstrap_servers"),
@@ -164,6 +165,7 @@ pub(super) const RESERVED_PRODUCER_PROPERTIES: &[(&str, &str)] = &[
 ];
 
 impl KafkaSettings {
+    /// Parses the section `[kafka]`.
     pub(super) fn parse(mut section: SectionParser<'_>, env: &Env) -> Self {
         let allowed = BOOTSTRAP_SERVERS.allowed;
         let servers = |value: &Value| list(value, host_port).filter(|list| !list.is_empty());

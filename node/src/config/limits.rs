@@ -8,6 +8,7 @@ use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;
 use super::value::{number_within, size_within};
 
+/// Defines the keys of the configuration section `[limits]`.
 pub(super) const LIMITS: SectionDefinition = SectionDefinition {
     name: "limits",
     description: "The limits of one node.",
@@ -101,7 +102,7 @@ const QUEUE_OPEN_BYTES: KeyDefinition = KeyDefinition {
             for others.",
 };
 
-/// The limits of one node.
+/// Holds the limits of one node.
 #[derive(Clone, Debug)]
 pub struct LimitSettings {
     /// The maximum number of sessions. Each has a Kafka consumer with its own threads, sockets and
@@ -131,6 +132,7 @@ pub struct LimitSettings {
 }
 
 impl LimitSettings {
+    /// Parses the section `[limits]`.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let sessions_per_node = section.get_or_default(&SESSIONS_PER_NODE, |value| {
             NonZeroUsize::new(number_within(value, 1..=100_000)?)

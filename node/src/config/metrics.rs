@@ -4,6 +4,7 @@ use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;
 use super::value::number_within;
 
+/// Defines the keys of the configuration section `[metrics]`.
 pub(super) const METRICS: SectionDefinition = SectionDefinition {
     name: "metrics",
     description: "",
@@ -19,7 +20,7 @@ const MAX_GROUPS: KeyDefinition = KeyDefinition {
             more time series.",
 };
 
-/// The settings of the metrics.
+/// Holds the settings of the metrics.
 #[derive(Clone, Debug)]
 pub struct MetricsSettings {
     /// The maximum number of consumer groups that have their own time series, and the same for queues.
@@ -28,6 +29,7 @@ pub struct MetricsSettings {
 }
 
 impl MetricsSettings {
+    /// Parses the section `[metrics]`.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let max_groups =
             section.get_or_default(&MAX_GROUPS, |value| number_within(value, 0..=100_000));

@@ -59,8 +59,8 @@ use raw::RawConfig;
 use section::SectionParser;
 use sluice_actors::SchemaRegistryConfig;
 
-/// The configuration of a node. It is created only by [`Config::load`] and [`Config::parse`], so
-/// all values are valid.
+/// Holds the configuration of a node. It is created only by [`Config::load`] and [`Config::parse`],
+/// so all values are valid.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The port for clients.
@@ -89,7 +89,8 @@ pub struct Config {
     pub metrics: MetricsSettings,
 }
 
-/// Values from the command line. They take precedence over the file and the environment.
+/// Holds configuration values from the command line. They take precedence over the file and the
+/// environment.
 #[derive(Clone, Debug, Default)]
 pub struct Flags {
     /// `http.bind`.
@@ -130,7 +131,7 @@ impl Config {
         reference::file_text(true)
     }
 
-    /// Like [`load`](Self::load), but takes the text of the file.
+    /// Reads the configuration like [`load`](Self::load), but takes the text of the file.
     ///
     /// # Errors
     /// Like [`load`](Self::load).

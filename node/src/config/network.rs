@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use toml::Value;
 
-/// A range of IP addresses in CIDR notation, such as `10.0.0.0/8`, or a single address.
+/// Holds a range of IP addresses in CIDR notation, such as `10.0.0.0/8`, or a single address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IpNetwork {
     address: IpAddr,

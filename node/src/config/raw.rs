@@ -7,20 +7,22 @@ use toml::{Table, Value};
 use super::SECTIONS;
 use super::error::{ConfigError, ConfigErrors};
 
-/// Environment variables. They are passed as an argument, so that tests can choose them.
+/// Holds environment variables by name. They are passed as an argument, so that tests can choose
+/// them.
 pub type Env = BTreeMap<String, String>;
 
 /// The prefix of Sluice's variables. Those that also contain `__` override a configuration key.
 const PREFIX: &str = "SLUICE_";
 
-/// A value, with the name under which the user set it: a key, a variable or a flag.
+/// Holds a configuration value, with the name under which the user set it: a key, a variable or a
+/// flag.
 #[derive(Clone, Debug)]
 pub(super) struct RawValue {
     pub(super) name: String,
     pub(super) value: Value,
 }
 
-/// All values, by section and key.
+/// Holds all unparsed configuration values, by section and key.
 #[derive(Debug, Default)]
 pub(super) struct RawConfig {
     pub(super) sections: BTreeMap<String, BTreeMap<String, RawValue>>,
@@ -99,7 +101,7 @@ impl RawConfig {
         }
     }
 
-    /// Sets a value, and replaces an earlier one.
+    /// Sets a configuration value, and replaces an earlier one.
     pub(super) fn set(&mut self, section: &str, key: &str, name: String, value: Value) {
         self.sections
             .entry(section.to_owned())

@@ -9,6 +9,7 @@ use super::secret::read_secret;
 use super::section::SectionParser;
 use super::value::{duration_within, list, number_within, text};
 
+/// Defines the keys of the configuration section `[schema_registry]`.
 pub(super) const SCHEMA_REGISTRY: SectionDefinition = SectionDefinition {
     name: "schema_registry",
     description: "The schema registry for Avro. It must offer the API of Confluent Schema \
@@ -102,7 +103,8 @@ const CACHE_ENTRIES: KeyDefinition = KeyDefinition {
 const ALLOWED_SECRET: &str = "a text that is not empty";
 const ALLOWED_PATH: &str = "the path of a file";
 
-/// Parses the section. Returns `None` if it has no URL: then Avro cannot be used.
+/// Parses the section `[schema_registry]`. Returns `None` if it has no URL: then Avro cannot be
+/// used.
 pub(super) fn parse(mut section: SectionParser<'_>) -> Option<SchemaRegistryConfig> {
     // An error does not show the value, which may contain a password.
     let urls = section.get_secret(&URL, |value| list(value, parse_url));

@@ -6,17 +6,17 @@ use super::definition::KeyDefinition;
 use super::section::SectionParser;
 use super::value::{TRAILING_LINE_BREAK, ends_with_line_break, text};
 
-/// A secret text. `Debug` hides it, and there is no `Display`.
+/// Holds a secret text, such as a password. `Debug` hides it, and there is no `Display`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps a text.
+    /// Wraps a secret text.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// Returns the text.
+    /// Returns the secret text.
     pub fn reveal(&self) -> &str {
         &self.0
     }

@@ -8,8 +8,8 @@ use super::definition::{KeyDefinition, SectionDefinition};
 use super::error::ConfigError;
 use super::raw::{RawConfig, RawValue};
 
-/// The parser of one section. It removes each key that it reads, so that the remaining ones are
-/// unknown.
+/// Parses one section of the configuration. It removes each key that it reads, so that the
+/// remaining ones are unknown.
 pub(super) struct SectionParser<'a> {
     definition: &'static SectionDefinition,
     entries: BTreeMap<String, RawValue>,
@@ -30,7 +30,7 @@ impl<'a> SectionParser<'a> {
         }
     }
 
-    /// Whether a key is set and has not been read yet.
+    /// Returns whether a configuration key is set and has not been read yet.
     pub(super) fn has(&self, key: &KeyDefinition) -> bool {
         self.entries.contains_key(key.name)
     }
@@ -53,7 +53,8 @@ impl<'a> SectionParser<'a> {
         parsed
     }
 
-    /// Like [`get`](Self::get), but returns the default if the key is not set or invalid.
+    /// Returns the value of a key like [`get`](Self::get), or its default if the key is not set or
+    /// invalid.
     pub(super) fn get_or_default<T>(
         &mut self,
         key: &KeyDefinition,
@@ -63,7 +64,7 @@ impl<'a> SectionParser<'a> {
         given.unwrap_or_else(|| key.parse_default(parse))
     }
 
-    /// Like [`get`](Self::get), but an error does not show the value.
+    /// Returns the value of a key like [`get`](Self::get), but an error does not show the value.
     pub(super) fn get_secret<T>(
         &mut self,
         key: &KeyDefinition,

@@ -6,6 +6,7 @@ use super::definition::{KeyDefault, KeyDefinition, SectionDefinition};
 use super::section::SectionParser;
 use super::value::text;
 
+/// Defines the keys of the configuration section `[http.tls]`.
 pub(super) const HTTP_TLS: SectionDefinition = SectionDefinition {
     name: "http.tls",
     description: "TLS on the port for clients: see [security.md](security.md#tls). Without a \
@@ -14,12 +15,14 @@ pub(super) const HTTP_TLS: SectionDefinition = SectionDefinition {
     keys: &PORT_KEYS,
 };
 
+/// Defines the keys of the configuration section `[admin.tls]`.
 pub(super) const ADMIN_TLS: SectionDefinition = SectionDefinition {
     name: "admin.tls",
     description: "TLS on the port for operators, as in `[http.tls]`.",
     keys: &PORT_KEYS,
 };
 
+/// Defines the keys of the configuration section `[cluster.tls]`.
 pub(super) const CLUSTER_TLS: SectionDefinition = SectionDefinition {
     name: "cluster.tls",
     description: "TLS between the nodes: see [security.md](security.md#between-nodes). Every node \
@@ -75,7 +78,7 @@ const MIGRATION: KeyDefinition = KeyDefinition {
             connections with TLS.",
 };
 
-/// TLS on the ports of a node. A port without settings does not use TLS.
+/// Holds the TLS settings for the ports of a node. A port without settings does not use TLS.
 #[derive(Clone, Debug, Default)]
 pub struct TlsSettings {
     /// The port for clients.
@@ -89,7 +92,7 @@ pub struct TlsSettings {
     pub cluster_migration: Option<TlsMigration>,
 }
 
-/// The certificates of one port.
+/// Names the certificate files of one port.
 #[derive(Clone, Debug)]
 pub struct PortTls {
     /// The certificate chain of the port.
@@ -102,8 +105,8 @@ pub struct PortTls {
     pub requires_client_certificate: bool,
 }
 
-/// A step in the migration of a running cluster to TLS. In both steps a node accepts connections
-/// with and without TLS.
+/// Selects a step in the migration of a running cluster to TLS. In both steps a node accepts
+/// connections with and without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsMigration {
     /// The node connects to others without TLS, because some may not accept it yet.

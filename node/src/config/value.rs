@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use toml::Value;
 
-/// A host name or IP address with a port, like Kafka's bootstrap servers: `broker-0:9092`,
+/// Holds a host name or IP address with a port, like Kafka's bootstrap servers: `broker-0:9092`,
 /// `[::1]:9092`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
@@ -147,7 +147,7 @@ pub(super) fn host_port(value: &Value) -> Option<HostPort> {
     value.as_str()?.trim().parse().ok()
 }
 
-/// The values that [`host_name`] accepts in a list.
+/// Describes the values that [`host_name`] accepts in a list.
 pub(super) const ALLOWED_HOST_NAMES: &str =
     r#"host names without a port, such as "sluice.example""#;
 

@@ -7,14 +7,14 @@ use sluice_types::TopicName;
 /// The most partitions of a topic. Each takes up to 5 MB of memory.
 const MAX_PARTITIONS: i32 = 100;
 
-/// A topic that the embedded broker creates when it starts.
+/// Describes a topic that the embedded broker creates when it starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DevTopic {
     pub(super) name: TopicName,
     pub(super) partitions: i32,
 }
 
-/// The text is not the name of a topic with its number of partitions.
+/// Reports that a text is not the name of a topic with its number of partitions.
 #[derive(Debug, thiserror::Error)]
 #[error("must be a topic and its number of partitions, 1 to {MAX_PARTITIONS}, such as payments:6")]
 pub(super) struct InvalidDevTopic;

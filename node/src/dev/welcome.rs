@@ -6,7 +6,7 @@ use std::path::Path;
 
 use sluice_actors::EmbeddedBroker;
 
-/// The text for the terminal, once the nodes are ready.
+/// Formats the text that `sluice dev` prints once the nodes are ready.
 pub(super) struct Welcome<'a> {
     /// Where clients connect.
     pub(super) http: SocketAddr,
@@ -19,7 +19,7 @@ pub(super) struct Welcome<'a> {
     pub(super) access_file: Option<&'a Path>,
 }
 
-/// A node that is a process of its own.
+/// Describes a node that runs as a process of its own.
 pub(super) struct ListedNode {
     pub(super) name: String,
     pub(super) pid: u32,

@@ -1,13 +1,13 @@
-//! Computes the delays between repeated attempts.
+//! Computes the delays between repeated attempts, such as attempts to open a session.
 
 use std::time::Duration;
 
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
-/// Exponential backoff with jitter. The delay doubles from 0.1 s to 10 s. Each delay is shortened
-/// at random by up to half, so that attempts which failed together are not repeated at the same
-/// time.
+/// Computes the delays between attempts, with exponential backoff and jitter. The delay doubles
+/// from 0.1 s to 10 s. Each delay is shortened at random by up to half, so that attempts which
+/// failed together are not repeated at the same time.
 #[derive(Debug)]
 pub(super) struct Backoff {
     rng_state: u64,

@@ -25,7 +25,7 @@ use crate::access::Caller;
 use crate::audit::AuditLog;
 use crate::identity::NodeIdentity;
 
-/// The state that is shared by all requests and tasks of a node.
+/// Holds the state that is shared by all requests and tasks of a node.
 pub(super) struct Core<H> {
     pub(super) identity: NodeIdentity,
     pub(super) registry: RegistryHandle,
@@ -49,7 +49,8 @@ pub(super) struct Core<H> {
 }
 
 impl<H: SessionHost> Core<H> {
-    /// Call this in the tokio runtime of the node.
+    /// Creates the state that the requests and tasks of a node share. Call this in the tokio
+    /// runtime of the node.
     pub(super) fn new(
         identity: NodeIdentity,
         registry: RegistryHandle,
@@ -86,6 +87,7 @@ impl<H: SessionHost> Core<H> {
         self.runtime.spawn(procedure.instrument(span))
     }
 
+    /// Locks and returns the history of the sessions on this node.
     pub(super) fn tracker(&self) -> MutexGuard<'_, SessionTracker> {
         self.tracker.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -149,6 +151,7 @@ impl<H: SessionHost> Core<H> {
         session_rights::session_limit(self.rules.borrow().as_deref(), caller, count)
     }
 
+    /// Returns whether this node, in its current incarnation, owns the session.
     pub(super) fn is_ours(&self, session: &Session) -> bool {
         self.identity.is(&session.owner)
     }
@@ -202,10 +205,12 @@ impl<H: SessionHost> Core<H> {
         self.local_changes.send_modify(|count| *count += 1);
     }
 
+    /// Returns a channel on which a task can wait for changes on this node.
     pub(super) fn local_changes(&self) -> watch::Receiver<u64> {
         self.local_changes.subscribe()
     }
 
+    /// Marks the node as stopping, so that it opens no more sessions.
     pub(super) fn stop(&self) {
         self.stopping.send_replace(true);
         // Waits for an opening that has the lock now. Later ones see the flag.
@@ -228,6 +233,7 @@ impl<H: SessionHost> Core<H> {
         self.notify_change();
     }
 
+    /// Returns whether the node is stopping.
     pub(super) fn is_stopping(&self) -> bool {
         *self.stopping.borrow()
     }
@@ -261,7 +267,7 @@ impl<H: SessionHost> Drop for ReconcilePause<H> {
     }
 }
 
-/// A request that is being served. The session cannot expire until this is dropped.
+/// Marks a request to a session as being served. The session cannot expire until this is dropped.
 pub(super) struct ActiveRequest<H: SessionHost> {
     core: Arc<Core<H>>,
     session: SessionView,
@@ -275,7 +281,7 @@ impl<H: SessionHost> Drop for ActiveRequest<H> {
     }
 }
 
-/// A subscribe that may still create a session. A delete waits until this is dropped.
+/// Marks a subscribe request that may still create a session. A delete waits until this is dropped.
 pub(super) struct PendingSubscribe<H: SessionHost> {
     core: Arc<Core<H>>,
     id: ConsumerId,

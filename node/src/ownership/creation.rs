@@ -12,7 +12,7 @@ use super::core::ReconcilePause;
 use super::host::SessionHost;
 use super::subscribe::SubscribeCall;
 
-/// The result of a create command.
+/// Describes the result of the command that creates a session in the registry.
 pub(super) enum CreateOutcome<H: SessionHost> {
     /// A new session, which this subscribe opens.
     New(SessionView, ReconcilePause<H>),

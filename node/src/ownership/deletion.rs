@@ -314,7 +314,7 @@ fn waiting_for_quorum() -> Error {
     ))
 }
 
-/// Waits before the next attempt. Returns `false` if the node stops.
+/// Waits before the next attempt to delete a session. Returns `false` if the node stops.
 pub(super) async fn wait_before_retry<H: SessionHost>(
     core: &Core<H>,
     backoff: &mut Backoff,

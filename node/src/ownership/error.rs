@@ -5,7 +5,7 @@ use sluice_types::{Epoch, PrincipalName};
 use super::Owner;
 use crate::access::{AccessDenied, SessionAccessError};
 
-/// The reason why a session could not be used, created or deleted.
+/// Explains why a session could not be used, created or deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// An error of the session.

@@ -11,7 +11,8 @@ use sluice_actors::{
 };
 use sluice_types::{Claim, ConsumerId, Handover, KafkaIdentity, TopicName};
 
-/// The sessions on this node: [`Sessions`]. Each method calls the method of the same name there.
+/// Gives access to the sessions on this node: [`Sessions`]. Each method calls the method of the
+/// same name there.
 pub trait SessionHost: Clone + Send + Sync + 'static {
     /// A running session.
     type Session: RunningSession;
@@ -45,7 +46,8 @@ pub trait SessionHost: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = usize> + Send;
 }
 
-/// A running session: [`SessionHandle`]. Each method calls the method of the same name there.
+/// Gives access to a running session: [`SessionHandle`]. Each method calls the method of the same
+/// name there.
 pub trait RunningSession: Clone + Send + Sync + 'static {
     /// Returns the claim under which the session runs.
     fn claim(&self) -> &Claim;

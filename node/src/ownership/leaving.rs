@@ -12,8 +12,8 @@ use super::core::{Core, ReconcilePause};
 use super::deletion::wait_before_retry;
 use super::host::{RunningSession, SessionHost};
 
-/// The maximum time to wait until the member has left the group. After that, Kafka removes it by
-/// its session timeout.
+/// Limits how long a node waits until a session's member has left the consumer group. After that,
+/// Kafka removes it by its session timeout.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two checks whether Kafka is reachable.
 const KAFKA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ pub(super) fn spawn_leave_group<H: SessionHost>(core: &Arc<Core<H>>, deleting: S
     });
 }
 
-/// Whether to open a session again only to leave its group.
+/// Selects whether a session is opened again only to leave its consumer group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RejoinToLeave {
     /// The member may still be in the group, without a running session.

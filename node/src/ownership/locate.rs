@@ -15,7 +15,8 @@ use crate::access::{Caller, SessionAccessError};
 /// The maximum time between two checks while a request waits.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A session that runs on this node. It cannot expire until this is dropped.
+/// Gives a request access to a session that runs on this node. The session cannot expire until this
+/// is dropped.
 pub struct LocalSession<H: SessionHost = Sessions> {
     pub(super) session: SessionView,
     pub(super) running: H::Session,

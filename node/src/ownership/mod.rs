@@ -68,7 +68,7 @@ use crate::identity::NodeIdentity;
 /// How long a shutdown waits for deletions and handovers that are in progress.
 const FINISH_TASKS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The result of a subscribe.
+/// Holds the result of a subscribe request.
 #[derive(Clone, Debug)]
 pub struct SubscribeResult {
     /// The id of the session.
@@ -82,7 +82,7 @@ pub struct SubscribeResult {
     pub cursor: String,
 }
 
-/// The state of a session, from the registry and from the session itself.
+/// Describes the state of a session, from the registry and from the session itself.
 #[derive(Clone, Debug)]
 pub struct SessionDescription {
     /// The entry of the registry, with specification, owner and epoch.
@@ -91,7 +91,7 @@ pub struct SessionDescription {
     pub snapshot: Option<SessionSnapshot>,
 }
 
-/// One page of the list of sessions.
+/// Holds one page of the list of sessions.
 #[derive(Clone, Debug)]
 pub struct SessionPage {
     /// The sessions, ordered by id.
@@ -100,7 +100,7 @@ pub struct SessionPage {
     pub next: Option<ConsumerId>,
 }
 
-/// Access to the sessions of the cluster for requests on this node. Clones share the same state.
+/// Gives requests on this node access to the sessions of the cluster. Clones share the same state.
 #[derive(Clone)]
 pub struct Ownership<H: SessionHost = Sessions> {
     core: Arc<Core<H>>,
@@ -139,7 +139,7 @@ impl<H: SessionHost> Ownership<H> {
         self
     }
 
-    /// Sets where it is recorded that sessions end because their principals lose a right.
+    /// Sets the audit log that records when sessions end because their principals lose a right.
     pub(crate) fn set_audit_log(&self, audit: AuditLog) {
         // This is set once, when the node starts.
         let _ = self.core.audit.set(audit);

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use sluice_types::{ConsumerId, SessionSpec};
 use tokio::sync::watch;
 
-/// The running subscribes.
+/// Tracks the subscribe requests that have not created a session yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingSubscribes(Mutex<HashMap<ConsumerId, Vec<Arc<SubscribeEntry>>>>);
 
-/// One subscribe.
+/// Holds the session specification of one subscribe request, and whether a delete has cancelled it.
 #[derive(Debug)]
 pub(super) struct SubscribeEntry {
     spec: SessionSpec,
@@ -27,7 +27,8 @@ impl SubscribeEntry {
 }
 
 impl PendingSubscribes {
-    /// Adds a subscribe. Each call needs a call of [`remove`](Self::remove).
+    /// Adds a subscribe request that has not created its session yet. Each call needs a call of
+    /// [`remove`](Self::remove).
     pub(super) fn add(&self, id: &ConsumerId, spec: &SessionSpec) -> Arc<SubscribeEntry> {
         let entry = Arc::new(SubscribeEntry {
             spec: spec.clone(),

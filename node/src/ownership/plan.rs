@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::session_rights::{CurrentRules, SessionAccess};
 use super::session_tracker::{RecoveryStep, SessionTracker};
 
-/// The changes that make the sessions on this node match the registry.
+/// Lists the changes that make the sessions on this node match the registry.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct ReconcilePlan {
     /// Sessions to open under their current epoch, which has not been used.
@@ -35,7 +35,7 @@ pub(super) struct ReconcilePlan {
     pub(super) wake: Option<Instant>,
 }
 
-/// The owner of a session in the registry.
+/// Tells whether this node or another one owns a session in the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SessionOwner {
     /// This process.

@@ -12,13 +12,14 @@ use tokio::time::Instant;
 /// equally.
 const PLACEMENT_TTL: Duration = Duration::from_millis(500);
 
-/// The recent placements. Without them, subscribes that arrive together would all go to the node
-/// that has the lowest load now.
+/// Remembers the nodes on which sessions were placed recently. Without these placements, subscribes
+/// that arrive together would all go to the node that has the lowest load now.
 #[derive(Debug, Default)]
 pub(super) struct RecentPlacements(Mutex<VecDeque<(Instant, NodeId)>>);
 
 impl RecentPlacements {
-    /// Chooses a node and remembers it. `choose` gets the nodes of the recent placements.
+    /// Chooses a node for a new session, and remembers the choice. `choose` gets the nodes of the
+    /// recent placements.
     pub(super) fn choose<E>(
         &self,
         now: Instant,

@@ -23,7 +23,7 @@ use super::session_rights::CurrentRules;
 /// The maximum time between two comparisons.
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs the loop until the node stops.
+/// Opens and closes sessions to match the registry, until the node stops.
 pub(super) async fn run<H: SessionHost>(
     core: Arc<Core<H>>,
     mut events: mpsc::Receiver<SessionEnd>,

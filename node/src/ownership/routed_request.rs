@@ -13,7 +13,7 @@ use crate::access::Caller;
 /// before.
 const AVOID_DURATION: Duration = Duration::from_millis(250);
 
-/// The node that must handle a request.
+/// Names the node that must handle a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// The name and the incarnation of the node.
@@ -24,7 +24,7 @@ pub struct Owner {
     pub epoch: Option<Epoch>,
 }
 
-/// Why a session that was found on this node did not serve a request.
+/// Explains why a session that was found on this node did not serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionLeft {
     /// It has ended here.
@@ -45,7 +45,7 @@ impl SessionLeft {
     }
 }
 
-/// A request while it is routed.
+/// Holds the state of a request while it is routed to the owner of its session.
 #[derive(Clone, Debug)]
 pub struct RoutedRequest {
     caller: Caller,

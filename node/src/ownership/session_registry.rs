@@ -10,7 +10,7 @@ use sluice_types::{Claim, PartitionMap, Partitions, SeekSeq, StartOverride, Topi
 
 use crate::identity::NodeIdentity;
 
-/// The registry for the sessions of this process.
+/// Gives the sessions of this process access to the registry.
 ///
 /// [`SessionRegistryError::StaleClaim`] may also mean that a sequence number or revision is already
 /// used: an earlier seek or assignment with an unknown outcome did take effect.

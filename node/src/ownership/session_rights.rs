@@ -26,7 +26,7 @@ use crate::access::{Caller, needed_rights};
 /// mounted Secret within about two minutes.
 const MAX_FILE_DELAY_MS: i64 = 5 * 60 * 1000;
 
-/// The access rules that this node uses now.
+/// Holds the access rules that this node uses now.
 #[derive(Clone, Debug)]
 pub(super) struct CurrentRules {
     /// `None` without access control.
@@ -55,6 +55,7 @@ pub(super) enum SessionAccess {
 }
 
 impl CurrentRules {
+    /// Stores the access rules that this node has had since `since`.
     pub(super) fn new(rules: Option<Arc<Rules>>, since: Timestamp) -> Self {
         Self {
             rules,

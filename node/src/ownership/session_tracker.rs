@@ -26,7 +26,7 @@ const HEALTHY_AFTER: Duration = Duration::from_secs(60);
 /// How long a session may continue to run after the registry has removed it.
 const UNKNOWN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// The history of all sessions on this node.
+/// Records the history of all sessions on this node.
 #[derive(Debug)]
 pub(super) struct SessionTracker {
     sessions: HashMap<ConsumerId, TrackedSession>,
@@ -71,6 +71,7 @@ pub(super) enum RecoveryStep {
 }
 
 impl SessionTracker {
+    /// Creates a tracker without sessions.
     pub(super) fn new(seed: u64) -> Self {
         Self {
             sessions: HashMap::new(),
@@ -85,6 +86,7 @@ impl SessionTracker {
         *self.pauses.entry(creation_stamp).or_default() += 1;
     }
 
+    /// Ends one pause of the reconciliation for this session.
     pub(super) fn resume_reconcile(&mut self, creation_stamp: CreationStamp) {
         if let Some(count) = self.pauses.get_mut(&creation_stamp) {
             *count -= 1;
@@ -94,10 +96,12 @@ impl SessionTracker {
         }
     }
 
+    /// Returns whether reconciliation is paused for this session.
     pub(super) fn is_paused(&self, creation_stamp: CreationStamp) -> bool {
         self.pauses.contains_key(&creation_stamp)
     }
 
+    /// Returns whether reconciliation is paused for any session.
     pub(super) fn has_paused(&self) -> bool {
         !self.pauses.is_empty()
     }
@@ -214,7 +218,7 @@ impl SessionTracker {
         None
     }
 
-    /// Returns what to do with a session that should run here, but does not.
+    /// Returns the next step for a session that should run on this node, but does not.
     ///
     /// The session may have ended before the event of its end arrives. The end is recorded here in
     /// this case, because otherwise the session would be opened again without a backoff.

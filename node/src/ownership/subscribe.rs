@@ -19,7 +19,7 @@ use super::locate::{LocalSession, locate, wait_for_move};
 use super::{Error, RoutedRequest, SubscribeResult};
 use crate::access::SessionAccessError;
 
-/// The time limits of a subscribe.
+/// Holds the time limits of a subscribe request.
 #[derive(Clone, Copy, Debug)]
 pub struct SubscribeDeadlines {
     /// Until when the subscribe waits for Kafka, the registry or the group.
@@ -80,7 +80,7 @@ enum SubscribeStep {
     Retry,
 }
 
-/// One running subscribe.
+/// Holds the state of one running subscribe request.
 pub(super) struct SubscribeCall<H: SessionHost> {
     pub(super) core: Arc<Core<H>>,
     pub(super) id: ConsumerId,

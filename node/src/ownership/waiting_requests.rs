@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use sluice_types::ConsumerId;
 
-/// The number of waiting requests for each session.
+/// Counts the waiting requests of each session.
 #[derive(Debug, Default)]
 pub(super) struct WaitingRequests(Mutex<HashMap<ConsumerId, usize>>);
 
@@ -29,7 +29,7 @@ impl WaitingRequests {
     }
 }
 
-/// A waiting request. It is counted until this is dropped.
+/// Marks a request as waiting for its session. The request is counted until this is dropped.
 #[derive(Debug)]
 pub(super) struct WaitingRequest<'a> {
     requests: &'a WaitingRequests,

@@ -20,7 +20,7 @@ const SENDER: HeaderName = HeaderName::from_static("sluice-sender");
 const RECEIVER: HeaderName = HeaderName::from_static("sluice-receiver");
 const PROOF: HeaderName = HeaderName::from_static("sluice-proof");
 
-/// The reason why a request on the internal port is refused.
+/// Explains why a request on the internal port is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub(crate) enum PeerRejection {
     /// The sender belongs to another cluster.
@@ -34,7 +34,8 @@ pub(crate) enum PeerRejection {
     OtherReceiver,
 }
 
-/// The cluster, the name and the secrets of this node. Clones are cheap.
+/// Holds the cluster, the name and the secrets with which this node authenticates to other nodes.
+/// Clones are cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerCredentials(Arc<CredentialsInner>);
 
@@ -112,6 +113,7 @@ pub(crate) struct PeerAuth {
 }
 
 impl PeerAuth {
+    /// Creates the authentication of forwarded requests for the node with this identity.
     pub(crate) fn new(credentials: PeerCredentials, identity: NodeIdentity) -> Self {
         Self {
             credentials,

@@ -13,7 +13,7 @@ pub(crate) struct Body {
 }
 
 impl Body {
-    /// Appends a part.
+    /// Appends a part to the HTTP body.
     pub(crate) fn push(&mut self, part: Bytes) {
         if !part.is_empty() {
             self.length += part.len();
@@ -21,7 +21,7 @@ impl Body {
         }
     }
 
-    /// Returns the total number of bytes.
+    /// Returns the total number of bytes in the HTTP body.
     pub(crate) fn len(&self) -> usize {
         self.length
     }

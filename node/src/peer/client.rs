@@ -37,7 +37,7 @@ pub(crate) struct PeerClient {
     answers_in_progress: AnswersInProgress,
 }
 
-/// A request that is forwarded to another node.
+/// Describes a request that is forwarded to another node.
 #[derive(Debug)]
 pub(crate) struct ForwardedRequest<'a> {
     pub(crate) method: Method,
@@ -54,7 +54,7 @@ pub(crate) struct ForwardedRequest<'a> {
     pub(crate) deadline: Instant,
 }
 
-/// The answer of another node.
+/// Holds the answer of another node to a forwarded request.
 #[derive(Debug)]
 pub(crate) enum PeerAnswer {
     /// The complete answer.

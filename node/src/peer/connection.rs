@@ -30,13 +30,13 @@ use crate::tls::{PeerConnector, PeerStream};
 const MIN_BUFFER_BYTES: usize = 8 * 1024;
 const MAX_BUFFER_BYTES: usize = 256 * 1024;
 
-/// A connection to another node, on which no request is in progress.
+/// Holds a connection to another node, on which no request is in progress.
 pub(super) struct PeerConnection {
     reader: BufferedStream,
     codec: ClientCodec,
 }
 
-/// The body of an answer, which is still being received.
+/// Reads the body of another node's answer while it arrives.
 pub(super) struct IncomingBody {
     reader: BufferedStream,
     codec: ClientPayloadCodec,
@@ -140,7 +140,7 @@ impl PeerConnection {
 }
 
 impl IncomingBody {
-    /// Returns the next part, or `None` at the end of the body.
+    /// Returns the next part of the answer's body, or `None` at its end.
     ///
     /// # Errors
     /// [`PeerError::ConnectionLost`], also if the connection ends before the body.
@@ -155,7 +155,7 @@ impl IncomingBody {
         Ok(None)
     }
 
-    /// Returns all parts that were not taken yet.
+    /// Returns all parts of the answer's body that were not taken yet.
     ///
     /// # Errors
     /// As [`next_part`](Self::next_part).

@@ -2,7 +2,7 @@
 
 use actix_web::http::StatusCode;
 
-/// The reason why another node gave no answer.
+/// Explains why another node gave no answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     /// The request was not sent, so it had no effect.

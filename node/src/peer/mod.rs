@@ -42,30 +42,30 @@ use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::access::IdentifiedSender;
 
-/// The path for delivery acknowledgements.
+/// Names the HTTP path for delivery acknowledgements.
 pub(crate) const ACKS_PATH: &str = "/acks";
 
-/// The path at which a node returns the fingerprint of its access rules.
+/// Names the HTTP path at which a node returns the fingerprint of its access rules.
 pub(crate) const ACCESS_RULES_PATH: &str = "/access-rules";
 
-/// How much of the request's time had passed when it was forwarded, in milliseconds.
+/// Carries how much of the request's time had passed when it was forwarded, in milliseconds.
 pub(crate) const ELAPSED_MS: HeaderName = HeaderName::from_static("sluice-elapsed-ms");
-/// The id for a new session, if the client did not choose one.
+/// Carries the id for a new session, if the client did not choose one.
 pub(crate) const NEW_CONSUMER_ID: HeaderName = HeaderName::from_static("sluice-consumer-id");
-/// The maximum number of bytes of records that the entry node accepts now.
+/// Carries the maximum number of bytes of records that the entry node accepts now.
 pub(crate) const MAX_ANSWER_BYTES: HeaderName = HeaderName::from_static("sluice-max-answer-bytes");
-/// Delivery acknowledgements for earlier answers of the receiver.
+/// Carries delivery acknowledgements for earlier answers of the receiving node.
 pub(crate) const ACKS: HeaderName = HeaderName::from_static("sluice-acks");
-/// The id of an answer for which the owner needs a delivery acknowledgement.
+/// Carries the id of an answer for which the owner needs a delivery acknowledgement.
 pub(crate) const ANSWER_ID: HeaderName = HeaderName::from_static("sluice-answer");
-/// The error code, for the metrics of the entry node.
+/// Carries the error code of an answer, for the metrics of the entry node.
 pub(crate) const ERROR_CODE: HeaderName = HeaderName::from_static("sluice-code");
-/// How many records are in the answer, for the audit log of the entry node. It is missing if the owner
-/// sent the headers while it still wrote the answer.
+/// Carries the number of records in the answer, for the audit log of the entry node. It is missing
+/// if the owner sent the headers while it still wrote the answer.
 pub(crate) const RECORD_COUNT: HeaderName = HeaderName::from_static("sluice-records");
-/// How long the owner needed for its answer, in microseconds.
+/// Carries the time that the owner needed for its answer, in microseconds.
 pub(crate) const SERVED_MICROS: HeaderName = HeaderName::from_static("sluice-served-us");
-/// The current epoch of a session that does not run on the receiving node.
+/// Carries the current epoch of a session that does not run on the receiving node.
 pub(crate) const OWNER_EPOCH: HeaderName = HeaderName::from_static("sluice-epoch");
 
 /// Names the header that identifies the sender of a forwarded request, as JSON. The credential

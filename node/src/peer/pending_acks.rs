@@ -9,12 +9,13 @@ use super::{ACK_TIMEOUT, AckStatus, AckUpdate};
 /// Tells the session that an answer was delivered. If it is dropped instead, the answer is lost.
 type OnDelivered = Box<dyn FnOnce() + Send>;
 
-/// The answers for which a delivery acknowledgement is pending. Clones share them.
+/// Tracks the answers for which a delivery acknowledgement is pending. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingAcks(TimerTable<OnDelivered>);
 
 impl PendingAcks {
-    /// Starts without answers. Call this within a tokio runtime.
+    /// Creates an empty table of answers that wait for a delivery acknowledgement. Call this within
+    /// a tokio runtime.
     pub(crate) fn new() -> Self {
         Self(TimerTable::new(ACK_TIMEOUT, |_, _| AfterTimeout::Remove))
     }
@@ -26,8 +27,8 @@ impl PendingAcks {
         self.0.insert(answer_id, Box::new(move || ack.ack()));
     }
 
-    /// Applies reports of an entry node. A report has no effect if its answer is no longer pending:
-    /// it is a repetition, or too late.
+    /// Applies an entry node's reports about the delivery of answers. A report has no effect if its
+    /// answer is no longer pending: it is a repetition, or too late.
     pub(crate) fn apply(&self, updates: &[AckUpdate]) {
         for AckUpdate { answer_id, status } in updates {
             match status {

@@ -23,7 +23,7 @@ const MAX_IDLE_TIME: Duration = Duration::from_secs(60);
 /// How often connections are closed that are too old, or that the other node has closed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The idle connections of one thread.
+/// Keeps the idle connections of one thread to other nodes.
 pub(super) struct ConnectionPool {
     /// The last one of an address was used most recently.
     idle: RefCell<HashMap<NodeAddress, Vec<IdleConnection>>>,

@@ -47,6 +47,7 @@ pub(super) async fn send_request(
     Ok(response)
 }
 
+/// Converts an error of the HTTP client: the other node is unreachable, or the connection was lost.
 pub(super) fn peer_error(error: reqwest::Error) -> PeerError {
     let cause = root_cause(&error);
     if error.is_connect() {

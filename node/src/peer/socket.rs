@@ -8,17 +8,17 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-/// The time limit for opening a connection to another node. A healthy node accepts it in about a
+/// Limits the time for opening a connection to another node. A healthy node accepts it in about a
 /// millisecond.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The idle time before the system sends TCP keepalive probes.
+/// Sets how long a connection is idle before the system sends TCP keepalive probes.
 pub(super) const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
-/// The time between two probes.
+/// Sets the time between two TCP keepalive probes.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of unanswered probes after which the connection is closed.
+/// Sets the number of unanswered keepalive probes after which the connection is closed.
 pub(super) const KEEPALIVE_PROBES: u32 = 3;
-/// How long sent data may stay unacknowledged. The kernel then closes the connection, so that a
-/// silent network failure is noticed before the request times out.
+/// Limits how long data that was sent to another node may stay unacknowledged. The kernel then
+/// closes the connection, so that a silent network failure is noticed before the request times out.
 #[cfg(target_os = "linux")]
 pub(super) const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 

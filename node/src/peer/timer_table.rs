@@ -11,8 +11,8 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
-/// Entries with a timer each. One task waits for all timers, and runs only while there are entries.
-/// Clones share the entries.
+/// Stores entries, such as pending delivery acknowledgements, with a timer each. One task waits for
+/// all timers, and runs only while there are entries. Clones share the entries.
 pub(super) struct TimerTable<T>(Arc<TimerTableInner<T>>);
 
 /// Called with an entry whose timer has ended.

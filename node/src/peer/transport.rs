@@ -10,7 +10,7 @@ use super::shared_client::{new_http_client, peer_error, with_headers};
 use super::{PeerCredentials, PeerError};
 use crate::tls::PeerConnector;
 
-/// The path for Raft messages.
+/// Names the HTTP path for Raft messages.
 pub(crate) const RAFT_PATH: &str = "/raft";
 
 /// How long a request with TLS continues after its deadline, without its caller. On a busy machine,
@@ -18,7 +18,7 @@ pub(crate) const RAFT_PATH: &str = "/raft";
 /// begin again with each heartbeat, and none would ever arrive.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(1);
 
-/// The HTTP transport for Raft messages.
+/// Sends Raft messages to other nodes over HTTP.
 #[derive(Debug)]
 pub(crate) struct HttpTransport {
     http: reqwest::Client,

@@ -23,6 +23,7 @@ pub(super) struct ClientLimits {
 }
 
 impl ClientLimits {
+    /// Creates the limits for queue clients from the node's configuration.
     pub(super) fn new(limits: &LimitSettings) -> Self {
         Self {
             waiting: BufferBudget::new(limits.queue_receives as u64, MIN_SHARE, None),

@@ -29,7 +29,7 @@ use crate::config::LimitSettings;
 /// client would send the next request at once, and perhaps to this node again.
 const SHUTDOWN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The queues of the cluster. Clones share the same state.
+/// Gives requests on this node access to the queues of the cluster. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct ClusterQueues {
     pub(super) registry: RegistryHandle,
@@ -45,7 +45,7 @@ pub(crate) struct ClusterQueues {
     pub(super) has_embedded_broker: bool,
 }
 
-/// A queue, as the registry has it.
+/// Holds the configuration and the revision of a queue, as the registry has them.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct KnownQueue {
     pub(super) revision: QueueRevision,
@@ -256,7 +256,8 @@ impl ClusterQueues {
         checked.map_err(|error| sluice_queues::Error::KafkaUnavailable(error.to_string()))
     }
 
-    /// Returns what the queue does on this node: a [`ShareMemberStatus`](sluice_queues::ShareMemberStatus) as JSON.
+    /// Returns the status of the queue on this node: a
+    /// [`ShareMemberStatus`](sluice_queues::ShareMemberStatus) as JSON.
     pub(crate) fn local_status(&self, queue: &GroupId) -> Vec<u8> {
         // Only maps with keys of other types than text cannot be written.
         serde_json::to_vec(&self.queues.local_status(queue)).unwrap_or_default()

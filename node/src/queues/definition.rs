@@ -19,7 +19,8 @@ use super::Error;
 use super::cluster_queues::{ClusterQueues, KnownQueue, as_node, needed_rights};
 use crate::access::Caller;
 
-/// After how many deliveries a message becomes a dead letter by default if its client fails.
+/// Sets the default number of deliveries after which a message becomes a dead letter if its client
+/// fails.
 pub(crate) const DEFAULT_DELIVERIES: NonZeroU8 = NonZeroU8::new(5).expect("not zero");
 
 /// Returns the name of the topic for dead letters of a queue that names none.
@@ -185,6 +186,7 @@ impl ClusterQueues {
     }
 }
 
+/// Returns an internal error with this cause, for a request to a queue.
 pub(super) fn internal(cause: String) -> Error {
     sluice_queues::Error::Internal(cause).into()
 }

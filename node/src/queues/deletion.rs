@@ -34,7 +34,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The deletions that this node completes in the background: one task for each deleted queue.
+/// Holds the deletions that this node completes in the background: one task for each deleted queue.
 pub(super) type RunningDeletions = HashMap<(GroupId, QueueRevision), JoinHandle<()>>;
 
 impl ClusterQueues {

@@ -6,7 +6,7 @@ use sluice_types::{KafkaUserName, TopicName};
 
 use crate::access::AccessDenied;
 
-/// The reason why a queue could not be used, changed or deleted.
+/// Explains why a queue could not be used, changed or deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
     /// An error of the share group.

@@ -8,7 +8,7 @@ use sluice_actors::{Error, Sessions, TokenSource};
 use sluice_queues::KafkaProperties;
 use sluice_types::{KafkaTokenError, KafkaUserName};
 
-/// The settings with which the node's sessions connect to Kafka.
+/// Gives queues the settings with which the node's sessions connect to Kafka.
 pub(super) struct SessionKafkaProperties(pub(super) Sessions);
 
 impl SessionKafkaProperties {

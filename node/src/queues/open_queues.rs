@@ -19,19 +19,21 @@ use super::KnownQueue;
 /// Requests that use the members hold a read lock.
 type OpenRevision = Arc<RwLock<Option<QueueRevision>>>;
 
-/// The queues that this node uses.
+/// Tracks the queues that this node uses.
 pub(super) struct OpenQueues {
     registry: RegistryHandle,
     queues: Queues,
     by_name: Mutex<HashMap<GroupId, OpenRevision>>,
 }
 
-/// A request that uses the members of a queue. They keep their configuration until this is dropped.
+/// Marks that a request uses the share members of a queue. They keep their configuration until this
+/// is dropped.
 pub(super) struct QueueInUse {
     _open: OwnedRwLockReadGuard<Option<QueueRevision>>,
 }
 
 impl OpenQueues {
+    /// Creates an empty list of the queues that this node uses.
     pub(super) fn new(registry: RegistryHandle, queues: Queues) -> Self {
         Self {
             registry,

@@ -14,14 +14,15 @@ use crate::cluster::RaftMembership;
 /// knows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The queues in the registry of the cluster.
+/// Looks up queues in the registry of the cluster, for the members of share groups.
 pub(crate) struct ClusterQueueRegistry {
     pub(super) handle: RegistryHandle,
     membership: Option<RaftMembership>,
 }
 
 impl ClusterQueueRegistry {
-    /// Uses this registry. `membership` is that of a node with a volume.
+    /// Creates the share members' view of this registry. `membership` is that of a node with a
+    /// volume.
     pub(crate) fn new(handle: RegistryHandle, membership: Option<RaftMembership>) -> Self {
         Self { handle, membership }
     }

@@ -52,7 +52,7 @@ impl Receipt {
         LocalId::parse(text, LocalIdKind::Message(queue)).map(Self)
     }
 
-    /// Returns the text that was parsed.
+    /// Returns the text from which the receipt was parsed.
     pub(crate) fn to_text(&self, queue: &GroupId) -> String {
         self.0.to_text(LocalIdKind::Message(queue))
     }
@@ -77,6 +77,7 @@ impl Receipt {
         })
     }
 
+    /// Returns the number by which the node that holds the message identifies this delivery.
     pub(super) fn number(&self) -> ReceiptNumber {
         ReceiptNumber(self.0.number)
     }

@@ -21,7 +21,7 @@ const MAX_QUICK_BYTES: u64 = 64 * 1024;
 /// are extended when half of them is over.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Messages that the answer to a client contains. If this is dropped before
+/// Holds the queue messages that the answer to a client contains. If this is dropped before
 /// [`set_delivered`](Self::set_delivered) is called, they go to the next request.
 pub(crate) struct ReceivedMessages {
     queues: Queues,
@@ -38,6 +38,7 @@ pub(crate) struct ReceivedMessages {
 }
 
 impl ReceivedMessages {
+    /// Collects the messages of a queue for one answer to a client.
     pub(super) fn new(
         queues: Queues,
         queue: GroupId,

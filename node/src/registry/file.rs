@@ -15,7 +15,7 @@ const FORMAT: &str = "sluice-registry";
 /// The version that is written, and the only one that can be read.
 const VERSION: u32 = 1;
 
-/// The reason why a file is not a complete exported registry.
+/// Explains why a file is not a complete exported registry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FileError {
     #[error("line 1 does not say that this is an exported registry: {0}")]
@@ -30,7 +30,7 @@ pub(super) enum FileError {
     Count { expected: usize, found: usize },
 }
 
-/// The content of a file.
+/// Holds the content of a file with an exported registry.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct RegistryFile {
     pub(super) sessions: Vec<Session>,
@@ -44,8 +44,8 @@ struct FileFormat {
     version: u32,
 }
 
-/// Returns the text of the file. Sessions that are being deleted are left out, because they no
-/// longer exist for clients.
+/// Returns the text of the file for an exported registry. Sessions that are being deleted are left
+/// out, because they no longer exist for clients.
 ///
 /// # Errors
 /// If a value cannot be written as JSON.
@@ -73,7 +73,7 @@ pub(super) fn write(
     Ok(text)
 }
 
-/// Parses a file.
+/// Parses the file of an exported registry.
 ///
 /// # Errors
 /// The first error in the file.

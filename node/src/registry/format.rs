@@ -15,7 +15,8 @@ use sluice_types::{
     QueueSpec, QueueStart, SeekSeq, SessionSpec, StartOverride, Timestamp, TopicName,
 };
 
-/// The first line. It also has all queues, because there are only few.
+/// Describes the first line of an exported registry. It also has all queues, because there are only
+/// few.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HeaderV1 {
@@ -33,7 +34,7 @@ pub(super) struct HeaderV1 {
     pub(super) queues: Vec<QueueV1>,
 }
 
-/// A queue. The fields have the same names in the HTTP API.
+/// Describes a queue in an exported registry. The fields have the same names in the HTTP API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueueV1 {
@@ -45,7 +46,8 @@ pub(super) struct QueueV1 {
     dead_letter_topic: TopicName,
 }
 
-/// One line for each session. Fields that also exist in the HTTP API have the same names there.
+/// Describes a session in an exported registry, which has one line for each session. Fields that
+/// also exist in the HTTP API have the same names there.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SessionV1 {

@@ -14,7 +14,7 @@ use crate::api::ClusterAnswer;
 /// How long to wait for an answer. The node itself waits up to a second for its leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The part of the answer of `GET /readyz` that is printed, whether the node is ready or not.
+/// Holds the part of the answer of `GET /readyz` that is printed, whether the node is ready or not.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Readiness {
     pub(super) node: Option<String>,
@@ -23,7 +23,7 @@ pub(super) struct Readiness {
     pub(super) detail: Option<String>,
 }
 
-/// Why the state of the cluster is not known.
+/// Explains why the state of the cluster is not known.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StatusError {
     /// The node does not show it to this caller.
@@ -79,7 +79,8 @@ fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("{} cannot be read: {error}", path.display()))
 }
 
-/// Returns the cluster, first as the node has sent it, and whether the node is ready.
+/// Fetches the state of the cluster, both as the node's text and parsed, and whether the node is
+/// ready.
 pub(super) async fn fetch_status(
     client: &reqwest::Client,
     url: &str,

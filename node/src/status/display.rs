@@ -17,8 +17,8 @@ pub(super) fn summary(problems: &[String]) -> String {
 }
 
 impl ClusterAnswer {
-    /// Returns what is wrong with the cluster and with the node that answers. If there is nothing,
-    /// the cluster is healthy.
+    /// Lists the problems of the cluster and of the node that answers. If there is nothing, the
+    /// cluster is healthy.
     pub(super) fn problems(&self, readiness: &Readiness) -> Vec<String> {
         let dead = self.nodes.iter();
         let dead = dead.filter(|node| node.display_state() == "dead");
@@ -54,6 +54,7 @@ impl ClusterAnswer {
         )
     }
 
+    /// Returns a text with the leader of the cluster and a table of its nodes.
     pub(super) fn table(&self) -> String {
         let mut table = match (&self.id, &self.leader) {
             (Some(id), Some(leader)) => {

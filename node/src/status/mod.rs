@@ -60,7 +60,7 @@ pub(crate) struct Args {
     key_file: Option<PathBuf>,
 }
 
-/// Prints the cluster. The exit status tells whether it is healthy.
+/// Prints the state of the cluster. The exit status tells whether it is healthy.
 pub(crate) async fn run(args: &Args) -> ExitCode {
     let url = args.full_url();
     let client = match args.http_client() {

@@ -7,7 +7,7 @@ use prometheus::{IntCounterVec, Opts, Registry};
 use super::output::{LogOutput, OutputObserver};
 use super::repeat_limiter::REPEAT_LIMITER;
 
-/// The target of the lines that this module logs. They are never left out.
+/// Names the target of the log lines that this module writes. They are never left out.
 pub(super) const TARGET: &str = module_path!();
 
 const UNWRITTEN: &str = "unwritten";

@@ -31,7 +31,7 @@ pub(crate) trait OutputObserver: Send + Sync + 'static {
     fn tick(&self) {}
 }
 
-/// A queue of lines, and the thread that writes them. Clones share the same queue.
+/// Holds a queue of log lines, and the thread that writes them. Clones share the same queue.
 #[derive(Clone)]
 pub(crate) struct LogOutput(Arc<LogOutputInner>);
 

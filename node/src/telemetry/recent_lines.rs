@@ -13,13 +13,13 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(600);
 /// The maximum number of different lines that are remembered.
 const MAX_LINES: usize = 10_000;
 
-/// The lines that were logged in the last ten minutes.
+/// Remembers the lines that were logged in the last ten minutes.
 #[derive(Debug, Default)]
 pub(crate) struct RecentLines(Mutex<HashMap<u64, Instant>>);
 
 impl RecentLines {
-    /// Returns whether something should be logged: it was not logged recently. While there are too
-    /// many different lines, nothing new is logged.
+    /// Returns whether a line should be logged, because it was not logged recently. While there are
+    /// too many different lines, nothing new is logged.
     pub(crate) fn add(&self, line: &impl Hash) -> bool {
         let mut hasher = DefaultHasher::new();
         line.hash(&mut hasher);

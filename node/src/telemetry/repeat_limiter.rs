@@ -16,7 +16,7 @@ use super::dropped_lines;
 /// The maximum number of warnings of one kind in a second.
 const MAX_PER_KIND: u64 = 10;
 
-/// The limiter for the log of this process.
+/// Limits repeated warnings in the log of this process.
 pub(super) static REPEAT_LIMITER: LazyLock<RepeatLimiter> = LazyLock::new(RepeatLimiter::default);
 
 /// Counts the warnings and errors of each kind since the last call of
@@ -30,8 +30,8 @@ struct WarningCount {
     lines: u64,
 }
 
-/// The kind of a warning: its place in the code, which also determines its message, and its error
-/// code.
+/// Identifies the kind of a warning by its place in the code, which also determines its message,
+/// and by its error code.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct WarningKind {
     pub(super) message: String,
@@ -56,7 +56,7 @@ impl RepeatLimiter {
         count.lines <= MAX_PER_KIND
     }
 
-    /// Resets the counters. Returns how many lines of each kind were left out.
+    /// Resets the counters of repeated warnings. Returns how many lines of each kind were left out.
     pub(super) fn take_suppressed(&self) -> Vec<(WarningKind, u64)> {
         let counts = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let left_out = counts

@@ -14,6 +14,7 @@ pub(super) struct WholeLineWriter<W> {
 }
 
 impl<W: Write> WholeLineWriter<W> {
+    /// Creates a writer that writes complete log lines to `out`.
     pub(super) fn new(out: W) -> Self {
         Self {
             out,

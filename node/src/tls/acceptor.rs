@@ -28,6 +28,7 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
+    /// Creates the acceptor of a port, which uses TLS if it has `credentials`.
     pub(super) fn new(
         credentials: Option<CurrentCredentials>,
         handshake_timeout: Duration,

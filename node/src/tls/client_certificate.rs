@@ -12,8 +12,9 @@ use super::expiry::expiry;
 /// connection, so that a CA that was removed from the port's file counts for all clients.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// The certificate of a client. It was issued by a CA in the `client_ca_file` of the port. It is in
-/// the data of the connection, `Request::conn_data`; without one, the client has shown none.
+/// Holds the TLS certificate of a client. It was issued by a CA in the `client_ca_file` of the
+/// port. It is in the data of the connection, `Request::conn_data`; without one, the client has
+/// shown none.
 #[derive(Debug)]
 pub(crate) struct ClientCertificate {
     /// The certificate itself, without those of its issuers.
@@ -24,7 +25,7 @@ pub(crate) struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    /// Creates it when the certificate has just been checked.
+    /// Stores a client's certificate that has just been checked.
     pub(crate) fn new(der: CertificateDer<'static>) -> Self {
         Self {
             expires_at: expiry(&der),

@@ -21,25 +21,26 @@ use tokio_rustls::TlsConnector;
 use super::credentials::{HTTP_1_1, TlsError};
 use super::watch::CurrentCredentials;
 
-/// How this node connects to others. Clones are cheap.
+/// Connects this node to other nodes, with or without TLS. Clones are cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerConnector {
     /// `None` without TLS.
     config: Option<Arc<ClientConfig>>,
 }
 
-/// A connection to another node, with or without TLS.
+/// Reads and writes on a connection to another node, with or without TLS.
 pub(crate) trait PeerStream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> PeerStream for T {}
 
 impl PeerConnector {
-    /// Connects without TLS.
+    /// Creates a connector that reaches other nodes without TLS.
     pub(crate) fn plain() -> Self {
         Self { config: None }
     }
 
-    /// Connects with TLS. The newest certificates are used for each new connection.
+    /// Creates a connector that reaches other nodes with TLS. The newest certificates are used for
+    /// each new connection.
     pub(super) fn with_tls(credentials: CurrentCredentials) -> Result<Self, TlsError> {
         let provider = crypto_provider();
         let node = Arc::new(NodeCertificates {

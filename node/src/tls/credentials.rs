@@ -16,11 +16,11 @@ use sluice_types::Timestamp;
 use super::expiry::expiry;
 use crate::config::PortTls;
 
-/// The only protocol that the ports offer. Answers count as delivered by a rule that holds only for
-/// HTTP/1.1.
+/// Names HTTP/1.1, the only protocol that the ports offer. Answers count as delivered by a rule
+/// that holds only for HTTP/1.1.
 pub(super) const HTTP_1_1: &[u8] = b"http/1.1";
 
-/// The reason why certificates cannot be used.
+/// Explains why TLS certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
@@ -60,7 +60,7 @@ pub enum TlsError {
     Protocol(String),
 }
 
-/// The content of all certificate files of a port.
+/// Holds the content of all certificate files of a port.
 #[derive(PartialEq, Eq)]
 pub(super) struct FileContents {
     certificates: Vec<u8>,
@@ -68,7 +68,7 @@ pub(super) struct FileContents {
     client_ca: Option<Vec<u8>>,
 }
 
-/// The certificates of a port, ready for use.
+/// Holds the TLS certificates of a port, ready for use.
 #[derive(Debug)]
 pub(super) struct Credentials {
     /// The certificate chain of this port with its key.
@@ -82,7 +82,7 @@ pub(super) struct Credentials {
 }
 
 impl FileContents {
-    /// Reads the files.
+    /// Reads the certificate files of a port.
     pub(super) fn read(port: &PortTls) -> Result<Self, TlsError> {
         let read = |path: &PathBuf| {
             fs::read(path).map_err(|error| TlsError::Unreadable {

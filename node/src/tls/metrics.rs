@@ -2,7 +2,7 @@
 
 use prometheus::{Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
-/// The TLS metrics of all ports.
+/// Holds the TLS metrics of all ports.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsMetrics {
     expiry: IntGaugeVec,
@@ -10,7 +10,7 @@ pub(crate) struct TlsMetrics {
     failed_handshakes: IntCounterVec,
 }
 
-/// The TLS metrics of one port. They exist only if the port uses TLS.
+/// Holds the TLS metrics of one port. They exist only if the port uses TLS.
 #[derive(Clone, Debug)]
 pub(super) struct PortMetrics {
     name: &'static str,
@@ -18,7 +18,7 @@ pub(super) struct PortMetrics {
 }
 
 impl TlsMetrics {
-    /// Registers the metrics.
+    /// Registers the TLS metrics.
     pub(crate) fn register(registry: &Registry) -> Result<Self, Error> {
         let gauge = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["port"]);
         let metrics = Self {
@@ -64,7 +64,7 @@ impl PortMetrics {
         self.all.expiry.with_label_values(&[self.name])
     }
 
-    /// Returns whether the files cannot be used now.
+    /// Returns the metric that shows whether the certificate files cannot be used now.
     pub(super) fn reload_failed(&self) -> IntGauge {
         self.all.reload_failed.with_label_values(&[self.name])
     }

@@ -31,7 +31,8 @@ pub(crate) use connector::{PeerConnector, PeerStream};
 pub use credentials::TlsError;
 pub(crate) use metrics::TlsMetrics;
 
-/// How the ports of a node accept connections, and how the node connects to others.
+/// Holds the TLS setup with which the ports of a node accept connections, and with which the node
+/// connects to others.
 pub(crate) struct PortSecurity {
     pub(crate) client: Acceptor,
     pub(crate) admin: Acceptor,

@@ -19,10 +19,10 @@ use tokio_rustls::client::TlsStream;
 
 use crate::config::PortTls;
 
-/// A certificate authority.
+/// Issues TLS certificates for tests, as a certificate authority.
 pub(crate) struct CertificateIssuer(CertifiedIssuer<'static, KeyPair>);
 
-/// A certificate with its key.
+/// Holds a TLS certificate with its key.
 pub(crate) struct IssuedCertificate {
     pub(crate) der: Vec<u8>,
     pub(crate) pem: String,
@@ -30,6 +30,7 @@ pub(crate) struct IssuedCertificate {
 }
 
 impl CertificateIssuer {
+    /// Creates a certificate authority with a new key.
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -37,6 +38,7 @@ impl CertificateIssuer {
         Self(CertifiedIssuer::self_signed(params, key).unwrap())
     }
 
+    /// Returns the certificate of the authority in PEM format.
     pub(crate) fn pem(&self) -> String {
         self.0.pem()
     }
@@ -90,14 +92,15 @@ pub(crate) async fn connect_with_small_buffer(address: SocketAddr) -> TcpStream 
     socket.connect(address).await.unwrap()
 }
 
-/// The certificate files of a port, in a folder of their own.
+/// Keeps the certificate files of a port in a folder of their own.
 pub(crate) struct TestFiles {
     _folder: TempDir,
     pub(crate) port: PortTls,
 }
 
 impl TestFiles {
-    /// Writes the files. With `client_ca`, clients need a certificate that it has issued.
+    /// Writes the certificate files of a port. With `client_ca`, clients need a certificate that it
+    /// has issued.
     pub(crate) fn write(own: &IssuedCertificate, client_ca: Option<&CertificateIssuer>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);

@@ -15,7 +15,7 @@ use crate::config::PortTls;
 /// mounted files by changing a link beside them, which a watch on the files does not notice.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The newest certificates of a port that can be used.
+/// Provides the newest certificates of a port that can be used.
 pub(super) type CurrentCredentials = watch::Receiver<Arc<Credentials>>;
 
 /// Reads the certificates of a port and keeps them up to date, until nobody needs them any more.

@@ -8,7 +8,7 @@ use sluice_actors::http_client_builder;
 use sluice_node::app::{App, Options, RunningNode};
 use sluice_node::config::{Config, Env, Flags};
 
-/// A running node and an HTTP client for it.
+/// Holds a running node and an HTTP client for it.
 pub(crate) struct NodeWithClient {
     pub(crate) running: RunningNode,
     client: Client,
@@ -46,10 +46,12 @@ impl NodeWithClient {
         self.client.request(method, url)
     }
 
+    /// Creates a GET request to the client port.
     pub(crate) fn get(&self, path: &str) -> RequestBuilder {
         self.request(Method::GET, path)
     }
 
+    /// Creates a POST request to the client port.
     pub(crate) fn post(&self, path: &str) -> RequestBuilder {
         self.request(Method::POST, path)
     }

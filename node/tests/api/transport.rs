@@ -1,4 +1,4 @@
-//! Tests what is the same for every answer: request id, media type, compression.
+//! Tests the properties that all HTTP answers share: request id, media type, compression.
 
 use std::io::Read;
 use std::time::Duration;

@@ -62,7 +62,7 @@ struct UnusedConnection {
 }
 
 impl KafkaClient {
-    /// Makes a client. It connects when it is used.
+    /// Makes a Kafka client for one user. It connects when it is used.
     pub(crate) fn new(properties: Arc<dyn KafkaProperties>, user: Option<KafkaUserName>) -> Self {
         Self {
             properties,
@@ -126,8 +126,8 @@ impl KafkaClient {
         Ok(answer)
     }
 
-    /// Waits until there are fewer than [`MAX_REQUESTS`] to this broker, or to any. The request must end
-    /// before the returned value is dropped.
+    /// Waits until fewer than [`MAX_REQUESTS`] requests are under way to this broker, or to any.
+    /// The request must end before the returned value is dropped.
     pub(super) async fn wait_for_turn(
         &self,
         address: Option<&BrokerAddress>,
@@ -178,6 +178,7 @@ impl KafkaClient {
         }
     }
 
+    /// Returns the settings and properties that a new broker connection needs.
     pub(super) async fn context(&self) -> Result<ConnectionContext, Error> {
         Ok(ConnectionContext {
             settings: self.settings().await?,
@@ -238,7 +239,7 @@ impl KafkaClient {
         lock(&self.unused).retain(|unused| unused.connection.address() != address);
     }
 
-    /// Keeps a connection for the next request, unless there are enough.
+    /// Keeps a broker connection for the next request, unless there are enough.
     pub(super) fn keep(&self, connection: BrokerConnection) {
         let mut unused = lock(&self.unused);
         let is_same =

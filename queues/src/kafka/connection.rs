@@ -43,7 +43,7 @@ pub(super) struct ConnectionContext {
     pub(super) properties: Arc<dyn KafkaProperties>,
 }
 
-/// A connection to a broker, after the TLS handshake and the login.
+/// Sends requests to a broker, on a connection that has completed the TLS handshake and the login.
 pub(crate) struct BrokerConnection {
     address: BrokerAddress,
     context: ConnectionContext,
@@ -64,7 +64,7 @@ trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 impl BrokerConnection {
-    /// Connects and logs in.
+    /// Connects to a broker and logs in.
     pub(super) async fn open(
         address: BrokerAddress,
         context: ConnectionContext,
@@ -120,6 +120,7 @@ impl BrokerConnection {
         &self.versions
     }
 
+    /// Returns the address of the broker.
     pub(super) fn address(&self) -> &BrokerAddress {
         &self.address
     }

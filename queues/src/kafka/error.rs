@@ -8,7 +8,7 @@ use sluice_types::KafkaTokenError;
 const SHARE_GROUPS_NEEDED: &str = "queues need Kafka 4.2 or later with share groups enabled: upgrade \
     the brokers, then run `kafka-features.sh upgrade --feature share.version=1`";
 
-/// Why a request to Kafka failed.
+/// Tells why a request to Kafka failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
     /// The node's settings for Kafka cannot be used. The text names the property and the remedy.
@@ -51,7 +51,7 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// Makes an error from an answer, or `Ok` if its code is 0.
+    /// Makes an error from a broker's answer, or `Ok` if its code is 0.
     pub(super) fn check(code: i16, message: Option<&KafkaString>) -> Result<(), Self> {
         match ErrorCode::from(code) {
             ErrorCode::None => Ok(()),

@@ -25,7 +25,7 @@ const LEAVING: i32 = -1;
 /// With Kafka's own interval of 5 s, the first message would come 5 s later.
 const INTERVAL_WHILE_JOINING: Duration = Duration::from_millis(500);
 
-/// A member of a share group.
+/// Joins a share group, and stays its member with heartbeats.
 pub(crate) struct ShareGroupMember {
     client: Arc<KafkaClient>,
     group: GroupId,
@@ -40,7 +40,7 @@ pub(crate) struct ShareGroupMember {
 }
 
 impl ShareGroupMember {
-    /// Makes a member that has not joined yet.
+    /// Makes a share group member that has not joined yet.
     pub(crate) fn new(
         client: Arc<KafkaClient>,
         group: GroupId,
@@ -59,18 +59,18 @@ impl ShareGroupMember {
         })
     }
 
-    /// Returns the id of the member.
+    /// Returns the id of the share group member.
     pub(crate) fn id(&self) -> &str {
         &self.id
     }
 
-    /// Whether the member is in the group, as far as it knows.
+    /// Returns whether the member is in the group, as far as it knows.
     pub(crate) fn has_joined(&self) -> bool {
         self.epoch != JOINING
     }
 
-    /// Whether Kafka has prepared the partitions of the topics for this group. Before that, brokers
-    /// refuse to deliver messages.
+    /// Returns whether Kafka has prepared the partitions of the topics for this group. Before that,
+    /// brokers refuse to deliver messages.
     pub(crate) fn is_ready(&self) -> bool {
         self.has_assignment
     }

@@ -34,7 +34,7 @@ const CONFIG_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CONFIG_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The settings of a group: names and values.
+/// Lists the settings of a share group as names and values.
 pub(crate) type GroupConfig = [(&'static str, String)];
 
 impl KafkaClient {
@@ -50,7 +50,7 @@ impl KafkaClient {
         }
     }
 
-    /// Whether a consumer group has this id. Then there can be no share group.
+    /// Returns whether a consumer group has this id. Then there can be no share group.
     pub(crate) async fn is_consumer_group(&self, group: &GroupId) -> Result<bool, Error> {
         let names = vec![kafka_text(group.as_str())];
         let classic = DescribeGroupsRequestData {

@@ -14,7 +14,8 @@ use super::scram::ScramExchange;
 pub(super) use super::scram::ScramHash;
 use crate::KafkaProperties;
 
-/// How a client shows who it is. It has no `Debug`, because it contains secrets.
+/// Selects the SASL mechanism and the credentials with which a Kafka client logs in. It has no
+/// `Debug`, because it contains secrets.
 pub(super) enum Login {
     Plain(Password),
     Scram(ScramHash, Password),
@@ -22,7 +23,7 @@ pub(super) enum Login {
     Token,
 }
 
-/// A Kafka user with its password.
+/// Holds a Kafka user with its password.
 pub(super) struct Password {
     pub(super) username: String,
     pub(super) password: String,
@@ -38,8 +39,8 @@ impl Login {
         }
     }
 
-    /// Logs the connection in. This can be repeated on the same connection (KIP-368). Returns for how
-    /// long the login is valid, if that is limited.
+    /// Logs the broker connection in with SASL. This can be repeated on the same connection
+    /// (KIP-368). Returns for how long the login is valid, if that is limited.
     pub(super) async fn log_in(
         &self,
         connection: &mut BrokerConnection,

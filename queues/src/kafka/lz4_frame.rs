@@ -19,8 +19,9 @@ const IS_UNCOMPRESSED: u32 = 1 << 31;
 /// one after the other, until the content fits. LZ4 cannot compress more than 255 times.
 const RATIOS: [usize; 3] = [8, 48, 255];
 
-/// Returns `None` if the frame is damaged, or has more than `max_bytes`. Its checksums are skipped,
-/// because the checksum of the batch covers the whole frame.
+/// Decompresses the LZ4 frame of a record batch. Returns `None` if the frame is damaged, or has
+/// more than `max_bytes`. Its checksums are skipped, because the checksum of the batch covers the
+/// whole frame.
 pub(super) fn decompress(mut frame: &[u8], max_bytes: usize) -> Option<Bytes> {
     if frame.try_get_u32_le().ok()? != MAGIC {
         return None;

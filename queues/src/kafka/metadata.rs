@@ -17,7 +17,7 @@ use super::{BrokerId, PartitionKey, topic_id};
 /// The type of a group's coordinator, in requests.
 const GROUP_COORDINATOR: i8 = 0;
 
-/// The topics of a queue, as Kafka has them at the moment.
+/// Holds the current partition leaders of a queue's topics, and lists the topics that do not exist.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicLeaders {
     /// The leader of each partition. Partitions without a leader are left out.
@@ -26,7 +26,7 @@ pub(crate) struct TopicLeaders {
     pub(crate) missing: Vec<TopicName>,
 }
 
-/// The leader of a partition.
+/// Names the broker that leads a partition, with its leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PartitionLeader {
     pub(crate) topic: TopicName,

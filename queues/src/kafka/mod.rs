@@ -51,7 +51,7 @@ pub(crate) use share_session::{
 #[cfg(test)]
 pub(crate) use share_session::FetchedPartition;
 
-/// The id of a broker.
+/// Identifies a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BrokerId(pub(crate) i32);
 
@@ -72,7 +72,7 @@ fn kafka_uuid(id: TopicId) -> KafkaUuid {
     KafkaUuid::from_parts((id.get() >> 64) as u64, id.get() as u64)
 }
 
-/// A partition of a certain topic.
+/// Identifies a partition by its topic id and its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PartitionKey {
     pub(crate) topic: TopicId,

@@ -26,7 +26,7 @@ const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 const APPEND_TIME_ATTRIBUTE: i16 = 0x08;
 const CONTROL_ATTRIBUTE: i16 = 0x20;
 
-/// A batch that has arrived completely.
+/// Holds a record batch that has arrived completely.
 pub(super) struct ReceivedBatch {
     pub(super) first: i64,
     pub(super) last: i64,
@@ -34,8 +34,8 @@ pub(super) struct ReceivedBatch {
 }
 
 impl ReceivedBatch {
-    /// Takes the first batch of an answer. `next_offset` comes after the batch before. Returns `None` if
-    /// the batch is incomplete.
+    /// Takes the first record batch of a fetch response. `next_offset` comes after the batch
+    /// before. Returns `None` if the batch is incomplete.
     pub(super) fn split_from(batches: &mut Bytes, next_offset: i64) -> Option<Self> {
         let mut start = batches.get(..LAST_OFFSET_DELTA + 4)?;
         let mut delta = &start[LAST_OFFSET_DELTA..];

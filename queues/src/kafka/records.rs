@@ -8,7 +8,7 @@ use kacrab_protocol::generated::share_fetch_response::AcquiredRecords;
 
 use super::record_batch::ReceivedBatch;
 
-/// An offset that the broker has locked for this member.
+/// Holds an offset that the broker has locked for this member, with its record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AcquiredOffset {
     pub(crate) offset: i64,
@@ -27,7 +27,7 @@ pub(crate) enum AcquiredContent {
     Unreadable,
 }
 
-/// The content of a record.
+/// Holds the timestamp, key, value and headers of a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RecordContent {
     pub(crate) timestamp: i64,

@@ -17,7 +17,7 @@ use kacrab_protocol::generated::{
 };
 use kacrab_protocol::{KafkaString, ProtocolError};
 
-/// A request to a broker.
+/// Encodes a request to a broker, and decodes the broker's answer.
 pub(super) trait ApiRequest: Sync {
     /// The kind of the request.
     const KEY: ApiKey;
@@ -76,7 +76,7 @@ api_requests! {
     AlterShareGroupOffsets from 0: AlterShareGroupOffsetsRequestData -> AlterShareGroupOffsetsResponseData;
 }
 
-/// Converts a text to the type that the messages have.
+/// Converts a text to the string type of Kafka's protocol messages.
 pub(super) fn kafka_text(text: &str) -> KafkaString {
     KafkaString::from(text.to_owned())
 }

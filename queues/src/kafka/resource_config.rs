@@ -12,7 +12,7 @@ use super::client::KafkaClient;
 use super::error::Error;
 use super::requests::kafka_text;
 
-/// The setting that says what happens to old records of a topic.
+/// Names the setting that says what happens to old records of a topic.
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
 
 /// Names the resource type in Kafka's configuration requests: a topic or a group.
@@ -23,7 +23,7 @@ pub(super) enum ConfigResource {
 }
 
 impl KafkaClient {
-    /// Whether Kafka deletes records of a topic when newer ones have the same key.
+    /// Returns whether Kafka deletes records of a topic when newer ones have the same key.
     pub(crate) async fn is_compacted(&self, topic: &TopicName) -> Result<bool, Error> {
         let (kind, name) = (ConfigResource::Topic, topic.as_str());
         let config = self
@@ -33,7 +33,7 @@ impl KafkaClient {
         Ok(policies.is_some_and(|policies| policies.contains("compact")))
     }
 
-    /// Returns these settings, as this broker or any other applies them.
+    /// Returns these settings of a topic or a group, as this broker or any other applies them.
     pub(super) async fn describe_config(
         &self,
         broker: Option<BrokerId>,

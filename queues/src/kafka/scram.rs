@@ -13,7 +13,7 @@ use super::login::Password;
 /// More would block this thread for seconds. Kafka's tools choose 4,096 by default.
 const MAX_ITERATIONS: u32 = 1_000_000;
 
-/// The hash function of the mechanism.
+/// Names the hash function of a SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScramHash {
     Sha256,
@@ -36,7 +36,7 @@ impl ScramHash {
     }
 }
 
-/// A login that waits for the server's first message.
+/// Holds the state of a SCRAM login that waits for the broker's first message.
 pub(super) struct ScramExchange<'a> {
     hash: ScramHash,
     password: &'a str,
@@ -53,7 +53,7 @@ pub(super) struct ServerSignature {
 }
 
 impl<'a> ScramExchange<'a> {
-    /// Returns the exchange and the client's first message.
+    /// Starts a SCRAM login, and returns the exchange and the client's first message.
     pub(super) fn start(hash: ScramHash, login: &'a Password) -> Result<(Self, String), Error> {
         let mut nonce = [0; 24];
         SystemRandom::new()
@@ -75,7 +75,7 @@ impl<'a> ScramExchange<'a> {
         (exchange, message)
     }
 
-    /// Answers the server's first message with the client's last one.
+    /// Answers the broker's first SCRAM message with the client's last one.
     pub(super) fn finish(self, server_first: &[u8]) -> Result<(ServerSignature, String), Error> {
         let unreadable = || Error::LoginRefused("the broker's SCRAM message is not valid".into());
         let server_first = std::str::from_utf8(server_first).map_err(|_| unreadable())?;
@@ -120,7 +120,7 @@ impl<'a> ScramExchange<'a> {
 }
 
 impl ServerSignature {
-    /// Checks the server's last message.
+    /// Checks the broker's last SCRAM message.
     pub(super) fn check(&self, server_last: &[u8]) -> Result<(), Error> {
         let text = std::str::from_utf8(server_last).unwrap_or_default();
         let signature = attribute(text, 'v').and_then(|text| STANDARD.decode(text).ok());

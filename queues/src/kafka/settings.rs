@@ -18,10 +18,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it may take to connect, with the TLS handshake and the login.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// librdkafka's properties.
+/// Holds the librdkafka properties of a Kafka client by name.
 pub(super) type PropertyMap = BTreeMap<String, String>;
 
-/// The settings of a Kafka client. It has no `Debug`, because it contains secrets.
+/// Holds the settings with which a Kafka client connects and logs in. It has no `Debug`, because it
+/// contains secrets.
 pub(super) struct ClientSettings {
     pub(super) bootstrap: Vec<BrokerAddress>,
     pub(super) client_id: String,
@@ -32,7 +33,8 @@ pub(super) struct ClientSettings {
 }
 
 impl ClientSettings {
-    /// Reads the properties, and the certificates that they name. This blocks while it reads files.
+    /// Reads the properties of a Kafka client, and the certificates that they name. This blocks
+    /// while it reads files.
     ///
     /// # Errors
     /// Which property cannot be used, and what to do.
@@ -77,6 +79,7 @@ pub(super) fn value<'a>(properties: &'a PropertyMap, name: &str) -> Option<&'a s
     value.filter(|value| !value.is_empty())
 }
 
+/// Returns the value of a Kafka client's property, or `default` if it is missing or empty.
 pub(super) fn value_or<'a>(properties: &'a PropertyMap, name: &str, default: &'a str) -> &'a str {
     value(properties, name).unwrap_or(default)
 }

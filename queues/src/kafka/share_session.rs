@@ -24,7 +24,7 @@ use super::{BrokerId, PartitionKey, kafka_uuid, topic_id};
 /// Returns exactly as many records as requested, not whole batches (KIP-1206).
 const RECORD_LIMIT_MODE: i8 = 1;
 
-/// A share session with its connection.
+/// Fetches and acknowledges messages in a share session, on its own connection to one broker.
 pub(crate) struct ShareSession {
     connection: BrokerConnection,
     group: KafkaString,
@@ -44,7 +44,7 @@ pub(crate) struct FetchLimits {
     pub(crate) wait: Duration,
 }
 
-/// The answer to a fetch.
+/// Holds a broker's answer to a share fetch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FetchResponse {
     /// For how long the messages belong to this member, from when the broker took them.
@@ -52,7 +52,7 @@ pub(crate) struct FetchResponse {
     pub(crate) partitions: Vec<FetchedPartition>,
 }
 
-/// The part of a partition in the answer to a fetch.
+/// Holds the acquired offsets of one partition in the answer to a share fetch.
 #[derive(Clone, Debug)]
 pub(crate) struct FetchedPartition {
     pub(crate) key: PartitionKey,
@@ -60,7 +60,7 @@ pub(crate) struct FetchedPartition {
     pub(crate) fault: Option<PartitionFault>,
 }
 
-/// Why a broker does not serve a partition.
+/// Tells why a broker does not serve a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PartitionFault {
     /// Another broker leads it now, or its topic was deleted. The messages that this broker has
@@ -84,7 +84,7 @@ pub(crate) enum AckKind {
     Renew = 4,
 }
 
-/// The acknowledgements of a partition.
+/// Lists the acknowledgements for the offsets of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PartitionAcks {
     pub(crate) key: PartitionKey,
@@ -92,7 +92,7 @@ pub(crate) struct PartitionAcks {
     pub(crate) acks: Vec<(i64, AckKind)>,
 }
 
-/// The answer to acknowledgements.
+/// Holds a broker's answer to acknowledgements.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AckResponse {
     /// For how long renewed messages belong to this member.

@@ -20,7 +20,7 @@ use rustls::{
 
 use super::settings::{PropertyMap, value, value_or};
 
-/// Returns the configuration for connections to brokers.
+/// Returns the TLS configuration for connections to brokers.
 ///
 /// # Errors
 /// Which property cannot be used, and what to do.

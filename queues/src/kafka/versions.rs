@@ -15,7 +15,7 @@ use super::requests::{ApiRequest, kafka_text};
 /// The version of the first request. Every broker since Kafka 2.4 knows it.
 const FIRST_VERSION: i16 = 3;
 
-/// The requests and features of a broker.
+/// Lists the request versions and the features that a broker has.
 #[derive(Default)]
 pub(super) struct BrokerVersions {
     ranges: HashMap<i16, ApiVersionRange>,
@@ -23,7 +23,8 @@ pub(super) struct BrokerVersions {
 }
 
 impl BrokerVersions {
-    /// Asks the broker. This is the first request on each connection.
+    /// Asks the broker which request versions and features it has. This is the first request on
+    /// each connection.
     pub(super) async fn ask(connection: &mut BrokerConnection) -> Result<Self, Error> {
         let request = ApiVersionsRequestData {
             client_software_name: kafka_text("sluice"),
@@ -60,7 +61,7 @@ impl BrokerVersions {
         })
     }
 
-    /// Returns the newest version of a request that both sides know.
+    /// Returns the newest version of a request that this client and the broker both know.
     ///
     /// # Errors
     /// If the broker does not know the request in the version that queues need.
@@ -73,7 +74,7 @@ impl BrokerVersions {
             .ok_or(Error::NoShareGroups)
     }
 
-    /// Whether share groups are turned on in the cluster.
+    /// Returns whether share groups are turned on in the cluster.
     pub(super) fn has_share_groups(&self) -> bool {
         self.has_share_groups
     }

@@ -1,4 +1,5 @@
-//! Holds what the tasks of a member share: its state, and the ways to wake each other.
+//! Holds what the tasks of a share group member have in common: its state, and the ways to wake
+//! each other.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +14,7 @@ use crate::metrics::Metrics;
 use crate::state::{Effects, QueueState, RandomNumbers, Received};
 use crate::{DeadLetterWriter, Message, Outcome, Queue, QueueRegistry};
 
-/// The state of a queue, with the channels to the clients that wait.
+/// Holds the state of a queue, with the channels to the clients that wait.
 pub(super) type ShareMemberState = QueueState<oneshot::Sender<Received>, oneshot::Sender<Outcome>>;
 
 /// Holds the Kafka clients and the other resources that the node gives to a share group member.
@@ -54,6 +55,7 @@ struct TimedState {
 }
 
 impl ShareMemberContext {
+    /// Creates the shared state of a share group member that holds no messages yet.
     pub(super) fn new(
         queue: Queue,
         resources: ShareMemberResources,
@@ -74,18 +76,20 @@ impl ShareMemberContext {
         }
     }
 
+    /// Returns the topics of the queue.
     pub(super) fn topics(&self) -> &BTreeSet<TopicName> {
         &self.queue.spec.topics
     }
 
-    /// Waits until the member may fetch.
+    /// Waits until the share group member may fetch messages.
     pub(super) async fn wait_until_ready(&self) {
         let mut is_ready = self.is_ready.subscribe();
         // The sender is in `self`, so it is not dropped.
         let _ = is_ready.wait_for(|is_ready| *is_ready).await;
     }
 
-    /// Changes the state, and does what follows from the change.
+    /// Changes the queue's state, then sends the answers and wakes the tasks that the change
+    /// concerns.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut ShareMemberState, Instant) -> T) -> T {
         let (result, effects, is_earlier) = {
             let mut timed = self.lock();
@@ -106,7 +110,7 @@ impl ShareMemberContext {
         result
     }
 
-    /// Reads the state.
+    /// Reads the queue's state.
     pub(super) fn read<T>(&self, read: impl FnOnce(&ShareMemberState, Instant) -> T) -> T {
         read(&self.lock().state, Instant::now())
     }
@@ -150,7 +154,7 @@ impl ShareMemberContext {
         );
     }
 
-    /// Does what is due at certain times, until the future is dropped.
+    /// Handles the deadlines of the queue's messages and requests, until the future is dropped.
     pub(super) async fn run_timers(&self) {
         loop {
             let next = {

@@ -1,4 +1,4 @@
-//! Keeps the member in its group.
+//! Keeps the member in its share group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use super::leaders;
 use super::retry::FailureCount;
 use crate::kafka::ShareGroupMember;
 
-/// Keeps the member in its group until `leaves` is notified, then closes all connections and leaves.
+/// Keeps the member in its share group until `leaves` is notified, then closes all connections and
+/// leaves.
 pub(super) async fn run(
     context: Arc<ShareMemberContext>,
     mut member: ShareGroupMember,

@@ -1,4 +1,4 @@
-//! Writes dead letters.
+//! Writes the dead letters of a queue to Kafka.
 
 use std::pin::pin;
 use std::sync::Arc;

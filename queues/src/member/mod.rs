@@ -52,8 +52,8 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(20);
 /// outcome.
 pub(crate) type FinishRequest = (ReceiptNumber, Action, oneshot::Sender<Outcome>);
 
-/// A member of a share group. When it is dropped, its connections are closed, and Kafka delivers its
-/// messages to others.
+/// Receives and finishes the messages of a queue, as one member of its share group. When it is
+/// dropped, its connections are closed, and Kafka delivers its messages to others.
 pub(crate) struct ShareMember {
     context: Arc<ShareMemberContext>,
     /// The task that keeps the member in the group, and the channel that ends it.
@@ -63,7 +63,7 @@ pub(crate) struct ShareMember {
 }
 
 impl ShareMember {
-    /// Starts a member, which joins the group.
+    /// Starts a member, which joins the share group.
     pub(crate) fn start(
         queue: Queue,
         resources: ShareMemberResources,
@@ -91,22 +91,24 @@ impl ShareMember {
         })
     }
 
-    /// Whether the member receives as this Kafka user.
+    /// Returns whether the member receives as this Kafka user.
     pub(crate) fn is_of_user(&self, user: Option<&KafkaUserName>) -> bool {
         self.context.queue.user.as_ref() == user
     }
 
-    /// Whether the member reads the topics of this configuration.
+    /// Returns whether the member reads the topics of this queue configuration.
     pub(crate) fn reads_topics_of(&self, spec: &QueueSpec) -> bool {
         *self.context.topics() == spec.topics
     }
 
-    /// Applies a changed configuration, except its topics. Clients keep their messages.
+    /// Applies a changed configuration of the queue, except its topics. Clients keep their
+    /// messages.
     pub(crate) fn configure(&self, spec: &QueueSpec) {
         self.context.update(|state, _| state.configure(spec));
     }
 
-    /// Receives messages. Returns `None` if the member accepts no requests any more.
+    /// Receives messages of the queue for a client's request. Returns `None` if the member accepts
+    /// no requests any more.
     ///
     /// If the future is dropped, messages that it would have returned go to the next request.
     pub(crate) async fn receive(&self, request: Receive) -> Option<Received> {
@@ -132,8 +134,8 @@ impl ShareMember {
             .update(|state, now| state.return_unread(receipts, now));
     }
 
-    /// Starts what clients want to happen to their messages. Requests for messages that this member
-    /// does not hold stay in the list.
+    /// Starts to acknowledge, release, reject or extend messages, as clients have requested.
+    /// Requests for messages that this member does not hold stay in the list.
     pub(crate) fn finish(&self, requests: &mut Vec<FinishRequest>) {
         self.context.update(|state, now| {
             let unknown =
@@ -147,11 +149,12 @@ impl ShareMember {
         });
     }
 
+    /// Returns the open messages and the waiting requests of this share group member.
     pub(crate) fn status(&self) -> ShareMemberStatus {
         self.context.read(ShareMemberState::status)
     }
 
-    /// Whether nobody has used the member for some time.
+    /// Returns whether no client has used the share group member for some time.
     pub(crate) fn is_unused(&self) -> bool {
         self.context.read(ShareMemberState::is_unused)
     }

@@ -1,4 +1,5 @@
-//! Waits longer and longer after failures, and logs them less and less often.
+//! Waits longer and longer after failed requests to Kafka, and logs the failures less and less
+//! often.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -7,18 +8,18 @@ const FIRST_DELAY: Duration = Duration::from_millis(50);
 
 const LAST_DELAY: Duration = Duration::from_secs(2);
 
-/// The failures of a task since its last success.
+/// Counts the failures of a share group member's task since its last success.
 #[derive(Default)]
 pub(super) struct FailureCount(u32);
 
 impl FailureCount {
-    /// Records a success.
+    /// Records that the member's task has succeeded.
     pub(super) fn reset(&mut self) {
         self.0 = 0;
     }
 
-    /// Records a failure. Returns how long to wait before the next attempt. `problem` is for the
-    /// log.
+    /// Records that the member's task has failed. Returns how long to wait before the next attempt.
+    /// `problem` is for the log.
     pub(super) fn add(&mut self, problem: &str, error: &impl Display) -> Duration {
         let delay = FIRST_DELAY * 2_u32.pow(self.0.min(10));
         self.0 = self.0.saturating_add(1);

@@ -15,7 +15,7 @@ use crate::kafka::{AckKind, AckResponse, AckResult, BrokerId};
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 impl<W, S> QueueState<W, S> {
-    /// Takes the answer to acknowledgements.
+    /// Handles a broker's answer to acknowledgements.
     pub(crate) fn acknowledged(&mut self, broker: BrokerId, response: &AckResponse, now: Instant) {
         let Some(state) = self.brokers.get_mut(&broker) else {
             return;

@@ -1,4 +1,4 @@
-//! Records what this member does at one broker, and what it does next.
+//! Tracks the current request of this share group member at one broker, and describes the next one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,22 +9,24 @@ use tokio::time::Instant;
 use super::outbox::{AckGroup, AckOutbox};
 use crate::kafka::{FetchLimits, PartitionAcks, PartitionKey};
 
-/// How long a broker waits for the first message if this member has nothing to acknowledge, now or
-/// soon.
+/// Sets how long a broker waits for the first message if this member has nothing to acknowledge,
+/// now or soon.
 pub(super) const IDLE_WAIT: Duration = Duration::from_secs(1);
 
-/// The same if it holds messages, or has acknowledgements to send. These must wait until the fetch is
-/// over, because a broker processes one request at a time.
+/// Sets how long a broker waits for the first message if this member holds messages, or has
+/// acknowledgements to send. These must wait until the fetch is over, because a broker processes
+/// one request at a time.
 pub(super) const BUSY_WAIT: Duration = Duration::from_millis(20);
 
-/// A broker with messages answers within this time. If it does not, it probably has none.
+/// Gives the time within which a broker with messages answers a fetch. If it does not, it probably
+/// has none.
 pub(super) const ANSWER_TIME: Duration = Duration::from_millis(20);
 
-/// How much longer than its own time a request waits for an answer that is late. It is short, because
-/// the broker may be frozen.
+/// Limits how long a receive request waits beyond its own time for a broker's late answer. It is
+/// short, because the broker may be frozen.
 pub(super) const LATE_ANSWER_TIME: Duration = Duration::from_millis(50);
 
-/// The next request to a broker.
+/// Names the next request to a broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BrokerStep {
     /// Fetch messages from all partitions that this broker leads.
@@ -57,7 +59,7 @@ pub(super) struct BrokerState<S> {
     pub(super) paused_until: Option<Instant>,
 }
 
-/// The request that is under way.
+/// Tells which request is under way at a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Activity {
     /// There is no connection.
@@ -92,11 +94,12 @@ impl<S> Default for BrokerState<S> {
 }
 
 impl<S> BrokerState<S> {
-    /// Whether it can get a fetch now.
+    /// Returns whether the broker can get a fetch now.
     pub(super) fn can_fetch(&self, now: Instant) -> bool {
         self.activity == Activity::Idle && !self.partitions.is_empty() && !self.is_paused(now)
     }
 
+    /// Returns whether fetches from the broker are paused at `now`.
     pub(super) fn is_paused(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| now < until)
     }
@@ -113,7 +116,7 @@ impl<S> BrokerState<S> {
         }
     }
 
-    /// Whether the answer to a fetch is late.
+    /// Returns whether the answer to a fetch is late.
     pub(super) fn is_late(&self, now: Instant) -> bool {
         matches!(self.activity, Activity::Fetching { due_at, .. } if due_at <= now)
     }
@@ -129,7 +132,7 @@ impl<S> BrokerState<S> {
         }
     }
 
-    /// Whether the broker had no message at some time since then.
+    /// Returns whether the broker had no message at some time after `since`.
     pub(super) fn was_empty(&self, since: Instant, now: Instant) -> bool {
         let is_waiting = matches!(
             self.activity,

@@ -9,16 +9,16 @@ use super::{QueuePhase, QueueState, Stage};
 use crate::kafka::AckKind;
 use crate::{Message, Outcome};
 
-/// After so many deliveries Kafka does not deliver a message again. It is the group's
-/// `share.delivery.count.limit`, and the most that brokers allow by default.
+/// Gives the number of deliveries after which Kafka does not deliver a message again. It is the
+/// group's `share.delivery.count.limit`, and the most that brokers allow by default.
 pub(crate) const DELIVERY_LIMIT: u16 = 10;
 
 // If a node is lost before it has written a dead letter, another one must get the message.
 const _: () = assert!((QueueSpec::MAX_DELIVERIES as u16) < DELIVERY_LIMIT);
 
 impl<W, S> QueueState<W, S> {
-    /// Accepts no requests any more, and releases what no client has. Clients can still finish their
-    /// messages, and get those that are on their way.
+    /// Accepts no requests any more, and releases the messages that no client has. Clients can
+    /// still finish their messages, and get those that are on their way.
     pub(crate) fn drain(&mut self) {
         if self.phase == QueuePhase::Serving {
             self.phase = QueuePhase::Draining;
@@ -54,6 +54,7 @@ impl<W, S> QueueState<W, S> {
         self.retry_failed_letters();
     }
 
+    /// Releases all messages that Kafka can deliver again.
     pub(super) fn release_all(&mut self) {
         for key in self
             .held
@@ -77,7 +78,8 @@ impl<W, S> QueueState<W, S> {
         last_deliveries.cloned().collect()
     }
 
-    /// Whether nothing is left to do. A fetch that is under way can still return messages.
+    /// Returns whether the member holds no messages, and no broker has a queued or running request.
+    /// A fetch that is under way can still return messages.
     pub(crate) fn is_drained(&self) -> bool {
         let mut brokers = self.brokers.values();
         self.held.len() == 0

@@ -15,8 +15,8 @@ use crate::kafka::{
     RecordContent,
 };
 
-/// How long a message waits for a client before other members of the group can have it. Few messages
-/// wait at all, because only as many are fetched as clients want.
+/// Limits how long a message waits for a client before other members of the group can have it. Few
+/// messages wait at all, because only as many are fetched as clients want.
 pub(super) const SPARE_TIME: Duration = Duration::from_secs(1);
 
 /// A batch that cannot be read is delivered again after this time.
@@ -26,7 +26,7 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 const FAULT_PAUSE: Duration = Duration::from_millis(200);
 
 impl<W, S> QueueState<W, S> {
-    /// Takes the answer to a fetch.
+    /// Handles a broker's answer to a fetch.
     pub(crate) fn fetched(&mut self, broker: BrokerId, response: FetchResponse, now: Instant) {
         let Some(state) = self.brokers.get_mut(&broker) else {
             return;
@@ -153,7 +153,7 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Releases the spare messages, because no request will come.
+    /// Releases the fetched messages that wait for a client, because no request will come.
     pub(super) fn release_spares(&mut self) {
         while let Some(key) = self.held.first_spare() {
             self.forget_and_acknowledge(key, AckKind::Release, None);

@@ -7,8 +7,9 @@ use crate::kafka::AckKind;
 use crate::{Action, DeadLetterReason, Outcome, ReceiptNumber};
 
 impl<W, S> QueueState<W, S> {
-    /// Changes what happens to a message. The outcome comes as an effect. An acknowledgement or a rejection
-    /// that is repeated has the outcome of the first one.
+    /// Acknowledges, releases, rejects or extends the message with this receipt. The outcome comes
+    /// as an effect. An acknowledgement or a rejection that is repeated has the outcome of the
+    /// first one.
     ///
     /// # Errors
     /// Returns `reply` if no client has a message with this receipt.

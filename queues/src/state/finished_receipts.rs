@@ -14,7 +14,7 @@ const MAX_RECEIPTS: usize = 10_000;
 /// How long a receipt is remembered at most.
 const RECEIPT_TTL: Duration = Duration::from_secs(60);
 
-/// The receipts of the last messages that clients have acknowledged or rejected.
+/// Remembers the receipts of the last messages that clients have acknowledged or rejected.
 #[derive(Default)]
 pub(super) struct FinishedReceipts {
     by_receipt: HashMap<ReceiptNumber, (Action, Outcome)>,
@@ -23,7 +23,8 @@ pub(super) struct FinishedReceipts {
 }
 
 impl FinishedReceipts {
-    /// Remembers a request, whose effect is not confirmed yet. Each receipt can be added only once.
+    /// Remembers a request to finish a message, whose effect is not confirmed yet. Each receipt can
+    /// be added only once.
     pub(super) fn add(&mut self, receipt: ReceiptNumber, action: Action, now: Instant) {
         while let Some((since, oldest)) = self.order.front()
             && (self.order.len() >= MAX_RECEIPTS || *since + RECEIPT_TTL <= now)

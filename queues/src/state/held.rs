@@ -11,14 +11,14 @@ use super::MAX_HOLD;
 use crate::kafka::{BrokerId, PartitionKey};
 use crate::{DeadLetterReason, Message, ReceiptNumber};
 
-/// Identifies a message.
+/// Identifies a message by its partition and offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RecordKey {
     pub(crate) partition: PartitionKey,
     pub(crate) offset: i64,
 }
 
-/// A message that Kafka has locked for this member.
+/// Holds a message that Kafka has locked for this member.
 pub(super) struct HeldMessage<S> {
     /// The broker that has delivered it. Only this one accepts its acknowledgement.
     pub(super) broker: BrokerId,
@@ -69,7 +69,8 @@ impl<S> Stage<S> {
     }
 }
 
-/// Kafka's lock on a message. When it ends, Kafka delivers the message to anybody.
+/// Tracks when Kafka's lock on a message ends, and when to renew it. When it ends, Kafka delivers
+/// the message to anybody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MessageLock {
     pub(super) until: Instant,
@@ -78,9 +79,9 @@ pub(super) struct MessageLock {
 }
 
 impl MessageLock {
-    /// Makes the lock of a message that was delivered or renewed by a request of this time. The broker
-    /// counts from its answer, so its lock never ends earlier than this one. `epoch` is the same for
-    /// all messages of a queue.
+    /// Makes the lock of a message that was delivered or renewed by a request sent at `sent_at`.
+    /// The broker counts from its answer, so its lock never ends earlier than this one. `epoch` is
+    /// the same for all messages of a queue.
     ///
     /// It is renewed after a third of its time. The rest is for a busy node and a slow broker.
     pub(super) fn new(sent_at: Instant, lock: Duration, epoch: Instant) -> Self {
@@ -92,7 +93,7 @@ impl MessageLock {
         }
     }
 
-    /// Records that a renewal is queued.
+    /// Records that a renewal of the message's lock is queued.
     pub(super) fn start_renewal(&mut self) {
         self.renew_at = None;
     }
@@ -108,7 +109,7 @@ impl<S> HeldMessage<S> {
         self.message.size()
     }
 
-    /// Returns this time, or the latest time until which the message can be held.
+    /// Returns `until`, or the latest time until which the message can be held if that is earlier.
     pub(super) fn limit(&self, until: Instant) -> Instant {
         until.min(self.since + MAX_HOLD)
     }
@@ -124,7 +125,7 @@ impl<S> HeldMessage<S> {
     }
 }
 
-/// The messages that Kafka has locked for this member.
+/// Stores the messages that Kafka has locked for this member.
 pub(super) struct HeldMessages<S> {
     messages: HashMap<RecordKey, IndexedMessage<S>>,
     by_receipt: HashMap<ReceiptNumber, RecordKey>,
@@ -182,6 +183,7 @@ impl<S> HeldMessages<S> {
         self.messages.insert(key, message);
     }
 
+    /// Removes a message, and returns it.
     pub(super) fn remove(&mut self, key: RecordKey) -> Option<HeldMessage<S>> {
         let IndexedMessage {
             held,
@@ -214,23 +216,27 @@ impl<S> HeldMessages<S> {
         Some(result)
     }
 
+    /// Returns the message at this partition and offset.
     pub(super) fn get(&self, key: RecordKey) -> Option<&HeldMessage<S>> {
         self.messages.get(&key).map(|message| &message.held)
     }
 
+    /// Returns the partition and offset of the message with this receipt.
     pub(super) fn by_receipt(&self, receipt: ReceiptNumber) -> Option<RecordKey> {
         self.by_receipt.get(&receipt).copied()
     }
 
+    /// Returns the partition and offset of the first message that waits for a client.
     pub(super) fn first_spare(&self) -> Option<RecordKey> {
         self.spares.first_key_value().map(|(_, key)| *key)
     }
 
-    /// Returns the message with the first event, and its time.
+    /// Returns the message whose timer is due first, and that time.
     pub(super) fn first_timer(&self) -> Option<(Instant, RecordKey)> {
         self.timers.first().copied()
     }
 
+    /// Returns all held messages with their partitions and offsets.
     pub(super) fn iter(&self) -> impl Iterator<Item = (RecordKey, &HeldMessage<S>)> {
         let messages = self.messages.iter();
         messages.map(|(key, message)| (*key, &message.held))
@@ -242,14 +248,17 @@ impl<S> HeldMessages<S> {
         found.map(|(key, _)| key).collect()
     }
 
+    /// Returns how many messages this member holds.
     pub(super) fn len(&self) -> usize {
         self.messages.len()
     }
 
+    /// Returns how many held messages have a client's receipt.
     pub(super) fn open_count(&self) -> usize {
         self.by_receipt.len()
     }
 
+    /// Returns how many messages wait for a client.
     pub(super) fn spare_count(&self) -> usize {
         self.spares.len()
     }

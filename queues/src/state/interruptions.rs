@@ -17,20 +17,21 @@ const FROZEN_TIME: Duration = Duration::from_millis(250);
 const RETRY_TIME: Duration = Duration::from_secs(5);
 
 impl<W, S> QueueState<W, S> {
-    /// Starts the checks if no client has a message yet.
+    /// Starts the checks for a frozen process, if no client has a message yet.
     pub(super) fn start_freeze_checks(&mut self, now: Instant) {
         if self.held.open_count() == 0 {
             self.checked_at = now;
         }
     }
 
-    /// Returns when the next check is due; `None` while no client has a message.
+    /// Returns when the next check for a frozen process is due; `None` while no client has a
+    /// message.
     pub(super) fn next_freeze_check(&self) -> Option<Instant> {
         (self.held.open_count() > 0).then(|| self.checked_at + CHECK_INTERVAL)
     }
 
-    /// If this process was frozen since the last check, clients keep their messages long enough to finish
-    /// them, but not longer than [`MAX_HOLD`](super::MAX_HOLD). Some of their requests wait in the
+    /// Gives clients enough time to finish their messages if this process was frozen since the last
+    /// check, but not longer than [`MAX_HOLD`](super::MAX_HOLD). Some of their requests wait in the
     /// connections, and the clients send the others again.
     pub(super) fn check_for_freeze(&mut self, now: Instant) {
         let check = self.next_freeze_check();
@@ -58,7 +59,7 @@ impl<W, S> QueueState<W, S> {
         self.cut_off_at = Some(now);
     }
 
-    /// Whether clients may have been unable to finish their messages through other nodes.
+    /// Returns whether clients may have been unable to finish their messages through other nodes.
     pub(super) fn was_cut_off(&self, now: Instant) -> bool {
         self.cut_off_at.is_some_and(|at| now < at + RETRY_TIME)
     }

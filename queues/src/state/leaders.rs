@@ -12,7 +12,7 @@ use crate::Outcome;
 use crate::kafka::{BrokerId, PartitionKey, PartitionLeader};
 
 impl<W, S> QueueState<W, S> {
-    /// Takes the current leaders of the partitions. Returns the brokers that need a connection.
+    /// Stores the current leaders of the partitions. Returns the brokers that need a connection.
     ///
     /// Partitions that are missing stay where they are: a broker may not know them yet. If they do not
     /// exist any more, their broker says so.
@@ -93,7 +93,7 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Whether a broker leads a partition. If not, it is forgotten.
+    /// Returns whether a broker leads a partition. If not, it is forgotten.
     pub(crate) fn is_leader(&mut self, broker: BrokerId) -> bool {
         let is_leader = |state: &BrokerState<S>| !state.partitions.is_empty();
         let has_partitions = self.brokers.get(&broker).is_some_and(is_leader);
@@ -103,15 +103,15 @@ impl<W, S> QueueState<W, S> {
         has_partitions
     }
 
-    /// A connection to a broker is open.
+    /// Records that a connection to a broker is open.
     pub(crate) fn broker_connected(&mut self, broker: BrokerId) {
         if let Some(state) = self.brokers.get_mut(&broker) {
             state.activity = Activity::Idle;
         }
     }
 
-    /// The connection to a broker is lost, and with it all messages that it has delivered: Kafka
-    /// delivers them again.
+    /// Records that the connection to a broker is lost, and with it all messages that the broker
+    /// has delivered: Kafka delivers them again.
     pub(crate) fn broker_lost(&mut self, broker: BrokerId, now: Instant) {
         let Some(state) = self.brokers.get_mut(&broker) else {
             return;

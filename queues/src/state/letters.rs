@@ -16,7 +16,7 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 
 const LAST_RETRY: Duration = Duration::from_secs(30);
 
-/// A dead letter that must be written now.
+/// Holds a dead letter that must be written to Kafka now.
 #[derive(Debug)]
 pub(crate) struct PendingLetter {
     /// Identifies the message.
@@ -48,7 +48,7 @@ impl<W, S> QueueState<W, S> {
         self.effects.has_work = true;
     }
 
-    /// Returns the next letter to write. The caller must call
+    /// Returns the next dead letter to write to Kafka. The caller must call
     /// [`letter_written`](Self::letter_written) later.
     pub(crate) fn next_letter(&mut self) -> Option<PendingLetter> {
         while let Some(key) = self.letters.pop_front() {
@@ -66,8 +66,8 @@ impl<W, S> QueueState<W, S> {
         None
     }
 
-    /// Records whether a letter is stored. Only then is the message done. An error says why it may not
-    /// be.
+    /// Records whether Kafka has stored a dead letter. Only then is the message done. An error says
+    /// why it may not be.
     pub(crate) fn letter_written(
         &mut self,
         key: RecordKey,
@@ -101,7 +101,7 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Writes all letters again that wait after a failure.
+    /// Retries all dead letters that wait after a failed write to Kafka.
     pub(super) fn retry_failed_letters(&mut self) {
         let failed = self.held.keys_where(|held| {
             matches!(
@@ -117,7 +117,7 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Writes a letter again.
+    /// Writes a dead letter to Kafka again.
     pub(super) fn retry_letter(&mut self, key: RecordKey) {
         self.held.change(key, |held| {
             if let Stage::Letter { retry_at, .. } = &mut held.stage {

@@ -61,11 +61,11 @@ use outbox::OutgoingAck;
 pub(crate) use waiting::ReceiveId;
 use waiting::WaitingReceives;
 
-/// The longest time for which a message can be held, with all extensions, or with its delay. Kafka
-/// stops a partition if a message stays open while 2,000 others after it are delivered.
+/// Limits how long a message can be held, with all extensions, or with its delay. Kafka stops a
+/// partition if a message stays open while 2,000 others after it are delivered.
 pub const MAX_HOLD: Duration = Duration::from_secs(3600);
 
-/// The messages of an answer.
+/// Lists the messages of an answer, with their receipts.
 pub(crate) type Delivered = Vec<(ReceiptNumber, Arc<Message>)>;
 
 /// Holds the result of a receive request: the delivered messages, or an error.
@@ -74,7 +74,7 @@ pub(crate) type Received = Result<Delivered, Error>;
 /// Returns random numbers for receipts.
 pub(crate) type RandomNumbers = Box<dyn FnMut() -> u64 + Send>;
 
-/// The messages of a queue that this node holds, and the requests that wait for more.
+/// Tracks the messages of a queue that this node holds, and the requests that wait for more.
 ///
 /// `W` stands for the receiver of an answer to a request, `S` for that of a message's outcome.
 pub(crate) struct QueueState<W, S> {
@@ -168,15 +168,16 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Applies a changed configuration. Clients keep their messages. Dead letters that could not be
-    /// written are written again at once, to the new topic.
+    /// Applies a changed configuration of the queue. Clients keep their messages. Dead letters that
+    /// could not be written are written again at once, to the new topic.
     pub(crate) fn configure(&mut self, spec: &QueueSpec) {
         self.max_deliveries = spec.max_deliveries.get().into();
         self.dead_letter_topic = spec.dead_letter_topic.clone();
         self.retry_failed_letters();
     }
 
-    /// Takes what the caller must do after the last changes.
+    /// Takes the answers to send and the other work that the last changes of the queue's state have
+    /// caused.
     pub(crate) fn take_effects(&mut self) -> Effects<W, S> {
         std::mem::take(&mut self.effects)
     }

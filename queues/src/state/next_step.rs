@@ -16,7 +16,7 @@ const MAX_FETCH_MESSAGES: usize = 2_000;
 /// The most bytes of a fetch, unless a single batch is larger.
 const MAX_FETCH_BYTES: i32 = 8 * 1024 * 1024;
 
-/// Why a node without free memory returns no messages.
+/// Tells a client why a node without free memory returns no messages.
 pub(crate) const TOO_MANY_MESSAGES: &str = "too many messages are open on this node";
 
 impl<W, S> QueueState<W, S> {
@@ -167,7 +167,7 @@ impl<W, S> QueueState<W, S> {
         Some(wait.min(limit))
     }
 
-    /// Whether no broker had a message at some time since then.
+    /// Returns whether each connected partition leader had no message at some time after `since`.
     pub(super) fn was_empty(&self, since: Instant, now: Instant) -> bool {
         let mut connected = self
             .brokers

@@ -11,7 +11,7 @@ use crate::kafka::{AckKind, PartitionKey};
 /// The most acknowledgements in one request.
 const MAX_ACKS: usize = 5_000;
 
-/// An acknowledgement that is queued or on its way.
+/// Holds an acknowledgement that is queued or on its way to a broker.
 pub(super) struct OutgoingAck<S> {
     pub(super) kind: AckKind,
     /// The receipt of the client who has finished the message.
@@ -25,14 +25,14 @@ pub(super) struct OutgoingAck<S> {
     pub(super) may_be_stored: bool,
 }
 
-/// The acknowledgements of one partition in a request.
+/// Holds the acknowledgements of one partition in a request.
 pub(super) struct AckGroup<S> {
     pub(super) partition: PartitionKey,
     /// In the order of their offsets.
     pub(super) acks: Vec<(i64, OutgoingAck<S>)>,
 }
 
-/// The acknowledgements that wait for the next request to their broker.
+/// Stores the acknowledgements that wait for the next request to their broker.
 pub(super) struct AckOutbox<S> {
     queued: BTreeMap<RecordKey, OutgoingAck<S>>,
     /// Groups that were refused as a whole, because at least one acknowledgement is wrong. Each half
@@ -85,7 +85,7 @@ impl<S> AckOutbox<S> {
         })
     }
 
-    /// Queues both halves of a group that was refused.
+    /// Queues both halves of a group of acknowledgements that the broker has refused.
     pub(super) fn split(&mut self, mut group: AckGroup<S>) {
         let second = group.acks.split_off(group.acks.len() / 2);
         let partition = group.partition;
@@ -94,7 +94,7 @@ impl<S> AckOutbox<S> {
         }
     }
 
-    /// Takes what the next request can contain.
+    /// Takes the acknowledgements that the next request to the broker can contain.
     pub(super) fn take_request(&mut self) -> Vec<AckGroup<S>> {
         let mut groups: Vec<AckGroup<S>> = Vec::new();
         let mut is_alone = BTreeSet::new();
@@ -126,7 +126,7 @@ impl<S> AckOutbox<S> {
         groups
     }
 
-    /// Takes everything.
+    /// Takes all queued acknowledgements.
     pub(super) fn take_all(&mut self) -> Vec<OutgoingAck<S>> {
         let suspects = std::mem::take(&mut self.suspects).into_iter();
         let suspects = suspects.flat_map(|group| group.acks).map(|(_, ack)| ack);
@@ -134,7 +134,7 @@ impl<S> AckOutbox<S> {
         suspects.chain(queued).collect()
     }
 
-    /// Takes everything about one partition.
+    /// Takes all queued acknowledgements of one partition.
     pub(super) fn take_partition(&mut self, partition: PartitionKey) -> Vec<OutgoingAck<S>> {
         let is_ours = |key: &RecordKey| key.partition == partition;
         let queued = self.queued.extract_if(.., |key, _| is_ours(key));
@@ -146,6 +146,7 @@ impl<S> AckOutbox<S> {
         taken
     }
 
+    /// Returns whether no acknowledgement is queued.
     pub(super) fn is_empty(&self) -> bool {
         self.queued.is_empty() && self.suspects.is_empty()
     }

@@ -66,7 +66,8 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Gives the spare messages to the waiting requests, about equally many to each.
+    /// Gives the fetched messages that no client has to the waiting requests, about equally many to
+    /// each.
     pub(super) fn deliver(&mut self, now: Instant) {
         while self.next_spare(now).is_some() {
             let share = self.held.spare_count().div_ceil(self.waiting.len().max(1));
@@ -157,7 +158,7 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Ends all requests.
+    /// Ends all waiting receive requests with this answer.
     pub(super) fn end_all(&mut self, answer: &Received) {
         while let Some(waiting) = self.waiting.pop_first() {
             self.effects.answers.push((waiting.reply, answer.clone()));

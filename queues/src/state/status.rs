@@ -11,7 +11,7 @@ use crate::{OpenMessage, ShareMemberStatus};
 const UNUSED_TIME: Duration = Duration::from_secs(60);
 
 impl<W, S> QueueState<W, S> {
-    /// Returns what the queue does on this node.
+    /// Returns the open messages and the waiting requests of the queue on this node.
     pub(crate) fn status(&self, now: Instant) -> ShareMemberStatus {
         let mut status = ShareMemberStatus {
             open: self.held.open_count(),
@@ -54,7 +54,7 @@ impl<W, S> QueueState<W, S> {
         self.held.bytes()
     }
 
-    /// Whether nobody has used the queue here for some time.
+    /// Returns whether no client has used the queue on this node for some time.
     pub(crate) fn is_unused(&self, now: Instant) -> bool {
         self.waiting.len() == 0
             && self.held.len() == self.held.spare_count()

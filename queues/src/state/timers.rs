@@ -6,7 +6,7 @@ use super::{QueueState, RecordKey, Stage};
 use crate::kafka::AckKind;
 
 impl<W, S> QueueState<W, S> {
-    /// Returns when [`tick`](Self::tick) has something to do.
+    /// Returns when the next deadline of the queue is due, which [`tick`](Self::tick) handles.
     pub(crate) fn next_event(&self) -> Option<Instant> {
         let message = self.held.first_timer().map(|(time, _)| time);
         let waiting = self.waiting.first_timer().map(|(time, _)| time);
@@ -14,7 +14,7 @@ impl<W, S> QueueState<W, S> {
         events.into_iter().flatten().min()
     }
 
-    /// Does everything that is due.
+    /// Handles all deadlines of messages and receive requests that have passed.
     pub(crate) fn tick(&mut self, now: Instant) {
         self.check_for_freeze(now);
         while let Some((time, key)) = self.held.first_timer()

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::Receive;
 
-/// A request does not end before its brokers were asked once, but not later than this after its time.
+/// Limits how long a receive request waits beyond its own time until its brokers were asked once.
 /// The first request of a queue needs it: joining the group takes a second.
 pub(super) const GRACE: Duration = Duration::from_secs(4);
 
@@ -15,7 +15,7 @@ pub(super) const GRACE: Duration = Duration::from_secs(4);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReceiveId(u64);
 
-/// A request that waits for messages.
+/// Holds a request that waits for messages.
 pub(super) struct WaitingReceive<W> {
     pub(super) request: Receive,
     pub(super) arrived: Instant,
@@ -25,13 +25,13 @@ pub(super) struct WaitingReceive<W> {
 }
 
 impl<W> WaitingReceive<W> {
-    /// Returns when its time is over.
+    /// Returns when the request's waiting time is over.
     pub(super) fn end(&self) -> Instant {
         self.request.wait_until.max(self.arrived)
     }
 }
 
-/// The requests that wait for messages.
+/// Stores the requests that wait for messages.
 pub(super) struct WaitingReceives<W> {
     requests: BTreeMap<ReceiveId, WaitingReceive<W>>,
     /// The timers of those whose time is not over.
@@ -56,6 +56,7 @@ impl<W> Default for WaitingReceives<W> {
 }
 
 impl<W> WaitingReceives<W> {
+    /// Adds a request that waits for messages, and returns its id.
     pub(super) fn push(&mut self, request: Receive, reply: W, now: Instant) -> ReceiveId {
         let id = ReceiveId(self.next_id);
         self.next_id += 1;
@@ -72,6 +73,7 @@ impl<W> WaitingReceives<W> {
         id
     }
 
+    /// Removes a waiting request, and returns it.
     pub(super) fn remove(&mut self, id: ReceiveId) -> Option<WaitingReceive<W>> {
         let waiting = self.requests.remove(&id)?;
         self.in_time.remove(&(waiting.timer, id));
@@ -86,11 +88,12 @@ impl<W> WaitingReceives<W> {
         self.remove(*id)
     }
 
+    /// Returns the waiting request with this id.
     pub(super) fn get(&self, id: ReceiveId) -> Option<&WaitingReceive<W>> {
         self.requests.get(&id)
     }
 
-    /// Lets a request wait beyond its time, until then.
+    /// Lets a request wait beyond its own time, up to `until`.
     pub(super) fn extend(&mut self, id: ReceiveId, until: Instant) {
         if let Some(waiting) = self.requests.get_mut(&id) {
             self.in_time.remove(&(waiting.timer, id));
@@ -100,7 +103,7 @@ impl<W> WaitingReceives<W> {
         }
     }
 
-    /// Makes sure that the requests whose own time is over are looked at again by then.
+    /// Makes sure that the requests whose own time is over are checked again no later than `at`.
     pub(super) fn look_again(&mut self, at: Instant) {
         while let Some((timer, id)) = self.extended.last().copied()
             && timer > at
@@ -114,13 +117,14 @@ impl<W> WaitingReceives<W> {
         self.extended.iter().map(|(_, id)| *id).collect()
     }
 
-    /// Returns the request to look at next, and when.
+    /// Returns the request whose timer is due first, and that time.
     pub(super) fn first_timer(&self) -> Option<(Instant, ReceiveId)> {
         let first = self.in_time.first().into_iter();
         first.chain(self.extended.first()).min().copied()
     }
 
-    /// Returns when the time of the last request ends; `None` if that of all is over.
+    /// Returns when the waiting time of the last request ends; `None` if it is over for all
+    /// requests.
     pub(super) fn last_end(&self) -> Option<Instant> {
         self.in_time.last().map(|(end, _)| *end)
     }
@@ -131,16 +135,18 @@ impl<W> WaitingReceives<W> {
         Some(waiting.arrived)
     }
 
-    /// Whether one of the clients can receive messages.
+    /// Returns whether one of the waiting clients can receive messages.
     pub(super) fn has_room(&self) -> bool {
         let mut requests = self.requests.values();
         requests.any(|waiting| waiting.request.has_room())
     }
 
+    /// Returns how many requests wait for messages.
     pub(super) fn len(&self) -> usize {
         self.requests.len()
     }
 
+    /// Returns how many messages the waiting requests want in total.
     pub(super) fn wanted(&self) -> usize {
         self.wanted
     }

@@ -17,7 +17,7 @@ pub trait MonotonicClock: Send + Sync + 'static {
     fn now(&self) -> BootInstant;
 }
 
-/// The clock of the machine that counts the time of suspension.
+/// Reads the machine's clock that also counts the time of suspension, for leases and heartbeats.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BootClock;
 

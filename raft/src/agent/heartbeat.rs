@@ -28,6 +28,7 @@ const MAX_AWAITED_SESSIONS: usize = 1_000;
 const MAX_IDLE_SESSIONS: usize = 32;
 
 impl NodeAgent {
+    /// Registers this node and sends its heartbeats, for one incarnation after the other.
     pub(super) async fn run_incarnations(&self) {
         // Whether this process was draining when its last incarnation ended.
         let mut was_draining = false;

@@ -66,7 +66,7 @@ impl HeartbeatReceiver {
         response.unwrap_or_else(|| not_leader_response(self.leader_handle.leader()))
     }
 
-    /// Returns what the leader knows about the nodes.
+    /// Returns the leader's summary of the last heartbeat of each node.
     pub(crate) fn heartbeat_summaries(&self) -> ResponseV1 {
         match self.with_view(|view, _, now| view.heartbeat_summaries(now)) {
             Some(summaries) => ResponseV1::HeartbeatSummaries(summaries),
@@ -136,7 +136,8 @@ impl fmt::Debug for HeartbeatReceiver {
     }
 }
 
-/// Keeps the state of a term. When the guard is dropped, that state is dropped too.
+/// Keeps the leader's state for one Raft term. When the guard is dropped, that state is dropped
+/// too.
 pub(super) struct TermGuard<'a> {
     receiver: &'a HeartbeatReceiver,
     term_number: u64,

@@ -1,4 +1,4 @@
-//! Holds what the leader knows about the nodes in one term, and decides the next steps. Pure.
+//! Holds the leader's view of the nodes in one Raft term, and plans failover and rebalancing. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,7 +34,7 @@ struct LastHeartbeat {
     longest_idle: Vec<ConsumerId>,
 }
 
-/// The state of the leader in one term.
+/// Holds the leader's view of the nodes and their heartbeats in one Raft term.
 #[derive(Debug)]
 pub(super) struct LeaderView {
     term_number: u64,
@@ -70,6 +70,7 @@ impl LeaderView {
         }
     }
 
+    /// Returns the Raft term.
     pub(super) fn term_number(&self) -> u64 {
         self.term_number
     }
@@ -126,7 +127,8 @@ impl LeaderView {
         answer
     }
 
-    /// Updates the state to the present time. Must be called several times a second in any case.
+    /// Updates the leader's view of the nodes to the present time. Must be called several times a
+    /// second in any case.
     pub(super) fn update(&mut self, registry: &Registry, now: BootInstant) {
         self.liveness.refresh(registry, now);
         self.record_ended_owners(registry, now);
@@ -155,8 +157,9 @@ impl LeaderView {
         }
     }
 
-    /// Returns the next steps. Must be called right after [`update`](Self::update), and only when
-    /// the steps of the previous plan are done. The probes in the plan count as begun.
+    /// Returns the next steps of the failover: nodes to probe or to declare dead, and sessions to
+    /// move. Must be called right after [`update`](Self::update), and only when the steps of the
+    /// previous plan are done. The probes in the plan count as begun.
     pub(super) fn plan_steps(
         &mut self,
         registry: &Registry,
@@ -243,6 +246,7 @@ impl LeaderView {
         self.last_heartbeats.contains_key(node)
     }
 
+    /// Returns a summary of the last heartbeat of each node.
     pub(super) fn heartbeat_summaries(&self, now: BootInstant) -> Vec<HeartbeatSummaryV1> {
         let summary = |(node, heard): (&NodeId, &LastHeartbeat)| HeartbeatSummaryV1 {
             node: node.clone(),
@@ -254,7 +258,8 @@ impl LeaderView {
     }
 }
 
-/// Returns whole milliseconds, rounded down: a lease is never longer than it was granted.
+/// Converts the duration of a lease to whole milliseconds, rounded down: a lease is never longer
+/// than it was granted.
 pub(super) fn millis(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }

@@ -8,7 +8,8 @@ use sluice_types::Timestamp;
 
 use crate::{Command, Node, NodeState, RaftId, Registry};
 
-/// Returns the routine commands that are due; the same ones again until they are applied.
+/// Returns the leader's routine commands that are due, and returns them again until they are
+/// applied.
 ///
 /// The protocol version is raised when every node supports a later one. A node is removed when it
 /// has been dead for `forget_after`, its sessions have other owners, and its Raft member is not in

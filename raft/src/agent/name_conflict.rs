@@ -46,7 +46,7 @@ pub(super) enum NameHolder {
     Reachable,
 }
 
-/// Whether this process may use the name.
+/// Tells whether this process may use its node name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NameAvailability {
     Free,
@@ -64,7 +64,8 @@ pub(super) struct NameHolderHistory {
 }
 
 impl NameHolderHistory {
-    /// Adds an observation, and returns whether the name is available.
+    /// Adds an observation of the process that holds the node name, and returns whether the name is
+    /// available.
     pub(super) fn evaluate(&mut self, holder: NameHolder, now: Instant) -> NameAvailability {
         let is_sure = match holder {
             NameHolder::Ended => return NameAvailability::Free,

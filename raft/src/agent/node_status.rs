@@ -8,7 +8,7 @@ use sluice_types::{Incarnation, NodeId, NodeName};
 use crate::lease::NodeLease;
 use crate::{BootInstant, NodeAddress};
 
-/// The phase of a node's incarnation.
+/// Names the phase of a node's incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodePhase {
     /// It is not registered yet, and owns no sessions.
@@ -24,7 +24,7 @@ pub enum NodePhase {
     TooOld,
 }
 
-/// The status of this process as a node of the cluster.
+/// Describes the status of this process as a node of the cluster.
 #[derive(Clone)]
 pub struct NodeStatus {
     /// The node, in its present incarnation.

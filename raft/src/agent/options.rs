@@ -12,8 +12,8 @@ use crate::liveness::LivenessTiming;
 use crate::placement::RebalancePolicy;
 use crate::{NodeAddress, ProtocolVersion};
 
-/// Provides what a node reports with each heartbeat. The methods are called four times a second and
-/// must not block.
+/// Provides the data that a node sends to the leader with each heartbeat. The methods are called
+/// four times a second and must not block.
 pub trait HeartbeatSource: Send + Sync + 'static {
     /// Returns whether Kafka could be reached lately. Sessions go to nodes that reach it.
     fn reaches_kafka(&self) -> bool;
@@ -28,7 +28,7 @@ pub trait HeartbeatSource: Send + Sync + 'static {
     fn longest_idle(&self, max: usize) -> Vec<ConsumerId>;
 }
 
-/// The options of a [`NodeAgent`](super::NodeAgent).
+/// Holds the options of a [`NodeAgent`](super::NodeAgent).
 pub struct AgentOptions {
     /// The name of the node. It stays the same when the node restarts.
     pub name: NodeName,

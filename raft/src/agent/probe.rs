@@ -13,7 +13,7 @@ use crate::liveness::ProbeResult;
 /// Time limit for a probe. A refusal takes only one round trip.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Checks whether a process listens at an address.
+/// Checks whether a process listens at the address of a node.
 ///
 /// # Requirements for correctness
 /// - [`ProbeResult::Refused`] is returned only if the machine at the address has refused the
@@ -24,7 +24,7 @@ pub trait Prober: Send + Sync + 'static {
     async fn probe(&self, address: &NodeAddress) -> ProbeResult;
 }
 
-/// Probes with a TCP connection.
+/// Probes a node with a TCP connection.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpProber;
 

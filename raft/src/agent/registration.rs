@@ -12,7 +12,7 @@ use crate::{Command, CommandOutcome, Error, NodeRegistration, NodeState};
 /// Time between two attempts that failed immediately. Attempts without a quorum take longer.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The result of the registration of an incarnation.
+/// Tells how the registration of a node's incarnation has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RegistrationResult {
     /// The registration is committed.

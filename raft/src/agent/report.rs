@@ -10,7 +10,7 @@ use crate::net::frame::{HeartbeatSummaryV1, RequestBodyV1, ResponseV1};
 use crate::placement::{ClusterLoad, choose_destinations};
 use crate::{ClusterId, ConsensusStatus, Node, RaftId};
 
-/// The role of a node in Raft.
+/// Names the role of a node in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// It votes, and is the leader.
@@ -21,7 +21,7 @@ pub enum Role {
     Learner,
 }
 
-/// The state of the cluster, as far as this node knows.
+/// Describes the state of the cluster, as far as this node knows.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterReport {
     /// The id of the cluster, if this member is in one.
@@ -36,7 +36,7 @@ pub struct ClusterReport {
     pub nodes: Vec<NodeReport>,
 }
 
-/// The state of one node.
+/// Describes the state of one node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeReport {
     /// The node, from this process's replica of the registry.
@@ -132,7 +132,7 @@ impl NodeAgent {
         choose_destinations(others, sessions.iter().cloned())
     }
 
-    /// Returns what the leader knows about the nodes, and what this node knows about itself.
+    /// Returns the leader's summaries of the nodes' heartbeats, and this node's summary of itself.
     pub(super) async fn heartbeat_summaries(&self) -> BTreeMap<NodeId, HeartbeatSummaryV1> {
         let answer = if self.consensus.leader_handle.is_leader() {
             Some(self.heartbeat_receiver.heartbeat_summaries())
@@ -166,6 +166,7 @@ pub(super) fn has_left(status: &ConsensusStatus, node: &Node) -> bool {
     node.died_while_draining() && !status.voters.contains(&node.raft_id)
 }
 
+/// Returns the Raft role of a member, or `None` if it is not in the cluster.
 pub(super) fn role_of(status: &ConsensusStatus, id: RaftId) -> Option<Role> {
     if status.leader == Some(id) {
         return Some(Role::Leader);

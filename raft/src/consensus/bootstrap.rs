@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use crate::RaftId;
 use crate::types::RaftMember;
 
-/// The state of a peer, from its answer to `Identify`.
+/// Describes the state of another Raft member, from its answer to `Identify`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PeerState {
     /// It gave no usable answer.
@@ -34,7 +34,7 @@ pub(crate) enum PeerState {
     InCluster,
 }
 
-/// The next step of a member that is in no cluster.
+/// Names the next step of a Raft member that is in no cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BootstrapStep {
     /// Query the peers again later.

@@ -31,7 +31,7 @@ use crate::{ClusterId, QueueStatus, RaftId, Registry, Session, SessionView, Volu
 /// The directory that many file systems create in a new volume.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// The sessions, the queues and the cluster of a member's volume.
+/// Holds the sessions, the queues and the cluster of a member's volume.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ExportedRegistry {
     /// The cluster that the member belongs to, if any.

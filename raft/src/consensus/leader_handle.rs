@@ -19,7 +19,7 @@ use crate::{Command, RaftId};
 /// membership as it is then.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The result of a request to add a member.
+/// Tells how a request to add a Raft member has ended.
 #[derive(Debug)]
 pub(crate) enum AddMemberResult {
     /// The member is in the cluster.
@@ -30,8 +30,8 @@ pub(crate) enum AddMemberResult {
     Unavailable,
 }
 
-/// The leader's functions. On a member that is not the leader, requests are answered with
-/// `NotLeader`.
+/// Serves the requests that only the Raft leader can serve. On a member that is not the leader,
+/// requests are answered with `NotLeader`.
 #[derive(Clone)]
 pub(crate) struct LeaderHandle {
     leadership: LeadershipState,
@@ -40,7 +40,8 @@ pub(crate) struct LeaderHandle {
 }
 
 impl LeaderHandle {
-    /// Starts the tasks of the queues. They end when the last clone is dropped.
+    /// Starts the tasks that serve the queued proposals and linearizable reads. They end when the
+    /// last clone is dropped.
     pub(crate) fn new(raft: Raft, timing: &ConsensusTiming) -> Self {
         let leadership = LeadershipState::new(raft, timing);
         Self {
@@ -50,6 +51,7 @@ impl LeaderHandle {
         }
     }
 
+    /// Returns the Raft instance of this member.
     pub(crate) fn raft(&self) -> &Raft {
         self.leadership.raft()
     }
@@ -152,7 +154,7 @@ impl LeaderHandle {
         }
     }
 
-    /// Changes the members. A change that timed out may still take effect.
+    /// Changes the members of the Raft cluster. A change that timed out may still take effect.
     ///
     /// # Errors
     /// The reason, as text for the log.
@@ -174,6 +176,7 @@ impl LeaderHandle {
     }
 }
 
+/// Returns the response that this member is not the leader, with the leader if it is known.
 pub(crate) fn not_leader_response(leader: Option<KnownLeader>) -> ResponseV1 {
     let leader = leader.map(|(id, member)| (id, member.into()));
     ResponseV1::NotLeader { leader }

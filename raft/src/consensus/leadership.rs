@@ -12,10 +12,10 @@ use crate::RaftId;
 use crate::store::next_index;
 use crate::types::{Raft, RaftMember};
 
-/// The Raft id of a leader, and its name and address.
+/// Holds the Raft id of a leader, and its name and address.
 pub(crate) type KnownLeader = (RaftId, RaftMember);
 
-/// The read index of a linearizable read, or the reason why there is none.
+/// Holds the read index of a linearizable read, or the reason why there is none.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadIndex {
     /// This member is the leader. The read must wait until all entries before this index are
@@ -27,7 +27,7 @@ pub(crate) enum ReadIndex {
     NoQuorum,
 }
 
-/// The Raft instance, and what this member knows about its leadership. Clones share one state.
+/// Holds the Raft instance, and tracks whether this member is the leader. Clones share one state.
 #[derive(Clone)]
 pub(crate) struct LeadershipState {
     raft: Raft,
@@ -50,6 +50,7 @@ struct Confirmation {
 }
 
 impl LeadershipState {
+    /// Creates the leadership state of a Raft member that no majority has confirmed yet.
     pub(crate) fn new(raft: Raft, timing: &ConsensusTiming) -> Self {
         Self {
             raft,
@@ -61,6 +62,7 @@ impl LeadershipState {
         }
     }
 
+    /// Returns the Raft instance of this member.
     pub(crate) fn raft(&self) -> &Raft {
         &self.raft
     }

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use crate::RaftId;
 
-/// How long a voter drains before it becomes a learner. In this time, other nodes that drain too
-/// report it.
+/// Sets how long a voter drains before it becomes a learner. In this time, other nodes that drain
+/// too report it.
 pub(crate) const DRAIN_BEFORE_DEMOTION: Duration = Duration::from_secs(1);
 
 /// How long a voter must be silent before it loses its vote because the registry has no node for
@@ -73,7 +73,7 @@ impl ObservedMember {
     }
 }
 
-/// A change of the membership.
+/// Describes a change of the Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum MembershipChange {
     /// Makes exactly these members the voters. Other voters become learners.
@@ -83,7 +83,7 @@ pub(crate) enum MembershipChange {
 }
 
 impl MembershipView {
-    /// Describes the change for the log, with the names of the nodes.
+    /// Describes the membership change for the log, with the names of the nodes.
     pub(crate) fn describe(&self, change: &MembershipChange) -> String {
         let name = |id| {
             self.members
@@ -100,7 +100,7 @@ impl MembershipView {
     }
 }
 
-/// Returns the next change, or `None` if none is due.
+/// Returns the next change of the Raft membership, or `None` if none is due.
 pub(crate) fn next_change(view: &MembershipView) -> Option<MembershipChange> {
     let last = view.voters.last()?;
     if view.voters.len() > 1 {
@@ -185,7 +185,7 @@ impl MembershipView {
     }
 }
 
-/// Returns whether more than half of the set pass the test.
+/// Returns whether more than half of these Raft members pass the test.
 pub(super) fn has_majority(set: &BTreeSet<RaftId>, test: impl Fn(RaftId) -> bool) -> bool {
     let count = set.iter().filter(|id| test(**id)).count();
     count * 2 > set.len()

@@ -70,7 +70,7 @@ use crate::store::{CloseSignal, LogStore, RaftIdentity, StateMachine, Volume};
 use crate::types::{Raft, RaftMember, StorageError, Vote};
 use crate::{DiskSpace, FailureWatch, RaftId, StoreFailure, VolumeError};
 
-/// Why a Raft member cannot start, or a cluster cannot be formed.
+/// Explains why a Raft member cannot start, or a cluster cannot be formed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
     /// The volume cannot be opened.
@@ -104,7 +104,7 @@ pub enum ConsensusError {
     Metrics(#[from] prometheus::Error),
 }
 
-/// The state of the Raft cluster, as far as this member knows. It may be outdated.
+/// Describes the state of the Raft cluster, as far as this member knows. It may be outdated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsensusStatus {
     /// The Raft id of this member.
@@ -125,7 +125,7 @@ pub struct ConsensusStatus {
     pub voters: Vec<RaftId>,
 }
 
-/// The Raft member of this process.
+/// Runs the Raft member of this process.
 pub struct Consensus {
     raft: Raft,
     pub(crate) identity: Arc<RaftIdentity>,

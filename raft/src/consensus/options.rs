@@ -22,7 +22,7 @@ const MAX_LAG_SNAPSHOTS: u64 = 2;
 /// Maximum size of a snapshot chunk in bytes. A frame carries one chunk.
 const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 
-/// The options of a Raft member.
+/// Holds the options of a Raft member.
 pub struct Options {
     /// The directory of its volume. It is created if it does not exist.
     pub data_dir: PathBuf,
@@ -51,7 +51,7 @@ impl fmt::Debug for Options {
     }
 }
 
-/// The timeouts and intervals of Raft members. They must be the same on all members.
+/// Sets the timeouts and intervals of Raft members. They must be the same on all members.
 ///
 /// ```text
 ///   last contact with the leader        others may get votes        this member starts an election
@@ -95,7 +95,7 @@ impl Default for ConsensusTiming {
 }
 
 impl ConsensusTiming {
-    /// How long a majority's confirmation of the leadership counts.
+    /// Returns how long a majority's confirmation of the leadership counts.
     pub(super) fn confirmation_validity(&self) -> Duration {
         self.heartbeat_interval / 2
     }

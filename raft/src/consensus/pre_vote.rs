@@ -34,7 +34,7 @@ use crate::types::RaftMember;
 /// Time limit for a voter's answer to a pre-vote request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// A message of a leader that this member has accepted.
+/// Records a message of a leader that this member has accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LeaderContact {
     /// The Raft id of the leader.
@@ -47,14 +47,14 @@ pub(crate) struct LeaderContact {
 }
 
 impl LeaderContact {
-    /// Returns how long ago the contact was; never longer than it really is.
+    /// Returns how long ago the contact with the leader was; never longer than it really is.
     pub(crate) fn age(&self) -> Duration {
         self.received_at.elapsed()
     }
 }
 
-/// The last contact with the leader that this member follows, or followed before it became the
-/// leader.
+/// Remembers the last contact with the leader that this member follows, or followed before it
+/// became the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LastLeaderContact {
     last: Mutex<Option<LeaderContact>>,
@@ -62,8 +62,8 @@ pub(crate) struct LastLeaderContact {
 }
 
 impl LastLeaderContact {
-    /// Starts without a contact. For `leader_lease` after a contact, this member votes for no other
-    /// member.
+    /// Creates the state of a member that has had no contact with a leader. For `leader_lease`
+    /// after a contact, this member votes for no other member.
     pub(crate) fn new(leader_lease: Duration) -> Self {
         Self {
             last: Mutex::default(),
@@ -86,14 +86,14 @@ impl LastLeaderContact {
         }
     }
 
-    /// Returns the last contact; `None` if this process has had none.
+    /// Returns the last contact with a leader; `None` if this process has had none.
     pub(crate) fn last(&self) -> Option<LeaderContact> {
         *self.lock()
     }
 
-    /// Returns the last contact if it was in a term between two terms in which this member led.
-    /// `previous_term` is 0 if it has not led before. Any other contact may be hours old, or may be
-    /// with the leader that has already replaced this member.
+    /// Returns the last contact with a leader if it was in a term between two terms in which this
+    /// member led. `previous_term` is 0 if it has not led before. Any other contact may be hours
+    /// old, or may be with the leader that has already replaced this member.
     pub(crate) fn between_terms(
         &self,
         previous_term: u64,
@@ -125,7 +125,7 @@ impl LastLeaderContact {
     }
 }
 
-/// Whether the leader has been silent for too long.
+/// Tells whether the leader has been silent for too long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LeaderStatus {
     /// Not yet, and not before this time has passed.

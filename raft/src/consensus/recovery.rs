@@ -29,7 +29,7 @@ use crate::store::{LogStore, SnapshotStore, StateMachine, StoreFailure, next_ind
 use crate::types::{LogId, Membership, RaftMember, SnapshotMeta, StorageError, StoredMembership};
 use crate::{ClusterId, Command, RaftId, Registry};
 
-/// The cluster that a recovery or an import has created.
+/// Describes the cluster that a recovery or an import has created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoredCluster {
     /// The id of the new cluster.
@@ -121,6 +121,7 @@ pub(super) fn initial_snapshot_meta(
     }
 }
 
+/// Encodes the registry as a Raft snapshot, and stores it on the volume.
 pub(super) async fn write_snapshot(
     snapshots: &SnapshotStore,
     meta: SnapshotMeta,
@@ -138,6 +139,7 @@ pub(super) async fn write_snapshot(
     }
 }
 
+/// Stores the Raft id and the cluster id of a restored cluster on the volume.
 pub(super) async fn write_identity(
     log: &LogStore,
     recovered: &RestoredCluster,

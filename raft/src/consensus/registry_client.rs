@@ -48,6 +48,7 @@ impl fmt::Debug for RegistryClient {
 }
 
 impl RegistryClient {
+    /// Creates the client that sends this member's requests to the leader.
     pub(crate) fn new(
         leader_handle: LeaderHandle,
         raft_client: RaftClient,
@@ -64,7 +65,8 @@ impl RegistryClient {
         }
     }
 
-    /// Proposes a command. Afterwards this member's replica has applied it too, if it keeps up.
+    /// Proposes a command to the Raft leader. Afterwards this member's replica has applied it too,
+    /// if it keeps up.
     ///
     /// An attempt that certainly had no effect is repeated until `request_timeout` has passed. An
     /// attempt with an unknown outcome is repeated as well, because a command takes effect only

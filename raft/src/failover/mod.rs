@@ -29,7 +29,7 @@ use crate::liveness::Liveness;
 use crate::placement::{ClusterLoad, MoveBatch};
 use crate::{BootInstant, Command, Move, Node, NodeState, Registry, Session};
 
-/// How fast sessions without an owner get a new one.
+/// Limits how fast sessions without an owner get a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailoverRate {
     /// The maximum number of sessions that one node gets in a batch.
@@ -79,7 +79,7 @@ pub struct FailoverPlanner {
 }
 
 impl FailoverPlanner {
-    /// Creates a planner that has planned nothing.
+    /// Creates a failover planner that has planned nothing.
     pub fn new(rate: FailoverRate) -> Self {
         Self {
             rate,
@@ -87,9 +87,10 @@ impl FailoverPlanner {
         }
     }
 
-    /// Plans the next steps. `awaited_sessions` are the sessions that requests are waiting for.
-    /// `at` is the time in the commands. [`Liveness::refresh`] must have been called for the same
-    /// registry and time, and the proposals of the previous plan must have been answered.
+    /// Plans the next steps of the failover. `awaited_sessions` are the sessions that requests are
+    /// waiting for. `at` is the time in the commands. [`Liveness::refresh`] must have been called
+    /// for the same registry and time, and the proposals of the previous plan must have been
+    /// answered.
     ///
     /// Without a recent quorum, nothing is planned: a leader that is cut off receives no
     /// heartbeats, and its proposals might take effect much later.

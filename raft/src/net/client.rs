@@ -26,7 +26,7 @@ use crate::types::{LogId, RaftMember, TypeConfig};
 /// should hear from its leader before it starts an election.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Why a request has no response.
+/// Explains why a request to another Raft member has no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RequestError {
     /// The request certainly had no effect.
@@ -58,7 +58,7 @@ impl From<RefusalV1> for RequestError {
     }
 }
 
-/// A response that is not a refusal, or the reason why there is none.
+/// Holds a Raft member's response that is not a refusal, or the reason why there is none.
 pub(crate) type RequestResult = Result<ResponseV1, RequestError>;
 
 /// Sends requests to other members. Clones share one transport.
@@ -69,6 +69,7 @@ pub(crate) struct RaftClient {
 }
 
 impl RaftClient {
+    /// Creates the client that sends this Raft member's requests over `transport`.
     pub(crate) fn new(transport: Arc<dyn Transport>, identity: Arc<RaftIdentity>) -> Self {
         Self {
             transport,
@@ -117,7 +118,7 @@ impl RaftNetworkFactory<TypeConfig> for RaftClient {
     }
 }
 
-/// The connection that openraft uses for one other member.
+/// Sends openraft's requests to one other Raft member.
 pub(crate) struct RaftConnection {
     client: RaftClient,
     target: RaftId,

@@ -16,7 +16,7 @@ use crate::store::codec::{BinaryFormat, FormatKind};
 use crate::types::TypeConfig;
 use crate::{ClusterId, Command, CommandOutcome, RaftId};
 
-/// A request from one member to another.
+/// Carries a request from one Raft member to another.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RequestV1 {
     /// The cluster of the sender; `None` while it is in none.
@@ -32,7 +32,7 @@ impl BinaryFormat for RequestV1 {
     const KIND: FormatKind = FormatKind::Request;
 }
 
-/// The content of a request. Append-only.
+/// Holds the content of a request between Raft members. Append-only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum RequestBodyV1 {
     /// Log entries of the leader, or none as a Raft heartbeat.
@@ -103,7 +103,7 @@ impl RequestBodyV1 {
     }
 }
 
-/// The response of a member. Append-only.
+/// Carries the response of a Raft member. Append-only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ResponseV1 {
     /// The entries are on the volume.
@@ -173,7 +173,7 @@ impl BinaryFormat for ResponseV1 {
     const KIND: FormatKind = FormatKind::Response;
 }
 
-/// A node's heartbeat.
+/// Carries a node's heartbeat to the leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HeartbeatV1 {
     /// The node, in the incarnation that it has registered.
@@ -187,7 +187,7 @@ pub(crate) struct HeartbeatV1 {
     pub(crate) longest_idle: Vec<ConsumerId>,
 }
 
-/// A session that its owner is asked to hand over.
+/// Names a session that its owner is asked to hand over.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RequestedMoveV1 {
     pub(crate) claim: Claim,
@@ -206,7 +206,7 @@ pub(crate) struct HeartbeatSummaryV1 {
     pub(crate) is_ready: bool,
 }
 
-/// Why a request is refused. Append-only.
+/// Explains why a Raft member refuses a request. Append-only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum RefusalV1 {
     /// The sender belongs to another cluster.
@@ -226,7 +226,7 @@ pub(crate) enum RefusalV1 {
     OtherClusterName,
 }
 
-/// Bytes that are encoded as one block.
+/// Holds bytes of a Raft request that are encoded as one block.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Blob(pub(crate) Vec<u8>);
 

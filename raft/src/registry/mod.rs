@@ -105,7 +105,7 @@ impl From<QueueOutcome> for CommandOutcome {
     }
 }
 
-/// All sessions, queues and nodes of the cluster.
+/// Stores all sessions, queues and nodes of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Registry {
     sessions: SessionTable,

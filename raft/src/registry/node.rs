@@ -5,7 +5,7 @@ use sluice_types::{NodeId, Timestamp};
 
 use crate::{NodeAddress, NodeRegistration, NodeState, ProtocolVersion, RaftId};
 
-/// A node in its latest incarnation.
+/// Describes a node in its latest incarnation.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Node {
     /// Its name and incarnation.
@@ -29,6 +29,7 @@ pub struct Node {
 }
 
 impl Node {
+    /// Creates a node that is alive, from its registration.
     pub(super) fn new(registration: NodeRegistration) -> Self {
         Self {
             id: registration.id,
@@ -43,13 +44,13 @@ impl Node {
         }
     }
 
-    /// Whether it was draining when it was declared dead. Before that, its state alternates between
-    /// alive and draining, so the number of changes tells.
+    /// Returns whether the node was draining when it was declared dead. Before that, its state
+    /// alternates between alive and draining, so the number of changes tells.
     pub fn died_while_draining(&self) -> bool {
         self.state == NodeState::Dead && self.revision.is_multiple_of(2)
     }
 
-    /// Changes the state, unless it has changed since `revision`. Returns whether it is as
+    /// Changes the node's state, unless it has changed since `revision`. Returns whether it is as
     /// requested.
     pub(super) fn change_state(&mut self, revision: u32, to: NodeState, at: Timestamp) -> bool {
         if self.state == to {

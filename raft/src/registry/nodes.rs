@@ -1,4 +1,4 @@
-//! Stores all nodes, and the version that they have in common.
+//! Stores all nodes, and the protocol version that they have in common.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::{NodeRegistration, NodeState, ProtocolVersion};
 /// How long an ended incarnation is remembered: far longer than its registration can be delayed.
 const RETENTION: Duration = Duration::from_secs(600);
 
-/// The outcome of a change of the nodes.
+/// Tells how a command that changes the nodes has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NodeOutcome {
     /// The table is as requested, because of this command or already before.
@@ -25,7 +25,7 @@ pub(super) enum NodeOutcome {
     UnsupportedVersion,
 }
 
-/// The nodes of the cluster.
+/// Stores the nodes of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct NodeTable {
     by_name: BTreeMap<NodeName, Node>,
@@ -35,6 +35,7 @@ pub(super) struct NodeTable {
 }
 
 impl NodeTable {
+    /// Registers an incarnation of a node, in place of the one that the registration names.
     pub(super) fn register(&mut self, registration: NodeRegistration) -> NodeOutcome {
         self.remove_expired(registration.at);
         let NodeRegistration { id, replaces, .. } = &registration;
@@ -62,6 +63,7 @@ impl NodeTable {
         NodeOutcome::Changed
     }
 
+    /// Changes the state of a node's incarnation, unless it has changed since `revision`.
     pub(super) fn change(
         &mut self,
         id: &NodeId,
@@ -77,6 +79,7 @@ impl NodeTable {
         }
     }
 
+    /// Removes a node if this incarnation is its latest and is dead.
     pub(super) fn remove(&mut self, id: &NodeId, at: Timestamp) -> NodeOutcome {
         self.remove_expired(at);
         match self.by_name.get(&id.name) {
@@ -97,8 +100,8 @@ impl NodeTable {
             .extend(nodes.map(|node| (node.id.incarnation, at)));
     }
 
-    /// Raises the active version. Dead nodes must support it too: one that comes back reads the
-    /// log.
+    /// Raises the active protocol version. Dead nodes must support it too: one that comes back
+    /// reads the log.
     pub(super) fn raise_version(&mut self, to: ProtocolVersion) -> NodeOutcome {
         if to <= self.active_version {
             return NodeOutcome::Changed;
@@ -112,6 +115,7 @@ impl NodeTable {
         }
     }
 
+    /// Returns the protocol version that the cluster uses.
     pub(super) fn active_version(&self) -> ProtocolVersion {
         self.active_version
     }
@@ -124,10 +128,12 @@ impl NodeTable {
             .min()
     }
 
+    /// Returns the latest incarnation of the node with this name.
     pub(super) fn get(&self, name: &NodeName) -> Option<&Node> {
         self.by_name.get(name)
     }
 
+    /// Returns all nodes, sorted by name.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Node> {
         self.by_name.values()
     }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sluice_types::TopicName;
 
-/// The partition counts of a session's topics, sorted by name. This is a list, since a session has
-/// few topics: a map with one entry takes ten times the memory of the entry, and a cluster has very
-/// many sessions.
+/// Stores the partition counts of a session's topics, sorted by name. This is a list, since a
+/// session has few topics: a map with one entry takes ten times the memory of the entry, and a
+/// cluster has very many sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionCounts(Box<[(TopicName, i32)]>);
 
@@ -24,7 +24,7 @@ impl PartitionCounts {
         self.0.iter().map(|(topic, count)| (topic, *count))
     }
 
-    /// Adds counts. If a topic has a count already, the larger one is kept.
+    /// Adds partition counts of topics. If a topic has a count already, the larger one is kept.
     pub(super) fn merge_max(&mut self, counts: BTreeMap<TopicName, i32>) {
         let known = self.0.iter().cloned();
         let mut all: BTreeMap<TopicName, i32> = known.collect();

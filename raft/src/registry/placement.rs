@@ -15,7 +15,7 @@ use crate::{Move, NodeState};
 /// sessions would be moved away again.
 const PREFERRED_TOLERANCE_PERCENT: u128 = 10;
 
-/// Why no node can take a session.
+/// Explains why no node can take a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlacementError {
     /// No node accepts sessions.
@@ -58,14 +58,15 @@ impl NodeLoad {
     }
 }
 
-/// The load of all nodes that accept sessions. Each session that is placed is counted at once.
+/// Tracks the load of all nodes that accept sessions. Each session that is placed is counted at
+/// once.
 #[derive(Clone, Debug)]
 pub struct ClusterLoad {
     nodes: Vec<NodeLoad>,
 }
 
 impl ClusterLoad {
-    /// Creates the state from all nodes that are alive and not draining. A node that is not ready,
+    /// Reads the load of all nodes that are alive and not draining. A node that is not ready,
     /// because it cannot reach Kafka, gets a session only if no ready node has room.
     pub fn of(registry: &Registry, is_ready: impl Fn(&NodeId) -> bool) -> Self {
         let alive = registry
@@ -201,7 +202,7 @@ impl ClusterLoad {
     }
 }
 
-/// Moves of sessions whose owners end or drain, with a limit for each destination.
+/// Collects moves of sessions whose owners end or drain, with a limit for each destination.
 #[derive(Clone, Debug)]
 pub struct MoveBatch {
     loads: ClusterLoad,
@@ -219,8 +220,8 @@ impl MoveBatch {
         }
     }
 
-    /// Whether there is room for a session that should go to `preferred`, if that node accepts
-    /// sessions.
+    /// Returns whether there is room for a session that should go to `preferred`, if that node
+    /// accepts sessions.
     pub fn has_room(&self, preferred: Option<&NodeId>) -> bool {
         self.loads.can_take(preferred, self.max_per_node)
     }
@@ -241,7 +242,7 @@ impl MoveBatch {
         }
     }
 
-    /// Returns the moves.
+    /// Returns the planned move of each session.
     pub fn into_moves(self) -> BTreeMap<ConsumerId, Move> {
         self.moves
     }
@@ -267,7 +268,7 @@ pub fn choose_destinations(
     placed
 }
 
-/// When and how fast sessions are rebalanced.
+/// Sets when and how fast sessions are rebalanced.
 #[derive(Clone, Copy, Debug)]
 pub struct RebalancePolicy {
     /// The maximum number of sessions that move at the same time, in the whole cluster.
@@ -298,7 +299,7 @@ impl Default for RebalancePolicy {
     }
 }
 
-/// A number of sessions that one node should hand over to another. [`choose_longest_idle`] chooses
+/// Tells how many sessions one node should hand over to another. [`choose_longest_idle`] chooses
 /// them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RebalanceStep {
@@ -358,7 +359,7 @@ pub fn plan_rebalance(loads: &ClusterLoad, policy: RebalancePolicy) -> Vec<Rebal
     steps
 }
 
-/// A session that its owner can hand over.
+/// Describes a session that its owner can hand over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MovableSession {
     /// The session.

@@ -21,7 +21,7 @@ pub struct QueueEntry {
     pub status: QueueStatus,
 }
 
-/// Whether there is a queue with a name.
+/// Tells whether a queue with a given name exists.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum QueueStatus {
     /// There is none.
@@ -32,7 +32,7 @@ pub enum QueueStatus {
     Deleting(Arc<QueueSpec>),
 }
 
-/// The outcome of a change of a queue.
+/// Tells how a command that changes a queue has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum QueueOutcome {
     /// The queue is as requested, because of this command or already before.
@@ -43,7 +43,7 @@ pub(super) enum QueueOutcome {
     LimitReached,
 }
 
-/// All queues of the cluster.
+/// Stores all queues of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct QueueTable {
     /// Entries that are [`QueueStatus::Missing`] are not kept.
@@ -54,7 +54,7 @@ pub(super) struct QueueTable {
 }
 
 impl QueueTable {
-    /// Returns the entry under a name, even if there is no queue.
+    /// Returns the entry under a queue name, even if there is no queue.
     pub(super) fn get(&self, name: &GroupId) -> QueueEntry {
         self.by_name.get(name).cloned().unwrap_or(QueueEntry {
             revision: self.missing_revision,
@@ -62,6 +62,7 @@ impl QueueTable {
         })
     }
 
+    /// Returns all queues, sorted by name, including those being deleted.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&GroupId, &QueueEntry)> {
         self.by_name.iter()
     }
@@ -75,6 +76,7 @@ impl QueueTable {
         self.by_name.insert(name, entry);
     }
 
+    /// Creates a queue or replaces its configuration, unless it has changed since `revision`.
     pub(super) fn put(
         &mut self,
         name: GroupId,
@@ -93,6 +95,7 @@ impl QueueTable {
         }
     }
 
+    /// Marks a queue as being deleted, unless it has changed since `revision`.
     pub(super) fn delete(&mut self, name: GroupId, revision: QueueRevision) -> QueueOutcome {
         let known = self.get(&name);
         match known.status {
@@ -104,6 +107,7 @@ impl QueueTable {
         }
     }
 
+    /// Removes a queue that is being deleted, unless it has changed since `revision`.
     pub(super) fn remove(&mut self, name: &GroupId, revision: QueueRevision) -> QueueOutcome {
         let known = self.get(name);
         match known.status {

@@ -12,7 +12,7 @@ use sluice_types::{
 use super::partition_counts::PartitionCounts;
 use crate::NewSession;
 
-/// Whether a session is active or being deleted.
+/// Tells whether a session is active or being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionState {
     /// It serves its client.
@@ -24,7 +24,7 @@ pub enum SessionState {
     },
 }
 
-/// A session as it is stored in the registry.
+/// Describes a session as it is stored in the registry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Session {
     /// Its id.
@@ -69,10 +69,11 @@ pub struct Session {
     pub handover: Option<Box<Handover>>,
 }
 
-/// A session as it was in the registry at one time. It never changes.
+/// Holds a session as it was in the registry at one time. It never changes.
 pub type SessionView = Arc<Session>;
 
 impl Session {
+    /// Creates an active, subscribed session with this epoch.
     pub(super) fn new(new_session: NewSession, epoch: Epoch) -> Self {
         Self {
             id: new_session.id,
@@ -91,7 +92,7 @@ impl Session {
         }
     }
 
-    /// Returns the claim that allows its owner to run or delete it.
+    /// Returns the claim that allows the owner to run or delete the session.
     pub fn claim(&self) -> Claim {
         Claim {
             id: self.id.clone(),
@@ -99,17 +100,18 @@ impl Session {
         }
     }
 
-    /// Whether it serves its client.
+    /// Returns whether the session serves its client.
     pub fn is_active(&self) -> bool {
         self.state == SessionState::Active
     }
 
-    /// Whether it is being deleted.
+    /// Returns whether the session is being deleted.
     pub fn is_deleting(&self) -> bool {
         !self.is_active()
     }
 
-    /// Returns the number of its last manual assignment; 0 if its group assigns the partitions.
+    /// Returns the number of the session's last manual assignment; 0 if its group assigns the
+    /// partitions.
     pub fn assignment_revision(&self) -> u32 {
         match self.mode {
             AssignmentMode::Subscribed => 0,
@@ -120,6 +122,8 @@ impl Session {
 
 /// The changes. Each returns whether the session is then as requested. If not, it is unchanged.
 impl Session {
+    /// Begins a new epoch if the session is active and belongs to `owner`, and returns whether it
+    /// did.
     pub(super) fn reopen(&mut self, owner: &NodeId) -> bool {
         if self.is_deleting() || self.owner != *owner {
             return false;
@@ -146,12 +150,13 @@ impl Session {
         true
     }
 
-    /// Ends the ownership without a new owner.
+    /// Ends the ownership of the session without a new owner.
     pub(super) fn end_ownership(&mut self) -> bool {
         self.begin_epoch();
         true
     }
 
+    /// Drops the handover that the owner has used. Returns false if the session is being deleted.
     pub(super) fn use_handover(&mut self) -> bool {
         if self.is_deleting() {
             return false;
@@ -166,6 +171,7 @@ impl Session {
         self.epoch = self.epoch.next();
     }
 
+    /// Stores the start overrides of a seek, and returns whether this seek has taken effect.
     pub(super) fn seek(
         &mut self,
         seq: SeekSeq,
@@ -192,6 +198,8 @@ impl Session {
         true
     }
 
+    /// Assigns partitions to the session manually, and returns whether this assignment is in
+    /// effect.
     pub(super) fn assign(
         &mut self,
         partitions: Partitions,
@@ -216,6 +224,8 @@ impl Session {
         true
     }
 
+    /// Raises the known partition counts of the topics. Returns false if the session is being
+    /// deleted.
     pub(super) fn update_partition_counts(&mut self, counts: BTreeMap<TopicName, i32>) -> bool {
         if self.is_deleting() {
             return false;
@@ -224,6 +234,7 @@ impl Session {
         true
     }
 
+    /// Marks the session as being deleted, under a new epoch. Returns false if it already was.
     pub(super) fn delete(&mut self, at: Timestamp) -> bool {
         if self.is_deleting() {
             return false;

@@ -9,6 +9,8 @@ use super::{CommandOutcome, Registry, Session};
 use crate::{Move, NewSession, NodeState};
 
 impl Registry {
+    /// Creates a session, unless it exists or has existed, a limit is reached, or its owner is not
+    /// alive.
     pub(super) fn create(&mut self, new_session: NewSession) -> CommandOutcome {
         self.tombstones.remove_expired(new_session.created_at);
         if let Some(session) = self.sessions.get(&new_session.id) {
@@ -51,6 +53,7 @@ impl Registry {
         u64::try_from(self.owned_count(node)).unwrap_or(u64::MAX) < u64::from(capacity)
     }
 
+    /// Gives a new epoch to each session of `owner` whose claim is valid.
     pub(super) fn reopen(
         &mut self,
         owner: &NodeId,
@@ -66,6 +69,7 @@ impl Registry {
         CommandOutcome::NewEpochs(opened.collect())
     }
 
+    /// Moves each session whose claim is valid to its new owner, if that node may own it.
     pub(super) fn move_sessions(&mut self, moves: BTreeMap<ConsumerId, Move>) -> CommandOutcome {
         let has_moves = !moves.is_empty();
         let mut has_valid_owner = false;
@@ -126,6 +130,7 @@ impl Registry {
             .map_or(CommandOutcome::Stale, CommandOutcome::SessionChanged)
     }
 
+    /// Marks a session as being deleted, and records the lost rights that caused this, if any.
     pub(super) fn delete(
         &mut self,
         claim: &Claim,
@@ -141,6 +146,7 @@ impl Registry {
         outcome
     }
 
+    /// Removes a session that is being deleted, and keeps a tombstone for it.
     pub(super) fn remove(&mut self, claim: &Claim, at: Timestamp) -> CommandOutcome {
         self.tombstones.remove_expired(at);
         match self.sessions.get(&claim.id) {

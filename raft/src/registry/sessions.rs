@@ -9,7 +9,8 @@ use sluice_types::{Claim, ConsumerId, NodeId, PrincipalName};
 
 use super::session::{Session, SessionView};
 
-/// All sessions. A query for one owner costs what that owner has, not what the cluster has.
+/// Stores all sessions, by id and by owner. A query for one owner costs what that owner has, not
+/// what the cluster has.
 ///
 /// Only the sessions are serialized. The index by owner and the counts are rebuilt when they are
 /// read.
@@ -23,10 +24,12 @@ pub(super) struct SessionTable {
 }
 
 impl SessionTable {
+    /// Returns the session with this id.
     pub(super) fn get(&self, id: &ConsumerId) -> Option<&SessionView> {
         self.by_id.get(id)
     }
 
+    /// Adds a session, and counts it for its owner and its principal.
     pub(super) fn insert(&mut self, session: SessionView) {
         self.index(&session.owner, &session.id);
         if let Some(principal) = counted_principal(&session) {
@@ -35,6 +38,7 @@ impl SessionTable {
         self.by_id.insert(session.id.clone(), session);
     }
 
+    /// Removes the session with this id, and returns it.
     pub(super) fn remove(&mut self, id: &ConsumerId) -> Option<SessionView> {
         let session = self.by_id.remove(id)?;
         self.unindex(&session.owner, id);
@@ -73,6 +77,7 @@ impl SessionTable {
         Some(view)
     }
 
+    /// Returns the sessions after the id `after`, sorted by id.
     pub(super) fn after(&self, after: Option<&ConsumerId>) -> impl Iterator<Item = &SessionView> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_id
@@ -80,11 +85,13 @@ impl SessionTable {
             .map(|(_, session)| session)
     }
 
+    /// Returns the sessions of a node, sorted by id.
     pub(super) fn owned_by(&self, owner: &NodeId) -> impl Iterator<Item = &SessionView> {
         let ids = self.by_owner.get(owner).into_iter().flatten();
         ids.filter_map(|id| self.by_id.get(id))
     }
 
+    /// Returns how many sessions a node owns.
     pub(super) fn owned_count(&self, owner: &NodeId) -> usize {
         self.by_owner.get(owner).map_or(0, BTreeSet::len)
     }
@@ -94,10 +101,12 @@ impl SessionTable {
         self.active_counts.get(principal).copied().unwrap_or(0)
     }
 
+    /// Returns the number of sessions, including those being deleted.
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
 
+    /// Returns all nodes that own sessions.
     pub(super) fn owners(&self) -> impl Iterator<Item = &NodeId> {
         self.by_owner.keys()
     }

@@ -12,7 +12,7 @@ use super::Session;
 /// since a proposal ends with the deadline of its request.
 const RETENTION: Duration = Duration::from_secs(600);
 
-/// The rights that a principal has lost, and whose loss ended its session.
+/// Lists the rights that a principal has lost, and whose loss ended its session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LostRights {
     creation_stamp: CreationStamp,
@@ -39,6 +39,7 @@ pub(super) struct Tombstones {
 }
 
 impl Tombstones {
+    /// Records the last epoch and the creation stamp of a session that was removed at `at`.
     pub(super) fn insert(&mut self, session: &Session, at: Timestamp) {
         self.last_epochs.insert(session.id.clone(), session.epoch);
         self.creation_stamps.insert(session.creation_stamp);
@@ -76,6 +77,7 @@ impl Tombstones {
         self.lost_rights.remove(id);
     }
 
+    /// Returns whether a session with this creation stamp is remembered as removed.
     pub(super) fn contains(&self, creation_stamp: CreationStamp) -> bool {
         self.creation_stamps.contains(&creation_stamp)
     }
@@ -86,7 +88,8 @@ impl Tombstones {
         last.map_or(Epoch::FIRST, Epoch::next)
     }
 
-    /// Removes the ids that have been kept long enough at `now`, which is the time of a command.
+    /// Removes the session ids that have been kept long enough at `now`, which is the time of a
+    /// command.
     pub(super) fn remove_expired(&mut self, now: Timestamp) {
         while let Some((at, ..)) = self.by_removal_time.first() {
             if !has_expired(*at, now) {

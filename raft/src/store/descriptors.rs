@@ -9,8 +9,9 @@ use nix::errno::Errno;
 /// The time between two attempts. There is no notification when a descriptor becomes free.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Opens a file. If the process or the machine has no free file descriptor, this waits until there
-/// is one, since the volume itself has not failed. Blocks the thread.
+/// Opens a file of a Raft member's volume. If the process or the machine has no free file
+/// descriptor, this waits until there is one, since the volume itself has not failed. Blocks the
+/// thread.
 ///
 /// # Errors
 /// Any other error of `open`.

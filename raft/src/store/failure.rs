@@ -1,12 +1,12 @@
-//! Reports to the owner of a store that the store has failed.
+//! Reports that the store of a Raft member has failed, to the owner of that store.
 
 use std::fmt::Display;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// A failed read or write of the volume. The process can no longer take part in Raft, since it
-/// cannot know what the volume contains.
+/// Describes a failed read or write of a Raft member's volume. The process can no longer take part
+/// in Raft, since it cannot know what the volume contains.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{operation} failed: {reason}")]
 pub struct StoreFailure {
@@ -16,14 +16,14 @@ pub struct StoreFailure {
     pub reason: Arc<str>,
 }
 
-/// Waits for the failure of a store.
+/// Waits for the failure of a Raft member's store.
 #[derive(Debug, Clone)]
 pub struct FailureWatch {
     receiver: watch::Receiver<Option<StoreFailure>>,
 }
 
 impl FailureWatch {
-    /// Returns the first failure, if there was one.
+    /// Returns the first failure of the store, if there was one.
     pub(crate) fn first_failure(&self) -> Option<StoreFailure> {
         self.receiver.borrow().clone()
     }
@@ -43,32 +43,33 @@ impl FailureWatch {
     }
 }
 
-/// Reports the failures of a store's parts. Clones report to the same owner.
+/// Reports the failures of the parts of a Raft member's store. Clones report to the same owner.
 #[derive(Debug, Clone)]
 pub(crate) struct FailureReporter {
     sender: watch::Sender<Option<StoreFailure>>,
 }
 
 impl FailureReporter {
+    /// Creates a reporter for a store that has not failed.
     pub(super) fn new() -> Self {
         Self {
             sender: watch::Sender::new(None),
         }
     }
 
-    /// Returns the watch for the owner.
+    /// Returns the watch with which the store's owner waits for a failure.
     pub(super) fn subscribe(&self) -> FailureWatch {
         FailureWatch {
             receiver: self.sender.subscribe(),
         }
     }
 
-    /// Returns the first failure, if there was one.
+    /// Returns the first failure of the store, if there was one.
     pub(super) fn first_failure(&self) -> Option<StoreFailure> {
         self.sender.borrow().clone()
     }
 
-    /// Reports a failure. The owner is notified of the first one only.
+    /// Reports a failure of the store. The owner is notified of the first one only.
     pub(super) fn report(&self, operation: &'static str, error: &dyn Display) -> StoreFailure {
         let reason = error.to_string().into();
         let failure = StoreFailure { operation, reason };

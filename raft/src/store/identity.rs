@@ -9,7 +9,8 @@ use super::failure::StoreFailure;
 use super::log::LogStore;
 use crate::{ClusterId, RaftId};
 
-/// The Raft id of this member, and the id of its cluster if it has one. Both are on the volume.
+/// Holds the Raft id of this member, and the id of its cluster if it has one. Both are on the
+/// volume.
 #[derive(Debug)]
 pub(crate) struct RaftIdentity {
     raft_id: RaftId,
@@ -42,10 +43,12 @@ impl RaftIdentity {
         })
     }
 
+    /// Returns the Raft id of this member.
     pub(crate) fn raft_id(&self) -> RaftId {
         self.raft_id
     }
 
+    /// Returns the id of this member's cluster, or `None` if it is in no cluster.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         *self
             .cluster_id

@@ -25,7 +25,7 @@ const MAX_WAITING_JOBS: usize = 64;
 /// When the entries of one message to a member have this size, in bytes, no more are added.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
-/// The log, the vote and the identity of this member. Clones use the same log.
+/// Stores the Raft log, the vote and the identity of this member. Clones use the same log.
 ///
 /// # Rules for correctness
 /// - One thread does all writes, in the order in which they were requested; see [`super::writer`].
@@ -49,6 +49,7 @@ struct LogStoreInner {
 }
 
 impl LogStore {
+    /// Opens the Raft log in this database, and starts the thread that writes it.
     pub(super) fn open(
         db: Database,
         snapshot_coverage: watch::Receiver<SnapshotCoverage>,

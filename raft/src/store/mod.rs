@@ -1,5 +1,5 @@
-//! Stores what a Raft member needs: its log and its vote on a volume, and the registry in memory
-//! with snapshots on the volume.
+//! Stores a Raft member's log and vote on a volume, and keeps the registry in memory with snapshots
+//! on the volume.
 //!
 //! ```text
 //!                     openraft

@@ -31,7 +31,7 @@ const TEMP_FILE_NAME: &str = "snapshot.new";
 const MAGIC: &[u8; 6] = b"SLSNAP";
 const HEADER_BYTES: usize = MAGIC.len() + size_of::<u32>();
 
-/// Why bytes are not a valid snapshot.
+/// Explains why bytes are not a valid snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CorruptSnapshot {
     /// They do not start like a snapshot.
@@ -80,7 +80,7 @@ fn checked_body(bytes: &[u8]) -> Result<&[u8], CorruptSnapshot> {
     }
 }
 
-/// Up to which entry the snapshot goes. The log must have all entries after it.
+/// Tells up to which log entry the snapshot goes. The log must have all entries after it.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotCoverage {
     last_log_id: Option<LogId>,
@@ -89,14 +89,15 @@ pub(super) struct SnapshotCoverage {
 }
 
 impl SnapshotCoverage {
-    /// Whether the log no longer needs the entries up to this one. Only a snapshot from a leader
-    /// must be waited for: one that this member creates is written before openraft learns of it.
+    /// Returns whether the Raft log no longer needs the entries up to `up_to`. Only a snapshot from
+    /// a leader must be waited for: one that this member creates is written before openraft learns
+    /// of it.
     pub(super) fn covers(&self, up_to: LogId) -> bool {
         !self.expects_leader_snapshot || self.last_log_id >= Some(up_to)
     }
 }
 
-/// The snapshot of this member. Clones use the same one.
+/// Stores the Raft snapshot of this member. Clones use the same one.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotStore {
     inner: Arc<SnapshotStoreInner>,
@@ -213,6 +214,7 @@ impl SnapshotStore {
         self.inner.coverage.subscribe()
     }
 
+    /// Returns the reporter for failures of this member's store.
     pub(super) fn failure_reporter(&self) -> &FailureReporter {
         &self.inner.failure_reporter
     }

@@ -1,4 +1,4 @@
-//! The Raft state machine applies the commands of the log to the replica.
+//! Implements the Raft state machine, which applies the commands of the log to the replica.
 //!
 //! Its state is in memory. A restart restores it from the snapshot and the log entries after that.
 
@@ -85,7 +85,7 @@ impl StateMachine {
     }
 }
 
-/// Returns the index after an entry.
+/// Returns the index after a log entry.
 pub(crate) fn next_index(last: Option<LogId>) -> u64 {
     last.map_or(0, |id| id.index + 1)
 }

@@ -20,7 +20,7 @@ const TEMP_LOG_FILE: &str = "log.redb.new";
 /// The size of redb's cache, in bytes. The log is short, and is written more often than read.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Why a volume cannot be used.
+/// Explains why a Raft member cannot use a volume.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
     /// A file operation failed.
@@ -63,6 +63,7 @@ pub enum VolumeError {
 }
 
 impl VolumeError {
+    /// Returns a function that turns an I/O error at `path` into an error of the volume.
     pub(super) fn io(path: &Path) -> impl Fn(io::Error) -> Self + '_ {
         |source| Self::Io {
             path: path.to_owned(),
@@ -78,8 +79,8 @@ impl VolumeError {
     }
 }
 
-/// Locks the directory against other processes. The last part of the store that is dropped unlocks
-/// it.
+/// Locks a Raft member's data directory against other processes. The last part of the store that is
+/// dropped unlocks it.
 #[derive(Debug)]
 pub(crate) struct VolumeLock {
     _lock: Option<File>,
@@ -99,6 +100,7 @@ impl CloseSignal {
 }
 
 impl VolumeLock {
+    /// Takes over the locked file of a volume, and returns the lock with the signal of its release.
     pub(super) fn new(lock: Option<File>) -> (Arc<Self>, CloseSignal) {
         let (sender, receiver) = oneshot::channel();
         let volume_lock = Self {
@@ -109,7 +111,7 @@ impl VolumeLock {
     }
 }
 
-/// An open data directory.
+/// Holds the open data directory of a Raft member.
 #[derive(Debug)]
 pub(crate) struct Volume {
     /// The log, which also stores the identity.
@@ -123,12 +125,13 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// Whether the directory contains a log, however much is in it.
+    /// Returns whether the directory contains a Raft log, however much is in it.
     pub(crate) fn exists(dir: &Path) -> bool {
         dir.join(LOG_FILE).exists()
     }
 
-    /// Opens the directory. Creates it, and the files in it, if they do not exist.
+    /// Opens the data directory of a Raft member. Creates it, and the files in it, if they do not
+    /// exist.
     ///
     /// Blocks the thread while redb repairs the log after a crash.
     ///

@@ -1,4 +1,4 @@
-//! Writes the log, on a thread of its own.
+//! Writes the Raft log, on a thread of its own.
 //!
 //! ```text
 //!   jobs ──▶ take all that wait ──▶ one redb transaction ──▶ sync ──▶ complete each, in order
@@ -22,7 +22,7 @@ use super::failure::{FailureReporter, StoreFailure};
 use super::volume::VolumeLock;
 use crate::types::TypeConfig;
 
-/// The log entries by index.
+/// Defines the table for the Raft log entries, by index.
 pub(super) const LOG_TABLE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 
 /// Defines the table for the metadata of the Raft log, such as the vote, by [`MetadataKey`].
@@ -31,7 +31,8 @@ pub(super) const METADATA_TABLE: TableDefinition<'_, u8, &[u8]> = TableDefinitio
 /// The maximum number of jobs that are written with one sync.
 const MAX_BATCH_JOBS: usize = 128;
 
-/// The keys of what is stored beside the log. Append-only: the numbers are stored on volumes.
+/// Lists the keys of the metadata that is stored beside the Raft log. Append-only: the numbers are
+/// stored on volumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum MetadataKey {
@@ -45,7 +46,7 @@ pub(super) enum MetadataKey {
     Committed = 3,
 }
 
-/// A change of the log or its metadata.
+/// Describes a change of the Raft log or its metadata.
 #[derive(Debug)]
 pub(super) enum LogChange {
     /// Appends these encoded entries, each with its index.
@@ -70,7 +71,7 @@ impl LogChange {
     }
 }
 
-/// A change, and the channels that report its result.
+/// Holds a change of the Raft log, and the channels that report its result.
 pub(super) struct WriteJob {
     pub(super) change: LogChange,
     pub(super) flushed: Option<LogFlushed<TypeConfig>>,
@@ -87,17 +88,18 @@ impl WriteJob {
     }
 }
 
-/// The id of the last committed entry, which is written with the next change. It saves work after a
-/// restart, but nothing depends on it, so it is not worth a sync of its own.
+/// Holds the id of the last committed log entry, which is written with the next change. It saves
+/// work after a restart, but nothing depends on it, so it is not worth a sync of its own.
 #[derive(Debug, Default)]
 pub(super) struct DeferredCommitId(Mutex<Option<LogIdV1>>);
 
 impl DeferredCommitId {
+    /// Remembers the id of the last committed log entry, to be written with the next change.
     pub(super) fn set(&self, committed: LogIdV1) {
         *self.lock() = Some(committed);
     }
 
-    /// Returns the id that has not been written yet.
+    /// Returns the id of the committed log entry, if that id has not been written yet.
     pub(super) fn get(&self) -> Option<LogIdV1> {
         *self.lock()
     }
@@ -111,7 +113,7 @@ impl DeferredCommitId {
     }
 }
 
-/// The state of the writer thread.
+/// Holds the state of the thread that writes the Raft log.
 pub(super) struct LogWriter {
     pub(super) db: Arc<Database>,
     pub(super) jobs: mpsc::Receiver<WriteJob>,
@@ -122,8 +124,8 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    /// Starts the thread. It runs until all senders of jobs are dropped, and then closes the
-    /// database.
+    /// Starts the thread that writes the Raft log. It runs until all senders of jobs are dropped,
+    /// and then closes the database.
     pub(super) fn spawn(self) -> io::Result<()> {
         let thread = thread::Builder::new().name("raft-log".to_owned());
         thread.spawn(move || self.run()).map(drop)

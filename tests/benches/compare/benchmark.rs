@@ -1,4 +1,4 @@
-//! Holds what all measurements share: the Kafka, its topics and the duration.
+//! Holds the Kafka, the topics and the duration that all measurements share.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const WAITING_CLIENTS: usize = 50;
 /// long if the replicas are in several availability zones.
 const DISTANT_KAFKA_DELAY: Duration = Duration::from_millis(5);
 
-/// The Kafka and the topics that all sides use.
+/// Holds the Kafka and the topics that all compared versions and clients use.
 pub(crate) struct CompareBenchmark<'a> {
     pub(crate) kafka: &'a TestKafka,
     /// A second Kafka, whose proxy delays its answers. It is started when it is first used.
@@ -52,7 +52,7 @@ impl<'a> CompareBenchmark<'a> {
         })
     }
 
-    /// Returns what writers write: one record of 100 B in each request.
+    /// Returns the load for this number of writers: one record of 100 B in each request.
     pub(crate) fn produce_load(&self, writers: usize) -> ProduceLoad {
         ProduceLoad {
             topic: self.written.clone(),

@@ -1,4 +1,5 @@
-//! Measures librdkafka. Its consumers have the same settings as those of a node.
+//! Measures how fast plain librdkafka clients read and write records. Its consumers have the same
+//! settings as those of a node.
 
 use sluice_tests::Error;
 use sluice_tests::bench::{Figure, NativeProcess, NativeSettings, NativeTask, WriteTask};
@@ -8,7 +9,8 @@ use crate::figures;
 use crate::workload::Workload;
 
 impl CompareBenchmark<'_> {
-    /// Measures a workload once. The result is empty if there is no such work without a node.
+    /// Measures a workload once with librdkafka clients. The result is empty if there is no such
+    /// work without a node.
     pub(crate) async fn measure_native(&self, workload: Workload) -> Result<Vec<Figure>, Error> {
         let settings = NativeSettings::Tuned;
         match workload {

@@ -13,8 +13,8 @@ use crate::{figures, forwarded_polls};
 const IDLE_SESSIONS: usize = 400;
 
 impl CompareBenchmark<'_> {
-    /// Measures a workload once. Each measurement starts a new node, because some differences between
-    /// two processes are chance and last as long as the processes.
+    /// Measures a workload once with this version of the node. Each measurement starts a new node,
+    /// because some differences between two processes are chance and last as long as the processes.
     pub(crate) async fn measure_node(
         &self,
         workload: Workload,

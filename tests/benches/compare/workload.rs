@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The work of one measurement.
+/// Selects the requests that clients send in one measurement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Workload {
     /// Each connection sends requests whose handler does no work.
@@ -23,6 +23,7 @@ pub(crate) enum Workload {
     IdleSessions,
 }
 
+/// Lists the workloads that the benchmark measures.
 pub(crate) const WORKLOADS: [Workload; 9] = [
     Workload::EmptyHandler { connections: 64 },
     Workload::EmptyHandler { connections: 1 },

@@ -23,7 +23,7 @@ const WARM_UP: Duration = Duration::from_secs(3);
 /// How long clients are measured before the node fails.
 const BASELINE_TIME: Duration = Duration::from_secs(4);
 
-/// The failure of a node.
+/// Selects how a node fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailoverFault {
     KillFollower,
@@ -93,8 +93,8 @@ impl ClientGaps {
     }
 }
 
-/// Measures each failure several times, each time on a new cluster. The table has one row for the
-/// sessions of the failed node and one for the sessions of the other nodes.
+/// Measures each failure of a node several times, each time on a new cluster. The table has one row
+/// for the sessions of the failed node and one for the sessions of the other nodes.
 pub(crate) async fn measure(
     kafka: &TestKafka,
     options: &Options,

@@ -10,7 +10,8 @@ use tokio::time::sleep;
 /// The time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Statistics about leaders and leases, as one node reports them.
+/// Counts new Raft terms and leaders, and holds the shortest remaining lease, as one node reports
+/// them.
 pub(crate) struct ElectionStats {
     new_terms: i64,
     new_leaders: usize,
@@ -18,7 +19,7 @@ pub(crate) struct ElectionStats {
 }
 
 impl ElectionStats {
-    /// The headings of the [`cells`](Self::cells).
+    /// Lists the headings of the [`cells`](Self::cells).
     pub(crate) const COLUMNS: [&str; 3] = ["new terms", "new leaders", "min lease left, ms"];
 
     /// Runs `work` and observes these nodes until it is complete.
@@ -51,6 +52,8 @@ impl ElectionStats {
         (done, stats)
     }
 
+    /// Returns the number of new terms and new leaders, and the shortest remaining lease, as table
+    /// cells.
     pub(crate) fn cells(&self) -> [String; 3] {
         [
             self.new_terms.to_string(),

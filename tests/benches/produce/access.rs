@@ -68,7 +68,7 @@ async fn measure_round(
     }
 }
 
-/// Measures both sides in alternating rounds.
+/// Measures writes to a node with access rules and to a node without, in alternating rounds.
 pub(crate) async fn measure(rounds: u32, seconds: f64, value: String) -> Result<Table, Error> {
     let kafka = TestKafka::shared().await;
     let topic = unique("access");

@@ -13,7 +13,7 @@ use super::WorkResult;
 /// The time before a measurement in which all workers get their first messages.
 const WARM_UP: Duration = Duration::from_secs(2);
 
-/// Workers with one connection each, which work on one message at a time.
+/// Runs queue workers with one HTTP connection each, which work on one message at a time.
 pub(super) struct HttpWorkers<'a> {
     pub(super) node: &'a TestNode,
     pub(super) topic: &'a str,

@@ -20,7 +20,7 @@ const SAMPLES: [usize; 2] = [5, 45];
 /// Kafka allows this number of members in a share group by default.
 const MAX_CONSUMERS: usize = 200;
 
-/// A Java process with share consumers. It is started for each measurement.
+/// Runs a Java process with share consumers. It is started for each measurement.
 pub(super) struct JavaWorkers<'a> {
     program: JavaProgram,
     kafka: &'a TestKafka,

@@ -1,11 +1,12 @@
-//! Compares the figures of this tree with those of another side, round by round.
+//! Compares the measurements of the working tree with those of another version or client, round by
+//! round.
 
 use std::fmt;
 
 use super::stats::Summary;
 use super::table::Table;
 
-/// A measured figure of one side in one round.
+/// Holds a value, such as requests per second, that was measured for one side in one round.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Figure {
     name: &'static str,
@@ -48,8 +49,8 @@ impl Figure {
     }
 }
 
-/// A table with a row for each figure. Ratios are calculated for each round, because the load on the
-/// machine was similar then.
+/// Compares the measurements of two sides in a table, with a row for each figure. Ratios are
+/// calculated for each round, because the load on the machine was similar then.
 #[derive(Debug)]
 pub struct ComparisonTable(Table);
 

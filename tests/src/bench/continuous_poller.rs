@@ -1,4 +1,4 @@
-//! Clients that poll without a pause, and record gaps and errors while a node fails.
+//! Runs clients that poll without a pause, and records gaps and errors while a node fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,12 +16,12 @@ const WAIT_MS: u64 = 60_000;
 /// The delay before a retry after a connection error or a problem document.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Which nodes the clients may use, as a load balancer decides it, by node number.
+/// Tells the clients which nodes they may use, by node number, as a load balancer decides it.
 pub type NodesInRotation = watch::Receiver<Vec<bool>>;
 
-/// A client of one session. It polls with `after`, each time at a random node of the rotation. If
-/// that node leaves the rotation while a poll waits, the client abandons the poll and repeats it at
-/// another node.
+/// Polls one session without a pause. It polls with `after`, each time at a random node of the
+/// rotation. If that node leaves the rotation while a poll waits, the client abandons the poll and
+/// repeats it at another node.
 #[derive(Debug)]
 pub struct ContinuousPoller {
     /// The id of the session.
@@ -34,7 +34,7 @@ pub struct ContinuousPoller {
     pub rng: SeededRng,
 }
 
-/// The results of one client.
+/// Records the times of one client's polls, and counts its errors.
 #[derive(Debug, Default)]
 pub struct PollLog {
     /// For each answer with records: when the poll was sent, and when the answer was complete.

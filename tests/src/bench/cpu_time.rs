@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 /// The unit of CPU times in `/proc/<pid>/stat`. On Linux it is always 1/100 s.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The CPU time that a process has used since its start, including threads that have ended.
+/// Holds the CPU time that a process has used since its start, including threads that have ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct CpuTime {
     /// In user mode, in seconds.
@@ -41,7 +41,7 @@ impl CpuTime {
         1000.0 * used / began.elapsed().as_secs_f64()
     }
 
-    /// Returns the sum of both times in seconds.
+    /// Returns the sum of the CPU time in user mode and in kernel mode, in seconds.
     pub fn seconds(self) -> f64 {
         self.user + self.system
     }

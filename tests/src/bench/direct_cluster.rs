@@ -13,7 +13,7 @@ use crate::{ApiClient, Error, TestNode, TestNodeBuilder, eventually};
 /// The longest time to wait for a node. A start takes far less, even on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster of nodes that are connected directly. The [`TestCluster`](crate::TestCluster) of
+/// Runs a cluster of nodes that are connected directly. The [`TestCluster`](crate::TestCluster) of
 /// the tests has proxies between its nodes, which would add to the measured times.
 #[derive(Debug)]
 pub struct DirectCluster {

@@ -8,7 +8,7 @@ use super::native_process::{NativeProcess, NativeTask};
 use super::poller::{PollOptions, Poller};
 use crate::{Error, TestKafka, TestNode, unique};
 
-/// A topic whose records all have the same size.
+/// Provides a topic whose records all have the same size.
 #[derive(Debug)]
 pub struct FilledTopic<'a> {
     kafka: &'a TestKafka,
@@ -17,7 +17,7 @@ pub struct FilledTopic<'a> {
     record_bytes: usize,
 }
 
-/// The result of reading a topic once.
+/// Holds the measurements from reading a topic once.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadRun {
     /// The result, without the first records. For HTTP, the CPU time is that of the node.

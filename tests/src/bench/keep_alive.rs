@@ -9,8 +9,9 @@ use tokio::net::TcpStream;
 use super::relay::find_body;
 use crate::ApiClient;
 
-/// A connection that sends one request after another. The clients of a benchmark share the machine
-/// with the measured processes, so each request should cost the client as little as possible.
+/// Sends one HTTP request after another on the same connection. The clients of a benchmark share
+/// the machine with the measured processes, so each request should cost the client as little as
+/// possible.
 #[derive(Debug)]
 pub struct KeepAliveConnection {
     stream: TcpStream,
@@ -64,7 +65,7 @@ impl KeepAliveConnection {
         self.send_request().await
     }
 
-    /// Does the same as [`post`](Self::post) for a GET request.
+    /// Sends a GET request, in the same way as [`post`](Self::post) sends a POST request.
     pub async fn get(&mut self, path: &str) -> &[u8] {
         self.request.clear();
         let authorization = &self.authorization;

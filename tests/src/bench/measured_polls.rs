@@ -9,7 +9,7 @@ use super::direct_cluster::DirectCluster;
 use super::filled_topic::FilledTopic;
 use super::poller::Poller;
 
-/// The durations and the cost of polls.
+/// Collects the durations of polls, and the CPU time that the nodes use for them.
 #[derive(Debug, Default)]
 pub struct MeasuredPolls {
     /// The duration of each poll in milliseconds.

@@ -1,4 +1,4 @@
-//! The benchmarks in `tests/benches` share this code.
+//! Provides the clients, clusters and statistics that the benchmarks in `tests/benches` share.
 //!
 //! Each benchmark compares Sluice with a plain librdkafka client, or with another version of Sluice,
 //! on the same broker in the same run. The two sides run in alternating rounds, so other load on the

@@ -25,7 +25,7 @@ const MAX_EMPTY_POLLS: u32 = 600;
 /// How often idle consumers are polled. Sluice polls its own at the same interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The properties of a native consumer.
+/// Selects the librdkafka properties of a native consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NativeSettings {
     /// The defaults of librdkafka, which most programs use: large queues.
@@ -71,7 +71,7 @@ fn sluice_properties() -> Vec<(&'static str, &'static str)> {
         .collect()
 }
 
-/// The task to read a topic to its end.
+/// Tells a native consumer to read a topic to its end.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ReadTopicTask {
     /// The address of Kafka.
@@ -86,7 +86,7 @@ pub struct ReadTopicTask {
     pub records: u64,
 }
 
-/// The result of a [`ReadTopicTask`].
+/// Reports how many records a [`ReadTopicTask`] has read, and in what time.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct ReadTopicResult {
     /// The time from the first records to the last ones.
@@ -99,7 +99,7 @@ pub struct ReadTopicResult {
     pub bytes: u64,
 }
 
-/// The task to keep idle consumers.
+/// Tells a process to keep idle librdkafka consumers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HoldConsumersTask {
     /// The address of Kafka.
@@ -112,7 +112,8 @@ pub struct HoldConsumersTask {
     pub settings: NativeSettings,
 }
 
-/// The first result of a [`HoldConsumersTask`]: all consumers have their partitions.
+/// Reports how long it took until all consumers of a [`HoldConsumersTask`] had their partitions.
+/// This is the first result of the task.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct JoinTime {
     /// The time until then.

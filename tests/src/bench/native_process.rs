@@ -1,4 +1,5 @@
-//! Runs the native side of a benchmark in its own process: the same binary, started with a task.
+//! Runs the librdkafka clients of a benchmark (its native side) in their own process: the same
+//! binary, started with a task.
 
 use std::env;
 use std::process::Stdio;
@@ -14,7 +15,8 @@ use super::writer::{self, WriteTask};
 /// The argument before the task. It is internal, so it is not one of the documented options.
 const TASK_ARGUMENT: &str = "native-task";
 
-/// A task of the native side.
+/// Selects the work of a process with librdkafka clients: read a topic, keep idle consumers, or
+/// write records.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum NativeTask {
     /// Reads a topic to its end.
@@ -25,8 +27,8 @@ pub enum NativeTask {
     Write(WriteTask),
 }
 
-/// Runs the task if this process was started as a native side, and returns `true`. Then the `main`
-/// function of the benchmark must return at once.
+/// Runs the [`NativeTask`] if this process was started with one, and returns `true`. Then the
+/// `main` function of the benchmark must return at once.
 pub async fn run_native_task() -> bool {
     let mut arguments = env::args().skip(1);
     if arguments.next().as_deref() != Some(TASK_ARGUMENT) {
@@ -48,8 +50,8 @@ fn print_result(result: &impl Serialize) {
     println!("{line}");
 }
 
-/// A running native side. It is killed when this value is dropped, and it ends if this process
-/// ends.
+/// Controls a running process with librdkafka clients. It is killed when this value is dropped, and
+/// it ends if this process ends.
 #[derive(Debug)]
 pub struct NativeProcess {
     process: process::Child,

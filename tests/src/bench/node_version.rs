@@ -8,7 +8,8 @@ use crate::node_binary::{build_node, node_binary};
 use crate::run_dir::RunDir;
 use crate::{Error, TestKafka, TestNode, TestNodeBuilder, workspace};
 
-/// A binary of the node. It is a copy, so a build during the benchmark does not change what is measured.
+/// Holds the binary of one version of the node. It is a copy, so a build during the benchmark does
+/// not change what is measured.
 #[derive(Debug)]
 pub struct NodeVersion {
     binary: PathBuf,

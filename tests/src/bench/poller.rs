@@ -21,7 +21,7 @@ const AT_ONCE: usize = 16;
 /// bytes cannot occur anywhere else.
 const RECORD_PREFIX: &[u8] = b"{\"topic\":\"";
 
-/// The options of each poll.
+/// Sets the limits and the timeout of each poll, and whether it sends a cursor.
 #[derive(Debug, Clone, Copy)]
 pub struct PollOptions {
     /// `max_records`.
@@ -48,7 +48,7 @@ impl PollOptions {
     };
 }
 
-/// A client of one session with one connection to each node that it uses.
+/// Polls one session, with one connection to each node that it uses.
 #[derive(Debug)]
 pub struct Poller {
     client: ApiClient,
@@ -92,7 +92,7 @@ impl Poller {
         }
     }
 
-    /// Does the same as [`subscribe`](Self::subscribe) for several sessions.
+    /// Subscribes several sessions, each as [`subscribe`](Self::subscribe) does.
     pub async fn subscribe_many(
         node: &TestNode,
         topic: &str,

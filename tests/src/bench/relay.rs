@@ -72,8 +72,8 @@ fn read_message(from: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<usize>
     Ok(length)
 }
 
-/// Returns where the body of a message is, even if it has not arrived yet. `None` if the head is
-/// incomplete.
+/// Returns where the body of an HTTP message is, even if it has not arrived yet. `None` if the head
+/// is incomplete.
 pub(super) fn find_body(message: &[u8]) -> Option<Range<usize>> {
     const END: &[u8] = b"\r\n\r\n";
     let head = message.windows(END.len()).position(|bytes| bytes == END)?;

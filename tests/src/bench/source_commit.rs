@@ -1,4 +1,4 @@
-//! Finds a commit of the repository and writes its sources to a folder.
+//! Finds a git commit of the repository and writes its sources to a folder.
 
 use std::fmt;
 use std::fs;
@@ -9,8 +9,8 @@ use std::str::FromStr;
 use crate::process::{run_command, run_to_success};
 use crate::{Error, workspace};
 
-/// A commit that exists in the repository. It is parsed from everything that git accepts, such as
-/// `HEAD~1`, a tag or a hash.
+/// Identifies a git commit that exists in the repository. It is parsed from everything that git
+/// accepts, such as `HEAD~1`, a tag or a hash.
 #[derive(Debug, Clone)]
 pub struct SourceCommit {
     repository: PathBuf,

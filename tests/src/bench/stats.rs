@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// The median, the minimum and the maximum of the figures of several rounds.
+/// Holds the median, the minimum and the maximum of the figures of several rounds.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Summary {
     /// The median. For an even number of figures, it is the mean of the two in the middle.
@@ -15,7 +15,8 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Summarises figures. Without any figures, all values are zero.
+    /// Calculates the median, the minimum and the maximum of measured figures. Without any figures,
+    /// all values are zero.
     pub fn of(figures: impl IntoIterator<Item = f64>) -> Self {
         let mut sorted: Vec<f64> = figures.into_iter().collect();
         sorted.sort_by(f64::total_cmp);

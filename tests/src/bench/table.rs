@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// A Markdown table. The first column is aligned to the left, all others to the right.
+/// Formats the results of a benchmark as a Markdown table. The first column is aligned to the left,
+/// all others to the right.
 #[derive(Debug, Clone)]
 pub struct Table {
     rows: Vec<Vec<String>>,
@@ -16,7 +17,7 @@ impl Table {
         }
     }
 
-    /// Adds a row.
+    /// Adds a row to the table.
     ///
     /// # Panics
     /// If the number of cells differs from the number of headings.

@@ -23,7 +23,7 @@ use crate::{Error, TestKafka, TestNode, unique};
 /// The first records do not count, because connections and caches are cold.
 const WARM_UP: usize = 50;
 
-/// Records that are written one by one at a steady rate, each with the time of writing as its value.
+/// Writes records one by one at a steady rate, each with the time of writing as its value.
 #[derive(Debug, Clone, Copy)]
 pub struct TimedRecords<'a> {
     /// The Kafka cluster to which the records are written, in a new topic with one partition.
@@ -36,7 +36,8 @@ pub struct TimedRecords<'a> {
     pub clients: usize,
 }
 
-/// How long records took from their write, in milliseconds.
+/// Lists how long records took from their write until their delivery and their acknowledgement, in
+/// milliseconds.
 #[derive(Debug)]
 pub struct RecordDelays {
     /// For each record and each client, until the client had the record.
@@ -46,7 +47,7 @@ pub struct RecordDelays {
     pub acknowledged_ms: Vec<f64>,
 }
 
-/// How records have reached HTTP clients.
+/// Reports how long records took to reach HTTP clients, and the number and the cost of the polls.
 #[derive(Debug)]
 pub struct HttpDelivery {
     /// How long the records took.

@@ -35,7 +35,7 @@ pub struct ProduceLoad {
     pub seconds: f64,
 }
 
-/// The task to write records with plain librdkafka.
+/// Tells a process to write records with plain librdkafka.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct WriteTask {
     /// The address of Kafka.
@@ -44,7 +44,7 @@ pub struct WriteTask {
     pub load: ProduceLoad,
 }
 
-/// The measured result.
+/// Reports the measured rate, latency and CPU time of produce requests.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct ProduceResult {
     /// The number of acknowledged records per second.

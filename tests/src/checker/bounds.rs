@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::history::{Event, EventKind, History};
 
-/// The commits and seeks of one partition, and the range in which the group may have started.
+/// Holds the commits and seeks of one partition, and the range of offsets in which the group may
+/// have started.
 #[derive(Debug)]
 pub(super) struct ResumeBounds {
     lowest: i64,
@@ -25,6 +26,7 @@ struct PositionChange {
 }
 
 impl ResumeBounds {
+    /// Collects the commits and seeks of one partition from a history.
     pub(super) fn of(history: &History, partition: i32) -> Self {
         let to_change = |event: &Event| {
             let (offsets, sure, is_seek) = match &event.kind {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Offsets by partition.
+/// Maps each partition to an offset.
 pub type OffsetsByPartition = BTreeMap<i32, i64>;
 
-/// An event that a client of a session has seen. Times are measured from the start of the history.
+/// Records a poll, a commit or a seek as the client of a session has seen it. Times are measured
+/// from the start of the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     /// The session's id.
@@ -19,7 +20,7 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// The kind of an event and its details.
+/// Says whether an event is a poll, a commit or a seek, and holds its details.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EventKind {
     /// A poll was answered with 200.
@@ -65,6 +66,7 @@ pub enum GroupStart {
 }
 
 impl GroupStart {
+    /// Returns the lowest offset at which the group may start to read a partition.
     pub(super) fn lowest(&self, partition: i32) -> i64 {
         match self {
             Self::Earliest => 0,
@@ -72,6 +74,7 @@ impl GroupStart {
         }
     }
 
+    /// Returns the highest offset at which the group may start to read a partition.
     pub(super) fn highest(&self, partition: i32) -> i64 {
         match self {
             Self::Earliest => 0,
@@ -80,7 +83,8 @@ impl GroupStart {
     }
 }
 
-/// All events of one group and one topic, in the order in which the clients saw them.
+/// Lists all polls, commits and seeks of one group and one topic, in the order in which the clients
+/// saw them.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     /// Where the group starts.
@@ -90,7 +94,7 @@ pub struct History {
 }
 
 impl History {
-    /// Adds an event.
+    /// Adds a poll, a commit or a seek to the history.
     pub fn push(&mut self, event: Event) {
         let index = self.events.partition_point(|e| e.ended <= event.ended);
         self.events.insert(index, event);

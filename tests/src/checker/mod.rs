@@ -1,4 +1,4 @@
-//! Checks what the clients of a group have seen against the guarantees of Sluice.
+//! Checks the polls, commits and seeks of a group's clients against the guarantees of Sluice.
 //!
 //! Each commit and each seek of a client is recorded as confirmed or as possibly applied. Each
 //! received record is checked against them.
@@ -40,8 +40,8 @@ const MAX_DETAILED: usize = 6;
 /// The time between two checks for a new event.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Which records clients without cursors may receive again in the same generation. Clients with a
-/// cursor must never receive a record twice in a generation.
+/// Says which records clients without cursors may receive again in the same generation. Clients
+/// with a cursor must never receive a record twice in a generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AllowedRepeats {
     /// No records, because no owner was lost.
@@ -62,7 +62,8 @@ impl AllowedRepeats {
     }
 }
 
-/// The guarantees that a history is checked against.
+/// Sets the guarantees that a history is checked against: which records may repeat, and which
+/// answers are allowed.
 #[derive(Debug, Clone, Default)]
 pub struct Contract {
     /// Which records may be repeated.
@@ -91,7 +92,8 @@ pub fn check_history(
     violations
 }
 
-/// Records what the clients of one group see of one topic. All clones share one history.
+/// Records the requests and answers of the clients of one group and one topic. All clones share one
+/// history.
 #[derive(Debug, Clone)]
 pub struct HistoryChecker(Arc<CheckerState>);
 
@@ -124,17 +126,17 @@ impl HistoryChecker {
         self.observations().history.start = start;
     }
 
-    /// Returns the current time of the history.
+    /// Returns the time since the start of the history.
     pub fn now(&self) -> Duration {
         self.0.started_at.elapsed()
     }
 
-    /// Adds a request.
+    /// Adds a request and its outcome to the history.
     pub fn record_request(&self, request: ObservedRequest) {
         self.observations().requests.push(request);
     }
 
-    /// Adds an event that a client has seen.
+    /// Adds a poll, a commit or a seek that a client has seen.
     pub fn record_event(&self, event: Event) {
         let mut observations = self.observations();
         if let EventKind::Poll { records, .. } = &event.kind {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::violation::{Violation, ViolationKind};
 
-/// A request and its outcome.
+/// Records an HTTP request and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedRequest {
     /// The session's id, or the name of a client without a session.
@@ -23,7 +23,7 @@ pub struct ObservedRequest {
     pub outcome: RequestOutcome,
 }
 
-/// The outcome of a request.
+/// Says how a request has ended: with an answer of the node, or without an answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestOutcome {
     /// The node has sent an answer.
@@ -45,7 +45,7 @@ pub enum RequestOutcome {
     TimedOut,
 }
 
-/// A period in which a node, or the network to it, was disrupted.
+/// Records a period in which a node, or the network to it, was disrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disruption {
     /// The number of the node.
@@ -58,7 +58,7 @@ pub struct Disruption {
     pub connect_errors_only: bool,
 }
 
-/// The answers that are allowed.
+/// Lists the error answers that requests may get, and how late an answer may arrive.
 #[derive(Debug, Clone, Default)]
 pub struct AllowedAnswers {
     /// The status and the code of allowed problems.
@@ -69,7 +69,7 @@ pub struct AllowedAnswers {
     pub tolerance: Duration,
 }
 
-/// Checks all requests.
+/// Checks that each of these requests got an allowed answer in time.
 pub(crate) fn check_requests(
     requests: &[ObservedRequest],
     answers: &AllowedAnswers,

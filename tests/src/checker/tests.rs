@@ -1,5 +1,5 @@
-//! Tests the checker. Each test has a history with one violation, or one that looks like a
-//! violation but is allowed.
+//! Tests the checker with made-up histories of polls and commits. Each test has a history with one
+//! violation, or one that looks like a violation but is allowed.
 
 use std::time::Duration;
 

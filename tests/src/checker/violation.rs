@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// A guarantee that was violated.
+/// Reports a violated guarantee of Sluice, with the session and the time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The session whose client has seen it, or `None` if no session was involved.
@@ -14,7 +14,7 @@ pub struct Violation {
     pub kind: ViolationKind,
 }
 
-/// The kind of a violation and its details.
+/// Says which guarantee for records, commits or requests was violated, and holds the details.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ViolationKind {
     /// No client has received the records from `from` up to, but not including, `to`.

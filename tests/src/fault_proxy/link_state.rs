@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The direction in which a fault works.
+/// Selects the direction of a connection in which a fault works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     /// From the client, which connects, to the server.
@@ -13,6 +13,8 @@ pub enum Direction {
     Both,
 }
 
+/// Says whether the bytes in one direction of a connection are forwarded, delayed, held back or
+/// dropped, or lead to a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamFault {
     None,
@@ -23,7 +25,7 @@ pub(crate) enum StreamFault {
     ResetAfter(usize),
 }
 
-/// The faults that apply to the connections of one link.
+/// Holds the faults that apply to the connections of one link.
 #[derive(Debug, Clone)]
 pub(crate) struct LinkState {
     pub(super) upstream: String,
@@ -54,6 +56,7 @@ impl LinkState {
         self.resets += 1;
     }
 
+    /// Sets the fault of the link's connections in this direction.
     pub(crate) fn set_fault(&mut self, direction: Direction, fault: StreamFault) {
         if direction != Direction::ToClient {
             self.fault_to_server = fault;
@@ -63,6 +66,8 @@ impl LinkState {
         }
     }
 
+    /// Returns the fault of the link's connections in this direction. For `Both`, it returns the
+    /// fault towards the server.
     pub(super) fn fault(&self, direction: Direction) -> StreamFault {
         match direction {
             Direction::ToClient => self.fault_to_client,
@@ -79,6 +84,7 @@ impl LinkState {
         parts.any(|part| part == text.as_bytes())
     }
 
+    /// Returns whether the link drops the data of its connections in at least one direction.
     pub(super) fn drops_traffic(&self) -> bool {
         self.fault_to_server == StreamFault::Drop || self.fault_to_client == StreamFault::Drop
     }

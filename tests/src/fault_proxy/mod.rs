@@ -1,4 +1,4 @@
-//! A TCP proxy simulates network faults between any two processes.
+//! Runs a TCP proxy that simulates network faults between any two processes.
 //!
 //! | fault | what client and server see |
 //! |---|---|
@@ -30,7 +30,8 @@ pub(crate) use forwarding::forward;
 pub use link_state::Direction;
 pub(crate) use link_state::{LinkState, StreamFault};
 
-/// A TCP proxy that keeps its port during all faults.
+/// Forwards TCP connections to a server and simulates network faults. It keeps its port during all
+/// faults.
 ///
 /// It runs in its own thread, so a test that blocks does not stop the traffic.
 #[derive(Debug)]
@@ -51,7 +52,7 @@ impl FaultProxy {
         Self::start_at(ReservedPort::reserve()?, upstream).await
     }
 
-    /// Does the same as [`start`](Self::start), but listens on a port that was reserved before.
+    /// Starts a proxy like [`start`](Self::start), but listens on a port that was reserved before.
     ///
     /// # Errors
     /// If the proxy cannot be started.
@@ -134,13 +135,14 @@ impl FaultProxy {
         self.set_fault(direction, StreamFault::Delay(by));
     }
 
-    /// Ends all faults. New connections are accepted when this returns.
+    /// Ends all network faults of the proxy. New connections are accepted when this returns.
     pub async fn heal(&self) {
         self.end_faults();
         self.wait_until_listening(true).await;
     }
 
-    /// Does the same as [`heal`](Self::heal), but returns before new connections are accepted.
+    /// Ends all network faults like [`heal`](Self::heal), but returns before new connections are
+    /// accepted.
     pub(crate) fn end_faults(&self) {
         self.change_state(|link_state| {
             link_state.accepts_connections = true;

@@ -1,4 +1,4 @@
-//! Tests of [`FaultProxy`]: they check what both ends of a connection see.
+//! Tests [`FaultProxy`] by checking what both ends of a connection see.
 
 use std::io::ErrorKind;
 

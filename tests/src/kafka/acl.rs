@@ -16,7 +16,7 @@ const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 const ALLOW: i8 = 3;
 
-/// The Kafka resource that an ACL applies to.
+/// Names the Kafka resource that an ACL applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource<'a> {
     /// The topic with this name.
@@ -29,7 +29,7 @@ pub enum Resource<'a> {
     GroupsWithPrefix(&'a str),
 }
 
-/// The operation that an ACL allows, with its number in Kafka's protocol.
+/// Names the operation that an ACL allows, with its number in Kafka's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AclOperation {
     /// Reading a topic, or being a member of a group.

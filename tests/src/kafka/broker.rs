@@ -32,8 +32,8 @@ const CLUSTER_ID: &str = "c2x1aWNlLXRlc3Qta2Fma2";
 const METADATA_FOLDER: &str = "__cluster_metadata-0";
 const FIRST_SNAPSHOT: &str = "00000000000000000000-0000000000.checkpoint";
 
-/// A broker of a [`TestKafka`](super::TestKafka), which is also a controller. Tests use it to
-/// disrupt a single broker. When it is dropped, the process is killed and its data is removed.
+/// Runs one broker of a [`TestKafka`](super::TestKafka), which is also a controller. Tests use it
+/// to disrupt a single broker. When it is dropped, the process is killed and its data is removed.
 #[derive(Debug)]
 pub struct Broker {
     id: usize,
@@ -51,7 +51,7 @@ pub struct Broker {
     _ports: Vec<ReservedPort>,
 }
 
-/// The settings of one broker, for [`Broker::prepare`].
+/// Holds the settings of one broker, for [`Broker::prepare`].
 pub(crate) struct BrokerSetup {
     pub(crate) id: usize,
     pub(crate) listeners: Listeners,
@@ -61,7 +61,7 @@ pub(crate) struct BrokerSetup {
 }
 
 impl Broker {
-    /// Writes the settings and formats the data folder.
+    /// Writes the settings of a broker and formats its data folder.
     pub(crate) fn prepare(
         setup: BrokerSetup,
         common: &SharedSettings,
@@ -140,7 +140,7 @@ impl Broker {
         self.proxy.as_ref()
     }
 
-    /// Kills the process with SIGKILL. Its ports stay reserved and its data is kept.
+    /// Kills the broker's process with SIGKILL. Its ports stay reserved and its data is kept.
     pub fn kill(&self) {
         if let Some(process) = self.process().as_mut() {
             process.kill();
@@ -173,7 +173,7 @@ impl Broker {
         self.signal(Signal::SIGCONT);
     }
 
-    /// Starts the process again with the same ports and data. If it still runs, it is killed first.
+    /// Starts the broker again with the same ports and data. If it still runs, it is killed first.
     /// This returns when the broker listens; [`TestKafka::restart`](super::TestKafka::restart) also
     /// waits until the partitions have leaders.
     ///
@@ -185,7 +185,7 @@ impl Broker {
         self.wait_until_listening().await
     }
 
-    /// Changes a setting. This takes effect at the next start.
+    /// Changes a property of the broker. This takes effect at the next start.
     pub(crate) fn set_property(&self, name: &str, value: &str) -> Result<(), Error> {
         self.forbid_reuse();
         // If a property is in the file twice, Java uses the last one.
@@ -215,7 +215,7 @@ impl Broker {
         }
     }
 
-    /// Returns whether the process exists. A frozen process counts as running.
+    /// Returns whether the broker's process exists. A frozen process counts as running.
     pub fn is_running(&self) -> bool {
         self.process()
             .as_mut()
@@ -227,15 +227,17 @@ impl Broker {
         self.file("server.log")
     }
 
+    /// Returns the ports on which the broker listens.
     pub(crate) fn listeners(&self) -> &Listeners {
         &self.listeners
     }
 
+    /// Returns the Java program and the jars that run the broker.
     pub(crate) fn jars(&self) -> &Jars {
         &self.jars
     }
 
-    /// Starts the process and returns at once.
+    /// Starts the broker's process and returns at once.
     pub(crate) fn launch(&self) -> Result<(), Error> {
         let data = self.file("data");
         let mut arguments = self.jars.arguments(self.heap_mib, "kafka.Kafka");
@@ -262,7 +264,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Waits until the process accepts connections.
+    /// Waits until the broker accepts connections.
     pub(crate) async fn wait_until_listening(&self) -> Result<(), Error> {
         let address = SocketAddr::from(([127, 0, 0, 1], self.listeners.plain));
         let listens = wait::wait_for(START_TIMEOUT, async || {

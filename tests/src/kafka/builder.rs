@@ -32,6 +32,7 @@ pub struct TestKafkaBuilder {
 }
 
 impl TestKafkaBuilder {
+    /// Creates a builder for a single broker without a proxy and without SASL.
     pub(crate) fn new() -> Self {
         Self {
             brokers: 1,
@@ -131,7 +132,7 @@ impl TestKafkaBuilder {
         })
     }
 
-    /// Does the same as [`try_start`](Self::try_start), with these jars. No other test uses the
+    /// Starts Kafka like [`try_start`](Self::try_start), with these jars. No other test uses the
     /// brokers.
     pub(super) async fn start_with(self, jars: Jars) -> Result<TestKafka, Error> {
         let ports = self.reserve_ports()?;

@@ -16,7 +16,7 @@ use super::records::TestRecord;
 use crate::run_dir::RunDir;
 use crate::{Error, unique};
 
-/// Returns these jars with the archive of their classes. The first call creates the archive if
+/// Returns Kafka's jars with the archive of their classes. The first call creates the archive if
 /// there is none.
 pub(super) async fn add_to(jars: Jars) -> Jars {
     static ARCHIVE: OnceCell<Option<PathBuf>> = OnceCell::const_new();

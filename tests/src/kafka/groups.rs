@@ -12,7 +12,7 @@ use super::kafka::{REQUEST_TIMEOUT, TestKafka};
 use super::topics::{admin_options, check_results};
 use crate::Error;
 
-/// A consumer group and its members.
+/// Describes a consumer group and its members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     /// The state of the group as Kafka names it: `Stable`, `PreparingRebalance`,
@@ -24,7 +24,7 @@ pub struct Group {
     pub members: Vec<MemberDescription>,
 }
 
-/// One member of a consumer group.
+/// Describes one member of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberDescription {
     /// The member id that Kafka has assigned.
@@ -35,7 +35,8 @@ pub struct MemberDescription {
     pub assignment: BTreeMap<String, BTreeSet<i32>>,
 }
 
-/// The position and the lag of a group in one partition.
+/// Holds the committed offset of a group in one partition, and the first and the end offset, from
+/// which the lag follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionLag {
     /// The committed offset, if there is one.
@@ -47,7 +48,8 @@ pub struct PartitionLag {
 }
 
 impl PartitionLag {
-    /// Returns the lag. If nothing is committed, all records of the partition count.
+    /// Returns the lag: the number of records from the committed offset to the end of the
+    /// partition. If nothing is committed, all records of the partition count.
     pub fn lag(&self) -> i64 {
         (self.end - self.committed.unwrap_or(self.start).max(self.start)).max(0)
     }
@@ -64,7 +66,7 @@ impl TestKafka {
         Ok(commits.into_iter().map(without_metadata).collect())
     }
 
-    /// Does the same as [`committed`](Self::committed), and returns each offset with its metadata.
+    /// Returns the committed offsets like [`committed`](Self::committed), each with its metadata.
     ///
     /// # Errors
     /// If Kafka does not answer or refuses.
@@ -158,7 +160,7 @@ impl TestKafka {
         self.commit_with_metadata(group, topic, offsets, "").await
     }
 
-    /// Does the same as [`commit`](Self::commit), with this metadata for each offset.
+    /// Commits offsets like [`commit`](Self::commit), with this metadata for each offset.
     ///
     /// # Errors
     /// If Kafka refuses.

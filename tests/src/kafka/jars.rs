@@ -10,7 +10,7 @@ use crate::{Error, maven, process};
 
 const POM: &str = include_str!("../../pom.xml");
 
-/// The Java program and Kafka's jars.
+/// Holds the paths of the Java program and of Kafka's jars.
 #[derive(Debug, Clone)]
 pub(crate) struct Jars {
     java: OsString,
@@ -44,6 +44,7 @@ impl Jars {
         Ok(jars.clone())
     }
 
+    /// Returns the path of the Java program.
     pub(crate) fn java(&self) -> &OsStr {
         &self.java
     }

@@ -11,7 +11,8 @@ use super::jars::Jars;
 use crate::run_dir::RunDir;
 use crate::{Error, process};
 
-/// A compiled Java program. Its classes are removed when this value is dropped.
+/// Holds a compiled Java program that can use Kafka's Java clients. Its classes are removed when
+/// this value is dropped.
 #[derive(Debug)]
 pub struct JavaProgram {
     main: String,

@@ -19,13 +19,13 @@ use super::pool;
 use super::settings::USERS;
 use crate::{Error, load, wait};
 
-/// The timeout for a request of the harness to Kafka.
+/// Limits how long a request of the harness to Kafka may take.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time that brokers have, once they listen, until all partitions have leaders.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running Apache Kafka cluster. Each broker is a JVM process.
+/// Controls a running Apache Kafka cluster. Each broker is a JVM process.
 ///
 /// Methods that send a request to Kafka return an [`Error`] with a description of the request, so a
 /// test can use `unwrap()`. When this value is dropped, the next test that wants the same Kafka gets
@@ -127,6 +127,7 @@ impl TestKafka {
         Ok(kafka)
     }
 
+    /// Creates a Kafka cluster from these brokers.
     pub(super) fn from_brokers(brokers: Vec<Broker>) -> Self {
         let addresses: Vec<String> = brokers.iter().map(Broker::address).collect();
         Self::new(addresses.join(","), brokers)
@@ -304,6 +305,8 @@ impl TestKafka {
         })
     }
 
+    /// Returns the brokers that the harness runs. For an external Kafka, it returns an error that
+    /// names the action `what`.
     pub(super) fn managed_brokers(&self, what: &'static str) -> Result<&[Broker], Error> {
         if self.brokers.is_empty() {
             return Err(Error::ExternalKafka { what });
@@ -311,6 +314,7 @@ impl TestKafka {
         Ok(&self.brokers)
     }
 
+    /// Returns the admin client for this Kafka, and creates it at the first call.
     pub(crate) fn admin(&self) -> &AdminClient<DefaultClientContext> {
         self.admin.get_or_init(|| {
             self.client_config()
@@ -319,6 +323,7 @@ impl TestKafka {
         })
     }
 
+    /// Returns the idempotent producer for this Kafka, and creates it at the first call.
     pub(crate) fn producer(&self) -> &FutureProducer {
         self.producer.get_or_init(|| {
             self.client_config()
@@ -342,7 +347,7 @@ impl TestKafka {
     }
 }
 
-/// Does the same as [`TestKafka::query`], with these settings for the consumer.
+/// Sends a request to Kafka like [`TestKafka::query`], with these settings for the consumer.
 pub(super) async fn query<T: Send + 'static>(
     mut config: ClientConfig,
     what: &str,

@@ -1,4 +1,4 @@
-//! Keeps the brokers of a test that has ended for the next test that wants the same.
+//! Keeps the brokers of a test that has ended for the next test that needs the same settings.
 //!
 //! The start of a broker needs several seconds of processor time.
 
@@ -37,7 +37,7 @@ pub(super) fn put(built_by: TestKafkaBuilder, brokers: Vec<Broker>) {
     }
 }
 
-/// Returns brokers that were built in this way.
+/// Takes idle brokers that were built with the same settings as `builder`.
 pub(super) fn take(builder: &TestKafkaBuilder) -> Option<Vec<Broker>> {
     let mut idle = idle();
     // The newest ones. If there are more than tests need, the others are ended.

@@ -1,4 +1,4 @@
-//! Sets the quotas of clients.
+//! Sets the Kafka quotas of clients.
 
 use kacrab_protocol::generated::alter_client_quotas_request::{
     AlterClientQuotasRequestData, EntityData, EntryData, OpData,

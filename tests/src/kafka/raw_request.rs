@@ -1,4 +1,4 @@
-//! Sends requests of Kafka's protocol to one broker, for what librdkafka cannot do.
+//! Sends requests of Kafka's protocol to one broker, for operations that librdkafka does not have.
 
 use std::io;
 
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::kafka::{REQUEST_TIMEOUT, TestKafka};
 use crate::Error;
 
-/// A request that the harness sends without librdkafka.
+/// Encodes a Kafka request that the harness sends without librdkafka, and decodes its answer.
 pub(super) trait RawRequest: Sync {
     const KEY: ApiKey;
     const VERSION: i16;
@@ -114,7 +114,7 @@ async fn exchange<R: RawRequest>(address: &str, request: &R) -> io::Result<R::An
     }
 }
 
-/// Converts a text to the type that the requests have.
+/// Converts a text to the string type of Kafka requests.
 pub(super) fn text(text: impl Into<String>) -> KafkaString {
     KafkaString::from(text.into())
 }

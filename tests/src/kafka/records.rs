@@ -19,8 +19,8 @@ use crate::{Error, wait};
 /// The longest time without progress while records are read or written.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A record to write. Key, value and header values are bytes. A missing key or value is null in
-/// Kafka.
+/// Describes a record that a test writes to Kafka. Key, value and header values are bytes. A
+/// missing key or value is null in Kafka.
 #[derive(Debug, Clone, Default)]
 pub struct TestRecord {
     key: Option<Vec<u8>>,
@@ -44,14 +44,14 @@ impl TestRecord {
         Self::default()
     }
 
-    /// Sets the key.
+    /// Sets the key of the record.
     #[must_use]
     pub fn key(mut self, key: impl Into<Vec<u8>>) -> Self {
         self.key = Some(key.into());
         self
     }
 
-    /// Adds a header.
+    /// Adds a header to the record.
     #[must_use]
     pub fn header(mut self, name: &str, value: impl Into<Vec<u8>>) -> Self {
         self.headers.push((name.to_owned(), Some(value.into())));
@@ -98,7 +98,7 @@ impl TestRecord {
     }
 }
 
-/// A record as a native consumer reads it.
+/// Holds a record as a native consumer reads it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredRecord {
     /// The partition.
@@ -116,7 +116,7 @@ pub struct StoredRecord {
 }
 
 impl StoredRecord {
-    /// Returns the value as text.
+    /// Returns the value of the record as text.
     ///
     /// # Panics
     /// If the value is null or not UTF-8.

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-/// The users of the SASL listener with their passwords. `admin` may do everything.
+/// Lists the users of the SASL listener with their passwords. `admin` may do everything.
 pub(crate) const USERS: [(&str, &str); 3] = [
     ("admin", "admin-secret"),
     ("alice", "alice-secret"),
     ("bob", "bob-secret"),
 ];
 
-/// The broker property that contains [`jaas_config`].
+/// Names the broker property that contains [`jaas_config`].
 pub(crate) const JAAS_CONFIG: &str = "listener.name.sasl.plain.sasl.jaas.config";
 
 /// Returns the JAAS configuration with the users of the SASL listener and their passwords.
@@ -23,7 +23,7 @@ pub(crate) fn jaas_config(users: &[(&str, &str)]) -> String {
     login + ";"
 }
 
-/// The broker property with the URL at which a token issuer publishes its keys.
+/// Names the broker property with the URL at which a token issuer publishes its keys.
 pub(crate) const ISSUER_KEYS: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
 /// Returns the properties with which the SASL listener also accepts the tokens of this issuer.
@@ -45,7 +45,7 @@ pub(crate) fn token_properties(issuer: &str) -> [(&'static str, String); 6] {
     ]
 }
 
-/// The ports on which a broker listens, all on 127.0.0.1.
+/// Lists the ports on which a broker listens, all on 127.0.0.1.
 #[derive(Debug, Clone)]
 pub(crate) struct Listeners {
     /// For the harness and the other brokers.
@@ -57,13 +57,15 @@ pub(crate) struct Listeners {
     pub(crate) proxied: Option<ProxiedListener>,
 }
 
+/// Holds the port on which a broker listens behind a proxy, and the proxy's port, which the broker
+/// advertises.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProxiedListener {
     pub(crate) listens: u16,
     pub(crate) advertises: u16,
 }
 
-/// The settings that all brokers of a Kafka share.
+/// Holds the settings that all brokers of a Kafka share.
 #[derive(Debug, Clone)]
 pub(crate) struct SharedSettings {
     /// `id@host:port` of each broker, separated by commas.

@@ -32,7 +32,7 @@ impl TestKafka {
         self.create_topic_with(topic, partitions, &[]).await
     }
 
-    /// Does the same as [`create_topic`](Self::create_topic), with topic settings such as
+    /// Creates a topic like [`create_topic`](Self::create_topic), with topic settings such as
     /// `("max.message.bytes", "1000")`.
     ///
     /// # Errors
@@ -211,6 +211,7 @@ async fn is_known_to_all(addresses: &[String], topic: &str) -> bool {
     try_join_all(answers).await.is_ok()
 }
 
+/// Returns the timeouts for admin requests to Kafka.
 pub(crate) fn admin_options() -> AdminOptions {
     AdminOptions::new()
         .operation_timeout(Some(REQUEST_TIMEOUT))

@@ -8,7 +8,7 @@ use super::reservation::MessageReservation;
 use super::violation::{QueueViolation, QueueViolationKind};
 use crate::queue::ReceiptOutcome;
 
-/// Checks all deliveries and what workers did with them.
+/// Checks all deliveries of messages, and the actions of the workers on them.
 pub(super) fn check(
     history: &QueueHistory,
     faults: &QueueFaults,

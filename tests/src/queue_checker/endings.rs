@@ -1,5 +1,5 @@
-//! Checks that every message is done or has become a dead letter, and that nothing has changed a
-//! message on its way.
+//! Checks that every message is done or has become a dead letter, and that its contents arrive
+//! unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

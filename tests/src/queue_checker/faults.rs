@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::checker::Disruption;
 
-/// When nodes and brokers failed. Times are measured from the start of the history.
+/// Records when nodes and brokers failed. Times are measured from the start of the history.
 #[derive(Debug, Clone, Default)]
 pub struct QueueFaults {
     /// The disruptions of nodes. Those in which only connections are refused do not count, because

@@ -1,4 +1,4 @@
-//! Records what the workers of a queue have received and done.
+//! Records the messages that the workers of a queue have received, and their actions on them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::queue::{ReceiptOutcome, ReceivedMessage};
 
-/// The partition and the offset of a message. A history has only one topic.
+/// Identifies a message by its partition and its offset. A history has only one topic.
 pub type MessageId = (i32, i64);
 
-/// A message that a worker has received. Times are measured from the start of the history.
+/// Records a message that a worker has received. Times are measured from the start of the history.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ObservedDelivery {
     /// The message.
@@ -27,13 +27,13 @@ pub struct ObservedDelivery {
 }
 
 impl ObservedDelivery {
-    /// Returns the partition and the offset.
+    /// Returns the partition and the offset of the message.
     pub fn id(&self) -> MessageId {
         (self.message.partition, self.message.offset)
     }
 }
 
-/// A request of a worker for one of its messages.
+/// Records a request of a worker for one of its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WorkerAction {
     /// The action that the worker requested.
@@ -59,7 +59,7 @@ pub enum WorkerActionKind {
     Extend(Duration),
 }
 
-/// All deliveries of one queue.
+/// Holds all deliveries of the messages of one queue.
 #[derive(Debug, Clone, Default)]
 pub struct QueueHistory {
     /// By receipt.
@@ -67,7 +67,7 @@ pub struct QueueHistory {
 }
 
 impl QueueHistory {
-    /// Adds a delivery.
+    /// Adds the delivery of a message to the history.
     ///
     /// # Panics
     /// If its receipt was already used. Each delivery must have another one.

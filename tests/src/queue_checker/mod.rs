@@ -1,4 +1,5 @@
-//! Checks what the workers of a queue have seen against the promises of queues.
+//! Checks the messages and answers that the workers of a queue have seen against the promises of
+//! queues.
 //!
 //! ```text
 //! history.rs      which messages workers have received, and what they did with them

@@ -6,7 +6,7 @@ use super::faults::QueueFaults;
 use super::history::{ObservedDelivery, WorkerActionKind};
 use crate::queue::ReceiptOutcome;
 
-/// Why nobody else may get a message.
+/// Says why no other worker may get a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReservationReason {
     /// A worker has it.
@@ -17,7 +17,7 @@ pub enum ReservationReason {
     Done,
 }
 
-/// The time in which nobody else may get a message. It begins with its delivery.
+/// Says until when no other worker may get a message. It begins with its delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MessageReservation {
     /// The earliest possible end. `Duration::MAX` if the message is done.
@@ -26,8 +26,8 @@ pub(super) struct MessageReservation {
 }
 
 impl MessageReservation {
-    /// Follows the actions of a worker. `on_action` gets each of them, with the reservation before
-    /// it.
+    /// Calculates the reservation of a delivered message from the actions of its worker.
+    /// `on_action` gets each of them, with the reservation before it.
     pub(super) fn of(
         delivery: &ObservedDelivery,
         faults: &QueueFaults,

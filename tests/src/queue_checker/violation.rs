@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::history::{MessageId, ObservedDelivery};
 use super::reservation::ReservationReason;
 
-/// A promise that was broken for one message.
+/// Reports a promise that was broken for one message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueViolation {
     /// The message.
@@ -17,7 +17,7 @@ pub struct QueueViolation {
     pub kind: QueueViolationKind,
 }
 
-/// The kind of a violation and its details.
+/// Says which promise for a message was broken, and holds the details.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueueViolationKind {
     /// The message is neither done nor a dead letter.
@@ -53,6 +53,7 @@ pub enum QueueViolationKind {
 }
 
 impl QueueViolation {
+    /// Creates a violation for the message of this delivery, at the time when the message arrived.
     pub(super) fn of(delivery: &ObservedDelivery, kind: QueueViolationKind) -> Self {
         Self {
             message: delivery.id(),

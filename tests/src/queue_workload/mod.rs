@@ -56,8 +56,8 @@ const RECOVERY_TIME: Duration = Duration::from_secs(5);
 /// How much later than its deadline an answer may arrive on a busy machine.
 const ANSWER_TOLERANCE: Duration = Duration::from_secs(4);
 
-/// A queue whose workers acknowledge, release, reject, extend, are too late, or die, while records are
-/// written to its topic.
+/// Runs a queue whose workers acknowledge, release, reject, extend, are too late, or die, while
+/// records are written to its topic.
 #[derive(Debug)]
 pub struct QueueWorkload {
     queue: TestQueue,
@@ -109,7 +109,7 @@ impl QueueWorkload {
         workload
     }
 
-    /// Returns the time of the history.
+    /// Returns the time since the start of the history.
     pub fn now(&self) -> Duration {
         self.recorder.now()
     }

@@ -1,4 +1,5 @@
-//! Records what the workers of a queue see, and reports what the checker finds.
+//! Records the requests and messages of the workers of a queue, and reports the violations that the
+//! checker finds.
 
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +17,7 @@ use crate::queue_checker::{
 /// The number of violations that are reported with the deliveries of the message.
 const MAX_DETAILED: usize = 10;
 
-/// The history of one queue. All clones share it.
+/// Records the requests and deliveries of one queue in a history. All clones share it.
 #[derive(Debug, Clone)]
 pub(super) struct QueueRecorder(Arc<QueueRecorderState>);
 
@@ -41,14 +42,17 @@ impl QueueRecorder {
         }))
     }
 
+    /// Returns the time since the start of the history.
     pub(super) fn now(&self) -> Duration {
         self.0.started_at.elapsed()
     }
 
+    /// Records a request of a worker and its outcome.
     pub(super) fn record_request(&self, request: ObservedRequest) {
         self.observations().requests.push(request);
     }
 
+    /// Records a message that a worker has received.
     pub(super) fn record_delivery(&self, delivery: ObservedDelivery) {
         self.observations().history.add_delivery(delivery);
     }

@@ -18,7 +18,8 @@ use crate::{ApiAnswer, EntryNodes, SeededRng};
 /// How long workers have a message, in milliseconds.
 const VISIBILITIES_MS: [u64; 3] = [1_000, 2_000, 4_000];
 
-/// The longest of them.
+/// Gives the longest time for which a worker asks to hold a message: the maximum of
+/// `VISIBILITIES_MS`.
 pub(super) const MAX_VISIBILITY: Duration = Duration::from_secs(4);
 
 /// How long workers wait for messages, in milliseconds.
@@ -47,7 +48,8 @@ pub(super) enum WorkerMode {
     Stopped,
 }
 
-/// A worker. It sends each request to the next node of the rotation.
+/// Receives the messages of a queue and acts on them, as a simulated worker. It sends each request
+/// to the next node of the rotation.
 #[derive(Debug)]
 pub(super) struct QueueWorker {
     name: String,
@@ -60,6 +62,7 @@ pub(super) struct QueueWorker {
 }
 
 impl QueueWorker {
+    /// Creates a worker of this queue that sends its requests to these nodes.
     pub(super) fn new(
         name: String,
         queue: &TestQueue,
@@ -77,7 +80,7 @@ impl QueueWorker {
         }
     }
 
-    /// Works until the mode is `Stopped`.
+    /// Receives messages and acts on them until the mode is `Stopped`.
     pub(super) async fn run(mut self, mode: watch::Receiver<WorkerMode>) {
         loop {
             let current_mode = *mode.borrow();

@@ -43,7 +43,7 @@ impl AllowedErrors {
         self
     }
 
-    /// Also allows this problem.
+    /// Also allows error answers with this HTTP status and `code`.
     #[must_use]
     pub fn allow(mut self, status: u16, code: &'static str) -> Self {
         self.problems.push((status, code));

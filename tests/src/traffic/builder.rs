@@ -12,7 +12,8 @@ use super::{CommitPolicy, MemberMode, Traffic, TrafficMember, run_member};
 use crate::checker::{GroupStart, HistoryChecker, OffsetsByPartition};
 use crate::{SeededRng, TestCluster, TestKafka, unique};
 
-/// Configures traffic before its start. Created by [`Traffic::builder`].
+/// Configures the producer and the group members of a test before their start. Created by
+/// [`Traffic::builder`].
 #[derive(Debug)]
 #[must_use = "no request is sent before start()"]
 pub struct TrafficBuilder<'a> {
@@ -28,6 +29,7 @@ pub struct TrafficBuilder<'a> {
 }
 
 impl<'a> TrafficBuilder<'a> {
+    /// Creates a builder with four partitions and four members, two of them with cursors.
     pub(super) fn new(cluster: &'a TestCluster, kafka: &'a TestKafka) -> Self {
         Self {
             cluster,

@@ -9,7 +9,7 @@ use crate::checker::{Event, EventKind, HistoryChecker, OffsetsByPartition};
 use crate::observed_request::{self, SimulatedRequest};
 use crate::{ApiAnswer, EntryNodes, SeededRng, session};
 
-/// The maximum number of records that a member requests with one poll.
+/// Limits the number of records that a member requests with one poll.
 pub(crate) const MAX_RECORDS: u32 = 60;
 
 /// How long polls wait for records by default.
@@ -24,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The deadline of commits and seeks.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How a member commits.
+/// Selects how a member commits its offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CommitPolicy {
     /// Reads with cursors and commits the cursor of the last answer.
@@ -37,8 +37,9 @@ pub enum CommitPolicy {
     Nothing,
 }
 
-/// A client of one session. It sends each request to the next node of the rotation, repeats
-/// requests without an answer, and waits as `Retry-After` says. The checker records everything.
+/// Polls one session and commits its offsets, as a simulated client. It sends each request to the
+/// next node of the rotation, repeats requests without an answer, and waits as `Retry-After` says.
+/// The checker records everything.
 #[derive(Debug)]
 pub struct TrafficMember {
     checker: HistoryChecker,
@@ -148,7 +149,7 @@ impl TrafficMember {
         }
     }
 
-    /// Polls once. Returns whether the answer was 200.
+    /// Polls the session once. Returns whether the answer was 200.
     pub async fn poll(&mut self, wait_ms: u64) -> bool {
         let mut body =
             json!({"timeout_ms": wait_ms, "max_records": 1 + self.rng.below(MAX_RECORDS.into())});

@@ -71,7 +71,7 @@ async fn run_member(
     }
 }
 
-/// A group of members that read a topic while records are written to it.
+/// Runs a group of members that read a topic while records are written to it.
 #[derive(Debug)]
 pub struct Traffic {
     members: Vec<JoinHandle<TrafficMember>>,

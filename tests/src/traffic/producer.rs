@@ -14,7 +14,7 @@ use crate::checker::OffsetsByPartition;
 /// The time that Kafka has to accept a record, even if it has to elect a leader first.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A task that repeatedly writes one record to each partition.
+/// Runs a task that repeatedly writes one record to each partition.
 #[derive(Debug)]
 pub(crate) struct Producer {
     written: Arc<Mutex<OffsetsByPartition>>,
@@ -23,6 +23,7 @@ pub(crate) struct Producer {
 }
 
 impl Producer {
+    /// Starts to write one record to each partition of the topic in every `write_interval`.
     pub(crate) fn start(
         kafka: &TestKafka,
         topic: &str,
@@ -68,7 +69,8 @@ impl Producer {
         written.clone()
     }
 
-    /// Stops the task. When this returns, every record is acknowledged or has failed.
+    /// Stops the task that writes the records. When this returns, every record is acknowledged or
+    /// has failed.
     pub(crate) async fn stop(&self) {
         self.is_running.send_replace(false);
         let ended = self.ended.clone().wait_for(|ended| *ended).await.map(drop);

@@ -1,4 +1,4 @@
-//! Tests with a Kafka that requires a login and checks ACLs. A request without permission is
+//! Tests nodes with a Kafka that requires a login and checks ACLs. A request without permission is
 //! refused at once, the answer says what to change, and the request succeeds after the change.
 
 mod kafka_users;

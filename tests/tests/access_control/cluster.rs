@@ -1,4 +1,5 @@
-//! Tests access control in a cluster: the entry node finds out who asks, and the owner decides.
+//! Tests access control in a cluster: the entry node authenticates the client, and the session's
+//! owner decides on the request.
 
 use std::fs;
 

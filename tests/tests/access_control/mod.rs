@@ -1,5 +1,5 @@
-//! Tests Sluice's own access control: who may do what. `tests/tests/access/` is about the ACLs of
-//! Kafka.
+//! Tests Sluice's own access control: which principal may send which request. `tests/tests/access/`
+//! is about the ACLs of Kafka.
 //!
 //! ```text
 //! every_route.rs     each route of both ports, asked by everybody

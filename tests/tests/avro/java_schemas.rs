@@ -1,6 +1,6 @@
-//! Tests of schemas that Java clients and some registries accept, although Avro's specification
-//! does not allow them. The registry of the other tests may refuse them, so they come from a simple
-//! one that checks nothing.
+//! Tests schemas that Java clients and some registries accept, although Avro's specification does
+//! not allow them. The registry of the other tests may refuse them, so they come from a simple one
+//! that checks nothing.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Tests of Avro with a real schema registry.
+//! Tests Avro records with a real schema registry.
 //!
 //! ```text
 //! writing.rs       JSON is written as Avro: types, schemas by subject and id, invalid values

@@ -1,4 +1,4 @@
-//! Tests of Avro records that other producers have written.
+//! Tests how sessions read Avro records that other producers have written.
 
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Tests of the requests that nodes send to the schema registry.
+//! Tests the requests that nodes send to the schema registry.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,5 @@
-//! Tests with a schema registry that does not answer: nothing is written, and no record is skipped
-//! or lost.
+//! Tests a schema registry that does not answer: nothing is written, and no record is skipped or
+//! lost.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of JSON that is written as Avro.
+//! Tests how JSON is written as Avro records.
 
 use reqwest::Method;
 use serde_json::json;

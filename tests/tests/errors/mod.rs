@@ -31,6 +31,7 @@ use sluice_tests::{ApiAnswer, ApiClient, SharedFixture, TestKafka, TestNode, eve
 
 pub(crate) use bad_input::invalid_fields;
 
+/// Limits how long a test waits for a node or for Kafka.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Returns the node that most tests share.

@@ -60,7 +60,8 @@ const KNOWN_VALUES: [&str; 12] = [
     "..",
 ];
 
-/// A request. The session id and the topic are not known yet when it is generated.
+/// Holds a randomly generated HTTP request. The session id and the topic are not known yet when it
+/// is generated.
 #[derive(Debug, Clone)]
 pub(crate) struct RandomRequest {
     method: String,

@@ -15,7 +15,7 @@ pub(crate) async fn connect(node: &TestNode) -> TcpStream {
     TcpStream::connect(address).await.expect("the node listens")
 }
 
-/// An answer, split into head and body.
+/// Holds an HTTP answer, split into head and body.
 pub(crate) struct RawAnswer {
     /// The lines of the head with their line ends. It is empty if there was no answer.
     pub(crate) head: String,

@@ -1,4 +1,4 @@
-//! Tests with a frozen broker: connections stay open, but no request is answered.
+//! Tests a frozen broker: connections stay open, but no request is answered.
 
 use std::time::Duration;
 

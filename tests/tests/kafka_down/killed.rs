@@ -1,4 +1,4 @@
-//! Tests without a running broker.
+//! Tests requests while no broker runs.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Tests with hundreds of sessions. They run one at a time: together, they would need more than a
-//! small machine has.
+//! Tests nodes that have hundreds of sessions. They run one at a time: together, they would need
+//! more than a small machine has.
 
 mod simultaneous_ends;
 mod takeover;

@@ -1,4 +1,4 @@
-//! Tests the audit log, with clients that show who they are.
+//! Tests the audit log, with clients that authenticate their requests.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! Tests invalid requests. They are refused before any request to Kafka. This node has no Kafka
-//! at all.
+//! Tests invalid produce requests. They are refused before any request to Kafka. This node has no
+//! Kafka at all.
 
 use serde_json::{Value, json};
 use sluice_tests::{ApiClient, SharedFixture, TestNode};

@@ -1,4 +1,4 @@
-//! Tests with brokers and nodes that are lost, frozen or replaced.
+//! Tests queues while brokers and nodes are lost, frozen or replaced.
 
 use std::sync::Arc;
 use std::time::Duration;

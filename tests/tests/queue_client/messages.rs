@@ -1,4 +1,4 @@
-//! Tests what clients do with messages.
+//! Tests the actions of clients on the messages of a queue.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

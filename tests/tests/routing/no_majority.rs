@@ -1,5 +1,5 @@
-//! Tests without a reachable majority: the registry cannot change, but requests that need no change
-//! succeed.
+//! Tests a node without a reachable majority: the registry cannot change, but requests that need no
+//! change succeed.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use sluice_tests::{
 
 use crate::routing::{DEADLINE, create_session_at, create_topic, poll_body, spec, start_three};
 
-/// How a node loses its majority.
+/// Selects how a node loses its Raft majority.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MajorityLoss {
     /// The other nodes are killed.
@@ -24,6 +24,7 @@ pub(crate) enum MajorityLoss {
 }
 
 impl MajorityLoss {
+    /// Kills or isolates the two other nodes, so that the node `left` has no majority.
     pub(crate) async fn begin(self, cluster: &TestCluster, left: usize) {
         for other in (0..3).filter(|node| *node != left) {
             match self {
@@ -33,6 +34,8 @@ impl MajorityLoss {
         }
     }
 
+    /// Brings the other nodes back, and waits until the node `left` has a majority and a lease
+    /// again.
     pub(crate) async fn end(self, cluster: &TestCluster, left: usize) {
         cluster.network().heal();
         if matches!(self, Self::Killed) {

@@ -20,11 +20,13 @@ use sluice_types::{
 };
 use tokio::sync::mpsc;
 
-/// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
+/// Limits how long a test waits for a condition. Normally it takes far less, even on a busy
+/// machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-/// The timeout of a poll that must return no records.
+/// Sets the timeout of a poll that must return no records.
 pub(crate) const SHORT_POLL: Duration = Duration::from_millis(300);
 
+/// Returns the deadline for a request that starts now.
 pub(crate) fn deadline() -> Deadline {
     Deadline::after(DEADLINE)
 }
@@ -35,7 +37,7 @@ struct StoredSession {
     record: SessionMetadata,
 }
 
-/// A registry with one session that answers at once.
+/// Simulates a registry that has one session and answers at once.
 pub(crate) struct InMemoryRegistry {
     session: Mutex<StoredSession>,
     lease: Mutex<Duration>,
@@ -106,7 +108,7 @@ impl SessionRegistry for InMemoryRegistry {
     }
 }
 
-/// A topic, a group, and a session in the registry that no node runs yet.
+/// Holds a topic, a group, and a session in the registry that no node runs yet.
 pub(crate) struct MoveFixture {
     pub(crate) kafka: &'static TestKafka,
     pub(crate) registry: Arc<InMemoryRegistry>,
@@ -118,6 +120,7 @@ pub(crate) struct MoveFixture {
 }
 
 impl MoveFixture {
+    /// Creates a topic with this number of partitions, and a session for it in the registry.
     pub(crate) async fn start(partitions: i32) -> Self {
         let kafka = TestKafka::shared().await;
         let (topic, group) = (unique("orders"), unique("group"));
@@ -170,6 +173,7 @@ impl MoveFixture {
         filled.unwrap();
     }
 
+    /// Returns the partition of the session's topic that has this number.
     pub(crate) fn topic_partition(&self, partition: i32) -> TopicPartition {
         TopicPartition {
             topic: self.topic.clone(),
@@ -177,6 +181,7 @@ impl MoveFixture {
         }
     }
 
+    /// Converts pairs of partition number and offset to offsets of the session's topic.
     pub(crate) fn offsets<const N: usize>(&self, all: [(i32, i64); N]) -> Offsets {
         all.into_iter()
             .map(|(number, next)| (self.topic_partition(number), offset(next)))
@@ -234,7 +239,7 @@ impl MoveFixture {
         node.sessions.open(opening).unwrap()
     }
 
-    /// Does the same as [`open`](Self::open), and waits for the partitions.
+    /// Runs the session on a node like [`open`](Self::open), and waits for its partitions.
     pub(crate) async fn open_ready(&self, node: &FakeNode) -> SessionHandle {
         let session = self.open(node);
         session
@@ -245,7 +250,7 @@ impl MoveFixture {
     }
 }
 
-/// The part of a node that runs sessions, without HTTP.
+/// Runs sessions as a node does, but without HTTP.
 pub(crate) struct FakeNode {
     pub(crate) sessions: Sessions,
     pub(crate) events: mpsc::Receiver<SessionEnd>,
@@ -261,6 +266,7 @@ impl FakeNode {
     }
 }
 
+/// Converts a number to an offset.
 pub(crate) fn offset(number: i64) -> Offset {
     Offset::new(number).unwrap()
 }
@@ -283,7 +289,7 @@ fn spec(group: &str, topic: &TopicName) -> SessionSpec {
     }
 }
 
-/// The records and the cursor of an answer.
+/// Holds the records and the cursor of an answer.
 #[derive(Debug)]
 pub(crate) struct AnswerContent {
     pub(crate) partition_offsets: Vec<(i64, i64)>,
@@ -291,6 +297,7 @@ pub(crate) struct AnswerContent {
     pub(crate) generation: i64,
 }
 
+/// Parses the answer to a poll into its partitions and offsets, its cursor and its generation.
 pub(crate) fn parse_answer(answer: &PollAnswer) -> AnswerContent {
     let body: Value = serde_json::from_slice(&answer.body.concat()).unwrap();
     let records = body["records"].as_array().unwrap();
@@ -305,6 +312,7 @@ pub(crate) fn parse_answer(answer: &PollAnswer) -> AnswerContent {
     }
 }
 
+/// Creates a poll for at most `max` records, with this timeout and cursor.
 pub(crate) fn poll_request(max: u32, wait: Duration, after: Option<&str>) -> PollRequest {
     PollRequest {
         wait,
@@ -322,7 +330,7 @@ pub(crate) async fn poll(session: &SessionHandle, max: u32) -> Result<AnswerCont
     poll_after(session, max, None).await
 }
 
-/// Does the same as [`poll`], with the cursor of the previous answer.
+/// Polls like [`poll`], with the cursor of the previous answer.
 pub(crate) async fn poll_after(
     session: &SessionHandle,
     max: u32,

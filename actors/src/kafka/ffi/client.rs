@@ -1,4 +1,4 @@
-//! Changes a running client: its brokers, its token, and the settings of its embedded broker.
+//! Changes a running Kafka client: its brokers, its token, and the settings of its embedded broker.
 
 use std::ffi::{CStr, CString, c_char};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use rdkafka::bindings as sys;
 use super::conversion::{copy_text, error_code};
 use crate::kafka::oauth::OauthToken;
 
-/// Gives a client further brokers, as a list separated by commas.
+/// Gives a Kafka client further brokers, as a list separated by commas.
 pub(crate) fn add_brokers<C: rdkafka::ClientContext>(
     client: &rdkafka::client::Client<C>,
     servers: &CStr,

@@ -1,4 +1,4 @@
-//! Sends commits whose results come on their own queue.
+//! Sends offset commits whose results come on their own librdkafka queue.
 
 use std::ffi::c_void;
 use std::ptr;
@@ -36,8 +36,8 @@ unsafe extern "C" fn call_wake(_: *mut sys::rd_kafka_t, opaque: *mut c_void) {
 }
 
 impl<C: ConsumerContext> CommitQueue<C> {
-    /// Creates the queue. librdkafka's threads call `wake` when the queue is no longer empty.
-    /// `wake` must neither block nor panic.
+    /// Creates the queue for the results of a consumer's commits. librdkafka's threads call `wake`
+    /// when the queue is no longer empty. `wake` must neither block nor panic.
     pub(crate) fn new(consumer: Arc<BaseConsumer<C>>, wake: Box<WakeFn>) -> Self {
         let wake = Box::new(wake);
         // SAFETY: the client outlives the queue because `self` holds the consumer; the opaque
@@ -55,7 +55,7 @@ impl<C: ConsumerContext> CommitQueue<C> {
         }
     }
 
-    /// Sends a commit. [`next`](Self::next) returns its result with the same number.
+    /// Sends an offset commit. [`next`](Self::next) returns its result with the same number.
     ///
     /// # Errors
     /// The commit was not sent.
@@ -78,7 +78,7 @@ impl<C: ConsumerContext> CommitQueue<C> {
         error_code(sent).map_or(Ok(()), Err)
     }
 
-    /// Takes the next result, if there is one.
+    /// Takes the next result of a commit, if there is one.
     pub(crate) fn next(&self) -> Option<CommitEvent> {
         loop {
             // SAFETY: the queue belongs to `self`. The event is destroyed once, after everything

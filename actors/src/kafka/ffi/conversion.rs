@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_char, c_void};
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::types::RDKafkaRespErr;
 
-/// Returns the error of a call, or `None` if it succeeded.
+/// Returns the error of a librdkafka call, or `None` if it succeeded.
 pub(super) fn error_code(error: RDKafkaRespErr) -> Option<RDKafkaErrorCode> {
     (error != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| error.into())
 }
@@ -19,7 +19,7 @@ pub(super) unsafe fn borrow_bytes<'a>(start: *const c_void, size: usize) -> Opti
     (!start.is_null()).then(|| unsafe { std::slice::from_raw_parts(start.cast(), size) })
 }
 
-/// Copies a text. Bytes that are not UTF-8 are replaced.
+/// Copies a C string of librdkafka. Bytes that are not UTF-8 are replaced.
 ///
 /// # Safety
 /// `start` is null or a NUL-terminated text.

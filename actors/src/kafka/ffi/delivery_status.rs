@@ -3,7 +3,7 @@
 use rdkafka::bindings as sys;
 use rdkafka::message::BorrowedMessage;
 
-/// Whether Kafka may have written a record that it did not acknowledge.
+/// Returns whether Kafka may have written a record that it did not acknowledge.
 pub(crate) fn may_be_written(message: &BorrowedMessage<'_>) -> bool {
     // SAFETY: the message lives through the call.
     let status = unsafe { sys::rd_kafka_message_status(message.ptr()) };

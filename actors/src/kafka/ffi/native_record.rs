@@ -8,7 +8,7 @@ use rdkafka::bindings as sys;
 
 use super::conversion::{borrow_bytes, error_code};
 
-/// A record in librdkafka's memory.
+/// Gives access to a Kafka record in librdkafka's memory.
 pub(crate) struct NativeRecord<'q> {
     event: *mut sys::rd_kafka_event_t,
     native: *const sys::rd_kafka_message_t,
@@ -45,15 +45,18 @@ impl NativeRecord<'_> {
         name.to_str().unwrap_or_default()
     }
 
+    /// Returns the partition of the record.
     pub(crate) fn partition(&self) -> i32 {
         self.native().partition
     }
 
+    /// Returns the offset of the record.
     pub(crate) fn offset(&self) -> i64 {
         self.native().offset
     }
 
-    /// Returns the timestamp in milliseconds since 1970-01-01 UTC, or -1 if Kafka has none.
+    /// Returns the record's timestamp in milliseconds since 1970-01-01 UTC, or -1 if Kafka has
+    /// none.
     pub(crate) fn timestamp(&self) -> i64 {
         let mut kind = sys::rd_kafka_timestamp_type_t::RD_KAFKA_TIMESTAMP_NOT_AVAILABLE;
         // SAFETY: the message lives through the call, which writes `kind`.
@@ -64,11 +67,13 @@ impl NativeRecord<'_> {
         }
     }
 
+    /// Returns the key of the record, or `None` if it is null.
     pub(crate) fn key(&self) -> Option<&[u8]> {
         // SAFETY: as long as the event lives, the key has the given size or is null.
         unsafe { borrow_bytes(self.native().key, self.native().key_len) }
     }
 
+    /// Returns the value of the record, or `None` if it is null.
     pub(crate) fn value(&self) -> Option<&[u8]> {
         // SAFETY: as long as the event lives, the value has the given size or is null.
         unsafe { borrow_bytes(self.native().payload, self.native().len) }

@@ -1,4 +1,4 @@
-//! Copies lists of partitions.
+//! Copies librdkafka's lists of partitions.
 
 use rdkafka::TopicPartitionList;
 use rdkafka::bindings as sys;
@@ -6,14 +6,14 @@ use rdkafka::bindings as sys;
 use super::conversion::{borrow_bytes, copy_text, error_code};
 use crate::kafka::RawTopicPartition;
 
-/// Copies a list that librdkafka has filled. rdkafka's own functions panic if another client has
-/// stored metadata that is not UTF-8.
+/// Copies a list of partitions that librdkafka has filled. rdkafka's own functions panic if another
+/// client has stored metadata that is not UTF-8.
 pub(crate) fn read_list(list: &TopicPartitionList) -> Vec<RawTopicPartition> {
     // SAFETY: the list is valid and lives through the call.
     unsafe { copy_list(list.ptr()) }
 }
 
-/// Copies a list.
+/// Copies a librdkafka list of partitions.
 ///
 /// # Safety
 /// `list` is null or a valid list.

@@ -12,7 +12,7 @@ use super::native_record::NativeRecord;
 use super::partition_list::copy_list;
 use crate::kafka::events::QueueEvent;
 
-/// The queue with the records and events of a consumer, in order.
+/// Returns the records and events of a consumer from its librdkafka queue, in order.
 ///
 /// Unlike [`BaseConsumer::poll`], it returns every event. So only [`poll`](Self::poll) may take
 /// events from the queue until the consumer is closed.
@@ -38,7 +38,7 @@ impl<C: ConsumerContext> RecordQueue<C> {
         })
     }
 
-    /// Takes the first event, if there is one. Does not wait.
+    /// Takes the first record or event from the consumer's queue, if there is one. Does not wait.
     pub(crate) fn poll(&self) -> Option<QueueEvent<'_>> {
         // SAFETY: the queue belongs to `self`. The event is destroyed once: by the record that owns
         // it, or else here, after everything was copied out of it. Texts are NUL-terminated.

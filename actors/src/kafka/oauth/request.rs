@@ -24,7 +24,7 @@ const DEFAULT_LIFETIME: Duration = Duration::from_secs(60);
 /// Tokens that are valid for longer are renewed after this time.
 const MAX_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A token, and what else a client sends with it.
+/// Holds an OAuth token, and the other values that a Kafka client sends with it.
 pub(in crate::kafka) struct OauthToken {
     pub(in crate::kafka) value: String,
     /// The client at the identity provider. librdkafka names it in its errors.
@@ -56,6 +56,7 @@ struct Refusal {
 }
 
 impl OauthToken {
+    /// Returns whether the token has not expired yet.
     pub(super) fn is_valid(&self) -> bool {
         !self.remaining().is_zero()
     }
@@ -81,7 +82,7 @@ impl OauthToken {
     }
 }
 
-/// Requests a token.
+/// Requests a token from the identity provider.
 pub(super) async fn request_token(settings: TokenSettings) -> Result<OauthToken, KafkaTokenError> {
     let requested_at = Instant::now();
     // Its certificates may have been renewed since the last request.

@@ -29,7 +29,7 @@ const OWN_PROPERTIES: [&str; 9] = [
     CA_PEM,
 ];
 
-/// A property with which clients cannot get tokens.
+/// Reports a property with which Kafka clients cannot get tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} {reason}")]
 pub struct InvalidProperty {
@@ -39,7 +39,8 @@ pub struct InvalidProperty {
     pub reason: &'static str,
 }
 
-/// The client at the identity provider. It has no `Debug`, because it contains a secret.
+/// Holds the address and the credentials with which a Kafka client requests tokens from the
+/// identity provider. It has no `Debug`, because it contains a secret.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct TokenSettings {
     pub(super) url: Url,
@@ -52,7 +53,7 @@ pub(super) struct TokenSettings {
     pub(super) trusted: Option<TrustedIssuers>,
 }
 
-/// Certificates in PEM.
+/// Gives the CA certificates that are trusted for the identity provider, as a PEM file or PEM text.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum TrustedIssuers {
     File(String),
@@ -73,8 +74,8 @@ pub fn check_login(properties: &BTreeMap<String, String>) -> Result<(), InvalidP
 }
 
 impl TokenSettings {
-    /// Takes the settings out of the properties of a client, so that librdkafka accepts the others.
-    /// Returns `None` if the client does not log in with tokens.
+    /// Takes the token settings out of the properties of a client, so that librdkafka accepts the
+    /// others. Returns `None` if the client does not log in with tokens.
     pub(super) fn take_from(client: &mut ClientConfig) -> Result<Option<Self>, InvalidProperty> {
         let settings = Self::read_with(|name| client.get(name))?;
         for name in OWN_PROPERTIES {
@@ -83,7 +84,8 @@ impl TokenSettings {
         Ok(settings)
     }
 
-    /// Returns `None` if a client with these properties does not log in with tokens.
+    /// Reads the token settings from the properties of a Kafka client. Returns `None` if a client
+    /// with these properties does not log in with tokens.
     pub(super) fn read(
         properties: &BTreeMap<String, String>,
     ) -> Result<Option<Self>, InvalidProperty> {

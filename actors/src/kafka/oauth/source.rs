@@ -37,8 +37,9 @@ static SOURCES: Mutex<Vec<Weak<TokenSource>>> = Mutex::new(Vec::new());
 /// Sets the token of one client. Must not block.
 type TokenReceiver = Box<dyn Fn(&OauthToken) + Send>;
 
-/// The tokens with which Kafka clients log in (SASL mechanism `OAUTHBEARER`). All clients of the
-/// process with the same credentials share one source, so that the identity provider gets few requests.
+/// Fetches and renews the tokens with which Kafka clients log in (SASL mechanism `OAUTHBEARER`).
+/// All clients of the process with the same credentials share one source, so that the identity
+/// provider gets few requests.
 pub struct TokenSource {
     state: watch::Sender<TokenState>,
     clients: Mutex<HashMap<u64, TokenReceiver>>,
@@ -80,7 +81,7 @@ impl Drop for TokenFeed {
 }
 
 impl TokenSource {
-    /// Returns the source for clients with these properties, as librdkafka names them.
+    /// Returns the token source for Kafka clients with these properties, as librdkafka names them.
     ///
     /// # Errors
     /// Why such clients get no tokens.
@@ -94,8 +95,8 @@ impl TokenSource {
         Self::shared(settings).map_err(|error| unavailable(&error))
     }
 
-    /// Returns the source for a new client of librdkafka, and takes its settings out of those of the
-    /// client. Returns `None` if the client does not log in with tokens.
+    /// Returns the token source for a new client of librdkafka, and takes its settings out of those
+    /// of the client. Returns `None` if the client does not log in with tokens.
     ///
     /// # Errors
     /// [`Error::Internal`].
@@ -153,7 +154,8 @@ impl TokenSource {
         }
     }
 
-    /// Returns the first message of a login (RFC 7628). Directly after the start, waits for the token.
+    /// Returns the first message of a SASL login (RFC 7628). Directly after the start, waits for
+    /// the token.
     ///
     /// # Errors
     /// Why there is no valid token.
@@ -206,7 +208,7 @@ impl TokenSource {
 }
 
 impl TokenFeed {
-    /// Returns why the client cannot log in now.
+    /// Returns why the Kafka client cannot log in with a token now.
     pub(in crate::kafka) fn error(&self) -> Option<KafkaTokenError> {
         self.source.error()
     }

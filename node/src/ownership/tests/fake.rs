@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::ownership::host::{RunningSession, SessionHost};
 
-/// An operation on a session.
+/// Names an operation on a fake session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FakeAction {
     Opened,
@@ -31,7 +31,7 @@ pub(super) enum FakeAction {
     ClosedKeepingMember,
 }
 
-/// The behavior of sessions that are opened with it.
+/// Sets how fake sessions behave that are opened with it.
 #[derive(Clone, Debug)]
 pub(super) struct FakeBehavior {
     pub(super) ready_after: Duration,
@@ -59,6 +59,7 @@ impl Default for FakeBehavior {
     }
 }
 
+/// Opens fake sessions, and records the operations on them.
 #[derive(Clone)]
 pub(super) struct FakeHost {
     state: Arc<Mutex<FakeHostState>>,
@@ -72,6 +73,7 @@ struct FakeHostState {
     log: Vec<(Instant, FakeAction, Claim)>,
 }
 
+/// Simulates a running session without Kafka.
 #[derive(Clone)]
 pub(super) struct FakeSession {
     host: FakeHost,
@@ -84,6 +86,7 @@ pub(super) struct FakeSession {
 }
 
 impl FakeHost {
+    /// Creates a host without sessions, which reports the end of each session to `events`.
     pub(super) fn new(events: mpsc::Sender<SessionEnd>) -> Self {
         let topics = [("orders", 3), ("events", 2)];
         Self {

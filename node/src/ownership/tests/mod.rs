@@ -93,6 +93,7 @@ fn node_of(registry: RegistryHandle, id: NodeId) -> NodeFixture {
     }
 }
 
+/// Returns the specification of a session that reads these topics in the group `g`.
 pub(super) fn spec(topics: &[&str]) -> SessionSpec {
     SessionSpec {
         principal: None,

@@ -10,8 +10,8 @@ use crate::ownership::Owner;
 use crate::peer::PROGRESS_INTERVAL;
 use crate::peer::timer_table::{AfterTimeout, TimerTable};
 
-/// The answers of other nodes that clients are still receiving. At intervals, their owners get
-/// reports about the progress. Clones share the answers.
+/// Tracks the answers of other nodes that clients are still receiving. At intervals, their owners
+/// get reports about the progress. Clones share the answers.
 #[derive(Clone, Debug)]
 pub(in crate::peer) struct AnswersInProgress {
     acks: AckSender,
@@ -19,7 +19,8 @@ pub(in crate::peer) struct AnswersInProgress {
 }
 
 impl AnswersInProgress {
-    /// Starts without answers. Call this within a tokio runtime.
+    /// Creates an empty table of answers that clients are receiving. Call this within a tokio
+    /// runtime.
     pub(in crate::peer) fn new(acks: &AckSender) -> Self {
         let progress_acks = acks.clone();
         let owners = TimerTable::new(PROGRESS_INTERVAL, move |answer_id, owner| {
@@ -45,7 +46,7 @@ impl AnswersInProgress {
     }
 }
 
-/// The delivery acknowledgement for an answer from another node. If it is dropped without
+/// Sends the delivery acknowledgement for an answer from another node. If it is dropped without
 /// [`ack`](Self::ack), the answer is reported as lost.
 pub(crate) struct RemoteDeliveryAck {
     answers: AnswersInProgress,

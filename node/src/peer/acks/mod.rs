@@ -45,7 +45,7 @@ const LINGER: Duration = Duration::from_millis(1);
 /// The maximum number of acknowledgements in a header of another request.
 const MAX_PIGGYBACKED: usize = 32;
 
-/// The status of an answer, as the entry node reports it.
+/// Tells how far an answer was delivered, as the entry node reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum AckStatus {
@@ -57,7 +57,7 @@ pub(crate) enum AckStatus {
     Lost,
 }
 
-/// A report about one answer. Receiving it twice has no further effect.
+/// Reports the delivery status of one answer. Receiving it twice has no further effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AckUpdate {
     /// The id under which the owner keeps the pending acknowledgement.
@@ -89,7 +89,8 @@ struct QueuedAck {
 }
 
 impl AckSender {
-    /// Creates the sender. Call it within a tokio runtime, which is used for sending.
+    /// Creates the sender of delivery acknowledgements. Call it within a tokio runtime, which is
+    /// used for sending.
     pub(super) fn new(
         http: reqwest::Client,
         connector: PeerConnector,
@@ -260,8 +261,8 @@ fn updates(acks: &[QueuedAck]) -> Vec<AckUpdate> {
     acks.iter().map(|ack| ack.update).collect()
 }
 
-/// Acknowledgements that another request carries. If this is dropped before they are received, they
-/// are queued again.
+/// Holds delivery acknowledgements that another request carries. If this is dropped before they are
+/// received, they are queued again.
 pub(super) struct PiggybackedAcks<'a> {
     acks: Vec<QueuedAck>,
     owner: &'a Owner,

@@ -1,4 +1,4 @@
-//! Replaces what surrounds a node in tests: its clock, its heartbeat data, and its prober.
+//! Replaces the clock, the heartbeat data and the prober of a node in tests.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,7 +13,8 @@ use crate::liveness::ProbeResult;
 use crate::test_network::InMemoryNetwork;
 use crate::{BootInstant, NodeAddress};
 
-/// The machine's clock plus two offsets in milliseconds, with which tests move it forward.
+/// Adds two offsets in milliseconds to the machine's clock, so that tests can move a node's time
+/// forward.
 pub(super) struct TestClock {
     pub(super) own_offset: AtomicU64,
     pub(super) shared_offset: Arc<AtomicU64>,

@@ -25,7 +25,7 @@ use crate::{
     RegistryHandle,
 };
 
-/// A process that runs a node.
+/// Runs one node of a test cluster, as a process would.
 pub(super) struct TestProcess {
     pub(super) consensus: Arc<Consensus>,
     pub(super) agent: Arc<NodeAgent>,

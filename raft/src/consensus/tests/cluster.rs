@@ -104,8 +104,8 @@ impl InProcessCluster {
         self.run_membership_with(number, move || initial_voters);
     }
 
-    /// Like [`run_membership`](Self::run_membership), with a number of initial voters that may
-    /// change.
+    /// Starts the membership loop like [`run_membership`](Self::run_membership), with a number of
+    /// initial voters that may change.
     pub(super) fn run_membership_with(
         &mut self,
         number: usize,

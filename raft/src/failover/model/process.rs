@@ -11,7 +11,7 @@ use crate::liveness::{Liveness, LivenessTiming, PreviousLeader};
 use crate::registry::tests::{node as first_run, node_id, registration};
 use crate::{BootInstant, Command, NodeState, Registry};
 
-/// A leadership. It may have ended without the process knowing.
+/// Holds the leadership of a simulated process. It may have ended without the process knowing.
 #[derive(Clone)]
 pub(super) struct ModelLeadership {
     pub(super) term: u64,
@@ -74,7 +74,8 @@ impl ProcessModel {
         }
     }
 
-    /// After it was declared dead, it drops what it has and starts a new incarnation.
+    /// Starts a new incarnation of a node that was declared dead, and drops its lease and its Kafka
+    /// consumers.
     pub(super) fn renew_incarnation(&mut self, incarnation: u64) {
         self.id = node_id(self.id.name.as_str(), incarnation);
         self.lease = NodeLease::default();
@@ -88,7 +89,7 @@ impl ProcessModel {
         self.last_contact = Some(ModelContact { leader, term, at });
     }
 
-    /// Starts to lead. Returns whether it has followed the previous leader.
+    /// Makes this process the leader. Returns whether it has followed the previous leader.
     pub(super) fn become_leader(&mut self, term: u64, now: u64) -> bool {
         let (name, clock) = (self.id.name.clone(), self.clock(now));
         let previous_leader = self.previous_leader();
@@ -113,7 +114,8 @@ impl ProcessModel {
         })
     }
 
-    /// Returns the command that registers it, in place of the incarnation in its replica.
+    /// Returns the command that registers this process as a node, in place of the incarnation in
+    /// its replica.
     pub(super) fn register_command(&self) -> Command {
         let known = self.registry.node(&self.id.name);
         let mut registration = registration(self.id.clone(), None);
@@ -121,7 +123,7 @@ impl ProcessModel {
         Command::RegisterNode(registration)
     }
 
-    /// Returns the epoch under which it may serve an assigned session, if it may.
+    /// Returns the epoch under which this process may serve an assigned session, if it may.
     pub(super) fn may_serve(&self, id: &ConsumerId, now: u64) -> Option<Epoch> {
         let epoch = self.open_handles.get(id).copied()?;
         self.lease.is_valid(self.clock(now)).then_some(epoch)

@@ -18,7 +18,8 @@ pub(super) const NODES: usize = 3;
 pub(super) const SESSIONS: usize = 4;
 pub(super) const STEP: u64 = 50;
 
-/// How often the model has reached the cases that it is about.
+/// Counts how often the model has reached the cases that it tests, such as dead nodes and
+/// elections.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Coverage {
     pub(super) deaths: usize,
@@ -176,7 +177,7 @@ impl ClusterModel {
         }
     }
 
-    /// From now on, no message is lost or repeated, and delays are short.
+    /// Stops the network faults: from now on, no message is lost or repeated, and delays are short.
     pub(super) fn stop_faults(&mut self) {
         self.is_fault_free = true;
     }
@@ -278,7 +279,7 @@ impl ClusterModel {
         }
     }
 
-    /// The owner closes its Kafka consumer, then proposes the move.
+    /// Hands a session over: the owner closes its Kafka consumer, then proposes the move.
     pub(super) fn hand_over(&mut self, session: usize, to: usize) {
         let Some((owner, epoch)) = self.running_node(session) else {
             return;
@@ -355,7 +356,8 @@ impl ClusterModel {
         (0..NODES).filter(|node| self.takes_part(*node)).count() > NODES / 2
     }
 
-    /// Whether commands are committed: the leader knows that it leads, and a majority follows it.
+    /// Returns whether commands are committed: the leader knows that it leads, and a majority
+    /// follows it.
     pub(super) fn has_leader(&self) -> bool {
         let process = self.processes[self.leader].as_ref();
         let leads = process

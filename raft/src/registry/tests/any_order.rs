@@ -1,9 +1,9 @@
-//! Tests random commands in any order.
+//! Tests random commands to the registry in any order.
 
 use super::*;
 
-/// Commands as they may arrive: for two ids, of any age, from and about any incarnation of two
-/// nodes.
+/// Generates commands as they may arrive: for two session ids, of any age, from and about any
+/// incarnation of two nodes.
 pub(super) fn any_command() -> impl Strategy<Value = Command> {
     let claims = (prop_oneof!["c", "d"], 1..8_u64).prop_map(|(name, number)| claim(&name, number));
     let principal = prop::option::of((prop_oneof!["p", "q"], prop::option::of(0..3_u32)));

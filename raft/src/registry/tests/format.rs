@@ -1,4 +1,4 @@
-//! Tests that everything that is written can be read again.
+//! Tests that everything that the registry writes can be read again.
 
 use super::any_order::any_command;
 use super::*;

@@ -1,4 +1,5 @@
-//! Tests what the next owner must know: start overrides, assignments, partition counts.
+//! Tests the data that a session's next owner needs: start overrides, assignments, partition
+//! counts.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Encodes and decodes everything that members store or send.
+//! Encodes and decodes everything that Raft members store or send.
 //!
 //! ```text
 //!   +---------+------+---------------------------+
@@ -23,10 +23,11 @@ use bincode::enc::write::SizeWriter;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The version in which this build writes all formats.
+/// Sets the version in which this build writes all formats that Raft members store or send.
 pub(crate) const FORMAT_VERSION: u8 = 1;
 
-/// The maximum size of an encoded value, in bytes. Snapshots may be larger.
+/// Limits the size of an encoded value, such as a Raft log entry or a request, in bytes. Snapshots
+/// may be larger.
 pub(crate) const MAX_BYTES: usize = 16 << 20;
 
 /// The maximum number of bytes that decoding may claim. Integers count with their full width, even
@@ -64,13 +65,14 @@ pub(crate) enum FormatKind {
     Response = 7,
 }
 
-/// A type that is stored or sent in its own bincode format, under [`FORMAT_VERSION`].
+/// Marks a type that Raft members store or send in its own bincode format, under
+/// [`FORMAT_VERSION`].
 pub(crate) trait BinaryFormat: Serialize + DeserializeOwned {
     /// Distinguishes its bytes from those of other types.
     const KIND: FormatKind;
 }
 
-/// Why a value cannot be encoded or decoded.
+/// Explains why a value that Raft members store or send cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
     /// The bytes end before the version and the kind do.
@@ -90,7 +92,7 @@ pub(crate) enum CodecError {
     Corrupt { kind: FormatKind, reason: String },
 }
 
-/// Encodes a value.
+/// Encodes a value that a Raft member stores or sends.
 ///
 /// # Errors
 /// [`CodecError::TooLarge`] above [`MAX_BYTES`].
@@ -104,7 +106,7 @@ pub(crate) fn encode<S: BinaryFormat>(value: &S) -> Result<Vec<u8>, CodecError> 
     Ok(bytes)
 }
 
-/// Decodes a value.
+/// Decodes a value that a Raft member has stored or sent.
 ///
 /// # Errors
 /// If the bytes are not exactly what [`encode`] returns.
@@ -118,7 +120,7 @@ pub(crate) fn decode<S: BinaryFormat>(bytes: &[u8]) -> Result<S, CodecError> {
     require_all_read(kind, body, bincode::serde::decode_from_slice(body, CONFIG))
 }
 
-/// As [`encode`], without a limit. For snapshots.
+/// Encodes a value like [`encode`], but without a size limit. For snapshots.
 pub(crate) fn encode_unlimited<S: BinaryFormat>(value: &S) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![FORMAT_VERSION, S::KIND as u8];
     bincode::serde::encode_into_std_write(value, &mut bytes, SNAPSHOT_CONFIG)
@@ -126,7 +128,8 @@ pub(crate) fn encode_unlimited<S: BinaryFormat>(value: &S) -> Result<Vec<u8>, Co
     Ok(bytes)
 }
 
-/// As [`decode`], without a limit. For bytes whose checksum was verified.
+/// Decodes a value like [`decode`], but without a size limit. For bytes whose checksum was
+/// verified.
 pub(crate) fn decode_unlimited<S: BinaryFormat>(bytes: &[u8]) -> Result<S, CodecError> {
     let body = strip_envelope(S::KIND, bytes)?;
     let read = bincode::serde::decode_from_slice(body, SNAPSHOT_CONFIG);

@@ -1,5 +1,5 @@
-//! Defines the types that are stored. They never change, and each converts to the type that it
-//! represents.
+//! Defines the types that a Raft member stores. They never change, and each converts to the type
+//! that it represents.
 //!
 //! openraft's own types are not stored, since openraft may change their fields.
 
@@ -12,7 +12,7 @@ use super::{BinaryFormat, FormatKind};
 use crate::types::{LogEntry, LogId, Membership, RaftMember, SnapshotMeta, StoredMembership, Vote};
 use crate::{ClusterId, Command, RaftId, Registry};
 
-/// The id of a log entry.
+/// Identifies a Raft log entry in its encoded format.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LogIdV1 {
     term: u64,
@@ -71,7 +71,7 @@ impl From<VoteV1> for Vote {
     }
 }
 
-/// The name and address of a member.
+/// Holds the name and address of a Raft member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MemberV1 {
     name: String,
@@ -96,7 +96,8 @@ impl From<MemberV1> for RaftMember {
     }
 }
 
-/// The members of the cluster: the sets of voters, two of them during a change, and all addresses.
+/// Lists the members of the Raft cluster: the sets of voters, two of them during a change, and all
+/// addresses.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct MembershipV1 {
     voters: Vec<BTreeSet<u64>>,
@@ -128,14 +129,14 @@ impl From<MembershipV1> for Membership {
     }
 }
 
-/// A log entry.
+/// Holds a Raft log entry in its encoded format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LogEntryV1 {
     id: LogIdV1,
     payload: PayloadV1,
 }
 
-/// The content of a log entry. Append-only.
+/// Holds the content of a Raft log entry. Append-only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum PayloadV1 {
     /// The first entry of a new leader.
@@ -174,7 +175,7 @@ impl From<LogEntryV1> for LogEntry {
     }
 }
 
-/// The member and the cluster that a volume belongs to.
+/// Names the Raft member and the cluster that a volume belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct IdentityV1 {
     pub(crate) raft_id: RaftId,
@@ -186,7 +187,7 @@ impl BinaryFormat for IdentityV1 {
     const KIND: FormatKind = FormatKind::Identity;
 }
 
-/// The content of a snapshot, except for the registry.
+/// Holds the content of a Raft snapshot, except for the registry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SnapshotMetaV1 {
     last_log_id: Option<LogIdV1>,
@@ -217,7 +218,7 @@ impl From<SnapshotMetaV1> for SnapshotMeta {
     }
 }
 
-/// The state of the registry after a log entry.
+/// Holds a Raft snapshot: the state of the registry after a log entry.
 ///
 /// The fields of [`Registry`] are part of the format: a change of them needs a new version.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use redb::{BackendError, StorageBackend};
 /// The size of a sector in bytes. The disk writes a sector completely or not at all.
 const SECTOR: usize = 512;
 
-/// A disk in memory. Clones use the same disk.
+/// Simulates a Raft member's disk in memory. Clones use the same disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk(Arc<Mutex<DiskState>>);
 
@@ -146,7 +146,7 @@ impl StorageBackend for Disk {
     }
 }
 
-/// A random number generator that repeats its numbers for the same seed.
+/// Generates random numbers, the same ones for the same seed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SplitMix64(pub(crate) u64);
 

@@ -1,4 +1,4 @@
-//! Tests the store: what openraft requires, crashes, snapshots and volumes.
+//! Tests a Raft member's store: what openraft requires, crashes, snapshots and volumes.
 
 mod crash;
 pub(crate) mod disk;

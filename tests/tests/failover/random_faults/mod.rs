@@ -1,5 +1,5 @@
-//! Tests random faults in random order. By default, there is one round, with each kind of fault
-//! once. `make soak` lets them run for longer.
+//! Tests sessions under random faults in random order. By default, there is one round, with each
+//! kind of fault once. `make soak` lets them run for longer.
 //!
 //! | variable | effect |
 //! |---|---|

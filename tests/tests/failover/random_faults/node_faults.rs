@@ -7,6 +7,7 @@ use sluice_tests::{TestCluster, Traffic};
 use super::{LONG_FAULT, SHORT_FAULT, post_node_action, run_traffic_for};
 use crate::failover::DEADLINE;
 
+/// Selects how a test disrupts a node or its network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeFault {
     /// The node starts again at once.
@@ -25,6 +26,7 @@ pub(super) enum NodeFault {
     Stop,
 }
 
+/// Lists the node faults from which the tests choose.
 pub(super) const NODE_FAULTS: [NodeFault; 12] = [
     NodeFault::Kill,
     NodeFault::KillUntilTakeover,
@@ -40,6 +42,7 @@ pub(super) const NODE_FAULTS: [NodeFault; 12] = [
     NodeFault::Stop,
 ];
 
+/// Disrupts a node with this fault, and then ends the fault.
 pub(super) async fn inject_fault(
     fault: NodeFault,
     node: usize,

@@ -137,6 +137,11 @@ impl RequestContext {
         }
     }
 
+    /// Lets a poll wait longer by the time that its session has needed to join the group.
+    pub(crate) fn exclude_join_time(&mut self, join_time: Duration) {
+        self.times.exclude_join_time(join_time);
+    }
+
     /// Returns the error for the client when the time of the request is over.
     pub(super) fn timeout_problem(&self) -> Problem {
         if !self.effect().is_lasting() {

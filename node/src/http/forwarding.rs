@@ -1,34 +1,34 @@
 //! Forwards a request to the node that owns its session: one hop, within the request's own time
-//! limits. A request to several nodes is forwarded in parts ([`forward_part`]), which are not repeated
-//! here.
+//! limits. A request to several nodes is forwarded in parts (`forwarded_part.rs`).
+//!
+//! Whether there is another attempt follows from the [`Effect`] of the request and from whether the
+//! last attempt may have been [`Applied`]. [`Effect::allows_another_attempt`] decides.
 //!
 //! ```text
-//!   the owner's answer            effect of the request    what follows
-//!   ----------------------------  -----------------------  -------------------------------------
-//!   an answer, or most errors     any                      the client gets it
-//!   an error of a node that is    any                      another attempt, if this node is not
-//!     cut off (`Code::applied`)                              cut off too
-//!   it is not the owner, or it    any                      another attempt, when the local
-//!     is shutting down (421)                                 registry is up to date
-//!   unreachable                   any                      another attempt; the node is avoided
-//!   connection lost                                          for a moment
-//!   no memory for the answer      any                      another attempt, for a single record
-//!   none in time                  Read, Poll               as if the session had no owner
-//!                                 Write, Delete            `outcome_unknown`
+//!   the owner's answer            applied     what follows
+//!   ----------------------------  ----------  --------------------------------------------------
+//!   an answer, or most errors                 the client gets it
+//!   it is not the owner, or it    NotHere     another attempt, when the local registry is up to
+//!     is shutting down (421)                    date
+//!   unreachable                   NotHere     another attempt; the node is avoided for a moment
+//!   `no_quorum`                   CutOff      another attempt, if this node is not cut off too
+//!   `outcome_unknown`             Unknown     the same, except for `WriteOnce`
+//!   connection lost               Unknown     as for unreachable, except for `WriteOnce`
+//!   no memory for the answer      Unknown     another attempt, for a single record
+//!   none in time                  Unknown     Read, Poll: as if the session had no owner
+//!                                             the others: `outcome_unknown`
 //! ```
-//! Another attempt is safe, because a repetition has the same result ([`Effect`]): a poll removes
-//! nothing that was not delivered, a repeated commit or seek changes nothing more, and a subscribe
-//! has its id from the first attempt on.
+//! Another attempt is safe, because a repetition has the same result: a poll removes nothing that
+//! was not delivered, a repeated commit or seek changes nothing more, and a subscribe has its id
+//! from the first attempt on.
 
 use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
-use bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::context::RequestContext;
 use super::error::{Applied, Code, Problem};
 use super::reply::Reply;
-use super::request_times::DEAD_NODE_TIMEOUT;
 use super::route::Effect;
 use crate::ownership::Owner;
 use crate::peer::{ForwardedRequest, PeerAnswer, PeerError};
@@ -67,6 +67,7 @@ impl Forwarding {
         let answered = send_while_useful(request, &owner, self.wants_one_record).await;
         let metrics = &request.state().http_metrics;
         metrics.record_forward(&answered, sent_at.elapsed());
+        let effect = request.effect();
         match answered {
             Ok(PeerAnswer::Reply {
                 status,
@@ -76,7 +77,7 @@ impl Forwarding {
             }) => {
                 let reply = Reply::from_peer(status, &headers, body, ack);
                 let applied = reply.code.map(Code::applied);
-                let is_undecided = matches!(applied, Some(Applied::CutOff | Applied::Unknown));
+                let is_undecided = applied.is_some_and(|applied| effect.allows_another_attempt(applied));
                 // The owner may be cut off while this node is not. Then the next owner decides.
                 if !(is_undecided && has_quorum(request).await) {
                     let served_by = Some(owner.node.name);
@@ -102,17 +103,20 @@ impl Forwarding {
                 }
                 _ => request.routed_mut().avoid(owner.node),
             },
+            Err(error) if !effect.allows_another_attempt(error.applied()) => {
+                return Err(request.timeout_problem());
+            }
             Err(PeerError::NoAnswerBudget) => {
                 tracing::debug!(owner = %owner.node, "no room for an answer, asking for one record");
                 self.wants_one_record = true;
             }
-            Err(PeerError::TimedOut) if request.effect().is_lasting() => {
+            Err(PeerError::TimedOut) if effect.is_lasting() => {
                 return Err(request.timeout_problem());
             }
             Err(PeerError::TimedOut) => return Ok(Forwarded::TimedOut),
             Err(error) => {
                 tracing::debug!(owner = %owner.node, %error, "forwarding failed");
-                if matches!(error, PeerError::ConnectionLost(_)) && request.effect().is_lasting() {
+                if error.applied() == Applied::Unknown && effect.is_lasting() {
                     self.maybe_applied = Some(Err(request.timeout_problem()));
                 }
                 request.routed_mut().avoid(owner.node);
@@ -137,44 +141,10 @@ impl Forwarding {
         };
         match code {
             Some(Code::ConsumerNotFound) if effect == Effect::Delete => Ok(Reply::no_content()),
-            Some(code) if matches!(code.applied(), Applied::No | Applied::CutOff) => maybe_applied,
+            Some(code) if code.applied().is_temporary_refusal() => maybe_applied,
             _ => last_result,
         }
     }
-}
-
-/// Sends one part of a request to the process that has the data for it, whichever incarnation this
-/// process has now. The answer must come before `deadline`, and soon if the node was declared dead.
-pub(crate) async fn forward_part(
-    request: &RequestContext,
-    owner: &Owner,
-    path: &str,
-    body: Bytes,
-    deadline: Instant,
-) -> Result<PeerAnswer, PeerError> {
-    let sent_at = Instant::now();
-    let forward = ForwardedRequest {
-        method: request.method(),
-        path,
-        headers: headers_for_owner(request),
-        body,
-        wants_one_record: false,
-        is_for_process: true,
-        deadline,
-    };
-    let state = request.state();
-    let silence_after_death = async {
-        state.ownership.wait_until_dead(&owner.node).await;
-        sleep(DEAD_NODE_TIMEOUT).await;
-    };
-    let answered = tokio::select! {
-        biased;
-        answered = state.peers.forward(owner, forward) => answered,
-        () = silence_after_death => Err(declared_dead()),
-    };
-    let metrics = &state.http_metrics;
-    metrics.record_forward(&answered, sent_at.elapsed());
-    answered
 }
 
 /// Sends the whole request and waits for the answer, as long as no other node could serve it sooner.
@@ -228,12 +198,13 @@ async fn send_while_alive(
     }
 }
 
-fn declared_dead() -> PeerError {
+/// Returns the error for a node that was declared dead before it answered.
+pub(super) fn declared_dead() -> PeerError {
     PeerError::ConnectionLost("it is declared dead".to_owned())
 }
 
 /// Returns the headers for the owner, with the time that the request has already used.
-fn headers_for_owner(request: &RequestContext) -> HeaderMap {
+pub(super) fn headers_for_owner(request: &RequestContext) -> HeaderMap {
     let mut headers = request.forwarded_headers();
     let elapsed = request.times().received_at.elapsed();
     if let Ok(elapsed) = elapsed.as_millis().to_string().parse() {
@@ -280,6 +251,7 @@ mod tests {
     }
 
     static DELETE: Route = route(Effect::Delete);
+    static WRITE_ONCE: Route = route(Effect::WriteOnce);
     static POLL: Route = route(Effect::Poll);
 
     /// Returns a request for the session `c` that arrived `age` ago.
@@ -330,6 +302,20 @@ mod tests {
         let not_found = problem(ownership::Error::ConsumerNotFound);
         let deleted = after_lost_answer(Err(not_found)).await.unwrap();
         assert_eq!(deleted.status(), 204);
+    }
+
+    // INV-122
+    #[actix_web::test]
+    async fn a_write_that_must_not_be_repeated_ends_when_its_owner_is_lost() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let dead = NodeId {
+            name: "gone".parse().unwrap(),
+            incarnation: Incarnation::random(),
+        };
+        let mut request = request(&WRITE_ONCE, Duration::ZERO);
+        let mut forwarding = Forwarding::default();
+        let sent = forwarding.forward(&mut request, owner(&listener, dead));
+        assert!(matches!(sent.await, Err(problem) if problem.code == Code::OutcomeUnknown));
     }
 
     // INV-100

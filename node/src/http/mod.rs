@@ -9,6 +9,7 @@
 //!            -> dispatch.rs          parse -> route -> run
 //!                 input/               parses values, and reports all errors in a request at once
 //!                 forwarding.rs        has the request served by another node
+//!                 forwarded_part.rs    has a part of the request served by another node
 //!                 a handler in api/    serves it
 //!            -> reply/               compress.rs -> tracked_body.rs, which reports the delivery
 //! ```
@@ -26,7 +27,8 @@ pub(crate) mod context;
 pub(crate) mod dispatch;
 pub mod error;
 pub(crate) mod expect_continue;
-pub(crate) mod forwarding;
+pub(crate) mod forwarded_part;
+mod forwarding;
 pub(crate) mod guarded;
 pub(crate) mod handler_error;
 pub(crate) mod input;

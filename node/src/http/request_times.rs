@@ -101,14 +101,24 @@ pub(crate) enum TimeLimit {
 ///      |- this node waits for the results of the parts         -|- at the latest -|
 /// ```
 ///
-/// `POST /consume` does not use `wait_deadline`, because the end of its wait moves while its session
-/// joins the group: see `api/one_call/wait_window.rs`.
+/// `POST /consume` waits until `wait_end` instead of `wait_deadline`. The time in which its session
+/// joins the group does not count as waiting:
+///
+/// ```text
+/// received_at                              wait_end           at the latest       work_deadline
+///      |                                      |                     |                   |
+///      |- joined so far -|- `timeout_ms`     -|- `join_time_left`  -|                   |
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestTimes {
     /// When the client's request arrived at the entry node.
     pub(crate) received_at: Instant,
     /// Until when a poll waits for records, and any request for a session without an owner.
     pub(crate) wait_deadline: Deadline,
+    /// When a poll has waited as long as its client asked, not counting the time of joining.
+    pub(crate) wait_end: Instant,
+    /// How much more time of joining the group can move `wait_end`.
+    pub(crate) join_time_left: Duration,
     /// Until when the work on the node that serves the request must end.
     pub(crate) work_deadline: Deadline,
     /// Until when this node waits for the answer of another node.
@@ -120,25 +130,39 @@ pub(crate) struct RequestTimes {
 impl RequestTimes {
     /// Computes the limits. `requested` is the time that the client allows, if it is less.
     pub(crate) fn new(received_at: Instant, requested: Option<Duration>, limit: TimeLimit) -> Self {
-        let (longest, wait) = match limit {
-            TimeLimit::Default => (DEFAULT_TIMEOUT, None),
-            TimeLimit::Poll { wait, join } => (wait + join + POLL_GRACE, Some(wait)),
+        let (longest, wait, join) = match limit {
+            TimeLimit::Default => (DEFAULT_TIMEOUT, None, Duration::ZERO),
+            TimeLimit::Poll { wait, join } => (wait + join + POLL_GRACE, Some(wait), join),
         };
         let total = requested.map_or(longest, |requested| requested.min(longest));
         let client_deadline = received_at + total;
         let work_end = client_deadline - margin(total, 20, 200);
-        let wait_end = wait.map_or(work_end, |wait| {
+        let wait_deadline = wait.map_or(work_end, |wait| {
             // An answer needs some time, however short the limit is.
             let margin = margin(total, 10, 250).max(Duration::from_millis(10));
             (client_deadline - margin).min(received_at + wait)
         });
         Self {
             received_at,
-            wait_deadline: Deadline::at(wait_end),
+            wait_deadline: Deadline::at(wait_deadline),
+            wait_end: received_at + wait.unwrap_or_default(),
+            join_time_left: join,
             work_deadline: Deadline::at(work_end),
             remote_deadline: client_deadline - margin(total, 40, 100),
             client_deadline,
         }
+    }
+
+    /// Returns the time until `wait_end`.
+    pub(crate) fn remaining_wait(&self) -> Duration {
+        self.wait_end.saturating_duration_since(Instant::now())
+    }
+
+    /// Moves `wait_end` by the time that the session has needed to join its group, up to the limit.
+    pub(super) fn exclude_join_time(&mut self, join_time: Duration) {
+        let excluded = join_time.min(self.join_time_left);
+        self.wait_end += excluded;
+        self.join_time_left -= excluded;
     }
 
     /// Returns the end of a step that begins now. It is never after `work_deadline`.
@@ -269,6 +293,18 @@ mod tests {
             times.wait_deadline.instant(),
             received_at + 1_000 * MILLISECOND
         );
+    }
+
+    #[test]
+    fn the_time_of_joining_does_not_count_as_waiting_up_to_a_limit() {
+        let received_at = Instant::now();
+        let (wait, join) = (Duration::from_secs(1), MAX_JOIN_TIME);
+        let mut times = RequestTimes::new(received_at, None, TimeLimit::Poll { wait, join });
+        times.exclude_join_time(Duration::from_secs(4));
+        assert_eq!(times.wait_end, received_at + Duration::from_secs(5));
+        times.exclude_join_time(Duration::from_secs(40));
+        assert_eq!(times.wait_end, received_at + wait + join);
+        assert_eq!(times.join_time_left, Duration::ZERO);
     }
 
     #[test]

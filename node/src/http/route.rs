@@ -5,7 +5,7 @@ use futures::future::LocalBoxFuture;
 use sluice_types::AdminRight;
 
 use super::context::RequestContext;
-use super::error::{Code, Problem};
+use super::error::{Applied, Code, Problem};
 use super::reply::Reply;
 
 /// A port of a node.
@@ -28,8 +28,6 @@ pub(crate) enum ResponseType {
 
 /// Declares what the requests of a route change. Whether a request is sent to another node again,
 /// and what the client is told then, follows from this and from [`Code::applied`].
-///
-/// A request that nodes forward to each other must have the same result when it is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// Nothing that lasts if its answer is lost. Subscribing belongs here: a session whose client
@@ -39,17 +37,30 @@ pub(crate) enum Effect {
     /// another node. Acknowledgements that it carries, and a queue that it creates, do last, but
     /// repeating them changes nothing more.
     Poll,
-    /// Something that lasts. If its answer is lost, the client is told that the request may have
-    /// been applied.
+    /// Something that lasts, and a repetition has the same result. If its answer is lost, the client
+    /// is told that the request may have been applied.
     Write,
     /// The same, and if a repetition finds nothing to delete, the first attempt has deleted it.
     Delete,
+    /// Something that lasts, and a repetition can have another result: a record is written twice,
+    /// or a receipt that the first attempt has used is reported as expired.
+    WriteOnce,
 }
 
 impl Effect {
     /// Returns whether a request without an answer may have changed something that lasts.
     pub(super) fn is_lasting(self) -> bool {
-        matches!(self, Self::Write | Self::Delete)
+        matches!(self, Self::Write | Self::Delete | Self::WriteOnce)
+    }
+
+    /// Returns whether a forwarded request is sent again after an attempt that has failed, if it
+    /// has time left. This is the only rule for retries between nodes.
+    pub(super) fn allows_another_attempt(self, applied: Applied) -> bool {
+        match applied {
+            Applied::NotHere | Applied::CutOff => true,
+            Applied::Unknown => self != Self::WriteOnce,
+            Applied::Refused | Applied::No | Applied::Failed => false,
+        }
     }
 }
 

@@ -20,7 +20,7 @@ use tracing::Instrument;
 
 use super::connection::{SendState, allows_keep_alive, has_outdated_certificate, set_last_answer};
 use super::context::{REQUEST_ID, RequestContext};
-use super::error::{Code, Origin, Problem};
+use super::error::{Applied, Code, Origin, Problem};
 use super::peer_endpoints;
 use super::reply::content_negotiation::{ContentEncoding, accepts_json};
 use super::reply::{Reply, streamed_body};
@@ -216,9 +216,10 @@ impl PortService {
             );
             request.set_answer_chunks(answer_chunks);
             match (route.handler)(request).await {
-                // The sessions of this node continue on other nodes. The entry node can wait for
-                // that.
-                Err(problem) if problem.code == Code::ShuttingDown => Ok(Reply::misdirected(None)),
+                // Between nodes, 421 stands for every reason why another node must serve it.
+                Err(problem) if problem.code.applied() == Applied::NotHere => {
+                    Ok(Reply::misdirected(None))
+                }
                 answered => answered.map_err(problem_reply),
             }
         };

@@ -3,7 +3,6 @@
 //! The messages come from an ordinary session, which all calls with the same Kafka user, group and topic
 //! share. At its owner, the calls wait in a queue.
 
-use std::cell::Cell;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
@@ -19,7 +18,6 @@ use tracing::Span;
 
 use super::input::ConsumeOnceRequest;
 use super::shared_session::{is_shared_session, shared_session};
-use super::wait_window::WaitWindow;
 use super::{default_group, schema};
 use crate::http::context::RequestContext;
 use crate::http::dispatch::{Input, RoutedInput};
@@ -62,7 +60,6 @@ pub(in crate::api) struct ConsumeOnce {
     id: ConsumerId,
     spec: SessionSpec,
     explicit_ack: Option<ExplicitAck>,
-    wait_window: Cell<WaitWindow>,
 }
 
 impl Input for ConsumeOnce {
@@ -83,13 +80,11 @@ impl Input for ConsumeOnce {
         let explicit_ack = parse_ack(&parameters, &id)?;
         request.set_consumer_id(id.clone());
         Span::current().record("group", parameters.group_id.as_str());
-        let wait_window = WaitWindow::new(request.times().received_at + parameters.timeout);
         Ok(Self {
             parameters,
             id,
             spec,
             explicit_ack,
-            wait_window: Cell::new(wait_window),
         })
     }
 
@@ -118,7 +113,7 @@ impl RoutedInput for ConsumeOnce {
         let mut is_id_taken = false;
         loop {
             // If the session has no owner now, the client waits for one no longer than for messages.
-            let wait = Deadline::after(self.wait_window.get().remaining());
+            let wait = Deadline::after(request.times().remaining_wait());
             match request
                 .find_session(&self.id, wait.min(work_deadline))
                 .await
@@ -135,10 +130,7 @@ impl RoutedInput for ConsumeOnce {
             let deadlines = request.times().subscribe_deadlines();
             let subscribing = ownership.subscribe(id, spec, from, deadlines, request.routed());
             let subscribed = subscribing.await;
-            let wait_window = self.wait_window.get();
-            let join_time = started_at.elapsed();
-            self.wait_window
-                .set(wait_window.excluding_join_time(join_time));
+            request.exclude_join_time(started_at.elapsed());
             match subscribed {
                 Ok(_) => {}
                 // Another node seems to have created it meanwhile. The next attempt to find it shows
@@ -157,7 +149,7 @@ impl RoutedInput for ConsumeOnce {
         match error {
             // The session has ended, and with it everything that the call could acknowledge.
             Error::ConsumerNotFound => empty_answer(&self.parameters, NOTHING_TO_ACKNOWLEDGE),
-            error if request.is_wait_over(&error, self.wait_window.get().wait_end) => {
+            error if request.is_wait_over(&error, request.times().wait_end) => {
                 // The `ack` of the call is still to be applied, so the client sends it again.
                 let ack = self.parameters.ack.as_ref().map(|ack| ack.token.as_str());
                 empty_answer(&self.parameters, ack.unwrap_or(NOTHING_TO_ACKNOWLEDGE))
@@ -197,22 +189,22 @@ pub(in crate::api) async fn consume(
         return Err(Error::ConsumerExists.into());
     }
     let parameters = &input.parameters;
-    let wait_window = input.wait_window.get();
+    let times = request.times();
     let poll = PollRequest {
-        wait: wait_window.remaining(),
+        wait: times.remaining_wait(),
         max_records: parameters.max_records.unwrap_or(NonZeroU32::MIN),
         max_bytes: MAX_ANSWER_BYTES.min(request.max_answer_bytes()),
         headers_format: HeadersFormat::default(),
         cursor: None,
         shared: Some(SharedPoll {
             idle_gap: IDLE_GAP,
-            join_timeout: wait_window.join_timeout,
+            join_timeout: times.join_time_left,
             message_format: parameters.format,
             explicit_ack: input.explicit_ack,
         }),
         body_chunks: None,
     };
-    let answer = session.poll(poll, request.times().work_deadline).await?;
+    let answer = session.poll(poll, times.work_deadline).await?;
     let caller = request.caller_after_wait()?;
     caller
         .check(&input.required_rights())

@@ -4,7 +4,6 @@
 //! info.rs            returns the version and the paths, checks Kafka, and lists the topics
 //! consume.rs         reads messages, with a session that all callers of a group and topic share
 //! shared_session.rs  names this session
-//! wait_window.rs     measures how long such a call waits
 //! messages.rs        returns the newest messages of a topic
 //! produce.rs         writes one message
 //! ```
@@ -17,7 +16,6 @@ pub(super) mod produce;
 pub(super) mod produce_input;
 pub(super) mod schema;
 mod shared_session;
-mod wait_window;
 
 use sluice_types::{GroupId, InvalidId, TopicName};
 

@@ -28,9 +28,9 @@ use sluice_types::{GroupId, NodeName};
 use tokio::time::timeout_at;
 
 use crate::http::context::RequestContext;
-use crate::http::forwarding::forward_part;
-use crate::ownership::{self, NodeProcess, Owner};
-use crate::peer::{PeerAnswer, PeerError};
+use crate::http::forwarded_part::{ForwardedPart, RequestPart, forward_part};
+use crate::http::route::Effect;
+use crate::ownership::{self, NodeProcess};
 use crate::queues::Receipt;
 
 /// The answer to a request with receipts.
@@ -138,9 +138,9 @@ async fn finish_part(
             Err(ownership::Error::OnOtherNode(owner)) => (owner, false),
             Err(_) => return all(Outcome::NotConfirmed),
         };
-        match forward(request, queue, &owner, receipts, action, deadline).await {
-            Ok(PeerAnswer::Reply { status, body, .. }) => {
-                let body = body.into_bytes();
+        let part = request_part(request, queue, receipts, action, deadline);
+        match forward_part(request, &owner, &part).await {
+            ForwardedPart::Answered { status, body } => {
                 let answer = serde_json::from_slice::<FinishAnswer>(&body);
                 return match answer {
                     Ok(answer) if status == StatusCode::OK => answer.results,
@@ -151,27 +151,23 @@ async fn finish_part(
                     }
                 };
             }
-            // That node has not seen the receipts.
-            Ok(PeerAnswer::Misdirected { .. }) | Err(PeerError::Unreachable(_)) if !is_dead => {
-                routed.avoid(owner.node);
-            }
-            unanswered => {
-                tracing::debug!(owner = %owner.node, ?unanswered, "it is not known what happened to receipts");
+            ForwardedPart::NotServed if !is_dead => routed.avoid(owner.node),
+            // No other node can take the part of a dead one, so there is nothing to wait for.
+            ForwardedPart::NotServed | ForwardedPart::MaybeApplied => {
                 return all(Outcome::NotConfirmed);
             }
         }
     }
 }
 
-/// Sends receipts to the node that holds their messages, as a request of the same client.
-async fn forward(
+/// Returns the request that takes receipts to the node that holds their messages.
+fn request_part(
     request: &RequestContext,
     queue: &GroupId,
-    owner: &Owner,
     receipts: &[&Receipt],
     action: Action,
     deadline: Deadline,
-) -> Result<PeerAnswer, PeerError> {
+) -> RequestPart {
     let texts = receipts.iter().map(|receipt| receipt.to_text(queue));
     let mut body = json!({"receipts": texts.collect::<Vec<_>>()});
     let millis = |time: Duration| json!(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
@@ -187,9 +183,12 @@ async fn forward(
             "extend"
         }
     };
-    let path = format!("/api/queues/{queue}/{path}");
-    let end = request.times().part_deadline(deadline);
-    forward_part(request, owner, &path, Bytes::from(body.to_string()), end).await
+    RequestPart {
+        path: format!("/api/queues/{queue}/{path}"),
+        body: Bytes::from(body.to_string()),
+        effect: Effect::WriteOnce,
+        deadline: request.times().part_deadline(deadline),
+    }
 }
 
 #[cfg(test)]
@@ -206,7 +205,7 @@ mod tests {
     use super::*;
     use crate::access::Caller;
     use crate::http::reply::Reply;
-    use crate::http::route::{Effect, ResponseType, Route, RouteAccess};
+    use crate::http::route::{ResponseType, Route, RouteAccess};
     use crate::http::state::AppState;
     use crate::ownership::RoutedRequest;
 
@@ -214,7 +213,7 @@ mod tests {
         method: Method::POST,
         path: "/",
         access: RouteAccess::Public,
-        effect: Effect::Write,
+        effect: Effect::WriteOnce,
         response_type: ResponseType::Json,
         errors: &[],
         handler: |_| Box::pin(async { Ok(Reply::no_content()) }),

@@ -1,6 +1,7 @@
 //! Defines for each error code whether the request may have been applied.
 
 use super::Code;
+use crate::peer::PeerError;
 
 /// Tells whether a request that ended with an error was applied. Together with the effect of the
 /// route, this determines whether another node is asked, and what the client is told.
@@ -10,6 +11,9 @@ pub enum Applied {
     Refused,
     /// This attempt has not applied the request. An earlier one may have.
     No,
+    /// This attempt has not applied the request, because its node stops, is not the owner, or cannot
+    /// be reached. Another node may be able to.
+    NotHere,
     /// This attempt has not applied the request, because its node is cut off. Another node may be
     /// able to.
     CutOff,
@@ -20,10 +24,28 @@ pub enum Applied {
     Failed,
 }
 
+impl Applied {
+    /// Returns whether this attempt has changed nothing, while an earlier or a later one may.
+    pub(in crate::http) fn is_temporary_refusal(self) -> bool {
+        matches!(self, Self::No | Self::NotHere | Self::CutOff)
+    }
+}
+
+impl PeerError {
+    /// Returns whether a forwarded request that got no answer may have been applied.
+    pub(in crate::http) fn applied(&self) -> Applied {
+        match self {
+            Self::Unreachable(_) | Self::Rejected => Applied::NotHere,
+            Self::ConnectionLost(_) | Self::TimedOut | Self::NoAnswerBudget => Applied::Unknown,
+        }
+    }
+}
+
 impl Code {
     /// Returns whether a request that was answered with this code may have been applied.
     pub fn applied(self) -> Applied {
         match self {
+            Self::ShuttingDown => Applied::NotHere,
             Self::NoQuorum => Applied::CutOff,
             Self::OutcomeUnknown => Applied::Unknown,
             Self::Internal | Self::SessionFailed => Applied::Failed,
@@ -43,7 +65,6 @@ impl Code {
             | Self::RebalanceInProgress
             | Self::VolumeNearlyFull
             | Self::NodeNameTaken
-            | Self::ShuttingDown
             | Self::KafkaTimeout => Applied::No,
             Self::MalformedJson
             | Self::Unauthorized

@@ -38,7 +38,7 @@ mod tests {
             let has_retry_after = matches!(info.status.as_u16(), 429 | 503);
             assert_eq!(info.retry_after.is_some(), has_retry_after, "{}", info.code);
             // Whoever sees `Retry-After` repeats the request.
-            let is_safe = matches!(code.applied(), Applied::No | Applied::CutOff);
+            let is_safe = code.applied().is_temporary_refusal();
             assert!(is_safe || !has_retry_after, "{}", info.code);
             assert_eq!(Code::from_name(info.code), Some(code));
         }

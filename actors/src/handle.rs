@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use crate::session::{
-    ClientOp, EndOp, FinishReason, GroupMembershipOperation, SessionActor, SessionReply,
-    SessionRequest,
+    ClientCommit, ClientOp, EndOp, FinishReason, GroupMembershipOperation, SessionActor,
+    SessionReply, SessionRequest,
 };
 use crate::{
     Assignment, Commit, Committed, Deadline, Error, PollAnswer, PollRequest, Positions,
@@ -152,11 +152,7 @@ impl SessionHandle {
     /// [`Error::OutcomeUnknown`] if the broker did not answer in time.
     pub async fn commit(&self, what: Commit, deadline: Deadline) -> Result<Committed, Error> {
         self.send_request(deadline, |reply| {
-            SessionRequest::Op(ClientOp::Commit {
-                what,
-                deadline,
-                reply,
-            })
+            SessionRequest::Op(ClientOp::Commit(ClientCommit::new(what, deadline, reply)))
         })
         .await
     }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures::FutureExt;
-use sluice_types::Offsets;
+use sluice_types::{Offsets, Partitions};
 use tokio::time::Instant;
 
 use super::ops::{CallerOp, OpOutcome, QueuedOp};
 use super::request::ConsumerReply;
 use super::worker::{CloseResult, Worker};
 use crate::Error;
-use crate::group_member::{CommitKind, CommitOutcome, CommitResult, after_lost_answer};
+use crate::group_member::{CommitAttempts, CommitDecision, CommitKind, CommitResult};
 
 /// How long one attempt may take. A rebalance waits for it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,18 +27,14 @@ pub(super) enum CommitTrigger {
 /// A commit for the program, over all its attempts.
 pub(super) struct CallerCommit {
     trigger: CommitTrigger,
-    /// The offsets that earlier attempts have committed.
-    committed: Offsets,
-    /// Whether Kafka's answer to an earlier attempt was lost.
-    maybe_applied: bool,
+    attempts: CommitAttempts,
 }
 
 impl CallerCommit {
     pub(super) fn new(trigger: CommitTrigger) -> Self {
         Self {
             trigger,
-            committed: Offsets::new(),
-            maybe_applied: false,
+            attempts: CommitAttempts::default(),
         }
     }
 
@@ -86,10 +82,12 @@ impl Worker {
             return self.finish_commit(commit, Ok(()));
         }
         let commit_deadline = until.min(Instant::now() + COMMIT_TIMEOUT);
+        let partitions = offsets.partitions();
         let committing = self.member.commit(offsets, commit_deadline);
         let sending = committing.map(move |commit_result| OpOutcome::Committed {
             commit,
             until,
+            partitions,
             commit_result,
         });
         self.running_op = Some(sending.boxed());
@@ -100,24 +98,21 @@ impl Worker {
         &mut self,
         mut commit: CallerCommit,
         until: Instant,
+        partitions: &Partitions,
         commit_result: &CommitResult,
     ) {
         self.member.note_commit(commit.kind(), commit_result);
-        let done = commit_result.committed.iter();
-        commit
-            .committed
-            .extend(done.map(|(topic_partition, offset)| (topic_partition, *offset)));
-        commit.maybe_applied |= commit_result.maybe_applied;
-        let result = match (commit_result.outcome(), self.fatal_error()) {
-            (CommitOutcome::Committed, _) => Ok(()),
-            (CommitOutcome::Fenced, _) => Err(Error::Fatal(
+        let fatal_error = self.fatal_error();
+        let result = match commit
+            .attempts
+            .decide(partitions, commit_result, fatal_error)
+        {
+            CommitDecision::Done => Ok(()),
+            CommitDecision::Failed(error) => Err(error),
+            CommitDecision::Fenced => Err(Error::Fatal(
                 "another consumer uses the same group.instance.id".to_owned(),
             )),
-            (CommitOutcome::Unknown, _) => Err(Error::OutcomeUnknown(
-                "kafka did not answer in time, and may have committed the positions".to_owned(),
-            )),
-            (_, Some(error)) | (CommitOutcome::Failed(error), None) => Err(error),
-            (CommitOutcome::Retriable, None) => {
+            CommitDecision::Retry => {
                 let op = CallerOp::Commit(commit);
                 self.caller_ops.retry(QueuedOp { op, until });
                 return;
@@ -128,12 +123,11 @@ impl Worker {
 
     /// Returns the result to the program, if it waits for it.
     pub(super) fn finish_commit(&mut self, commit: CallerCommit, result: Result<(), Error>) {
-        let outcome = match commit.maybe_applied {
-            true => result.map_err(after_lost_answer),
-            false => result,
-        };
+        let outcome = result.map_err(|error| commit.attempts.error_for_caller(error));
         match commit.trigger {
-            CommitTrigger::Caller(reply) => drop(reply.send(outcome.map(|()| commit.committed))),
+            CommitTrigger::Caller(reply) => {
+                let _ = reply.send(outcome.map(|()| commit.attempts.into_committed()));
+            }
             CommitTrigger::Close { reply } => {
                 self.close_result = Some(CloseResult { reply, outcome });
             }

@@ -65,6 +65,7 @@ pub(super) enum OpOutcome {
     Committed {
         commit: CallerCommit,
         until: Instant,
+        partitions: Partitions,
         commit_result: CommitResult,
     },
 }
@@ -189,8 +190,9 @@ impl Worker {
             OpOutcome::Committed {
                 commit,
                 until,
+                partitions,
                 commit_result,
-            } => self.apply_commit(commit, until, &commit_result),
+            } => self.apply_commit(commit, until, &partitions, &commit_result),
         }
     }
 

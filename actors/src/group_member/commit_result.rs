@@ -18,7 +18,7 @@ pub(crate) struct CommitResult {
     /// No result came by the deadline. The offsets may still be committed.
     pub(super) is_timed_out: bool,
     /// Some of the `retriable` offsets may be committed: the broker's answer was lost.
-    pub(crate) maybe_applied: bool,
+    pub(super) maybe_applied: bool,
     /// The error concerns a single topic. librdkafka may also report it for other topics, whose
     /// offsets were committed.
     pub(super) is_topic_error: bool,
@@ -89,20 +89,6 @@ impl CommitResult {
     }
 }
 
-/// Returns the error to report if Kafka's answer to an earlier attempt was lost. It must not say
-/// that nothing has changed.
-pub(crate) fn after_lost_answer(error: Error) -> Error {
-    match error {
-        Error::NotAssigned(_)
-        | Error::KafkaUnavailable(_)
-        | Error::KafkaTimeout
-        | Error::Rebalancing => Error::OutcomeUnknown(format!(
-            "kafka's answer was lost, and the next attempt failed: {error}"
-        )),
-        error => error,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use sluice_types::{Offset, Partition, TopicPartition};
@@ -138,13 +124,5 @@ mod tests {
         assert_eq!(commit_result.outcome(), CommitOutcome::Unknown);
         commit_result.is_fenced = true;
         assert_eq!(commit_result.outcome(), CommitOutcome::Fenced);
-    }
-
-    #[test]
-    fn after_a_lost_answer_no_error_says_that_nothing_was_committed() {
-        let error = after_lost_answer(Error::Rebalancing);
-        assert!(matches!(error, Error::OutcomeUnknown(_)), "{error}");
-        let refusal = Error::GroupHasMembers;
-        assert_eq!(after_lost_answer(refusal.clone()), refusal);
     }
 }

@@ -21,6 +21,7 @@
 //! consumer is replaced after a topic was created again. Each user also has its own loop for ops.
 
 mod assignment;
+mod commit_attempts;
 mod commit_metadata;
 mod commit_result;
 mod commits;
@@ -46,7 +47,8 @@ mod topic_ids;
 mod tests;
 
 pub(crate) use assignment::AssignmentSource;
-pub(crate) use commit_result::{CommitOutcome, CommitResult, after_lost_answer};
+pub(crate) use commit_attempts::{CommitAttempts, CommitDecision};
+pub(crate) use commit_result::{CommitOutcome, CommitResult};
 pub(crate) use commits::CommitKind;
 pub(crate) use connection::{CommitPermit, GroupConnection};
 pub use cursor::{Cursor, initial_cursor};

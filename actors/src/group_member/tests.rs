@@ -31,7 +31,7 @@ fn offset(number: i64) -> Offset {
     Offset::new(number).unwrap()
 }
 
-fn offsets<const N: usize>(entries: [(i32, i64); N]) -> Offsets {
+pub(super) fn offsets<const N: usize>(entries: [(i32, i64); N]) -> Offsets {
     entries
         .into_iter()
         .map(|(partition, number)| (topic_partition(partition), offset(number)))

@@ -4,17 +4,14 @@
 use sluice_types::Partitions;
 use tokio::time::Instant;
 
+use super::commit::ClientCommit;
 use super::reply::SessionReply;
 use crate::group_member::QueuedRequest;
-use crate::{Assignment, Commit, Committed, Deadline, Error, Positions, Seek, SeekResult};
+use crate::{Assignment, Commit, Deadline, Error, Positions, Seek, SeekResult};
 
 /// An operation that a client has requested, directly or by enabling auto-commit.
 pub(crate) enum ClientOp {
-    Commit {
-        what: Commit,
-        deadline: Deadline,
-        reply: SessionReply<Committed>,
-    },
+    Commit(ClientCommit),
     Seek {
         what: Seek,
         deadline: Deadline,
@@ -35,8 +32,8 @@ pub(crate) enum ClientOp {
 impl QueuedRequest for ClientOp {
     fn deadline(&self) -> Option<Instant> {
         match self {
-            Self::Commit { deadline, .. }
-            | Self::Seek { deadline, .. }
+            Self::Commit(commit) => Some(commit.deadline.instant()),
+            Self::Seek { deadline, .. }
             | Self::Positions { deadline, .. }
             | Self::Assign { deadline, .. } => Some(deadline.instant()),
             Self::AutoCommit => None,
@@ -45,7 +42,7 @@ impl QueuedRequest for ClientOp {
 
     fn is_cancelled(&self) -> bool {
         match self {
-            Self::Commit { reply, .. } => reply.is_closed(),
+            Self::Commit(commit) => commit.is_cancelled(),
             Self::Seek { reply, .. } => reply.is_closed(),
             Self::Positions { reply, .. } => reply.is_closed(),
             Self::Assign { reply, .. } => reply.is_closed(),
@@ -63,7 +60,7 @@ impl ClientOp {
     pub(super) fn needs_broker(&self) -> bool {
         matches!(
             self,
-            Self::Commit { .. } | Self::Seek { .. } | Self::Assign { .. }
+            Self::Commit(_) | Self::Seek { .. } | Self::Assign { .. }
         )
     }
 
@@ -79,16 +76,16 @@ impl ClientOp {
         matches!(
             self,
             Self::Positions { .. }
-                | Self::Commit {
+                | Self::Commit(ClientCommit {
                     what: Commit::Delivered,
                     ..
-                }
+                })
         )
     }
 
     pub(super) fn refuse(self, error: Error) {
         match self {
-            Self::Commit { reply, .. } => drop(reply.send(Err(error))),
+            Self::Commit(commit) => commit.finish(Err(error)),
             Self::Seek { reply, .. } => drop(reply.send(Err(error))),
             Self::Positions { reply, .. } => drop(reply.send(Err(error))),
             Self::Assign { reply, .. } => drop(reply.send(Err(error))),

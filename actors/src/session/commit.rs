@@ -6,21 +6,47 @@ use super::actor::SessionActor;
 use super::client_op::ClientOp;
 use super::ops::{OpFuture, then};
 use super::reply::SessionReply;
-use crate::group_member::{CommitKind, CommitOutcome, CommitResult, Cursor, split_assigned};
+use crate::group_member::{
+    CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult, Cursor, split_assigned,
+};
 use crate::{Commit, Committed, Deadline, EndReason, Error};
+
+/// Holds a client's commit over all its attempts.
+pub(crate) struct ClientCommit {
+    pub(super) what: Commit,
+    pub(super) deadline: Deadline,
+    reply: SessionReply<Committed>,
+    attempts: CommitAttempts,
+}
+
+impl ClientCommit {
+    pub(crate) fn new(what: Commit, deadline: Deadline, reply: SessionReply<Committed>) -> Self {
+        Self {
+            what,
+            deadline,
+            reply,
+            attempts: CommitAttempts::default(),
+        }
+    }
+
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.reply.is_closed()
+    }
+
+    /// Sends the result to the client.
+    pub(super) fn finish(self, result: Result<Committed, Error>) {
+        let answer = result.map_err(|error| self.attempts.error_for_caller(error));
+        let _ = self.reply.send(answer);
+    }
+}
 
 impl SessionActor {
     /// Commits offsets for the client, and retries until the deadline if the group rebalances.
-    pub(super) fn commit(
-        &mut self,
-        what: Commit,
-        deadline: Deadline,
-        mut reply: SessionReply<Committed>,
-    ) -> Option<OpFuture> {
-        let (offsets, not_assigned) = match self.offsets_to_commit(&what) {
+    pub(super) fn commit(&mut self, mut commit: ClientCommit) -> Option<OpFuture> {
+        let (offsets, not_assigned) = match self.offsets_to_commit(&commit.what) {
             Ok(split) => split,
             Err(error) => {
-                let _ = reply.send(Err(error));
+                commit.finish(Err(error));
                 return None;
             }
         };
@@ -35,43 +61,31 @@ impl SessionActor {
             } else {
                 Err(Error::NotAssigned(not_assigned))
             };
-            let _ = reply.send(answer);
+            commit.finish(answer);
             return None;
         }
         self.member.state.apply_client_commit(&offsets);
-        let committing = self.member.commit(offsets.clone(), deadline.instant());
+        let partitions = offsets.partitions();
+        let committing = self.member.commit(offsets, commit.deadline.instant());
         Some(Box::pin(async move {
             let commit_result = committing.await;
             then(move |actor, ctx| {
                 actor.record_commit_result(CommitKind::Client, &commit_result);
-                if commit_result.maybe_applied {
-                    reply.set_maybe_applied();
-                }
-                let answer = match commit_result.outcome() {
-                    CommitOutcome::Committed => Ok(Committed {
+                // A fatal error ends the whole session, in `poll_kafka`.
+                match commit.attempts.decide(&partitions, &commit_result, None) {
+                    // Each attempt sends all offsets, so the last one has the whole answer.
+                    CommitDecision::Done => commit.finish(Ok(Committed {
                         offsets: commit_result.committed,
                         not_assigned,
                         generation: actor.member.state.generation(),
-                    }),
-                    CommitOutcome::Retriable => {
-                        let retry = ClientOp::Commit {
-                            what,
-                            deadline,
-                            reply,
-                        };
-                        return actor.retry_client_op(retry, ctx);
+                    })),
+                    CommitDecision::Retry => actor.retry_client_op(ClientOp::Commit(commit), ctx),
+                    CommitDecision::Failed(error) => commit.finish(Err(error)),
+                    CommitDecision::Fenced => {
+                        commit.finish(Err(Error::NotOnThisNode));
+                        actor.stop(EndReason::Fenced, ctx);
                     }
-                    CommitOutcome::Failed(error) => Err(error),
-                    CommitOutcome::Unknown => Err(Error::OutcomeUnknown(format!(
-                        "kafka did not confirm the commit of {:?} in time; commit again",
-                        offsets.partitions()
-                    ))),
-                    CommitOutcome::Fenced => {
-                        let _ = reply.send(Err(Error::NotOnThisNode));
-                        return actor.stop(EndReason::Fenced, ctx);
-                    }
-                };
-                let _ = reply.send(answer);
+                }
             })
         }))
     }

@@ -68,6 +68,7 @@ pub(crate) use actor::SessionActor;
 pub use answer::{NO_PARTITIONS_HINT, NOTHING_TO_ACKNOWLEDGE};
 pub(crate) use chunk_pool::ChunkPool;
 pub(crate) use client_op::ClientOp;
+pub(crate) use commit::ClientCommit;
 pub use delivery::DeliveryAck;
 pub(crate) use end_guard::{EndGuard, OnEnd};
 pub use end_op::GroupMembershipOperation;

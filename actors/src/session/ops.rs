@@ -184,11 +184,7 @@ impl SessionActor {
     fn start_client_op(&mut self, op: ClientOp) -> Option<OpFuture> {
         self.member.skip_gaps();
         match op {
-            ClientOp::Commit {
-                what,
-                deadline,
-                reply,
-            } => self.commit(what, deadline, reply),
+            ClientOp::Commit(commit) => self.commit(commit),
             ClientOp::Seek {
                 what,
                 deadline,

@@ -3,14 +3,12 @@
 use tokio::sync::oneshot;
 
 use crate::Error;
-use crate::group_member::after_lost_answer;
 
 /// Sends the answer to one request. If it is dropped by a panic, the caller gets
 /// [`Error::SessionFailed`] at once, because it could not find out the reason before the actor has
 /// ended. If it is dropped in any other way, it sends nothing.
 pub(crate) struct SessionReply<T> {
     sender: Option<oneshot::Sender<Result<T, Error>>>,
-    maybe_applied: bool,
 }
 
 impl<T> SessionReply<T> {
@@ -19,23 +17,12 @@ impl<T> SessionReply<T> {
         let (sender, answer) = oneshot::channel();
         let reply = Self {
             sender: Some(sender),
-            maybe_applied: false,
         };
         (reply, answer)
     }
 
-    /// Marks the request as possibly applied by an earlier attempt. No later attempt can then
-    /// report that nothing has changed.
-    pub(crate) fn set_maybe_applied(&mut self) {
-        self.maybe_applied = true;
-    }
-
     /// Sends the answer, or returns it as the error if the caller no longer waits.
     pub(crate) fn send(mut self, answer: Result<T, Error>) -> Result<(), Result<T, Error>> {
-        let answer = match self.maybe_applied {
-            true => answer.map_err(after_lost_answer),
-            false => answer,
-        };
         match self.sender.take() {
             Some(sender) => sender.send(answer),
             None => Err(answer),
@@ -73,25 +60,6 @@ mod tests {
         });
         assert!(catch_unwind(failing).is_err());
         assert_eq!(answer.try_recv(), Ok(Err(Error::SessionFailed)));
-    }
-
-    #[test]
-    fn a_maybe_applied_request_is_not_reported_as_not_applied() {
-        let reported_error = |error: Error| {
-            let (mut reply, mut answer) = SessionReply::<()>::new();
-            reply.set_maybe_applied();
-            reply.send(Err(error)).unwrap();
-            answer.try_recv().unwrap().unwrap_err()
-        };
-        assert!(matches!(
-            reported_error(Error::Rebalancing),
-            Error::OutcomeUnknown(_)
-        ));
-        // The request is sent to the next owner.
-        assert_eq!(
-            reported_error(Error::HandoverInProgress),
-            Error::HandoverInProgress
-        );
     }
 
     #[test]

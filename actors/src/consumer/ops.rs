@@ -14,8 +14,8 @@ use super::request::ConsumerReply;
 use super::worker::Worker;
 use crate::Error;
 use crate::group_member::{
-    CommitKind, CommitResult, FoundStarts, GroupConnection, MemberOpResult, QueuedMemberOp,
-    QueuedRequest, TopicIdsResult,
+    AssignmentError, CommitKind, CommitResult, FoundStarts, GroupConnection, MemberOpResult,
+    QueuedMemberOp, QueuedRequest, TopicIdsResult,
 };
 
 /// An operation that the consumer itself requires, besides those that every group member has.
@@ -56,7 +56,7 @@ pub(super) enum OpOutcome {
     Member(MemberOpResult),
     StartsFound {
         partitions: Partitions,
-        found: Result<FoundStarts, Error>,
+        found: Result<FoundStarts, AssignmentError>,
     },
     PartitionsCounted(Result<BTreeMap<TopicName, i32>, Error>),
     TopicIdsFetched(TopicIdsResult),

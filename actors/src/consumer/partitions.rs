@@ -13,9 +13,7 @@ use super::builder::all_partitions;
 use super::ops::{ConsumerOp, OpOutcome};
 use super::worker::Worker;
 use crate::Error;
-use crate::group_member::{
-    AssignmentSource, FoundStarts, GroupConnection, MemberOpResult, compare_topic_ids,
-};
+use crate::group_member::{AssignmentError, AssignmentSource, FoundStarts, GroupConnection};
 
 /// How often a consumer without a group looks for new partitions. With a group, librdkafka does it
 /// as often.
@@ -84,7 +82,7 @@ impl Worker {
         partitions: Partitions,
     ) -> BoxFuture<'static, OpOutcome> {
         let finder = self.member.finder();
-        let metadata = self.member.metadata.clone();
+        let mut metadata = self.member.metadata.clone();
         let topics = partitions.topics().keys().cloned().collect();
         let ids = self
             .has_group()
@@ -93,14 +91,19 @@ impl Worker {
             // If the ids cannot be fetched, the next regular check notices a new topic. A session waits
             // for them instead, because it knows whether its broker is librdkafka's mock cluster, which
             // never returns them.
-            if let Some(Ok(ids)) = OptionFuture::from(ids).await {
-                let changes = compare_topic_ids(&ids, &metadata.latest_partition_counts);
-                if !changes.recreated.is_empty() {
-                    return OpOutcome::Member(MemberOpResult::TopicsRecreated(changes));
-                }
-                connection.note_topic_ids(&ids);
-            }
-            let found = finder.find(&connection, &partitions, &metadata).await;
+            let ids = OptionFuture::from(ids).await;
+            let ids = ids.and_then(Result::ok).unwrap_or_default();
+            // Even the first assignment needs a new `KafkaConsumer` for a recreated topic, because
+            // `restart_recreated` is what records the new id.
+            let is_unused = false;
+            let finding = finder.find_for_assignment(
+                &connection,
+                is_unused,
+                &partitions,
+                &ids,
+                &mut metadata,
+            );
+            let found = finding.await.map(|(found, _)| found);
             OpOutcome::StartsFound { partitions, found }
         }
         .boxed()
@@ -110,7 +113,7 @@ impl Worker {
     pub(super) fn apply_found_starts(
         &mut self,
         partitions: Partitions,
-        found: Result<FoundStarts, Error>,
+        found: Result<FoundStarts, AssignmentError>,
     ) {
         let source = match self.has_group() {
             true => AssignmentSource::Group,
@@ -118,7 +121,8 @@ impl Worker {
         };
         match found {
             Ok(found) => drop(self.member.apply_assignment(found, source)),
-            Err(refusal) => {
+            Err(AssignmentError::TopicsRecreated(changes)) => self.restart_recreated(changes),
+            Err(AssignmentError::Refused(refusal)) => {
                 let again = ConsumerOp::Assign(partitions);
                 self.member.retry_assignment(again, refusal);
             }

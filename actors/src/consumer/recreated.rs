@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use sluice_types::{Offset, OverrideSource, StartOverride, TopicPartition};
+use sluice_types::OverrideSource;
 use tokio::time::Instant;
 
 use super::ops::{ConsumerOp, OpOutcome};
 use super::worker::{LEAVE_TIMEOUT, Worker};
 use crate::Error;
 use crate::group_member::{
-    GroupConnection, TopicIdChanges, TopicIdsResult, encode_topic_ids, leave_group,
+    GroupConnection, TopicIdChanges, TopicIdsResult, leave_group, start_overrides_at,
 };
 use crate::kafka::KafkaConsumer;
 
@@ -52,8 +52,7 @@ impl Worker {
     /// Reads topics that were created again from their beginning.
     pub(super) fn restart_recreated(&mut self, changes: TopicIdChanges) {
         let metadata = &mut self.member.metadata;
-        let new = encode_topic_ids(&changes.new_ids);
-        metadata.latest_partition_counts.extend(new);
+        changes.record_new_ids(&mut metadata.latest_partition_counts);
         tracing::info!(topics = ?changes.recreated, "recreated topics are read from the start");
         changes.remove_recreated(metadata);
         self.member.recreated_topics.extend(changes.recreated);
@@ -90,19 +89,15 @@ impl Worker {
         let mut positions = self.member.state.positions();
         positions.retain(|topic_partition, _| !self.member.is_recreated(topic_partition));
         let source = OverrideSource::Assign(self.member.state.seek_seq());
-        let to_override = |(topic_partition, offset): (TopicPartition, &Offset)| {
-            let start_override = StartOverride {
-                offset: *offset,
-                commit_at_write: None,
-                source,
-            };
-            (topic_partition, start_override)
-        };
+        let kept = start_overrides_at(&positions, source);
         let start_overrides = &mut self.member.metadata.start_overrides;
         // Those of an earlier reconnect are used up in the partitions that were assigned since.
         let state = &self.member.state;
         start_overrides.retain(|topic_partition, _| !state.has_partition(topic_partition));
-        start_overrides.extend(positions.iter().map(to_override));
+        start_overrides.extend(
+            kept.iter()
+                .map(|(topic_partition, start)| (topic_partition, start.clone())),
+        );
     }
 
     /// Uses the new `KafkaConsumer` from now on, and waits for partitions as at the start.

@@ -36,6 +36,7 @@ mod out_of_range;
 mod pausing;
 mod positions;
 mod record;
+mod recreated;
 mod request_queue;
 mod start;
 mod start_finder;
@@ -60,6 +61,7 @@ pub(crate) use member::{
 };
 pub(crate) use ops::{MemberOp, MemberOpResult, QueuedMemberOp};
 pub(crate) use record::{RecordHeaders, RecordRef};
+pub(crate) use recreated::{AssignmentError, start_overrides_at};
 pub(crate) use request_queue::{QueuedRequest, RequestQueue};
 pub(crate) use start_finder::{FoundStarts, REQUEST_TIMEOUT, RETRY_DELAY, StartFinder};
 pub(crate) use state::split_assigned;

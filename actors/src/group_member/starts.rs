@@ -20,12 +20,8 @@ impl<U> GroupMember<U> {
     /// Adds the starts of recreated topics to those that must be committed. Then every member
     /// starts there, whatever its reset policy is.
     pub(super) fn with_recreated(&mut self, mut found: FoundStarts) -> FoundStarts {
-        for (topic_partition, start) in found.starts.iter() {
-            if self.settings.has_group
-                && self.is_recreated(&topic_partition)
-                && !found.leaderless.contains(&topic_partition)
-                && !found.out_of_range.contains(&topic_partition)
-            {
+        if self.settings.has_group {
+            for (topic_partition, start) in found.recreated_starts(&self.recreated_topics).iter() {
                 found.uncommitted_starts.insert(&topic_partition, *start);
             }
         }

@@ -126,6 +126,11 @@ pub(crate) fn ignore_refusal(
 }
 
 impl TopicIdChanges {
+    /// Adds the new ids to the known ones, so that the same change is not found again.
+    pub(crate) fn record_new_ids(&self, latest_partition_counts: &mut BTreeMap<TopicName, i32>) {
+        latest_partition_counts.extend(encode_topic_ids(&self.new_ids));
+    }
+
     /// Removes what is recorded about the old topics.
     pub(crate) fn remove_recreated(&self, metadata: &mut SessionMetadata) {
         let is_recreated = |topic: &TopicName| self.recreated.contains(topic);
@@ -172,7 +177,7 @@ impl<U> GroupMember<U> {
         if !changes.recreated.is_empty() {
             return Some(changes);
         }
-        known.extend(encode_topic_ids(&changes.new_ids));
+        changes.record_new_ids(known);
         if let Some(connection) = &self.connection {
             connection.note_topic_ids(ids);
         }

@@ -15,7 +15,7 @@ use super::lease::SessionLease;
 use super::ops::{OpCompletion, OpFuture, SessionOp, then};
 use super::recreated_topics;
 use crate::group_member::{
-    AssignmentSource, CommitPermit, FoundStarts, GroupConnection, RETRY_DELAY, compare_topic_ids,
+    AssignmentError, AssignmentSource, CommitPermit, FoundStarts, GroupConnection, RETRY_DELAY,
     leave_group, recorded_topic_ids,
 };
 use crate::kafka::{GroupMembership, KafkaConsumer, consumer_config};
@@ -107,19 +107,14 @@ impl SessionActor {
                     recreated_topics::wait_for_topic_ids(fetch, &partitions).await
                 }
             };
-            let id_changes = compare_topic_ids(&ids, &metadata.latest_partition_counts);
-            if !id_changes.recreated.is_empty() && !is_first {
-                return stop_session(EndReason::TopicRecreated);
-            }
-            if is_first {
-                // An earlier attempt may have noted the id of a topic that was deleted since.
-                connection.topic_ids().clear();
-            }
-            connection.note_topic_ids(&ids);
-            id_changes.remove_recreated(&mut metadata);
-            let found = match finder.find(&connection, &partitions, &metadata).await {
+            let finding =
+                finder.find_for_assignment(&connection, is_first, &partitions, &ids, &mut metadata);
+            let (found, id_changes) = match finding.await {
                 Ok(found) => found,
-                Err(refused) => {
+                Err(AssignmentError::TopicsRecreated(_)) => {
+                    return stop_session(EndReason::TopicRecreated);
+                }
+                Err(AssignmentError::Refused(refused)) => {
                     return then(move |actor, ctx| {
                         actor.retry_assignment(partitions, refused, ctx);
                     });

@@ -15,10 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use sluice_types::{
-    Claim, KafkaIdentity, OverrideSource, PartitionMap, Partitions, StartOverride, TopicId,
-    TopicName,
-};
+use sluice_types::{Claim, KafkaIdentity, OverrideSource, Partitions, TopicId, TopicName};
 use tokio::time::sleep;
 
 use super::actor::SessionActor;
@@ -26,6 +23,7 @@ use super::environment::Environment;
 use super::ops::{OpCompletion, registry_outcome_unknown, then};
 use crate::group_member::{
     FoundStarts, RETRY_DELAY, TopicIdChanges, TopicIdsResult, compare_topic_ids, encode_topic_ids,
+    start_overrides_at,
 };
 use crate::session_registry::SessionRegistryError;
 use crate::{EndReason, Error, SessionMetadata};
@@ -45,23 +43,8 @@ pub(super) async fn save_recreated(
 ) -> Result<(), OpCompletion> {
     if !id_changes.recreated.is_empty() {
         let seq = metadata.seek_seq.next();
-        let mut starts = found.starts.clone();
-        starts.retain(|topic_partition, _| {
-            let is_known = !found.leaderless.contains(topic_partition)
-                && !found.out_of_range.contains(topic_partition);
-            id_changes.recreated.contains(&topic_partition.topic) && is_known
-        });
-        let start_overrides: PartitionMap<StartOverride> = starts
-            .iter()
-            .map(|(topic_partition, offset)| {
-                let start_override = StartOverride {
-                    offset: *offset,
-                    commit_at_write: None,
-                    source: OverrideSource::Seek(seq),
-                };
-                (topic_partition, start_override)
-            })
-            .collect();
+        let starts = found.recreated_starts(&id_changes.recreated);
+        let start_overrides = start_overrides_at(&starts, OverrideSource::Seek(seq));
         write_registry(env, async || {
             env.registry
                 .record_seek(claim, seq, start_overrides.clone())
@@ -76,9 +59,8 @@ pub(super) async fn save_recreated(
         );
     }
     if !id_changes.new_ids.is_empty() {
-        let ids = encode_topic_ids(&id_changes.new_ids);
         let mut counts = metadata.latest_partition_counts.clone();
-        counts.extend(ids);
+        id_changes.record_new_ids(&mut counts);
         write_registry(env, async || {
             env.registry
                 .record_partition_counts(claim, counts.clone())

@@ -1,0 +1,100 @@
+//! Decides where a topic starts that was deleted and created again, and whether the member's Kafka
+//! consumer may read it. `topic_ids.rs` detects such a topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use sluice_types::{
+    Offsets, OverrideSource, PartitionMap, Partitions, StartOverride, TopicId, TopicName,
+};
+
+use super::connection::GroupConnection;
+use super::start_finder::{FoundStarts, StartFinder};
+use super::topic_ids::{TopicIdChanges, compare_topic_ids};
+use crate::{Error, SessionMetadata};
+
+/// Tells why partitions cannot be assigned now.
+#[derive(Debug)]
+pub(crate) enum AssignmentError {
+    /// Requires a new Kafka consumer, because this one may have read the old topics.
+    TopicsRecreated(TopicIdChanges),
+    /// Holds Kafka's refusal. An operator may correct the access rights, so try again later.
+    Refused(Error),
+}
+
+impl StartFinder {
+    /// Compares topic ids with the known ones, then finds the starts of an assignment. Returns the
+    /// starts, and the changes of the ids, which are not recorded yet.
+    ///
+    /// Only a Kafka consumer that `is_unused`, because it has never had partitions, may start a
+    /// recreated topic. What `metadata` says about the old topic is then removed.
+    pub(crate) async fn find_for_assignment(
+        &self,
+        connection: &Arc<GroupConnection>,
+        is_unused: bool,
+        partitions: &Partitions,
+        ids: &BTreeMap<TopicName, TopicId>,
+        metadata: &mut SessionMetadata,
+    ) -> Result<(FoundStarts, TopicIdChanges), AssignmentError> {
+        let id_changes = compare_topic_ids(ids, &metadata.latest_partition_counts);
+        if !id_changes.recreated.is_empty() && !is_unused {
+            return Err(AssignmentError::TopicsRecreated(id_changes));
+        }
+        if is_unused {
+            // An earlier attempt may have noted the id of a topic that was deleted since.
+            connection.topic_ids().clear();
+        }
+        connection.note_topic_ids(ids);
+        id_changes.remove_recreated(metadata);
+        let found = self.find(connection, partitions, metadata).await;
+        Ok((found.map_err(AssignmentError::Refused)?, id_changes))
+    }
+}
+
+impl FoundStarts {
+    /// Returns the starts in these topics, except for partitions that cannot start. They must be
+    /// stored, so that they replace the offsets of the old topics.
+    pub(crate) fn recreated_starts(&self, recreated: &BTreeSet<TopicName>) -> Offsets {
+        let mut starts = self.starts.clone();
+        starts.retain(|topic_partition, _| {
+            recreated.contains(&topic_partition.topic)
+                && !self.leaderless.contains(topic_partition)
+                && !self.out_of_range.contains(topic_partition)
+        });
+        starts
+    }
+}
+
+/// Returns start overrides that make a later Kafka consumer start at these offsets.
+pub(crate) fn start_overrides_at(
+    starts: &Offsets,
+    source: OverrideSource,
+) -> PartitionMap<StartOverride> {
+    let start_override = |offset| StartOverride {
+        offset,
+        commit_at_write: None,
+        source,
+    };
+    starts
+        .iter()
+        .map(|(topic_partition, offset)| (topic_partition, start_override(*offset)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group_member::tests::offsets;
+
+    #[test]
+    fn only_known_starts_of_recreated_topics_are_stored() {
+        let found = FoundStarts {
+            starts: offsets([(0, 3), (1, 0)]),
+            leaderless: offsets([(1, 0)]).partitions(),
+            ..FoundStarts::default()
+        };
+        let starts_in = |topic: &str| found.recreated_starts(&[topic.parse().unwrap()].into());
+        assert_eq!(starts_in("t"), offsets([(0, 3)]));
+        assert_eq!(starts_in("other"), offsets([]));
+    }
+}

@@ -62,8 +62,7 @@ impl CallerCommit {
 impl Worker {
     /// Queues an automatic commit if one is due.
     pub(super) fn queue_auto_commit(&mut self) {
-        let is_auto = |queued: &QueuedOp| matches!(queued.op, CallerOp::AutoCommit);
-        if self.member.is_auto_commit_due() && !self.caller_ops.iter().any(is_auto) {
+        if self.member.needs_auto_commit(&self.caller_ops) {
             self.queue_op(CallerOp::AutoCommit, Instant::now() + COMMIT_TIMEOUT);
         }
     }

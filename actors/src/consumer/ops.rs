@@ -15,7 +15,7 @@ use super::worker::Worker;
 use crate::Error;
 use crate::group_member::{
     AssignmentError, CommitKind, CommitResult, FoundStarts, GroupConnection, MemberOpResult,
-    QueuedMemberOp, QueuedRequest, TopicIdsResult,
+    NextOp, QueuedMemberOp, QueuedRequest, RequestPrecondition, TopicIdsResult,
 };
 
 /// An operation that the consumer itself requires, besides those that every group member has.
@@ -74,10 +74,6 @@ impl CallerOp {
     pub(super) fn commit(trigger: CommitTrigger) -> Self {
         Self::Commit(CallerCommit::new(trigger))
     }
-
-    fn closes_consumer(&self) -> bool {
-        matches!(self, Self::Commit(commit) if commit.closes_consumer())
-    }
 }
 
 impl QueuedRequest for QueuedOp {
@@ -93,18 +89,32 @@ impl QueuedRequest for QueuedOp {
             CallerOp::Position { reply, .. } => reply.is_closed(),
         }
     }
+
+    fn precondition(&self) -> RequestPrecondition {
+        match &self.op {
+            // A consumer that is closed without partitions has nothing to commit, and need not
+            // wait.
+            CallerOp::Commit(commit) if commit.closes_consumer() => {
+                RequestPrecondition::AssignedOrNoPartitions
+            }
+            _ => RequestPrecondition::Assigned,
+        }
+    }
+
+    fn is_auto_commit(&self) -> bool {
+        matches!(self.op, CallerOp::AutoCommit)
+    }
 }
 
 impl Worker {
     /// Starts the next operations, until one is running or none is left.
     pub(super) fn start_next_ops(&mut self) {
         while self.running_op.is_none() && self.close_result.is_none() {
-            if let Some(op) = self.member.ops.pop() {
-                self.running_op = self.start_member_op(op);
-            } else if let Some(queued) = self.next_caller_op() {
-                self.start_caller_op(queued);
-            } else {
-                return;
+            // The worker always wakes up for a delivery acknowledgement.
+            match self.member.next_op(Some(&mut self.caller_ops), || {}) {
+                Some(NextOp::Member(op)) => self.running_op = self.start_member_op(op),
+                Some(NextOp::Request(queued)) => self.start_caller_op(queued),
+                None => return,
             }
         }
     }
@@ -128,17 +138,7 @@ impl Worker {
         })
     }
 
-    fn next_caller_op(&mut self) -> Option<QueuedOp> {
-        let is_assigned = self.member.is_assigned();
-        let has_no_partitions = self.member.state.partition_states().is_empty();
-        self.caller_ops.take_first(|queued, awaits_retry| {
-            // A consumer that is closed without partitions has nothing to commit, and need not wait.
-            (is_assigned && !awaits_retry) || (has_no_partitions && queued.op.closes_consumer())
-        })
-    }
-
     fn start_caller_op(&mut self, QueuedOp { op, until }: QueuedOp) {
-        self.member.skip_gaps();
         match op {
             CallerOp::Commit(commit) => self.start_commit(commit, until),
             CallerOp::AutoCommit => {

@@ -84,7 +84,7 @@ impl<U> GroupMember<U> {
     }
 
     /// Whether the interval of auto-commit has passed and there is something to commit.
-    pub(crate) fn is_auto_commit_due(&self) -> bool {
+    pub(super) fn is_auto_commit_due(&self) -> bool {
         let has_passed = |interval| self.last_auto_commit.elapsed() >= interval;
         self.is_assigned()
             && self.settings.auto_commit_interval.is_some_and(has_passed)

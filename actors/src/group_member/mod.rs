@@ -31,6 +31,7 @@ mod cursor;
 mod fetch_buffer;
 mod leave;
 mod member;
+mod next_op;
 mod ops;
 mod out_of_range;
 mod pausing;
@@ -59,6 +60,7 @@ pub(crate) use member::{
     AssignmentStatus, FetchTopicIds, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,
     own_topic_id_fetcher,
 };
+pub(crate) use next_op::{NextOp, RequestPrecondition};
 pub(crate) use ops::{MemberOp, MemberOpResult, QueuedMemberOp};
 pub(crate) use record::{RecordHeaders, RecordRef};
 pub(crate) use recreated::{AssignmentError, start_overrides_at};

@@ -148,7 +148,7 @@ impl<U> MemberOpQueue<U> {
     }
 
     /// Takes the next op.
-    pub(crate) fn pop(&mut self) -> Option<QueuedMemberOp<U>> {
+    pub(super) fn pop(&mut self) -> Option<QueuedMemberOp<U>> {
         if !self.delayed.is_empty() {
             let now = Instant::now();
             let due = self.delayed.extract_if(.., |(due, _)| *due <= now);

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::next_op::RequestPrecondition;
+
 /// How long the queue waits before it repeats a request, after a rebalance for example.
 const REPEAT_DELAY: Duration = Duration::from_millis(100);
 
@@ -15,6 +17,12 @@ pub(crate) trait QueuedRequest {
 
     /// Whether nobody waits for the answer any more, so that the request must change nothing.
     fn is_cancelled(&self) -> bool;
+
+    /// Returns what the request waits for before it starts.
+    fn precondition(&self) -> RequestPrecondition;
+
+    /// Returns whether this is an automatic commit, of which only one may wait.
+    fn is_auto_commit(&self) -> bool;
 }
 
 /// The requests that wait, in the order in which they came.
@@ -58,7 +66,7 @@ impl<R: QueuedRequest> RequestQueue<R> {
 
     /// Takes the first request for which `can_start` is true. Its second argument is
     /// [`awaits_retry`](Self::awaits_retry). Cancelled requests are dropped.
-    pub(crate) fn take_first(&mut self, can_start: impl Fn(&R, bool) -> bool) -> Option<R> {
+    pub(super) fn take_first(&mut self, can_start: impl Fn(&R, bool) -> bool) -> Option<R> {
         self.retry_at.take_if(|at| *at <= Instant::now());
         self.waiting.retain(|request| !request.is_cancelled());
         let awaits_retry = self.awaits_retry();
@@ -110,6 +118,14 @@ mod tests {
 
         fn is_cancelled(&self) -> bool {
             self.is_cancelled
+        }
+
+        fn precondition(&self) -> RequestPrecondition {
+            RequestPrecondition::None
+        }
+
+        fn is_auto_commit(&self) -> bool {
+            false
         }
     }
 

@@ -27,7 +27,7 @@ fn topic_partition(partition: i32) -> TopicPartition {
     }
 }
 
-fn offset(number: i64) -> Offset {
+pub(super) fn offset(number: i64) -> Offset {
     Offset::new(number).unwrap()
 }
 
@@ -39,7 +39,7 @@ pub(super) fn offsets<const N: usize>(entries: [(i32, i64); N]) -> Offsets {
 }
 
 /// Creates a member that has these partitions.
-fn member(offset_reset: OffsetReset, starts: &Offsets) -> GroupMember<()> {
+pub(super) fn member(offset_reset: OffsetReset, starts: &Offsets) -> GroupMember<()> {
     let settings = MemberSettings {
         creation_stamp: CreationStamp::from_number(1),
         offset_reset,

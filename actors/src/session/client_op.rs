@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::commit::ClientCommit;
 use super::reply::SessionReply;
-use crate::group_member::QueuedRequest;
+use crate::group_member::{QueuedRequest, RequestPrecondition};
 use crate::{Assignment, Commit, Deadline, Error, Positions, Seek, SeekResult};
 
 /// An operation that a client has requested, directly or by enabling auto-commit.
@@ -49,37 +49,32 @@ impl QueuedRequest for ClientOp {
             Self::AutoCommit => false,
         }
     }
+
+    fn precondition(&self) -> RequestPrecondition {
+        match self {
+            Self::Assign { .. } => RequestPrecondition::None,
+            // A client that has the answer may send a request on another connection before the
+            // acknowledgement arrives.
+            Self::Positions { .. }
+            | Self::Commit(ClientCommit {
+                what: Commit::Delivered,
+                ..
+            }) => RequestPrecondition::AssignedAndDelivered,
+            Self::Commit(_) | Self::Seek { .. } | Self::AutoCommit => RequestPrecondition::Assigned,
+        }
+    }
+
+    fn is_auto_commit(&self) -> bool {
+        matches!(self, Self::AutoCommit)
+    }
 }
 
 impl ClientOp {
-    pub(super) fn is_auto_commit(&self) -> bool {
-        matches!(self, Self::AutoCommit)
-    }
-
     /// Whether a client waits for an answer that needs a broker.
     pub(super) fn needs_broker(&self) -> bool {
         matches!(
             self,
             Self::Commit(_) | Self::Seek { .. } | Self::Assign { .. }
-        )
-    }
-
-    /// Whether the op needs the session's partitions.
-    pub(super) fn needs_partitions(&self) -> bool {
-        !matches!(self, Self::Assign { .. })
-    }
-
-    /// Whether the op must wait for the delivery acknowledgement of the answer in flight. A client
-    /// that has the answer may send a request on another connection before the acknowledgement
-    /// arrives.
-    pub(super) fn needs_delivery_ack(&self) -> bool {
-        matches!(
-            self,
-            Self::Positions { .. }
-                | Self::Commit(ClientCommit {
-                    what: Commit::Delivered,
-                    ..
-                })
         )
     }
 

@@ -115,7 +115,7 @@ impl LatestDelivery {
     }
 
     /// Makes the outcome wake the session, even if it is already known.
-    fn await_outcome(&self) {
+    pub(super) fn await_outcome(&self) {
         if let Some(answer) = &mut *self.lock() {
             answer.is_awaited = true;
             if answer.outcome.is_some() {

@@ -16,7 +16,7 @@ use super::actor::SessionActor;
 use super::client_op::ClientOp;
 use super::end_op::EndOp;
 use super::running_op::{OpSource, TimeoutAction};
-use crate::group_member::{MemberOp, MemberOpResult, QueuedMemberOp};
+use crate::group_member::{MemberOp, MemberOpResult, NextOp, QueuedMemberOp, QueuedRequest};
 use crate::{EndReason, Error, Positions};
 
 /// How long a rebalance, or the end of the session, waits for the op that is running.
@@ -96,14 +96,8 @@ impl SessionActor {
     /// Starts the next op if none is running. Those of the group member go first.
     pub(super) fn start_next_op(&mut self, ctx: &mut Context<Self>) {
         while self.running_op.get().is_none() && !self.revocation_awaits_ack() {
-            let (future, source) = if let Some(op) = self.member.ops.pop() {
-                (self.start_member_op(op), OpSource::Kafka)
-            } else if let Some(op) = self.next_client_op() {
-                let source = match op.is_auto_commit() {
-                    true => OpSource::Node,
-                    false => OpSource::Client,
-                };
-                (self.start_client_op(op), source)
+            let (future, source) = if let Some(op) = self.next_op() {
+                self.start_op(op)
             } else if let Some(handover) = self.next_handover() {
                 (self.hand_over(handover), OpSource::Node)
             } else if let Some(op) = self.next_end_op() {
@@ -117,17 +111,23 @@ impl SessionActor {
         }
     }
 
-    /// Takes the first client op that has nothing to wait for.
-    fn next_client_op(&mut self) -> Option<ClientOp> {
-        // The delivery wakes the session only if something asks for it, so this asks only for an op.
-        let has_ops = self.phase.serving().ok()?.ops.iter().next().is_some();
-        let is_delivery_known = !(has_ops && self.awaits_delivery_ack());
-        let is_assigned = self.member.is_assigned();
-        let ops = &mut self.phase.serving_mut().ok()?.ops;
-        ops.take_first(|op, awaits_retry| {
-            (!op.needs_partitions() || (is_assigned && !awaits_retry))
-                && (is_delivery_known || !op.needs_delivery_ack())
-        })
+    /// Takes the op of the group member or of a client that runs next.
+    fn next_op(&mut self) -> Option<NextOp<SessionOp, ClientOp>> {
+        let serving = self.phase.serving_mut().ok();
+        // The delivery wakes the session only if something asks for it.
+        let watch_delivery = || self.latest_delivery.await_outcome();
+        self.member
+            .next_op(serving.map(|serving| &mut serving.ops), watch_delivery)
+    }
+
+    fn start_op(&mut self, op: NextOp<SessionOp, ClientOp>) -> (Option<OpFuture>, OpSource) {
+        match op {
+            NextOp::Member(op) => (self.start_member_op(op), OpSource::Kafka),
+            NextOp::Request(op) if op.is_auto_commit() => {
+                (self.start_client_op(op), OpSource::Node)
+            }
+            NextOp::Request(op) => (self.start_client_op(op), OpSource::Client),
+        }
     }
 
     fn start_member_op(&mut self, op: QueuedMemberOp<SessionOp>) -> Option<OpFuture> {
@@ -182,7 +182,6 @@ impl SessionActor {
     }
 
     fn start_client_op(&mut self, op: ClientOp) -> Option<OpFuture> {
-        self.member.skip_gaps();
         match op {
             ClientOp::Commit(commit) => self.commit(commit),
             ClientOp::Seek {

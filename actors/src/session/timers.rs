@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::actor::SessionActor;
 use super::client_op::ClientOp;
 use super::running_op::OpSource;
+use crate::group_member::QueuedRequest;
 use crate::{EndReason, SessionEnd};
 
 /// How often a session polls its Kafka consumer, whether or not a client polls.
@@ -97,8 +98,7 @@ impl SessionActor {
 
     pub(super) fn queue_auto_commit(&mut self, ctx: &mut Context<Self>) {
         if let Ok(serving) = self.phase.serving()
-            && self.member.is_auto_commit_due()
-            && !serving.ops.iter().any(ClientOp::is_auto_commit)
+            && self.member.needs_auto_commit(&serving.ops)
         {
             self.enqueue_client_op(ClientOp::AutoCommit, ctx);
         }

@@ -4,21 +4,23 @@
 //! ```text
 //!   session/ (an actor)                consumer/ (a task)
 //!        └───────────────┬───────────────────┘
-//!                        │ queue ops, start one at a time, and apply its result
+//!                        │ queue ops, run the one that next_op.rs chooses, and apply its result
 //!                        ▼
 //!   ops.rs ──► assignment.rs, positions.rs, starts.rs ──► member.rs, commits.rs, pausing.rs
 //!                   │ decide with               │ ask Kafka with
 //!                   ▼                           ▼
 //!      state/, start.rs, topic_ids.rs    start_finder.rs, committed.rs,
-//!      commit_result.rs (no I/O)         connection.rs
+//!      commit_result.rs (no I/O)         connection.rs, recreated.rs
 //!
 //!   fetch_buffer.rs: records from the Kafka consumer that nobody wants yet
 //!   request_queue.rs: commits, seeks and other requests that wait until no op is running
+//!   commit_attempts.rs: whether a caller's commit is done, is repeated, or has failed
 //! ```
 //!
 //! What differs between the users stays with them: what must be confirmed before partitions are
-//! assigned, when records count as received, how many records are buffered, and how the Kafka
-//! consumer is replaced after a topic was created again. Each user also has its own loop for ops.
+//! assigned, when records count as received, and how many records are buffered. Each user runs the
+//! ops in its own way, and has some that the other lacks. When a topic was created again, a session
+//! ends and is opened again from the registry, while the consumer replaces its Kafka consumer.
 
 mod assignment;
 mod commit_attempts;

@@ -15,6 +15,7 @@ mod audit;
 mod capacity;
 pub mod cli;
 mod cluster;
+mod cluster_answer;
 pub mod config;
 pub mod dev;
 mod exit_status;

@@ -1,39 +1,54 @@
-//! Serves the HTTP API. Each part of it has a folder, and one table lists all routes.
+//! Serves the HTTP APIs. Each has a folder, whose `routes.rs` says which handler serves which URL.
 //!
 //! ```text
-//! routes.rs    which handler serves which URL
 //! sessions/    consumer sessions: subscribe, consume, commit, seek …
 //! queues/      queues: receive, acknowledge, release …
 //! produce/     writes records
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
-//! whoami.rs    who the client is, and what it may do
-//! health.rs, docs.rs, openapi/
+//! whoami/      who the client is, and what it may do
+//! health/      the probes
+//! docs/        the OpenAPI document and Swagger UI
 //! ```
 //! Each handler gets its request from `http/`, which has everything that the parts share.
+//!
+//! Only this file names an API. To remove one, delete its folder, its `mod` line and its entry in
+//! `APIS`.
 
 mod admin;
 mod docs;
 mod health;
 mod one_call;
-mod openapi;
 mod produce;
 mod queues;
-mod routes;
 mod sessions;
+#[cfg(test)]
+mod tests;
 mod whoami;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use utoipa::openapi::OpenApi;
+
+use crate::http::api_definition::ApiDefinition;
+use crate::http::openapi::create_document;
 use crate::http::peer_endpoints::PeerEndpoint;
-use crate::http::route::PortKind;
+use crate::http::route::{PortKind, Route};
 use crate::http::service::{PortHandler, PortService, RequestSource};
 use crate::http::state::AppState;
-use routes::{PEER_QUERIES, forwarded_routes, routes_of_port};
 
-pub(crate) use admin::nodes::{ClusterAnswer, ClusterNode, ClusterNodeRole, ClusterNodeState};
-pub use openapi::openapi_document;
+/// Lists all APIs, in the order in which `/docs` shows them.
+static APIS: &[&ApiDefinition] = &[
+    &sessions::API,
+    &queues::API,
+    &produce::API,
+    &whoami::API,
+    &one_call::API,
+    &admin::API,
+    &health::API,
+    &docs::API,
+];
 
 /// Returns the handler of a port for clients or operators.
 pub(crate) fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler {
@@ -47,9 +62,29 @@ pub(crate) fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler
 pub(crate) fn peer_handler(state: &Arc<AppState>) -> PortHandler {
     let service = PortService::new(state, forwarded_routes(), RequestSource::Peers);
     let state = Arc::clone(state);
-    let queries = &PEER_QUERIES;
-    Rc::new(move |http| match PeerEndpoint::find(http.path(), queries) {
-        Some(endpoint) => Box::pin(endpoint.serve(Arc::clone(&state), http)),
-        None => Box::pin(Rc::clone(&service).serve(http)),
+    Rc::new(move |http| {
+        let queries = APIS.iter().flat_map(|api| api.peer_queries);
+        match PeerEndpoint::find(http.path(), queries) {
+            Some(endpoint) => Box::pin(endpoint.serve(Arc::clone(&state), http)),
+            None => Box::pin(Rc::clone(&service).serve(http)),
+        }
     })
+}
+
+/// Returns the OpenAPI document of a port. On a node with access rules, it says which requests need
+/// a credential.
+pub fn openapi_document(port: PortKind, has_access_rules: bool) -> OpenApi {
+    create_document(APIS, port, has_access_rules)
+}
+
+/// Returns the routes that nodes forward to each other: those for clients.
+fn forwarded_routes() -> impl Iterator<Item = &'static Route> {
+    let apis = APIS.iter().filter(|api| api.is_forwarded());
+    apis.flat_map(|api| api.routes)
+}
+
+/// Returns the routes of a port.
+fn routes_of_port(port: PortKind) -> impl Iterator<Item = &'static Route> {
+    let apis = APIS.iter().filter(move |api| api.is_on_port(port));
+    apis.flat_map(|api| api.routes)
 }

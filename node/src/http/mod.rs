@@ -17,7 +17,10 @@
 //! limits, and `error/` has all error codes that a client can get. `guarded.rs` has what handlers get
 //! only after a check of the caller's rights. `ask_nodes.rs` asks all nodes of the cluster.
 //! `request_record.rs` records each request when it has ended.
+//!
+//! `api_definition.rs` is what each API declares. `openapi/` joins their parts into one document.
 
+pub(crate) mod api_definition;
 pub(crate) mod ask_nodes;
 pub(crate) mod browser_rules;
 mod client_address;
@@ -33,6 +36,7 @@ pub(crate) mod guarded;
 pub(crate) mod handler_error;
 pub(crate) mod input;
 pub(crate) mod memory;
+pub(crate) mod openapi;
 pub(crate) mod peer_endpoints;
 pub(crate) mod reply;
 pub(crate) mod request_record;

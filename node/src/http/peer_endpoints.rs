@@ -49,13 +49,16 @@ pub(crate) enum PeerEndpoint {
 
 impl PeerEndpoint {
     /// Returns the endpoint of a path; `None` if it is the path of a forwarded request.
-    pub(crate) fn find(path: &str, queries: &'static [PeerQuery]) -> Option<Self> {
+    pub(crate) fn find(
+        path: &str,
+        mut queries: impl Iterator<Item = &'static PeerQuery>,
+    ) -> Option<Self> {
         match path {
             RAFT_PATH => Some(Self::Raft),
             ACKS_PATH => Some(Self::Acks),
             ACCESS_RULES_PATH => Some(Self::AccessRules),
             _ => {
-                let query = queries.iter().find(|query| query.name_in(path).is_some());
+                let query = queries.find(|query| query.name_in(path).is_some());
                 query.map(Self::Query)
             }
         }

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use sluice_actors::{http_client_builder, root_cause};
 
 use super::Args;
-use crate::api::ClusterAnswer;
+use crate::cluster_answer::ClusterAnswer;
 
 /// How long to wait for an answer. The node itself waits up to a second for its leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::admin_port::Readiness;
-use crate::api::{ClusterAnswer, ClusterNode, ClusterNodeRole, ClusterNodeState};
+use crate::cluster_answer::{ClusterAnswer, ClusterNode, ClusterNodeRole, ClusterNodeState};
 
 /// Returns one line that says whether the cluster is healthy, and otherwise why not.
 pub(super) fn summary(problems: &[String]) -> String {

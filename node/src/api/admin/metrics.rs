@@ -15,10 +15,7 @@ use crate::http::reply::Reply;
     tag = "operations",
     responses((status = 200, description = "The metrics, in the Prometheus text format", body = String, content_type = "text/plain")),
 )]
-pub(in crate::api) async fn metrics(
-    request: &RequestContext,
-    _: NoParameters,
-) -> Result<Reply, Problem> {
+pub(super) async fn metrics(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let state = request.state();
     // This also updates the metrics of the Kafka consumers that wait to be closed.
     state.sessions.closer_backlog();

@@ -13,13 +13,13 @@ use crate::http::reply::Reply;
 
 /// Which sessions to list.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::api) struct ListRequest {
+pub(super) struct ListRequest {
     /// Only the sessions of this group.
-    pub(in crate::api) group: Option<GroupId>,
+    pub(super) group: Option<GroupId>,
     /// Only the sessions after this one, in the order of their ids.
-    pub(in crate::api) after: Option<ConsumerId>,
+    pub(super) after: Option<ConsumerId>,
     /// The most sessions in the page.
-    pub(in crate::api) limit: usize,
+    pub(super) limit: usize,
 }
 
 const DEFAULT_LIMIT: usize = 100;
@@ -75,10 +75,7 @@ fn parse(mut query: Query, mut errors: FieldErrors) -> Result<ListRequest, Probl
     ),
     responses((status = 200, description = "A page of sessions", body = schema::ConsumerList)),
 )]
-pub(in crate::api) async fn list(
-    request: &RequestContext,
-    input: ListRequest,
-) -> Result<Reply, Problem> {
+pub(super) async fn list(request: &RequestContext, input: ListRequest) -> Result<Reply, Problem> {
     let ownership = &request.state().ownership;
     let page = ownership
         .list(input.group.as_ref(), input.after.as_ref(), input.limit)

@@ -36,7 +36,7 @@ const IDLE_GAP: Duration = Duration::from_millis(100);
 const MAX_ANSWER_BYTES: NonZeroU64 = NonZeroU64::new(16 * 1024 * 1024).expect("not zero");
 
 /// The errors of a `POST /consume`, besides those of every route.
-pub(in crate::api) const CONSUME_ERRORS: &[&[Code]] = &[
+pub(super) const CONSUME_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     OWNER_ERRORS,
@@ -55,7 +55,7 @@ pub(in crate::api) const CONSUME_ERRORS: &[&[Code]] = &[
 ];
 
 /// A call that reads messages, with the session that it shares with others.
-pub(in crate::api) struct ConsumeOnce {
+pub(super) struct ConsumeOnce {
     parameters: ConsumeOnceRequest,
     id: ConsumerId,
     spec: SessionSpec,
@@ -179,7 +179,7 @@ impl RoutedInput for ConsumeOnce {
     request_body = schema::ApiConsumeOnceRequest,
     responses((status = 200, description = "The messages; none if `timeout_ms` has passed", body = schema::ConsumeOnceAnswer)),
 )]
-pub(in crate::api) async fn consume(
+pub(super) async fn consume(
     request: &RequestContext,
     input: &ConsumeOnce,
     session: &LocalSession,

@@ -22,7 +22,7 @@ const INTERNAL_PREFIX: &str = "__";
     tag = "one call",
     responses((status = 200, description = "The version and the paths", body = schema::RootAnswer)),
 )]
-pub(in crate::api) async fn root(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
+pub(super) async fn root(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     Reply::json(&json!({
         "message": "Sluice, an HTTP proxy in front of Apache Kafka",
         "version": env!("CARGO_PKG_VERSION"),
@@ -49,10 +49,7 @@ pub(in crate::api) async fn root(_: &RequestContext, _: NoParameters) -> Result<
         (status = 503, description = "Kafka cannot be reached", body = schema::HealthAnswer),
     ),
 )]
-pub(in crate::api) async fn health(
-    request: &RequestContext,
-    _: NoParameters,
-) -> Result<Reply, Problem> {
+pub(super) async fn health(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let state = request.state();
     let deadline = request.times().step_deadline(RequestStep::CheckKafka);
     let checking = timeout_at(deadline.instant(), state.sessions.was_kafka_reachable());
@@ -80,10 +77,7 @@ pub(in crate::api) async fn health(
     tag = "one call",
     responses((status = 200, description = "The topics", body = Vec<schema::ListedTopic>)),
 )]
-pub(in crate::api) async fn topics(
-    request: &RequestContext,
-    _: NoParameters,
-) -> Result<Reply, Problem> {
+pub(super) async fn topics(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let deadline = request.times().work_deadline;
     let caller = request.caller();
     let sessions = &request.state().sessions;

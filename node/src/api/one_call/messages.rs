@@ -12,7 +12,7 @@ use crate::http::reply::Reply;
 use crate::http::route::KAFKA_ERRORS;
 
 /// The errors of this request, besides those of every route.
-pub(in crate::api) const MESSAGES_ERRORS: &[&[Code]] = &[
+pub(super) const MESSAGES_ERRORS: &[&[Code]] = &[
     KAFKA_ERRORS,
     &[
         Code::TopicNotFound,
@@ -23,7 +23,7 @@ pub(in crate::api) const MESSAGES_ERRORS: &[&[Code]] = &[
 ];
 
 /// Which messages to return.
-pub(in crate::api) struct NewestMessages {
+pub(super) struct NewestMessages {
     topic: TopicName,
     query: MessagesQuery,
 }
@@ -63,7 +63,7 @@ impl Input for NewestMessages {
     ),
     responses((status = 200, description = "The messages", body = Vec<schema::ApiMessage>)),
 )]
-pub(in crate::api) async fn messages(
+pub(super) async fn messages(
     request: &RequestContext,
     input: NewestMessages,
 ) -> Result<Reply, Problem> {

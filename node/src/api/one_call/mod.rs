@@ -1,23 +1,31 @@
 //! Serves the one-call API: each request is complete in itself, and the client needs no session.
 //!
 //! ```text
+//! routes.rs          says which handler serves which URL
 //! info.rs            returns the version and the paths, checks Kafka, and lists the topics
 //! consume.rs         reads messages, with a session that all callers of a group and topic share
 //! shared_session.rs  names this session
 //! messages.rs        returns the newest messages of a topic
 //! produce.rs         writes one message
+//! body_rules.rs      adds the rules for whole bodies to the OpenAPI document
 //! ```
 
-pub(super) mod consume;
-pub(super) mod info;
-pub(super) mod input;
-pub(super) mod messages;
-pub(super) mod produce;
-pub(super) mod produce_input;
-pub(super) mod schema;
+mod body_rules;
+mod consume;
+mod info;
+mod input;
+mod messages;
+mod produce;
+mod produce_input;
+mod routes;
+mod schema;
 mod shared_session;
+#[cfg(test)]
+mod tests;
 
 use sluice_types::{GroupId, InvalidId, TopicName};
+
+pub(super) use routes::API;
 
 /// Returns the consumer group of a call that names none.
 ///

@@ -15,7 +15,7 @@ use crate::http::reply::Reply;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 
 /// The errors of this request, besides those of every route.
-pub(in crate::api) const PRODUCE_ERRORS: &[&[Code]] = &[
+pub(super) const PRODUCE_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     &[
@@ -33,7 +33,7 @@ pub(in crate::api) const PRODUCE_ERRORS: &[&[Code]] = &[
 ];
 
 /// The message to write.
-pub(in crate::api) struct ProduceOne {
+pub(super) struct ProduceOne {
     message: ProduceRequest,
     buffered_bytes: BufferedBytes,
 }
@@ -70,10 +70,7 @@ impl Input for ProduceOne {
     request_body = schema::ProduceOneRequest,
     responses((status = 200, description = "The message was written", body = schema::ProduceOneAnswer)),
 )]
-pub(in crate::api) async fn produce(
-    request: &RequestContext,
-    input: ProduceOne,
-) -> Result<Reply, Problem> {
+pub(super) async fn produce(request: &RequestContext, input: ProduceOne) -> Result<Reply, Problem> {
     let deadline = request.times().work_deadline;
     let topic = input.message.topic.clone();
     let producers = request.producers(&topic)?;

@@ -6,13 +6,13 @@ use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-pub(in crate::api) use crate::api::openapi::schema::{ApiFormat, ApiTopicName};
-use crate::api::openapi::schema::{ApiGroupId, ApiOffset, Base64, ProduceFormat, SchemaName};
+pub(super) use crate::http::openapi::schema::{ApiFormat, ApiTopicName};
+use crate::http::openapi::schema::{ApiGroupId, ApiOffset, Base64, ProduceFormat, SchemaName};
 
 /// The version of Sluice, and the most important paths.
 #[derive(ToSchema)]
 #[schema(example = json!({"message": "Sluice, an HTTP proxy in front of Apache Kafka", "version": "0.1.0", "endpoints": {"health": "/health", "consume": "/consume", "topics": "/topics", "docs": "/docs"}}))]
-pub(in crate::api) struct RootAnswer {
+pub(super) struct RootAnswer {
     message: String,
     version: String,
     endpoints: Endpoints,
@@ -20,7 +20,7 @@ pub(in crate::api) struct RootAnswer {
 
 /// The most important paths.
 #[derive(ToSchema)]
-pub(in crate::api) struct Endpoints {
+pub(super) struct Endpoints {
     health: String,
     consume: String,
     topics: String,
@@ -30,7 +30,7 @@ pub(in crate::api) struct Endpoints {
 /// Whether the node can reach Kafka.
 #[derive(ToSchema)]
 #[schema(example = json!({"status": "healthy", "timestamp": "2024-01-06T10:40:00.123000Z", "kafka_connected": true}))]
-pub(in crate::api) struct HealthAnswer {
+pub(super) struct HealthAnswer {
     status: HealthStatus,
     /// The time of the answer.
     timestamp: IsoTime,
@@ -40,7 +40,7 @@ pub(in crate::api) struct HealthAnswer {
 /// `healthy` if the node can reach Kafka, otherwise `unhealthy`.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum HealthStatus {
+pub(super) enum HealthStatus {
     Healthy,
     Unhealthy,
 }
@@ -48,12 +48,12 @@ pub(in crate::api) enum HealthStatus {
 /// A time in UTC, with microseconds.
 #[derive(Serialize, ToSchema)]
 #[schema(format = DateTime, example = "2024-01-06T10:40:00.123000Z")]
-pub(in crate::api) struct IsoTime(String);
+pub(super) struct IsoTime(String);
 
 /// A topic and its default consumer group.
 #[derive(ToSchema)]
 #[schema(example = json!({"topic": "orders", "partitions": 3, "group_id": "sluice-consumer-api-group.orders"}))]
-pub(in crate::api) struct ListedTopic {
+pub(super) struct ListedTopic {
     topic: ApiTopicName,
     /// The number of partitions.
     #[schema(minimum = 1)]
@@ -69,7 +69,7 @@ pub(in crate::api) struct ListedTopic {
 #[schema(as = ConsumeOnceRequest)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"topic": "orders", "max_records": 10, "timeout_ms": 5000}))]
-pub(in crate::api) struct ApiConsumeOnceRequest {
+pub(super) struct ApiConsumeOnceRequest {
     topic: ApiTopicName,
     /// The consumer group, by default `sluice-consumer-api-group.` and the topic. Required if that
     /// has more than 249 characters.
@@ -114,7 +114,7 @@ pub(in crate::api) struct ApiConsumeOnceRequest {
 /// The messages of a call.
 #[derive(ToSchema)]
 #[schema(example = json!({"success": true, "messages": [{"topic": "orders", "partition": 0, "offset": 42, "key": "order-123", "value": {"order_id": "123", "total": 12.5}, "timestamp": "2024-01-06T10:40:00.123000Z"}], "count": 1, "topic": "orders", "group_id": "sluice-consumer-api-group.orders"}))]
-pub(in crate::api) struct ConsumeOnceAnswer {
+pub(super) struct ConsumeOnceAnswer {
     success: bool,
     /// The messages. Empty if `timeout_ms` has passed.
     messages: Vec<ApiMessage>,
@@ -132,7 +132,7 @@ pub(in crate::api) struct ConsumeOnceAnswer {
 #[derive(ToSchema)]
 #[schema(as = Message)]
 #[schema(example = json!({"topic": "orders", "partition": 0, "offset": 42, "key": "order-123", "value": {"order_id": "123", "total": 12.5}, "timestamp": "2024-01-06T10:40:00.123000Z"}))]
-pub(in crate::api) struct ApiMessage {
+pub(super) struct ApiMessage {
     topic: ApiTopicName,
     #[schema(minimum = 0)]
     partition: i32,
@@ -158,13 +158,13 @@ pub(in crate::api) struct ApiMessage {
 /// The most messages in the answer: 1 to 1,000, by default 10.
 #[derive(Serialize, ToSchema)]
 #[schema(minimum = 1, maximum = 1000, default = 10)]
-pub(in crate::api) struct MessageLimit(i64);
+pub(super) struct MessageLimit(i64);
 
 /// A message to write.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"topic": "orders", "key": "order-123", "value": {"order_id": "123", "total": 12.5}}))]
-pub(in crate::api) struct ProduceOneRequest {
+pub(super) struct ProduceOneRequest {
     topic: ApiTopicName,
     /// The value, in the format `value_format`. By default any JSON, stored exactly as it was sent.
     /// `null` is a Kafka null, which needs a key.
@@ -191,7 +191,7 @@ pub(in crate::api) struct ProduceOneRequest {
 /// Gives the topic, partition and offset at which the message was written.
 #[derive(ToSchema)]
 #[schema(example = json!({"success": true, "topic": "orders", "partition": 0, "offset": 42}))]
-pub(in crate::api) struct ProduceOneAnswer {
+pub(super) struct ProduceOneAnswer {
     success: bool,
     topic: ApiTopicName,
     #[schema(minimum = 0)]

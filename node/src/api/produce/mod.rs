@@ -1,6 +1,7 @@
 //! Writes records: `/api/topics/{topic}/produce` and `/api/produce/status/…`.
 //!
 //! ```text
+//! routes.rs    says which handler serves which URL
 //! records.rs   writes the records of a request
 //! status.rs    returns the results of a request with `async=true`
 //! answer.rs    the results of records, for both
@@ -9,7 +10,12 @@
 //! ```
 
 mod answer;
-pub(super) mod input;
-pub(super) mod records;
-pub(super) mod schema;
-pub(super) mod status;
+mod input;
+mod records;
+mod routes;
+mod schema;
+mod status;
+#[cfg(test)]
+mod tests;
+
+pub(super) use routes::API;

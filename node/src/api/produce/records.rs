@@ -23,7 +23,7 @@ use crate::http::state::AppState;
 use crate::local_id::{LocalId, LocalIdKind};
 
 /// The errors of a produce request, besides those of every route.
-pub(in crate::api) const PRODUCE_ERRORS: &[&[Code]] = &[
+pub(super) const PRODUCE_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     &[
@@ -42,7 +42,7 @@ pub(in crate::api) const PRODUCE_ERRORS: &[&[Code]] = &[
 ];
 
 /// The records of a request, and how to write them.
-pub(in crate::api) struct Produce {
+pub(super) struct Produce {
     records: ProduceRequest,
     buffered_bytes: BufferedBytes,
 }
@@ -107,10 +107,7 @@ impl Input for Produce {
         (status = 202, description = "With `async=true`: the records are queued", body = schema::ProduceAccepted),
     ),
 )]
-pub(in crate::api) async fn produce(
-    request: &RequestContext,
-    input: Produce,
-) -> Result<Reply, Problem> {
+pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Problem> {
     let (state, deadline) = (request.state(), request.times().work_deadline);
     let topic = input.records.topic.clone();
     let producers = request.producers(&topic)?;

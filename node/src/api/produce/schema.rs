@@ -8,15 +8,15 @@ use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::api::openapi::schema::ProducedRecord;
-pub(in crate::api) use crate::api::openapi::schema::{ApiTopicName, ProduceFormat, SchemaName};
+use crate::http::openapi::schema::ProducedRecord;
+pub(super) use crate::http::openapi::schema::{ApiTopicName, ProduceFormat, SchemaName};
 
 /// How batches of records are compressed.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Compression)]
 #[serde(rename_all = "lowercase")]
 #[schema(default = "none")]
-pub(in crate::api) enum ApiCompression {
+pub(super) enum ApiCompression {
     None,
     Gzip,
     Snappy,
@@ -29,40 +29,40 @@ pub(in crate::api) enum ApiCompression {
 #[schema(as = ProduceRequest)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"records": [{"key": "user-123", "value": {"event": "login"}, "headers": [{"key": "correlation_id", "value": "abc-123"}]}]}))]
-pub(in crate::api) struct ApiProduceRequest {
+pub(super) struct ApiProduceRequest {
     /// 1 to 10,000 records. Those for the same partition are stored in this order.
     #[schema(min_items = 1, max_items = 10000)]
-    pub(in crate::api) records: Vec<NewRecord>,
+    pub(super) records: Vec<NewRecord>,
 }
 
 /// A record to write. It needs a key or a value.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(in crate::api) struct NewRecord {
+pub(super) struct NewRecord {
     /// The key, in the format that `key_format` names. `null` or absent is a Kafka null.
     #[schema(required = false)]
-    pub(in crate::api) key: Value,
+    pub(super) key: Value,
     /// The value, in the format that `value_format` names. `null` or absent is a Kafka null.
     #[schema(required = false)]
-    pub(in crate::api) value: Value,
+    pub(super) value: Value,
     /// The partition. Without it, the key decides, in the same way as in Java producers. Without a
     /// key, the partition is random.
     #[schema(minimum = 0, maximum = 2147483647, required = false, nullable)]
-    pub(in crate::api) partition: i32,
+    pub(super) partition: i32,
     /// The timestamp, in milliseconds since 1970-01-01 UTC, at least 1. Without it, the time of
     /// writing.
     #[schema(minimum = 1, required = false, nullable)]
-    pub(in crate::api) timestamp: i64,
+    pub(super) timestamp: i64,
     /// The headers. All records of a request together can have 100,000.
     #[schema(required = false, nullable)]
-    pub(in crate::api) headers: NewHeaders,
+    pub(super) headers: NewHeaders,
 }
 
 /// The headers of a record, in order: an array of `{"key", "value"}`, or an object of names and
 /// values.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
-pub(in crate::api) enum NewHeaders {
+pub(super) enum NewHeaders {
     List(Vec<NewHeader>),
     Object(BTreeMap<String, Option<String>>),
 }
@@ -70,7 +70,7 @@ pub(in crate::api) enum NewHeaders {
 /// A header of a record.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(in crate::api) struct NewHeader {
+pub(super) struct NewHeader {
     key: String,
     #[schema(required = false, nullable)]
     value: String,
@@ -79,7 +79,7 @@ pub(in crate::api) struct NewHeader {
 /// The results of a produce request.
 #[derive(ToSchema)]
 #[schema(example = json!({"offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
-pub(in crate::api) struct ProduceAnswer {
+pub(super) struct ProduceAnswer {
     /// The result of each record, in the order of the request.
     offsets: Vec<ProducedRecord>,
 }
@@ -91,13 +91,13 @@ pub(in crate::api) struct ProduceAnswer {
     min_length = 1,
     example = "req_018cded5c27b5d0c4a1f6a7b8c9d5d0c4a1f6a7b8c9d0badc0de_sluice-0"
 )]
-pub(in crate::api) struct ApiAsyncRequestId(String);
+pub(super) struct ApiAsyncRequestId(String);
 
 /// The answer to an asynchronous produce request.
 #[derive(ToSchema)]
 #[schema(example = json!({"requestId": "req_018cded5c27b5d0c4a1f6a7b8c9d5d0c4a1f6a7b8c9d0badc0de_sluice-0", "status": "pending"}))]
 #[schema(rename_all = "camelCase")]
-pub(in crate::api) struct ProduceAccepted {
+pub(super) struct ProduceAccepted {
     request_id: ApiAsyncRequestId,
     status: ProduceStatus,
 }
@@ -107,7 +107,7 @@ pub(in crate::api) struct ProduceAccepted {
 /// unknown.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ProduceStatus {
+pub(super) enum ProduceStatus {
     Pending,
     Completed,
     Failed,
@@ -117,7 +117,7 @@ pub(in crate::api) enum ProduceStatus {
 #[derive(ToSchema)]
 #[schema(example = json!({"requestId": "req_018cded5c27b5d0c4a1f6a7b8c9d5d0c4a1f6a7b8c9d0badc0de_sluice-0", "status": "completed", "offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
 #[schema(rename_all = "camelCase")]
-pub(in crate::api) struct ProduceOutcome {
+pub(super) struct ProduceOutcome {
     request_id: ApiAsyncRequestId,
     status: ProduceStatus,
     /// The result of each record, in the order of the request. Absent while the status is

@@ -17,7 +17,7 @@ use crate::local_id::{LocalId, LocalIdKind};
 use crate::ownership::{Error, NodeProcess};
 
 /// The errors of a status request, besides those of every route.
-pub(in crate::api) const STATUS_ERRORS: &[&[Code]] = &[&[
+pub(super) const STATUS_ERRORS: &[&[Code]] = &[&[
     Code::RequestNotFound,
     Code::NoQuorum,
     Code::OwnerUnavailable,
@@ -25,7 +25,7 @@ pub(in crate::api) const STATUS_ERRORS: &[&[Code]] = &[&[
 ]];
 
 /// A question about an asynchronous request. Only the node that accepted the request can answer it.
-pub(in crate::api) struct StatusOf(LocalId);
+pub(super) struct StatusOf(LocalId);
 
 impl Input for StatusOf {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
@@ -82,7 +82,7 @@ impl RoutedInput for StatusOf {
     params(("requestId" = schema::ApiAsyncRequestId, Path, description = "The `requestId` in the answer of the produce request")),
     responses((status = 200, description = "The status of the request, and its result if it has ended", body = schema::ProduceOutcome)),
 )]
-pub(in crate::api) async fn status(
+pub(super) async fn status(
     request: &RequestContext,
     input: &StatusOf,
     process: &NodeProcess,

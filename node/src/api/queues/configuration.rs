@@ -16,14 +16,14 @@ use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 use crate::queues::default_dead_letter_topic;
 
 /// The errors of a configuration, besides those of every route.
-pub(in crate::api) const CONFIGURE_ERRORS: &[&[Code]] = &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS];
+pub(super) const CONFIGURE_ERRORS: &[&[Code]] = &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS];
 
 /// The errors of a deletion, besides those of every route.
-pub(in crate::api) const DELETE_ERRORS: &[&[Code]] =
+pub(super) const DELETE_ERRORS: &[&[Code]] =
     &[&[Code::QueueNotFound, Code::NoQuorum, Code::OutcomeUnknown]];
 
 /// A new configuration.
-pub(in crate::api) struct ConfigureQueue {
+pub(super) struct ConfigureQueue {
     queue: RequestedQueue,
     spec: Arc<QueueSpec>,
     /// Whether the client has chosen the topic for dead letters.
@@ -72,7 +72,7 @@ impl Input for ConfigureQueue {
     request_body = schema::QueueConfiguration,
     responses((status = 200, description = "The queue", body = schema::QueueDescription)),
 )]
-pub(in crate::api) async fn configure(
+pub(super) async fn configure(
     request: &RequestContext,
     input: ConfigureQueue,
 ) -> Result<Reply, Problem> {
@@ -96,7 +96,7 @@ pub(in crate::api) async fn configure(
     params(("queue" = schema::ApiQueueName, Path, description = "The queue")),
     responses((status = 204, description = "The queue is deleted")),
 )]
-pub(in crate::api) async fn delete(
+pub(super) async fn delete(
     request: &RequestContext,
     queue: RequestedQueue,
 ) -> Result<Reply, Problem> {

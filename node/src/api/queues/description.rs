@@ -16,14 +16,14 @@ use crate::http::state::AppState;
 use crate::queues::parse_queue_name;
 
 /// The errors of a description, besides those of every route.
-pub(in crate::api) const DESCRIBE_ERRORS: &[&[Code]] = &[&[
+pub(super) const DESCRIBE_ERRORS: &[&[Code]] = &[&[
     Code::QueueNotFound,
     Code::UnsupportedByDevBroker,
     Code::NoQuorum,
 ]];
 
 /// The path below which a node tells other nodes what a queue does on it. The name of the queue follows.
-pub(in crate::api) const QUEUE_USE_PATH: &str = "/queue-use";
+pub(super) const QUEUE_USE_PATH: &str = "/queue-use";
 
 /// Describes the queue: its configuration, how much is in it, and what clients do with it.
 #[utoipa::path(
@@ -34,7 +34,7 @@ pub(in crate::api) const QUEUE_USE_PATH: &str = "/queue-use";
     params(("queue" = schema::ApiQueueName, Path, description = "The queue")),
     responses((status = 200, description = "The queue", body = schema::QueueDescription)),
 )]
-pub(in crate::api) async fn describe(
+pub(super) async fn describe(
     request: &RequestContext,
     queue: RequestedQueue,
 ) -> Result<Reply, Problem> {
@@ -45,7 +45,7 @@ pub(in crate::api) async fn describe(
 }
 
 /// Returns what a queue does on this node, for a node that describes it; `None` if the name is not valid.
-pub(in crate::api) fn local_status(state: &AppState, name: &str) -> Option<Vec<u8>> {
+pub(super) fn local_status(state: &AppState, name: &str) -> Option<Vec<u8>> {
     let queue = parse_queue_name(name).ok()?;
     Some(state.queues.local_status(&queue))
 }

@@ -17,24 +17,24 @@ use crate::queues::Receipt;
 
 /// The errors of requests with receipts, besides those of every route. What happens to a single
 /// message is in the answer.
-pub(in crate::api) const FINISH_ERRORS: &[&[Code]] = &[BODY_ERRORS];
+pub(super) const FINISH_ERRORS: &[&[Code]] = &[BODY_ERRORS];
 
 /// A route that does something with received messages.
-pub(in crate::api) trait FinishRoute {
+pub(super) trait FinishRoute {
     const ACTION: FinishAction;
 }
 
 /// `…/ack`.
-pub(in crate::api) struct AckRoute;
+pub(super) struct AckRoute;
 
 /// `…/release`.
-pub(in crate::api) struct ReleaseRoute;
+pub(super) struct ReleaseRoute;
 
 /// `…/reject`.
-pub(in crate::api) struct RejectRoute;
+pub(super) struct RejectRoute;
 
 /// `…/extend`.
-pub(in crate::api) struct ExtendRoute;
+pub(super) struct ExtendRoute;
 
 impl FinishRoute for AckRoute {
     const ACTION: FinishAction = FinishAction::Acknowledge;
@@ -53,7 +53,7 @@ impl FinishRoute for ExtendRoute {
 }
 
 /// A request with receipts.
-pub(in crate::api) struct Finish<R> {
+pub(super) struct Finish<R> {
     queue: RequestedQueue,
     receipts: Vec<Receipt>,
     action: Action,
@@ -91,7 +91,7 @@ impl<R: FinishRoute> Input for Finish<R> {
     request_body = schema::ReceiptsRequest,
     responses((status = 200, description = "What has become of each message", body = schema::ReceiptResultsAnswer)),
 )]
-pub(in crate::api) async fn ack(
+pub(super) async fn ack(
     request: &RequestContext,
     input: Finish<AckRoute>,
 ) -> Result<Reply, Problem> {
@@ -108,7 +108,7 @@ pub(in crate::api) async fn ack(
     request_body = schema::ReleaseRequest,
     responses((status = 200, description = "What has become of each message", body = schema::ReceiptResultsAnswer)),
 )]
-pub(in crate::api) async fn release(
+pub(super) async fn release(
     request: &RequestContext,
     input: Finish<ReleaseRoute>,
 ) -> Result<Reply, Problem> {
@@ -125,7 +125,7 @@ pub(in crate::api) async fn release(
     request_body = schema::ReceiptsRequest,
     responses((status = 200, description = "What has become of each message", body = schema::ReceiptResultsAnswer)),
 )]
-pub(in crate::api) async fn reject(
+pub(super) async fn reject(
     request: &RequestContext,
     input: Finish<RejectRoute>,
 ) -> Result<Reply, Problem> {
@@ -144,7 +144,7 @@ pub(in crate::api) async fn reject(
     request_body = schema::ExtendRequest,
     responses((status = 200, description = "What has become of each message", body = schema::ReceiptResultsAnswer)),
 )]
-pub(in crate::api) async fn extend(
+pub(super) async fn extend(
     request: &RequestContext,
     input: Finish<ExtendRoute>,
 ) -> Result<Reply, Problem> {

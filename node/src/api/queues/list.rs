@@ -4,16 +4,16 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use super::schema::ApiQueueName;
-use crate::api::openapi::schema::ApiTopicName;
 use crate::http::context::RequestContext;
 use crate::http::dispatch::NoParameters;
 use crate::http::error::Problem;
+use crate::http::openapi::schema::ApiTopicName;
 use crate::http::reply::Reply;
 
 /// A queue in the list of queues.
 #[allow(dead_code, reason = "only the schema of this type is used")]
 #[derive(ToSchema)]
-pub(in crate::api) struct ListedQueue {
+pub(super) struct ListedQueue {
     queue: ApiQueueName,
     topics: Vec<ApiTopicName>,
 }
@@ -22,7 +22,7 @@ pub(in crate::api) struct ListedQueue {
 #[allow(dead_code, reason = "only the schema of this type is used")]
 #[derive(ToSchema)]
 #[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"]}]}))]
-pub(in crate::api) struct QueueList {
+pub(super) struct QueueList {
     queues: Vec<ListedQueue>,
 }
 
@@ -36,10 +36,7 @@ pub(in crate::api) struct QueueList {
     tag = "queues",
     responses((status = 200, description = "The queues", body = QueueList)),
 )]
-pub(in crate::api) async fn list(
-    request: &RequestContext,
-    _: NoParameters,
-) -> Result<Reply, Problem> {
+pub(super) async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let queues = request.state().queues.list(request.caller()).await;
     let queues = queues.iter();
     let listed: Vec<Value> = queues

@@ -1,6 +1,7 @@
 //! Serves queues: `/api/queues` and `/api/queues/…`.
 //!
 //! ```text
+//! routes.rs            says which handler serves which URL
 //! receive.rs           waits for messages
 //! finish.rs            acknowledges, releases, rejects and extends them
 //! finish_at_nodes.rs   sends the receipts to the nodes that hold the messages
@@ -12,15 +13,18 @@
 //! schema.rs            describes requests and answers for the OpenAPI document
 //! ```
 
-pub(super) mod configuration;
-pub(super) mod description;
+mod configuration;
+mod description;
 mod error;
-pub(super) mod finish;
+mod finish;
 mod finish_at_nodes;
-pub(super) mod input;
-pub(super) mod list;
-pub(super) mod receive;
-pub(super) mod schema;
+mod input;
+mod list;
+mod receive;
+mod routes;
+mod schema;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 
@@ -32,6 +36,8 @@ use crate::http::context::RequestContext;
 use crate::http::dispatch::Input;
 use crate::http::error::{Code, FieldError, Problem, invalid_fields};
 use crate::queues::{KnownQueue, parse_queue_name};
+
+pub(super) use routes::API;
 
 /// The errors of requests that can create or change a queue.
 const CHANGE_ERRORS: &[Code] = &[
@@ -45,7 +51,7 @@ const CHANGE_ERRORS: &[Code] = &[
 ];
 
 /// The queue in the path of a request. Some requests consist of nothing else.
-pub(in crate::api) struct RequestedQueue {
+struct RequestedQueue {
     name: GroupId,
     /// The queue as this node knows it when the request arrives.
     known: Option<KnownQueue>,

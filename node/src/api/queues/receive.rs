@@ -20,7 +20,7 @@ use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 use crate::queues::ReceivedMessages;
 
 /// The errors of a receive request, besides those of every route.
-pub(in crate::api) const RECEIVE_ERRORS: &[&[Code]] = &[
+pub(super) const RECEIVE_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     CHANGE_ERRORS,
@@ -36,7 +36,7 @@ pub(in crate::api) const RECEIVE_ERRORS: &[&[Code]] = &[
 const BYTES_PER_TURN: usize = 256 * 1024;
 
 /// A request for messages.
-pub(in crate::api) struct ReceiveInput {
+pub(super) struct ReceiveInput {
     queue: RequestedQueue,
     parameters: ReceiveParameters,
 }
@@ -83,7 +83,7 @@ impl Input for ReceiveInput {
     request_body = Option<schema::ReceiveRequest>,
     responses((status = 200, description = "The messages; none if the time has passed", body = schema::ReceiveAnswer)),
 )]
-pub(in crate::api) async fn receive(
+pub(super) async fn receive(
     request: &RequestContext,
     input: ReceiveInput,
 ) -> Result<Reply, Problem> {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::openapi::schema::{
+use crate::http::openapi::schema::{
     ApiFormat, ApiHeadersFormat, ApiIsolationLevel, ApiOffset, ApiPartition, ApiTopicName, Record,
 };
 
@@ -21,7 +21,7 @@ use crate::api::openapi::schema::{
     pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$",
     example = "thumbnails"
 )]
-pub(in crate::api) struct ApiQueueName(String);
+pub(super) struct ApiQueueName(String);
 
 /// Identifies one delivery of a message.
 #[derive(Serialize, ToSchema)]
@@ -30,13 +30,13 @@ pub(in crate::api) struct ApiQueueName(String);
     min_length = 1,
     example = "msg_018cded5c27b5d0c4a1f6a7b8c9d0badc0de5d0c4a1fb531a6d1_sluice-0"
 )]
-pub(in crate::api) struct ApiReceipt(String);
+pub(super) struct ApiReceipt(String);
 
 /// Which messages to receive, and which are done.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"topics": ["orders"], "max_messages": 10, "value_format": "json"}))]
-pub(in crate::api) struct ReceiveRequest {
+pub(super) struct ReceiveRequest {
     /// The topics of the queue: 1 to 100, all different. Required only if the queue does not exist yet. If an
     /// existing queue has others, the answer is 409 `queue_exists`.
     #[schema(min_items = 1, max_items = 100, required = false, nullable)]
@@ -82,7 +82,7 @@ pub(in crate::api) struct ReceiveRequest {
 /// The messages that you have received.
 #[derive(ToSchema)]
 #[schema(example = json!({"messages": [{"receipt": "msg_018cded5c27b5d0c4a1f6a7b8c9d0badc0de5d0c4a1fb531a6d1_sluice-0", "topic": "orders", "partition": 2, "offset": 4711, "timestamp": 1704537600000i64, "key": null, "value": {"order_id": "123"}, "headers": {}, "delivery_count": 1}], "ack_results": ["confirmed"]}))]
-pub(in crate::api) struct ReceiveAnswer {
+pub(super) struct ReceiveAnswer {
     /// The messages. Empty if `wait_ms` has passed.
     messages: Vec<QueueMessage>,
     /// The results for the messages in `ack`, in the order of the request. Absent if the request
@@ -93,7 +93,7 @@ pub(in crate::api) struct ReceiveAnswer {
 
 /// A message of a queue: a record, and its delivery.
 #[derive(Serialize, ToSchema)]
-pub(in crate::api) struct QueueMessage {
+pub(super) struct QueueMessage {
     /// Send it to finish the message.
     receipt: ApiReceipt,
     /// How often the message has been delivered, this time included.
@@ -110,7 +110,7 @@ pub(in crate::api) struct QueueMessage {
 #[derive(Serialize, ToSchema)]
 #[schema(as = ReceiptResult)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::api) enum ApiReceiptResult {
+pub(super) enum ApiReceiptResult {
     Confirmed,
     Expired,
     NotConfirmed,
@@ -120,7 +120,7 @@ pub(in crate::api) enum ApiReceiptResult {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"receipts": ["msg_018cded5c27b5d0c4a1f6a7b8c9d0badc0de5d0c4a1fb531a6d1_sluice-0"]}))]
-pub(in crate::api) struct ReceiptsRequest {
+pub(super) struct ReceiptsRequest {
     /// The receipts, at most 1,000.
     #[schema(min_items = 1, max_items = 1000)]
     receipts: Vec<ApiReceipt>,
@@ -130,7 +130,7 @@ pub(in crate::api) struct ReceiptsRequest {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"receipts": ["msg_018cded5c27b5d0c4a1f6a7b8c9d0badc0de5d0c4a1fb531a6d1_sluice-0"], "delay_ms": 5000}))]
-pub(in crate::api) struct ReleaseRequest {
+pub(super) struct ReleaseRequest {
     /// The receipts, at most 1,000.
     #[schema(min_items = 1, max_items = 1000)]
     receipts: Vec<ApiReceipt>,
@@ -143,7 +143,7 @@ pub(in crate::api) struct ReleaseRequest {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"receipts": ["msg_018cded5c27b5d0c4a1f6a7b8c9d0badc0de5d0c4a1fb531a6d1_sluice-0"], "visibility_ms": 120000}))]
-pub(in crate::api) struct ExtendRequest {
+pub(super) struct ExtendRequest {
     /// The receipts, at most 1,000.
     #[schema(min_items = 1, max_items = 1000)]
     receipts: Vec<ApiReceipt>,
@@ -162,7 +162,7 @@ pub(in crate::api) struct ExtendRequest {
 /// Lists the result for each message of the request.
 #[derive(ToSchema)]
 #[schema(example = json!({"results": ["confirmed"]}))]
-pub(in crate::api) struct ReceiptResultsAnswer {
+pub(super) struct ReceiptResultsAnswer {
     /// One result for each receipt, in the order of the request.
     results: Vec<ApiReceiptResult>,
 }
@@ -171,7 +171,7 @@ pub(in crate::api) struct ReceiptResultsAnswer {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"topics": ["orders"], "max_deliveries": 3}))]
-pub(in crate::api) struct QueueConfiguration {
+pub(super) struct QueueConfiguration {
     /// The topics: 1 to 100, all different.
     #[schema(min_items = 1, max_items = 100)]
     topics: BTreeSet<ApiTopicName>,
@@ -195,7 +195,7 @@ pub(in crate::api) struct QueueConfiguration {
 #[derive(Serialize, ToSchema)]
 #[schema(as = QueueStart)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ApiQueueStart {
+pub(super) enum ApiQueueStart {
     Earliest,
     Latest,
 }
@@ -203,7 +203,7 @@ pub(in crate::api) enum ApiQueueStart {
 /// A queue, and what is going on in it.
 #[derive(ToSchema)]
 #[schema(example = json!({"queue": "thumbnails", "topics": ["orders"], "start": "earliest", "isolation_level": "read_committed", "max_deliveries": 3, "dead_letter_topic": "thumbnails.dead-letters", "depth": 1204, "open": 12, "redelivered": 1, "delayed": 0, "waiting": 3, "oldest_open": {"topic": "orders", "partition": 2, "offset": 4711, "open_ms": 81200, "delivery_count": 1, "node": "sluice-1"}, "dead_letters": 7, "unwritten_dead_letters": 0, "dead_letter_error": null, "silent_nodes": []}))]
-pub(in crate::api) struct QueueDescription {
+pub(super) struct QueueDescription {
     queue: ApiQueueName,
     topics: Vec<ApiTopicName>,
     start: ApiQueueStart,
@@ -245,7 +245,7 @@ pub(in crate::api) struct QueueDescription {
 
 /// A message that a client holds, or that waits for its `delay_ms`.
 #[derive(ToSchema)]
-pub(in crate::api) struct OldestOpenMessage {
+pub(super) struct OldestOpenMessage {
     topic: ApiTopicName,
     partition: ApiPartition,
     offset: ApiOffset,

@@ -13,7 +13,7 @@ use crate::http::reply::Reply;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 
 /// The errors of a manual assignment, besides those of every route.
-pub(in crate::api) const ASSIGN_ERRORS: &[&[Code]] = &[
+pub(super) const ASSIGN_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     OWNER_ERRORS,
@@ -55,7 +55,7 @@ impl Input for Partitions {
     params(("id" = schema::ApiConsumerId, Path, description = "The session")),
     responses((status = 200, description = "The partitions", body = schema::AssignmentAnswer)),
 )]
-pub(in crate::api) async fn assignment(
+pub(super) async fn assignment(
     _: &RequestContext,
     _: &NoParameters,
     session: &SessionHandle,
@@ -77,7 +77,7 @@ pub(in crate::api) async fn assignment(
     request_body = schema::AssignRequest,
     responses((status = 200, description = "The partitions of the session", body = schema::AssignmentAnswer)),
 )]
-pub(in crate::api) async fn assign(
+pub(super) async fn assign(
     request: &RequestContext,
     partitions: &Partitions,
     session: &SessionHandle,

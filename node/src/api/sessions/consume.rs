@@ -18,7 +18,7 @@ use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 use crate::ownership::{Error, LocalSession};
 
 /// The errors of a poll, besides those of every route.
-pub(in crate::api) const CONSUME_ERRORS: &[&[Code]] = &[
+pub(super) const CONSUME_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     OWNER_ERRORS,
@@ -33,7 +33,7 @@ pub(in crate::api) const CONSUME_ERRORS: &[&[Code]] = &[
 ];
 
 /// A poll of a session.
-pub(in crate::api) struct Consume {
+pub(super) struct Consume {
     id: ConsumerId,
     poll: PollRequest,
 }
@@ -114,7 +114,7 @@ impl RoutedInput for Consume {
     request_body = Option<schema::ConsumeRequest>,
     responses((status = 200, description = "The records; none if the timeout has passed", body = schema::ConsumeAnswer)),
 )]
-pub(in crate::api) async fn consume(
+pub(super) async fn consume(
     request: &RequestContext,
     input: &Consume,
     session: &LocalSession,

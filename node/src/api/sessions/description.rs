@@ -15,7 +15,7 @@ use crate::http::route::OWNER_ERRORS;
 use crate::ownership::{Error, SessionDescription};
 
 /// The errors of a delete, besides those of every route.
-pub(in crate::api) const DELETE_ERRORS: &[&[Code]] = &[
+pub(super) const DELETE_ERRORS: &[&[Code]] = &[
     OWNER_ERRORS,
     &[
         Code::ConsumerNotFound,
@@ -26,7 +26,7 @@ pub(in crate::api) const DELETE_ERRORS: &[&[Code]] = &[
 ];
 
 /// A request to describe a session, which need not run now.
-pub(in crate::api) struct Describe(ConsumerId);
+pub(super) struct Describe(ConsumerId);
 
 impl Input for Describe {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
@@ -50,7 +50,7 @@ impl RoutedInput for Describe {
 }
 
 /// A request to delete a session.
-pub(in crate::api) struct Delete(ConsumerId);
+pub(super) struct Delete(ConsumerId);
 
 impl Input for Delete {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
@@ -86,7 +86,7 @@ impl RoutedInput for Delete {
     params(("id" = schema::ApiConsumerId, Path, description = "The session")),
     responses((status = 204, description = "The session has ended")),
 )]
-pub(in crate::api) async fn delete(
+pub(super) async fn delete(
     request: &RequestContext,
     _: &Delete,
     session: &SessionView,
@@ -108,7 +108,7 @@ pub(in crate::api) async fn delete(
     params(("id" = schema::ApiConsumerId, Path, description = "The session")),
     responses((status = 200, description = "The session", body = schema::ApiConsumer)),
 )]
-pub(in crate::api) async fn describe(
+pub(super) async fn describe(
     request: &RequestContext,
     _: &Describe,
     session: &SessionView,

@@ -1,6 +1,7 @@
 //! Serves consumer sessions: `/api/consumers/…`.
 //!
 //! ```text
+//! routes.rs       says which handler serves which URL
 //! subscribe.rs    creates a session, or finds the existing one
 //! consume.rs      polls it
 //! positions.rs    commit, seek, position
@@ -8,15 +9,20 @@
 //! description.rs  describes and deletes it
 //! input/          parses the requests
 //! schema.rs       describes requests and answers for the OpenAPI document
+//! body_rules.rs   adds the rules for whole bodies to the OpenAPI document
 //! ```
 
-pub(super) mod assignment;
-pub(super) mod consume;
-pub(super) mod description;
-pub(super) mod input;
-pub(super) mod positions;
-pub(super) mod schema;
-pub(super) mod subscribe;
+mod assignment;
+mod body_rules;
+mod consume;
+mod description;
+mod input;
+mod positions;
+mod routes;
+mod schema;
+mod subscribe;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
@@ -33,11 +39,13 @@ use crate::http::request_times::TimeLimit;
 use crate::http::route::{KAFKA_ERRORS, OWNER_ERRORS};
 use crate::ownership::{Error, LocalSession};
 
+pub(super) use routes::API;
+
 /// The errors of requests for an existing session.
 const SESSION_ERRORS: &[Code] = &[Code::ConsumerNotFound, Code::SessionFailed];
 
 /// The errors of requests that read the state of a session.
-pub(super) const READ_ERRORS: &[&[Code]] = &[
+const READ_ERRORS: &[&[Code]] = &[
     KAFKA_ERRORS,
     OWNER_ERRORS,
     SESSION_ERRORS,
@@ -82,7 +90,7 @@ impl<P: Input> RoutedInput for ToSession<P> {
 }
 
 /// Serves a request to a running session, on the session's owner.
-pub(super) async fn serve_session<P: Input>(
+async fn serve_session<P: Input>(
     request: RequestContext,
     run: impl AsyncFn(&RequestContext, &P, &SessionHandle) -> Result<Reply, HandlerError>,
 ) -> Result<Reply, Problem> {

@@ -15,7 +15,7 @@ use crate::http::reply::Reply;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 
 /// The errors of a commit, besides those of every route.
-pub(in crate::api) const COMMIT_ERRORS: &[&[Code]] = &[
+pub(super) const COMMIT_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     OWNER_ERRORS,
@@ -31,7 +31,7 @@ pub(in crate::api) const COMMIT_ERRORS: &[&[Code]] = &[
 ];
 
 /// The errors of a seek, besides those of every route.
-pub(in crate::api) const SEEK_ERRORS: &[&[Code]] = &[
+pub(super) const SEEK_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     OWNER_ERRORS,
@@ -86,7 +86,7 @@ impl Input for SeekRequest {
     request_body = Option<schema::CommitRequest>,
     responses((status = 200, description = "The offsets, which the broker has acknowledged", body = schema::CommitAnswer)),
 )]
-pub(in crate::api) async fn commit(
+pub(super) async fn commit(
     request: &RequestContext,
     commit: &Commit,
     session: &SessionHandle,
@@ -116,7 +116,7 @@ pub(in crate::api) async fn commit(
     request_body = schema::ApiSeekRequest,
     responses((status = 200, description = "The new offsets", body = schema::SeekAnswer)),
 )]
-pub(in crate::api) async fn seek(
+pub(super) async fn seek(
     request: &RequestContext,
     input: &SeekRequest,
     session: &SessionHandle,
@@ -154,7 +154,7 @@ fn single_seek_answer(
     params(("id" = schema::ApiConsumerId, Path, description = "The session")),
     responses((status = 200, description = "The positions", body = schema::PositionAnswer)),
 )]
-pub(in crate::api) async fn position(
+pub(super) async fn position(
     request: &RequestContext,
     _: &NoParameters,
     session: &SessionHandle,

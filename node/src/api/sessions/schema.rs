@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub(in crate::api) use crate::api::openapi::schema::ApiConsumerId;
-use crate::api::openapi::schema::{
+pub(super) use crate::http::openapi::schema::ApiConsumerId;
+use crate::http::openapi::schema::{
     ApiAssignmentMode, ApiAssignmentStrategy, ApiFormat, ApiGroupId, ApiHeadersFormat,
     ApiIsolationLevel, ApiOffset, ApiOffsetReset, ApiOffsets, ApiPartition, ApiPartitions,
     ApiTopicName, PartitionString, Record,
@@ -19,16 +19,16 @@ use crate::api::openapi::schema::{
 #[schema(as = SubscribeRequest)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "value_format": "json", "auto_offset_reset": "earliest", "session_timeout_ms": 600000}))]
-pub(in crate::api) struct ApiSubscribeRequest {
+pub(super) struct ApiSubscribeRequest {
     /// The consumer group that the session joins.
-    pub(in crate::api) group_id: ApiGroupId,
+    pub(super) group_id: ApiGroupId,
     /// The topics to read: 1 to 100, all different.
     #[schema(min_items = 1, max_items = 100)]
-    pub(in crate::api) topics: BTreeSet<ApiTopicName>,
+    pub(super) topics: BTreeSet<ApiTopicName>,
     /// Where to start in a partition for which the group has no committed offset: `earliest`,
     /// `latest` (default) or `none` (an error).
     #[schema(default = "latest", required = false, nullable)]
-    pub(in crate::api) auto_offset_reset: ApiOffsetReset,
+    pub(super) auto_offset_reset: ApiOffsetReset,
     /// How long the session lives without a request that renews it, in milliseconds: 1,000 to
     /// 3,600,000, by default 30,000.
     #[schema(
@@ -38,10 +38,10 @@ pub(in crate::api) struct ApiSubscribeRequest {
         required = false,
         nullable
     )]
-    pub(in crate::api) session_timeout_ms: i64,
+    pub(super) session_timeout_ms: i64,
     /// Whether the session itself commits what the client has acknowledged, by default `false`.
     #[schema(default = false, required = false, nullable)]
-    pub(in crate::api) auto_commit: bool,
+    pub(super) auto_commit: bool,
     /// The shortest time between two automatic commits, in milliseconds: 1 to 3,600,000, by default
     /// 5,000.
     #[schema(
@@ -51,24 +51,24 @@ pub(in crate::api) struct ApiSubscribeRequest {
         required = false,
         nullable
     )]
-    pub(in crate::api) auto_commit_interval_ms: i64,
+    pub(super) auto_commit_interval_ms: i64,
     /// By default `read_committed`. With `read_uncommitted`, records of open and aborted
     /// transactions are returned too.
     #[schema(default = "read_committed", required = false, nullable)]
-    pub(in crate::api) isolation_level: ApiIsolationLevel,
+    pub(super) isolation_level: ApiIsolationLevel,
     /// How keys are returned, by default `string`. `avro` needs a schema registry, otherwise the
     /// answer is 422 `schema_registry_not_configured`.
     #[schema(default = "string", required = false, nullable)]
-    pub(in crate::api) key_format: ApiFormat,
+    pub(super) key_format: ApiFormat,
     /// How values are returned, by default `string`. `avro` needs a schema registry, as for
     /// `key_format`.
     #[schema(default = "string", required = false, nullable)]
-    pub(in crate::api) value_format: ApiFormat,
+    pub(super) value_format: ApiFormat,
     /// All members of a group must use the same strategy, otherwise the answer is 409
     /// `inconsistent_group_protocol`. The default is set in the node's configuration; without it,
     /// `cooperative-sticky`.
     #[schema(required = false, nullable)]
-    pub(in crate::api) assignment_strategy: ApiAssignmentStrategy,
+    pub(super) assignment_strategy: ApiAssignmentStrategy,
     /// Kafka's `client.id`, for the logs and quotas of the brokers: 1 to 249 characters, without
     /// control characters, by default `sluice`.
     #[schema(
@@ -79,21 +79,21 @@ pub(in crate::api) struct ApiSubscribeRequest {
         required = false,
         nullable
     )]
-    pub(in crate::api) client_id: String,
+    pub(super) client_id: String,
     /// The id of the session, by default a new UUID. With an id, the request can be repeated
     /// without creating a second session. `subscribe` is not allowed.
     #[schema(required = false, nullable)]
-    pub(in crate::api) consumer_id: ApiConsumerId,
+    pub(super) consumer_id: ApiConsumerId,
     /// A cursor of this `consumer_id`, which is required with it. If the session still exists,
     /// reading continues exactly after this cursor.
     #[schema(min_length = 1, max_length = 16384, required = false, nullable)]
-    pub(in crate::api) after: String,
+    pub(super) after: String,
 }
 
 /// A session and its partitions.
 #[derive(ToSchema)]
 #[schema(example = json!({"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "assignment": {"orders": [0, 1, 2]}, "cursor": "…", "generation": 1}))]
-pub(in crate::api) struct SubscribeAnswer {
+pub(super) struct SubscribeAnswer {
     consumer_id: ApiConsumerId,
     group_id: ApiGroupId,
     topics: Vec<ApiTopicName>,
@@ -113,7 +113,7 @@ pub(in crate::api) struct SubscribeAnswer {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"timeout_ms": 5000, "max_records": 100}))]
-pub(in crate::api) struct ConsumeRequest {
+pub(super) struct ConsumeRequest {
     /// How long to wait for the first record, in milliseconds: 0 to 300,000, by default 30,000.
     #[schema(
         default = 30000,
@@ -122,7 +122,7 @@ pub(in crate::api) struct ConsumeRequest {
         required = false,
         nullable
     )]
-    pub(in crate::api) timeout_ms: i64,
+    pub(super) timeout_ms: i64,
     /// The most records in the answer: 1 to 10,000, by default 500.
     #[schema(
         default = 500,
@@ -131,7 +131,7 @@ pub(in crate::api) struct ConsumeRequest {
         required = false,
         nullable
     )]
-    pub(in crate::api) max_records: i64,
+    pub(super) max_records: i64,
     /// The most bytes of keys, values and headers in the answer: 1 to 67,108,864, by default
     /// 1,048,576. The first record is returned even if it has more.
     #[schema(
@@ -141,20 +141,20 @@ pub(in crate::api) struct ConsumeRequest {
         required = false,
         nullable
     )]
-    pub(in crate::api) max_bytes_total: i64,
+    pub(super) max_bytes_total: i64,
     /// How headers are returned, by default `object`.
     #[schema(default = "object", required = false, nullable)]
-    pub(in crate::api) headers_format: ApiHeadersFormat,
+    pub(super) headers_format: ApiHeadersFormat,
     /// The `cursor` of the last answer that the client has received. The poll continues exactly
     /// after that answer.
     #[schema(min_length = 1, max_length = 16384, required = false, nullable)]
-    pub(in crate::api) after: String,
+    pub(super) after: String,
 }
 
 /// The records of a poll.
 #[derive(ToSchema)]
 #[schema(example = json!({"records": [{"topic": "orders", "partition": 0, "offset": 0, "timestamp": 1704537600000i64, "key": "order-123", "value": {"order_id": "123"}, "headers": {"correlation_id": "abc-123"}}], "timestamp": 1704537600500i64, "cursor": "…", "generation": 1}))]
-pub(in crate::api) struct ConsumeAnswer {
+pub(super) struct ConsumeAnswer {
     /// The records. Empty if `timeout_ms` has passed.
     records: Vec<Record>,
     /// The time of the answer, in milliseconds since 1970-01-01 UTC.
@@ -176,20 +176,20 @@ pub(in crate::api) struct ConsumeAnswer {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({}))]
-pub(in crate::api) struct CommitRequest {
+pub(super) struct CommitRequest {
     /// The offset of the next record to read, for each partition: at most 100 topics and 10,000
     /// partitions. Cannot be combined with `cursor`.
     #[schema(required = false, nullable)]
-    pub(in crate::api) offsets: ApiOffsets,
+    pub(super) offsets: ApiOffsets,
     /// The `cursor` of an answer, whose positions are committed. Cannot be combined with `offsets`.
     #[schema(min_length = 1, max_length = 16384, required = false, nullable)]
-    pub(in crate::api) cursor: String,
+    pub(super) cursor: String,
 }
 
 /// The result of a commit.
 #[derive(ToSchema)]
 #[schema(example = json!({"offsets": {"orders": {"0": 10}}, "not_assigned": {"orders": [1]}, "generation": 3}))]
-pub(in crate::api) struct CommitAnswer {
+pub(super) struct CommitAnswer {
     /// The committed offsets. They can be higher than in the request, because offsets without a
     /// record are skipped.
     offsets: ApiOffsets,
@@ -206,32 +206,32 @@ pub(in crate::api) struct CommitAnswer {
 #[schema(as = SeekRequest)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"topic": "orders", "partition": 0, "offset": 5}))]
-pub(in crate::api) struct ApiSeekRequest {
+pub(super) struct ApiSeekRequest {
     /// The topic. Required without `offsets`.
     #[schema(required = false, nullable)]
-    pub(in crate::api) topic: ApiTopicName,
+    pub(super) topic: ApiTopicName,
     /// The partition. Without it, all partitions of the topic that the session holds.
     #[schema(minimum = 0, maximum = 2147483647, required = false, nullable)]
-    pub(in crate::api) partition: i32,
+    pub(super) partition: i32,
     /// An offset, `earliest` or `latest`. Without `offsets`, either this or `timestamp` is
     /// required.
     #[schema(required = false, nullable)]
-    pub(in crate::api) offset: ApiSeekTarget,
+    pub(super) offset: ApiSeekTarget,
     /// Instead of `offset`: the first record at or after this time, in milliseconds since
     /// 1970-01-01 UTC, or the end of the partition if there is none.
     #[schema(minimum = 0, required = false, nullable)]
-    pub(in crate::api) timestamp: i64,
+    pub(super) timestamp: i64,
     /// Instead of all other fields: the target of each partition, for at most 100 topics and 10,000
     /// partitions.
     #[schema(required = false, nullable)]
-    pub(in crate::api) offsets: BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiSeekTarget>>,
+    pub(super) offsets: BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiSeekTarget>>,
 }
 
 /// An offset, `earliest` or `latest`.
 #[derive(Serialize, ToSchema)]
 #[schema(as = SeekTarget)]
 #[serde(untagged)]
-pub(in crate::api) enum ApiSeekTarget {
+pub(super) enum ApiSeekTarget {
     Offset(ApiOffset),
     End(LogEnd),
 }
@@ -239,7 +239,7 @@ pub(in crate::api) enum ApiSeekTarget {
 /// `earliest`: the oldest record of the partition; `latest`: its end, after the newest record.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum LogEnd {
+pub(super) enum LogEnd {
     Earliest,
     Latest,
 }
@@ -248,7 +248,7 @@ pub(in crate::api) enum LogEnd {
 /// `offset`; otherwise `offsets`.
 #[derive(ToSchema)]
 #[schema(example = json!({"topic": "orders", "partition": 0, "offset": 5}))]
-pub(in crate::api) struct SeekAnswer {
+pub(super) struct SeekAnswer {
     #[schema(required = false)]
     topic: ApiTopicName,
     #[schema(required = false)]
@@ -262,7 +262,7 @@ pub(in crate::api) struct SeekAnswer {
 /// The positions of a session.
 #[derive(ToSchema)]
 #[schema(example = json!({"offsets": {"orders": {"0": 10}}, "generation": 1}))]
-pub(in crate::api) struct PositionAnswer {
+pub(super) struct PositionAnswer {
     /// The next offset that a poll will return, for every partition of the session.
     offsets: ApiOffsets,
     /// If it has changed, the assignment has changed.
@@ -273,21 +273,21 @@ pub(in crate::api) struct PositionAnswer {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(example = json!({"topics": {"orders": [0, 1]}}))]
-pub(in crate::api) struct AssignRequest {
+pub(super) struct AssignRequest {
     /// The numbers of the partitions, by topic: at least one partition, at most 100 topics and
     /// 10,000 partitions.
-    pub(in crate::api) topics: BTreeMap<ApiTopicName, PartitionList>,
+    pub(super) topics: BTreeMap<ApiTopicName, PartitionList>,
 }
 
 /// The numbers of partitions of one topic, at least one.
 #[derive(Serialize, ToSchema)]
 #[schema(min_items = 1)]
-pub(in crate::api) struct PartitionList(Vec<ApiPartition>);
+pub(super) struct PartitionList(Vec<ApiPartition>);
 
 /// The partitions that a session holds.
 #[derive(ToSchema)]
 #[schema(example = json!({"assignment": {"orders": [0, 1]}, "generation": 2}))]
-pub(in crate::api) struct AssignmentAnswer {
+pub(super) struct AssignmentAnswer {
     assignment: ApiPartitions,
     /// If it has changed, the assignment has changed.
     generation: i32,
@@ -298,7 +298,7 @@ pub(in crate::api) struct AssignmentAnswer {
 /// node.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ConsumerState {
+pub(super) enum ConsumerState {
     Running,
     Moving,
     Joining,
@@ -308,7 +308,7 @@ pub(in crate::api) enum ConsumerState {
 #[derive(ToSchema)]
 #[schema(as = Consumer)]
 #[schema(example = json!({"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "mode": "subscribed", "state": "running", "owner": "sluice-0", "epoch": 1, "generation": 1, "assignment": {"orders": [0]}, "positions": {"orders": {"0": 12}}, "committed": {"orders": {"0": 10}}, "lag": {"orders": {"0": 3}}, "idle_ms": 250, "created_at": 1704537600000i64, "options": {"auto_offset_reset": "earliest", "session_timeout_ms": 600000, "auto_commit": false, "auto_commit_interval_ms": 5000, "isolation_level": "read_committed", "key_format": "string", "value_format": "json", "assignment_strategy": "cooperative-sticky", "client_id": "sluice"}}))]
-pub(in crate::api) struct ApiConsumer {
+pub(super) struct ApiConsumer {
     consumer_id: ApiConsumerId,
     group_id: ApiGroupId,
     topics: Vec<ApiTopicName>,
@@ -345,7 +345,7 @@ pub(in crate::api) struct ApiConsumer {
 
 /// The options with which the session was subscribed, with the defaults filled in.
 #[derive(ToSchema)]
-pub(in crate::api) struct ConsumerOptions {
+pub(super) struct ConsumerOptions {
     auto_offset_reset: ApiOffsetReset,
     session_timeout_ms: i64,
     auto_commit: bool,

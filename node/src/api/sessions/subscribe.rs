@@ -17,7 +17,7 @@ use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 use crate::ownership::{Error, SubscribeResult};
 
 /// The errors of a subscribe, besides those of every route.
-pub(in crate::api) const SUBSCRIBE_ERRORS: &[&[Code]] = &[
+pub(super) const SUBSCRIBE_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
     OWNER_ERRORS,
@@ -35,7 +35,7 @@ pub(in crate::api) const SUBSCRIBE_ERRORS: &[&[Code]] = &[
 ];
 
 /// A subscribe whose session has an id.
-pub(in crate::api) struct Subscribe {
+pub(super) struct Subscribe {
     id: ConsumerId,
     spec: SessionSpec,
     resume_from: ResumeFrom,
@@ -123,7 +123,7 @@ impl RoutedInput for Subscribe {
     request_body = schema::ApiSubscribeRequest,
     responses((status = 200, description = "The session and its partitions", body = schema::SubscribeAnswer)),
 )]
-pub(in crate::api) async fn subscribe(
+pub(super) async fn subscribe(
     _: &RequestContext,
     _: &Subscribe,
     subscribed: &SubscribeResult,

@@ -1,11 +1,11 @@
 //! Parses the requests of sessions.
 
-pub(in crate::api) mod assign;
-pub(in crate::api) mod commit;
+pub(super) mod assign;
+pub(super) mod commit;
 mod offsets;
-pub(in crate::api) mod poll;
-pub(in crate::api) mod seek;
-pub(in crate::api) mod subscribe;
+pub(super) mod poll;
+pub(super) mod seek;
+pub(super) mod subscribe;
 #[cfg(test)]
 mod tests;
 

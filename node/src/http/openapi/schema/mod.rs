@@ -3,12 +3,8 @@
 
 #![allow(dead_code, reason = "only the schemas of these types are used")]
 
-mod access;
 mod common;
-mod operations;
-mod rules;
+mod problem;
 
-pub(in crate::api) use access::*;
-pub(in crate::api) use common::*;
-pub(in crate::api) use operations::*;
-pub(in crate::api) use rules::rules;
+pub(crate) use common::*;
+pub(crate) use problem::*;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use sluice_raft::agent::HeartbeatSource;
 
-use super::openapi::schema;
+use super::schema;
 use crate::cluster::RaftMembership;
 use crate::http::context::RequestContext;
 use crate::http::dispatch::NoParameters;

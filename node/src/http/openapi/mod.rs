@@ -3,11 +3,12 @@
 //! Paths and bodies come from the handlers. The errors and the headers that all requests share are
 //! added here, from the route table and the error codes, so they always match the code.
 
+pub(crate) mod body_rules;
 mod errors;
-pub(super) mod schema;
+pub(crate) mod schema;
 mod security;
 #[cfg(test)]
-mod tests;
+pub(crate) mod test_bodies;
 
 use utoipa::OpenApi as _;
 use utoipa::openapi::extensions::Extensions;
@@ -16,11 +17,8 @@ use utoipa::openapi::{
     Content, HeaderBuilder, ObjectBuilder, OpenApi, PathItem, RefOr, Required, Schema, Type,
 };
 
-use super::admin::{self, nodes};
-use super::queues::{self, configuration, finish, receive};
-use super::routes::routes_of_port;
-use super::sessions::{assignment, consume, description, positions, subscribe};
-use super::{docs, health, one_call, produce, whoami};
+use self::body_rules::BodyRule;
+use crate::http::api_definition::ApiDefinition;
 use crate::http::request_times::TIMEOUT_HEADER;
 use crate::http::route::{PortKind, Route};
 
@@ -30,46 +28,7 @@ use crate::http::route::{PortKind, Route};
         title = "Sluice",
         description = "An HTTP proxy in front of Apache Kafka. Programs read and write topics with HTTP and JSON, alone or in consumer groups. Times are in milliseconds unless a field says otherwise."
     ),
-    paths(
-        subscribe::subscribe,
-        consume::consume,
-        positions::commit,
-        positions::seek,
-        positions::position,
-        assignment::assignment,
-        assignment::assign,
-        description::describe,
-        description::delete,
-        queues::list::list,
-        receive::receive,
-        finish::ack,
-        finish::release,
-        finish::reject,
-        finish::extend,
-        configuration::configure,
-        queues::description::describe,
-        configuration::delete,
-        produce::records::produce,
-        produce::status::status,
-        whoami::whoami,
-        one_call::info::root,
-        one_call::info::health,
-        one_call::consume::consume,
-        one_call::messages::messages,
-        one_call::info::topics,
-        one_call::produce::produce,
-        health::livez,
-        health::readyz,
-        docs::openapi,
-        docs::page,
-    ),
-    components(schemas(
-        schema::ApiProblem,
-        schema::SchemaName,
-        schema::ProduceFormat,
-        produce::schema::ApiCompression,
-        one_call::schema::MessageLimit
-    ))
+    components(schemas(schema::ApiProblem))
 )]
 struct ClientApi;
 
@@ -79,39 +38,29 @@ struct ClientApi;
         title = "Sluice: operations",
         description = "The admin port, for operators: metrics, the list of sessions, and the nodes of the cluster."
     ),
-    paths(
-        admin::metrics::metrics,
-        admin::sessions::list,
-        nodes::show,
-        nodes::drain,
-        nodes::undrain,
-        nodes::remove,
-        health::livez,
-        health::readyz,
-        docs::openapi,
-        docs::page,
-    ),
-    components(schemas(
-        schema::ApiProblem,
-        schema::ApiConsumerId,
-        schema::ApiGroupId,
-        schema::ListLimit,
-        schema::ListCursor
-    ))
+    components(schemas(schema::ApiProblem))
 )]
 struct AdminApi;
 
-/// Returns the OpenAPI document of a port. On a node with access rules, it says which requests need a
-/// credential.
-pub fn openapi_document(port: PortKind, has_access_rules: bool) -> OpenApi {
+/// Joins the parts of the APIs that a port serves into one document. With access rules, it says
+/// which requests need a credential.
+pub(crate) fn create_document(
+    apis: &[&ApiDefinition],
+    port: PortKind,
+    has_access_rules: bool,
+) -> OpenApi {
     let mut api = match port {
         PortKind::Client => ClientApi::openapi(),
         PortKind::Admin => AdminApi::openapi(),
     };
     api.info.version = env!("CARGO_PKG_VERSION").to_owned();
-    add_rules(&mut api);
+    let parts = || apis.iter().filter(|part| part.is_on_port(port));
+    for part in parts() {
+        api.merge((part.openapi)());
+        add_rules(&mut api, (part.body_rules)());
+    }
     security::add_schemes(&mut api);
-    for route in routes_of_port(port) {
+    for route in parts().flat_map(|part| part.routes) {
         let path = api.paths.paths.get_mut(route.path);
         if let Some(operation) = path.and_then(|item| find_operation(item, route)) {
             complete_operation(operation, route);
@@ -125,12 +74,12 @@ pub fn openapi_document(port: PortKind, has_access_rules: bool) -> OpenApi {
 
 /// Adds the rules that the derived schemas cannot express. Their types have no members for these
 /// keywords, but extensions are written next to the other members.
-fn add_rules(api: &mut OpenApi) {
+fn add_rules(api: &mut OpenApi, rules: Vec<BodyRule>) {
     let schemas = api.components.as_mut().map(|all| &mut all.schemas);
     let Some(schemas) = schemas else { return };
-    for (name, keyword, rule) in schema::rules() {
-        if let Some(RefOr::T(Schema::Object(object))) = schemas.get_mut(name) {
-            object.extensions = Some(Extensions::from_iter([(keyword, rule)]));
+    for rule in rules {
+        if let Some(RefOr::T(Schema::Object(object))) = schemas.get_mut(rule.schema) {
+            object.extensions = Some(Extensions::from_iter([(rule.keyword, rule.value)]));
         }
     }
 }

@@ -1,19 +1,11 @@
 //! Defines the schemas of the answers about access control.
 
+#![allow(dead_code, reason = "only the schemas of these types are used")]
+
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Whether access is controlled. `off`: everybody can do everything; `observe`: the rules are
-/// evaluated and reported, but nothing is refused; `enforce`: requests that the rules do not allow
-/// are refused.
-#[derive(Serialize, ToSchema)]
-#[schema(as = AccessMode)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ApiAccessMode {
-    Off,
-    Observe,
-    Enforce,
-}
+use crate::http::openapi::schema::ApiAccessMode;
 
 /// Describes the principal that sends the request, with its rights and limits.
 #[derive(ToSchema)]
@@ -23,7 +15,7 @@ pub(in crate::api) enum ApiAccessMode {
     "deny": ["payments.cards"], "admin": null,
     "limits": {"sessions": 20, "requests_per_second": 200, "produce_bytes_per_second": 20971520}
 }))]
-pub(in crate::api) struct WhoamiAnswer {
+pub(super) struct WhoamiAnswer {
     access: ApiAccessMode,
     /// The name of the principal; `null` without access control.
     #[schema(required)]
@@ -54,7 +46,7 @@ pub(in crate::api) struct WhoamiAnswer {
 #[derive(Serialize, ToSchema)]
 #[schema(as = CredentialKind)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::api) enum ApiCredentialKind {
+pub(super) enum ApiCredentialKind {
     ApiKey,
     Token,
     Certificate,
@@ -66,7 +58,7 @@ pub(in crate::api) enum ApiCredentialKind {
 #[derive(Serialize, ToSchema)]
 #[schema(as = AdminRight)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ApiAdminRight {
+pub(super) enum ApiAdminRight {
     Metrics,
     Read,
     Write,
@@ -74,7 +66,7 @@ pub(in crate::api) enum ApiAdminRight {
 
 /// The limits of a principal; `null` for what is not limited.
 #[derive(ToSchema)]
-pub(in crate::api) struct PrincipalLimits {
+pub(super) struct PrincipalLimits {
     /// How many sessions it can have in the whole cluster.
     #[schema(required)]
     sessions: Option<u32>,

@@ -6,8 +6,8 @@ use actix_web::http::header::{CONTENT_ENCODING, HeaderValue, X_FRAME_OPTIONS};
 use bytes::Bytes;
 use utoipa_swagger_ui::{Config, serve};
 
-use super::openapi::openapi_document;
 use crate::access::AccessMode;
+use crate::api::openapi_document;
 use crate::http::context::RequestContext;
 use crate::http::dispatch::NoParameters;
 use crate::http::error::{Code, Problem};

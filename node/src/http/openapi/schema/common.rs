@@ -15,7 +15,7 @@ use utoipa::ToSchema;
     pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$",
     example = "demo-1"
 )]
-pub(in crate::api) struct ApiConsumerId(String);
+pub(crate) struct ApiConsumerId(String);
 
 /// The name of a consumer group: 1 to 249 characters, without control characters.
 #[derive(Serialize, ToSchema)]
@@ -26,7 +26,7 @@ pub(in crate::api) struct ApiConsumerId(String);
     pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$",
     example = "demo"
 )]
-pub(in crate::api) struct ApiGroupId(String);
+pub(crate) struct ApiGroupId(String);
 
 /// The name of a topic: 1 to 249 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`.
 #[derive(Serialize, ToSchema)]
@@ -37,58 +37,43 @@ pub(in crate::api) struct ApiGroupId(String);
     pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$",
     example = "orders"
 )]
-pub(in crate::api) struct ApiTopicName(String);
+pub(crate) struct ApiTopicName(String);
 
 /// The number of a partition.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Partition)]
 #[schema(minimum = 0, maximum = 2147483647)]
-pub(in crate::api) struct ApiPartition(i32);
+pub(crate) struct ApiPartition(i32);
 
 /// The number of a partition, as the name of a JSON member.
 #[derive(Serialize, ToSchema)]
 #[schema(pattern = "^(0|[1-9][0-9]{0,8})$")]
-pub(in crate::api) struct PartitionString(String);
+pub(crate) struct PartitionString(String);
 
 /// An offset in a partition.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Offset)]
 #[schema(minimum = 0, maximum = 9223372036854775806i64)]
-pub(in crate::api) struct ApiOffset(i64);
-
-/// The most sessions in a page: 1 to 1,000, by default 100.
-#[derive(Serialize, ToSchema)]
-#[schema(minimum = 1, maximum = 1000, default = 100)]
-pub(in crate::api) struct ListLimit(i64);
-
-/// The `next_cursor` of the last page. It has no example, because a page would send that with the
-/// first request.
-#[derive(Serialize, ToSchema)]
-#[schema(
-    min_length = 1,
-    max_length = 64,
-    pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$"
-)]
-pub(in crate::api) struct ListCursor(String);
+pub(crate) struct ApiOffset(i64);
 
 /// The offset of the next record to read, by topic and partition number.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Offsets)]
 #[schema(example = json!({"orders": {"0": 10, "1": 15}}))]
-pub(in crate::api) struct ApiOffsets(BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiOffset>>);
+pub(crate) struct ApiOffsets(BTreeMap<ApiTopicName, BTreeMap<PartitionString, ApiOffset>>);
 
 /// The numbers of partitions, by topic.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Partitions)]
 #[schema(example = json!({"orders": [0, 1]}))]
-pub(in crate::api) struct ApiPartitions(BTreeMap<ApiTopicName, Vec<ApiPartition>>);
+pub(crate) struct ApiPartitions(BTreeMap<ApiTopicName, Vec<ApiPartition>>);
 
 /// Selects where reading starts in a partition for which the group has no committed offset:
 /// `earliest`, `latest`, or `none`, which makes it an error.
 #[derive(Serialize, ToSchema)]
 #[schema(as = OffsetReset)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ApiOffsetReset {
+pub(crate) enum ApiOffsetReset {
     Earliest,
     Latest,
     None,
@@ -99,7 +84,7 @@ pub(in crate::api) enum ApiOffsetReset {
 #[derive(Serialize, ToSchema)]
 #[schema(as = IsolationLevel)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::api) enum ApiIsolationLevel {
+pub(crate) enum ApiIsolationLevel {
     ReadCommitted,
     ReadUncommitted,
 }
@@ -110,7 +95,7 @@ pub(in crate::api) enum ApiIsolationLevel {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Format)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ApiFormat {
+pub(crate) enum ApiFormat {
     String,
     Json,
     Binary,
@@ -121,7 +106,7 @@ pub(in crate::api) enum ApiFormat {
 /// strategy.
 #[derive(Serialize, ToSchema)]
 #[schema(as = AssignmentStrategy)]
-pub(in crate::api) enum ApiAssignmentStrategy {
+pub(crate) enum ApiAssignmentStrategy {
     #[serde(rename = "range")]
     Range,
     #[serde(rename = "roundrobin")]
@@ -135,7 +120,7 @@ pub(in crate::api) enum ApiAssignmentStrategy {
 #[derive(Serialize, ToSchema)]
 #[schema(as = HeadersFormat)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ApiHeadersFormat {
+pub(crate) enum ApiHeadersFormat {
     Object,
     List,
 }
@@ -143,13 +128,13 @@ pub(in crate::api) enum ApiHeadersFormat {
 /// Marks a value that is returned as base64.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum Base64 {
+pub(crate) enum Base64 {
     Base64,
 }
 
 /// A record of a topic.
 #[derive(Serialize, ToSchema)]
-pub(in crate::api) struct Record {
+pub(crate) struct Record {
     topic: ApiTopicName,
     #[schema(minimum = 0)]
     partition: i32,
@@ -187,7 +172,7 @@ pub(in crate::api) struct Record {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Mode)]
 #[serde(rename_all = "lowercase")]
-pub(in crate::api) enum ApiAssignmentMode {
+pub(crate) enum ApiAssignmentMode {
     Subscribed,
     Assigned,
 }
@@ -198,7 +183,7 @@ pub(in crate::api) enum ApiAssignmentMode {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[schema(default = "json")]
-pub(in crate::api) enum ProduceFormat {
+pub(crate) enum ProduceFormat {
     Json,
     String,
     Binary,
@@ -213,11 +198,11 @@ pub(in crate::api) enum ProduceFormat {
     max_length = 512,
     pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$"
 )]
-pub(in crate::api) struct SchemaName(String);
+pub(crate) struct SchemaName(String);
 
 /// The result of a record: where it was written, or its `error`.
 #[derive(ToSchema)]
-pub(in crate::api) struct ProducedRecord {
+pub(crate) struct ProducedRecord {
     #[schema(minimum = 0, required = false)]
     partition: i32,
     /// The offset of the record. `null` in one rare case: Kafka has recognised a repeated batch,
@@ -234,9 +219,21 @@ pub(in crate::api) struct ProducedRecord {
 /// Why a record was not written. With the code `outcome_unknown`, it may have been written.
 #[derive(ToSchema)]
 #[schema(as = RecordError)]
-pub(in crate::api) struct ApiRecordError {
+pub(crate) struct ApiRecordError {
     /// One of the error codes of this API.
     code: String,
     /// A text for people: what is wrong, and what to do.
     detail: String,
+}
+
+/// Whether access is controlled. `off`: everybody can do everything; `observe`: the rules are
+/// evaluated and reported, but nothing is refused; `enforce`: requests that the rules do not allow
+/// are refused.
+#[derive(Serialize, ToSchema)]
+#[schema(as = AccessMode)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ApiAccessMode {
+    Off,
+    Observe,
+    Enforce,
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use sluice_access::{Pattern, Rate, Rights};
 use sluice_types::AdminRight;
 
-use super::openapi::schema;
+use super::schema;
 use crate::access::AccessMode;
 use crate::http::context::RequestContext;
 use crate::http::dispatch::NoParameters;

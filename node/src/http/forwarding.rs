@@ -77,7 +77,8 @@ impl Forwarding {
             }) => {
                 let reply = Reply::from_peer(status, &headers, body, ack);
                 let applied = reply.code.map(Code::applied);
-                let is_undecided = applied.is_some_and(|applied| effect.allows_another_attempt(applied));
+                let is_undecided =
+                    applied.is_some_and(|applied| effect.allows_another_attempt(applied));
                 // The owner may be cut off while this node is not. Then the next owner decides.
                 if !(is_undecided && has_quorum(request).await) {
                     let served_by = Some(owner.node.name);

@@ -85,7 +85,7 @@ static ROUTES: &[Route] = &[
         method: Method::POST,
         path: "/produce",
         access: Principals,
-        effect: Effect::Write,
+        effect: Effect::WriteOnce,
         response_type: Json,
         errors: produce::PRODUCE_ERRORS,
         handler: |request| Box::pin(serve_here(request, produce::produce)),

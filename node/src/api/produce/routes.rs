@@ -37,7 +37,7 @@ static ROUTES: &[Route] = &[
         method: Method::POST,
         path: "/api/topics/{topic}/produce",
         access: Principals,
-        effect: Effect::Write,
+        effect: Effect::WriteOnce,
         response_type: Json,
         errors: records::PRODUCE_ERRORS,
         handler: |request| Box::pin(serve_here(request, records::produce)),

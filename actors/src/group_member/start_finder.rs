@@ -1,10 +1,9 @@
 //! A member asks Kafka for the offsets from which `start.rs` decides where partitions start.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_types::{Offset, Offsets, PartitionMap, Partitions, SeekSeq, TopicName, TopicPartition};
+use sluice_types::{Offset, Offsets, PartitionMap, Partitions, SeekSeq, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use super::committed::GroupCommits;
@@ -12,7 +11,7 @@ use super::connection::GroupConnection;
 use super::member::MemberSettings;
 use super::out_of_range::OutOfRange;
 use super::start::{self, StartInputs, StartPosition};
-use super::topic_ids::recorded_topic_ids;
+use super::topic_ids::{recorded_topic_ids, was_recreated};
 use crate::blocking_pool::BlockingPool;
 use crate::{Error, SeekTarget, SessionMetadata};
 
@@ -133,7 +132,7 @@ impl StartFinder {
                     .and_then(|previous| previous.start_overrides.get(&topic_partition)),
                 start_override: metadata.start_overrides.get(&topic_partition),
                 committed: commits.valid.get(&topic_partition),
-                is_new: is_outdated || is_new(&topic_partition, &metadata.initial_partition_counts),
+                is_new: is_outdated || is_new(&topic_partition, metadata),
             };
             match start::decide_start(inputs, creation_stamp, self.settings.offset_reset) {
                 StartPosition::HandedOver(offset) => {
@@ -246,8 +245,11 @@ impl StartFinder {
     }
 }
 
-fn is_new(topic_partition: &TopicPartition, counts: &BTreeMap<TopicName, i32>) -> bool {
-    counts
-        .get(&topic_partition.topic)
-        .is_some_and(|count| topic_partition.partition.get() >= *count)
+/// Returns whether a partition is newer than the session: it was added to its topic, or the whole
+/// topic was created again. The registry keeps the partition count of the old topic.
+fn is_new(topic_partition: &TopicPartition, metadata: &SessionMetadata) -> bool {
+    let TopicPartition { topic, partition } = topic_partition;
+    let initial_count = metadata.initial_partition_counts.get(topic);
+    initial_count.is_some_and(|count| partition.get() >= *count)
+        || was_recreated(topic, &metadata.latest_partition_counts)
 }

@@ -50,6 +50,14 @@ pub(crate) fn recorded_topic_ids(
     partitions.topics().keys().filter_map(only_id).collect()
 }
 
+/// Returns whether the registry entries record more than one id for the topic.
+pub(super) fn was_recreated(
+    topic: &TopicName,
+    latest_partition_counts: &BTreeMap<TopicName, i32>,
+) -> bool {
+    recorded_ids_of(topic, latest_partition_counts).count() > 1
+}
+
 fn recorded_ids_of(
     topic: &TopicName,
     latest_partition_counts: &BTreeMap<TopicName, i32>,

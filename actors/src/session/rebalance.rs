@@ -130,7 +130,7 @@ impl SessionActor {
                     pending_handover: None,
                     ..metadata
                 };
-                actor.member.recreated_topics = id_changes.recreated;
+                actor.member.recreated_topics.extend(id_changes.recreated);
                 actor.confirmed_member_id = Some(member_id);
                 actor.apply_assignment(found, source, ctx);
             })

@@ -2,6 +2,7 @@
 //! do on demand.
 
 mod commits;
+mod recreated_topics;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -105,12 +106,21 @@ impl SessionFixture {
 
     /// Starts a session.
     fn open(broker: MockBroker, spec: SessionSpec) -> Self {
+        Self::open_with_counts(broker, spec, BTreeMap::new())
+    }
+
+    /// Starts a session for which the registry has these partition counts and topic ids.
+    fn open_with_counts(
+        broker: MockBroker,
+        spec: SessionSpec,
+        latest_partition_counts: BTreeMap<TopicName, i32>,
+    ) -> Self {
         let metadata = SessionMetadata {
             seek_seq: SeekSeq::NONE,
             start_overrides: PartitionMap::new(),
             mode: AssignmentMode::Subscribed,
             initial_partition_counts: BTreeMap::new(),
-            latest_partition_counts: BTreeMap::new(),
+            latest_partition_counts,
             pending_handover: None,
         };
         let config = Config {

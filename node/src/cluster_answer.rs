@@ -89,7 +89,8 @@ pub(crate) enum ClusterNodeRole {
 }
 
 impl ClusterAnswer {
-    /// Creates the answer. `access_rules` has the fingerprints of the nodes that have answered.
+    /// Creates the answer of `GET /api/cluster`. `access_rules` has the fingerprints of the nodes
+    /// that have answered.
     pub(crate) fn new(report: ClusterReport, access_rules: &BTreeMap<NodeName, String>) -> Self {
         let nodes = report.nodes.into_iter().map(|node| {
             let access_rules = access_rules.get(&node.node.id.name).cloned();

@@ -74,6 +74,7 @@ pub struct ConsumerBuilder {
 }
 
 impl ConsumerBuilder {
+    /// Creates a consumer builder with the default settings.
     pub(super) fn new() -> Self {
         Self {
             bootstrap_servers: String::new(),
@@ -315,6 +316,7 @@ fn to_setting_error(error: Error) -> Error {
     }
 }
 
+/// Lists all partitions of these topics, given the partition count of each topic.
 pub(super) fn all_partitions(counts: &BTreeMap<TopicName, i32>) -> Partitions {
     let of_topic = |(topic, count): (&TopicName, &i32)| {
         let topic = topic.clone();

@@ -28,6 +28,7 @@ struct TakenCount {
 }
 
 impl Collector {
+    /// Creates a collector without records.
     pub(super) fn new(max_records_per_partition: usize) -> Self {
         Self {
             max_records_per_partition,
@@ -67,6 +68,7 @@ impl Collector {
         }
     }
 
+    /// Returns the collected records.
     pub(super) fn into_records(self) -> Vec<ConsumerRecord> {
         self.records
     }

@@ -15,7 +15,7 @@ use crate::group_member::{CommitAttempts, CommitDecision, CommitKind, CommitResu
 /// How long one attempt may take. A rebalance waits for it.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why offsets are committed.
+/// Tells why offsets are committed.
 pub(super) enum CommitTrigger {
     /// The program requested it.
     Caller(ConsumerReply<Offsets>),
@@ -24,13 +24,14 @@ pub(super) enum CommitTrigger {
     Close { reply: Option<ConsumerReply<()>> },
 }
 
-/// A commit for the program, over all its attempts.
+/// Tracks a commit for the program, over all its attempts.
 pub(super) struct CallerCommit {
     trigger: CommitTrigger,
     attempts: CommitAttempts,
 }
 
 impl CallerCommit {
+    /// Creates a commit that has made no attempt yet.
     pub(super) fn new(trigger: CommitTrigger) -> Self {
         Self {
             trigger,
@@ -38,10 +39,12 @@ impl CallerCommit {
         }
     }
 
+    /// Returns whether the program has requested the commit and no longer waits for the result.
     pub(super) fn is_cancelled(&self) -> bool {
         matches!(&self.trigger, CommitTrigger::Caller(reply) if reply.is_closed())
     }
 
+    /// Returns whether this is the last commit before the consumer closes.
     pub(super) fn closes_consumer(&self) -> bool {
         matches!(self.trigger, CommitTrigger::Close { .. })
     }
@@ -67,10 +70,12 @@ impl Worker {
         }
     }
 
+    /// Returns whether the consumer has a consumer group.
     pub(super) fn has_group(&self) -> bool {
         self.settings.group.is_some()
     }
 
+    /// Starts an attempt to commit offsets.
     pub(super) fn start_commit(&mut self, commit: CallerCommit, until: Instant) {
         let offsets = match &commit.trigger {
             CommitTrigger::Caller(_) => self.member.state.uncommitted_delivered(),
@@ -92,7 +97,7 @@ impl Worker {
         self.running_op = Some(sending.boxed());
     }
 
-    /// Handles the result of one attempt.
+    /// Handles the result of one attempt to commit offsets.
     pub(super) fn apply_commit(
         &mut self,
         mut commit: CallerCommit,
@@ -120,7 +125,7 @@ impl Worker {
         self.finish_commit(commit, result);
     }
 
-    /// Returns the result to the program, if it waits for it.
+    /// Returns the result of a commit to the program, if the program waits for it.
     pub(super) fn finish_commit(&mut self, commit: CallerCommit, result: Result<(), Error>) {
         let outcome = result.map_err(|error| commit.attempts.error_for_caller(error));
         match commit.trigger {

@@ -18,7 +18,7 @@ use crate::group_member::{
     NextOp, QueuedMemberOp, QueuedRequest, RequestPrecondition, TopicIdsResult,
 };
 
-/// An operation that the consumer itself requires, besides those that every group member has.
+/// Names an operation that the consumer itself requires, besides those that every group member has.
 pub(super) enum ConsumerOp {
     /// The group assigns these partitions. Without a group, they are new ones.
     Assign(Partitions),
@@ -30,7 +30,7 @@ pub(super) enum ConsumerOp {
     Reconnect,
 }
 
-/// An operation that waits until the consumer has partitions.
+/// Describes an operation that waits until the consumer has partitions.
 pub(super) enum CallerOp {
     Commit(CallerCommit),
     AutoCommit,
@@ -45,13 +45,13 @@ pub(super) enum CallerOp {
     },
 }
 
-/// An operation that waits in the queue, until `until` at the latest.
+/// Holds an operation that waits in the queue, until `until` at the latest.
 pub(super) struct QueuedOp {
     pub(super) op: CallerOp,
     pub(super) until: Instant,
 }
 
-/// The result of an operation.
+/// Holds the result of a consumer's operation, such as a commit or a search for start offsets.
 pub(super) enum OpOutcome {
     Member(MemberOpResult),
     StartsFound {
@@ -71,6 +71,7 @@ pub(super) enum OpOutcome {
 }
 
 impl CallerOp {
+    /// Creates an operation that commits offsets.
     pub(super) fn commit(trigger: CommitTrigger) -> Self {
         Self::Commit(CallerCommit::new(trigger))
     }
@@ -170,6 +171,7 @@ impl Worker {
         }
     }
 
+    /// Applies the result of an operation to the consumer's state.
     pub(super) fn apply_outcome(&mut self, done: OpOutcome) {
         match done {
             OpOutcome::Member(result) => {

@@ -33,6 +33,7 @@ impl Worker {
         }
     }
 
+    /// Asks Kafka for the number of partitions of each of the consumer's topics.
     pub(super) fn count_partitions(
         &self,
         connection: Arc<GroupConnection>,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use sluice_types::{Offset, Partition, Timestamp, TopicName};
 
-/// A record that a [`Consumer`](crate::Consumer) has read from Kafka.
+/// Holds a record that a [`Consumer`](crate::Consumer) has read from Kafka.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerRecord {
     /// The topic of the record.
@@ -22,7 +22,7 @@ pub struct ConsumerRecord {
     pub headers: Vec<RecordHeader>,
 }
 
-/// A header of a [`ConsumerRecord`].
+/// Holds a header of a [`ConsumerRecord`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
     /// The name. Bytes that are not UTF-8 are replaced by `U+FFFD`.

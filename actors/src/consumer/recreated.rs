@@ -32,6 +32,7 @@ impl Worker {
         }
     }
 
+    /// Fetches the ids of the consumer's topics from Kafka.
     pub(super) fn fetch_topic_ids(
         &self,
         connection: &Arc<GroupConnection>,

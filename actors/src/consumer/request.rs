@@ -10,7 +10,7 @@ use crate::Error;
 /// Sends the answer to a request.
 pub(super) type ConsumerReply<T> = oneshot::Sender<Result<T, Error>>;
 
-/// A request of the program to its consumer.
+/// Carries a request of the program to its consumer.
 pub(super) enum ConsumerRequest {
     Poll {
         until: Instant,
@@ -37,19 +37,19 @@ pub(super) enum ConsumerRequest {
     },
 }
 
-/// A poll that waits for records.
+/// Holds a poll that waits for records.
 pub(super) struct QueuedPoll {
     pub(super) until: Instant,
     pub(super) reply: ConsumerReply<PolledBatch>,
 }
 
-/// Records that the caller has not acknowledged yet.
+/// Tracks records that the caller has not acknowledged yet.
 pub(super) struct InFlightBatch {
     pub(super) number: u64,
     pub(super) ack: oneshot::Receiver<()>,
 }
 
-/// Records for the caller. They count as delivered when it sends `ack`.
+/// Carries the records of one poll to the caller. They count as delivered when it sends `ack`.
 pub(super) struct PolledBatch {
     pub(super) records: Vec<ConsumerRecord>,
     pub(super) ack: oneshot::Sender<()>,

@@ -26,12 +26,12 @@ use crate::{Error, SessionMetadata};
 
 /// How often the `KafkaConsumer` is polled, even if the program does not poll.
 const TICK: Duration = Duration::from_secs(1);
-/// How long leaving the group may take.
+/// Limits how long leaving the consumer group may take.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the final commit may take after the consumer was dropped.
 const DROP_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The checked settings of a consumer.
+/// Holds the checked settings of a consumer.
 #[derive(Clone, Debug)]
 pub(super) struct ConsumerSettings {
     pub(super) topics: Vec<TopicName>,
@@ -43,7 +43,7 @@ pub(super) struct ConsumerSettings {
     pub(super) max_records_per_partition: usize,
 }
 
-/// The result of closing a consumer.
+/// Holds the result of closing a consumer.
 pub(super) struct CloseResult {
     /// Gets the result when the consumer has left the group.
     pub(super) reply: Option<ConsumerReply<()>>,
@@ -51,7 +51,7 @@ pub(super) struct CloseResult {
     pub(super) outcome: Result<(), Error>,
 }
 
-/// The state of a consumer, and the operations that are queued or running.
+/// Owns the state of a consumer, and the operations that are queued or running.
 pub(super) struct Worker {
     pub(super) settings: ConsumerSettings,
     pub(super) blocking: BlockingPool,
@@ -130,6 +130,7 @@ impl Worker {
         }
     }
 
+    /// Returns the tracing span in which the consumer logs.
     pub(super) fn span(&self) -> tracing::Span {
         self.member.span.clone()
     }
@@ -285,6 +286,7 @@ impl Worker {
         );
     }
 
+    /// Queues an operation of the caller, which waits until `until` at the latest.
     pub(super) fn queue_op(&mut self, op: CallerOp, until: Instant) {
         self.caller_ops.push(QueuedOp { op, until });
     }

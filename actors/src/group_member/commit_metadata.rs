@@ -21,8 +21,8 @@ pub(crate) struct CommitMetadata {
     pub(crate) origin: Option<OffsetOrigin>,
 }
 
-/// The topic in which a committed offset was reached. Kafka stores a commit under the name of the
-/// topic, even if this name belongs to a new topic by then.
+/// Identifies the topic in which a committed offset was reached. Kafka stores a commit under the
+/// name of the topic, even if this name belongs to a new topic by then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OffsetOrigin {
     /// A hash of the id of the Kafka cluster.
@@ -31,6 +31,7 @@ pub(crate) struct OffsetOrigin {
 }
 
 impl OffsetOrigin {
+    /// Creates the origin of an offset from the ids of its Kafka cluster and its topic.
     pub(crate) fn new(cluster_id: &str, topic_id: TopicId) -> Self {
         Self {
             cluster: crc32fast::hash(cluster_id.as_bytes()),
@@ -38,7 +39,7 @@ impl OffsetOrigin {
         }
     }
 
-    /// Whether the offset belongs to a deleted topic that had the same name as `current`.
+    /// Returns whether the offset belongs to a deleted topic that had the same name as `current`.
     ///
     /// An offset from another cluster is valid. Tools such as MirrorMaker translate offsets for the
     /// copy of a topic, which has another id, and keep their metadata.
@@ -72,7 +73,7 @@ impl fmt::Display for CommitMetadata {
     }
 }
 
-/// The metadata of the commit was not written by Sluice.
+/// Reports that the metadata of the commit was not written by Sluice.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct InvalidCommitMetadata;
 

@@ -4,7 +4,7 @@ use sluice_types::Offsets;
 
 use crate::Error;
 
-/// The result of a commit, for each of its partitions.
+/// Holds the result of a commit, for each of its partitions.
 #[derive(Debug, Default)]
 pub(crate) struct CommitResult {
     /// The offsets that the broker has committed.
@@ -24,7 +24,7 @@ pub(crate) struct CommitResult {
     pub(super) is_topic_error: bool,
 }
 
-/// How a commit has ended, for all its partitions together.
+/// Tells how a commit has ended, for all its partitions together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CommitOutcome {
     /// All offsets are committed.
@@ -60,6 +60,7 @@ impl CommitResult {
         self.error.is_some()
     }
 
+    /// Sets the error of the commit, or merges two errors about missing partitions.
     pub(super) fn add_error(&mut self, error: Error) {
         match (&mut self.error, error) {
             (Some(Error::PartitionNotFound(missing)), Error::PartitionNotFound(more)) => {

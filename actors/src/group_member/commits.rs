@@ -13,7 +13,7 @@ use super::member::GroupMember;
 /// How long an automatic commit may take.
 const AUTO_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a member commits.
+/// Tells why a group member commits offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CommitKind {
     /// A caller has requested it, and gets the result.
@@ -25,7 +25,7 @@ pub(crate) enum CommitKind {
 }
 
 impl CommitKind {
-    /// The name in logs and metrics.
+    /// Returns the name of this kind of commit in logs and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Client => "client",
@@ -83,7 +83,7 @@ impl<U> GroupMember<U> {
         }
     }
 
-    /// Whether the interval of auto-commit has passed and there is something to commit.
+    /// Returns whether the interval of auto-commit has passed and there is something to commit.
     pub(super) fn is_auto_commit_due(&self) -> bool {
         let has_passed = |interval| self.last_auto_commit.elapsed() >= interval;
         self.is_assigned()

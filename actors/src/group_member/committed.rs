@@ -23,7 +23,7 @@ pub(crate) struct GroupCommits {
 }
 
 impl GroupConnection {
-    /// *Blocking.* Reads the commits of the group.
+    /// Reads the commits of the consumer group, and blocks the thread meanwhile.
     pub(crate) fn committed(
         &self,
         partitions: &Partitions,

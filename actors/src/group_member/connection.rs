@@ -22,7 +22,7 @@ use crate::{Error, SeekTarget};
 /// Returns whether a commit may be sent now.
 pub(crate) type CommitPermit = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// A Kafka consumer and its pending commits. The session actor and the running op share it.
+/// Holds a Kafka consumer and its pending commits. The session actor and the running op share it.
 pub(crate) struct GroupConnection {
     pub(crate) consumer: KafkaConsumer,
     creation_stamp: CreationStamp,
@@ -42,7 +42,7 @@ struct PendingCommits {
     pending: HashMap<u64, Option<oneshot::Sender<CommitEvent>>>,
 }
 
-/// A commit that was sent to the broker, and the channel for its result.
+/// Holds a commit that was sent to the broker, and the channel for its result.
 pub(crate) struct SentCommit {
     offsets: Offsets,
     outcome: oneshot::Receiver<CommitEvent>,
@@ -68,7 +68,8 @@ impl GroupConnection {
         }
     }
 
-    /// *Blocking.* Resolves seek targets to offsets. Partitions without a leader are left out.
+    /// Resolves seek targets to offsets, and blocks the thread meanwhile. Partitions without a
+    /// leader are left out.
     pub(crate) fn resolve(
         &self,
         targets: &PartitionMap<SeekTarget>,
@@ -80,8 +81,8 @@ impl GroupConnection {
         }
     }
 
-    /// *Blocking.* Looks up where the log of each partition begins and ends. Partitions without a
-    /// leader are left out.
+    /// Looks up where the log of each partition begins and ends, and blocks the thread meanwhile.
+    /// Partitions without a leader are left out.
     pub(crate) fn bounds(
         &self,
         partitions: &Partitions,
@@ -93,7 +94,7 @@ impl GroupConnection {
         }
     }
 
-    /// Whether the group assigns the partitions of this Kafka consumer.
+    /// Returns whether the group assigns the partitions of this Kafka consumer.
     pub(crate) fn is_subscribed(&self) -> bool {
         self.manual_permit.is_none()
     }
@@ -109,7 +110,7 @@ impl GroupConnection {
         }
     }
 
-    /// Locks the ids that were noted.
+    /// Locks the topic ids that were noted.
     pub(crate) fn topic_ids(&self) -> MutexGuard<'_, BTreeMap<TopicName, TopicId>> {
         self.topic_ids
             .lock()

@@ -13,13 +13,13 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sluice_types::{ConsumerId, CreationStamp, Offset, Partition, SeekSeq};
 
-/// Longest valid cursor, in characters.
+/// Limits the length of a valid cursor, in characters.
 pub(crate) const MAX_LEN: usize = 16 * 1024;
 const VERSION: u8 = 1;
 const MANUAL_FLAG: u8 = 1;
 const CRC_LEN: usize = 4;
 
-/// The position in one partition. `topic` is the topic's index in the cursor's format.
+/// Holds a cursor's position in one partition. `topic` is the topic's index in the cursor's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CursorPosition {
     pub(crate) topic: u32,
@@ -27,7 +27,7 @@ pub(crate) struct CursorPosition {
     pub(crate) offset: Offset,
 }
 
-/// A cursor has a client's position in each partition after an answer.
+/// Holds a client's position in each partition after an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
     /// Distinguishes the session from others that had the same id before or after it.

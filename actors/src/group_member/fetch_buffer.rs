@@ -10,7 +10,7 @@ use super::record::{RecordHeaders, RecordRef};
 use super::state::SubscriptionState;
 use crate::kafka::{KafkaConsumer, NativeRecord, PollOutcome};
 
-/// A visitor returns this for each record: whether it takes the record, and whether it wants more.
+/// Tells for each record whether the visitor takes the record, and whether the visitor wants more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DrainControl {
     /// It takes the record, and wants more.
@@ -24,7 +24,7 @@ pub(crate) enum DrainControl {
     SkipPartition,
 }
 
-/// An owned copy of a Kafka record, kept until a visitor takes it.
+/// Keeps an owned copy of a Kafka record until a visitor takes it.
 pub(crate) struct BufferedRecord {
     offset: Offset,
     timestamp: i64,
@@ -34,6 +34,7 @@ pub(crate) struct BufferedRecord {
 }
 
 impl BufferedRecord {
+    /// Copies a borrowed Kafka record.
     pub(crate) fn new(record: &RecordRef<'_>) -> Self {
         Self {
             offset: record.offset,
@@ -44,6 +45,7 @@ impl BufferedRecord {
         }
     }
 
+    /// Borrows the buffered record as a record of this partition.
     pub(crate) fn as_record_ref<'a>(
         &'a self,
         topic_partition: &'a TopicPartition,
@@ -90,17 +92,17 @@ pub(crate) struct FetchBuffer {
 }
 
 impl FetchBuffer {
-    /// Bytes that the buffered records take in memory.
+    /// Returns the bytes that the buffered records take in memory.
     pub(crate) fn memory_size(&self) -> u64 {
         self.memory_size
     }
 
-    /// Number of buffered records.
+    /// Returns the number of buffered records.
     pub(crate) fn len(&self) -> usize {
         self.record_count
     }
 
-    /// Number and bytes of the buffered records, for each partition that has some.
+    /// Returns the number and bytes of the buffered records, for each partition that has some.
     pub(crate) fn sizes_by_partition(&self) -> impl Iterator<Item = (&TopicPartition, usize, u64)> {
         self.partitions.iter().map(|buffer| {
             (
@@ -134,7 +136,7 @@ impl FetchBuffer {
         }
     }
 
-    /// Whether no record is buffered.
+    /// Returns whether no record is buffered.
     pub(crate) fn is_empty(&self) -> bool {
         self.record_count == 0
     }
@@ -174,8 +176,8 @@ impl FetchBuffer {
         self.drain_with_limit(consumer, state, (usize::MAX, u64::MAX), visit)
     }
 
-    /// As [`drain`](Self::drain), but stops when the buffer has reached `limit`, a number of
-    /// records and a number of bytes.
+    /// Passes records to `visit` as [`drain`](Self::drain) does, but stops when the buffer has
+    /// reached `limit`, a number of records and a number of bytes.
     pub(crate) fn drain_with_limit(
         &mut self,
         consumer: &KafkaConsumer,

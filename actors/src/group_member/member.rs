@@ -26,7 +26,7 @@ const TOPIC_IDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The ids of topics in Kafka.
+/// Holds the ids of topics in Kafka, or the error of the request for them.
 pub(crate) type TopicIdsResult = Result<BTreeMap<TopicName, TopicId>, Error>;
 
 /// Fetches the ids of topics from Kafka. Topics that do not exist are left out.
@@ -48,7 +48,7 @@ pub(crate) fn own_topic_id_fetcher(blocking: BlockingPool) -> FetchTopicIds {
     })
 }
 
-/// How a member reads and commits.
+/// Configures how a group member reads records and commits offsets.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberSettings {
     /// Identifies the commits of this member.
@@ -61,7 +61,7 @@ pub(crate) struct MemberSettings {
     pub(crate) auto_commit_interval: Option<Duration>,
 }
 
-/// Whether a member has its partitions.
+/// Tells whether a member has its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AssignmentStatus {
     /// It waits for partitions: it has just joined, or has lost all of them.
@@ -73,7 +73,8 @@ pub(crate) enum AssignmentStatus {
     Rebalancing(Instant),
 }
 
-/// A member of a group, or a reader without a group. `U` are the ops that only its user has.
+/// Reads partitions as a member of a consumer group, or without a group. `U` are the ops that only
+/// its user has.
 pub(crate) struct GroupMember<U> {
     pub(crate) settings: MemberSettings,
     /// The metadata that decides where partitions start, besides the group's committed offsets.
@@ -133,12 +134,12 @@ impl<U> GroupMember<U> {
         }
     }
 
-    /// Whether the member has an assignment, which may be empty.
+    /// Returns whether the member has an assignment, which may be empty.
     pub(crate) fn is_assigned(&self) -> bool {
         self.status != AssignmentStatus::Joining
     }
 
-    /// Returns what finds the starts of partitions for this member.
+    /// Returns a [`StartFinder`], which finds the start offsets of partitions for this member.
     pub(crate) fn finder(&self) -> StartFinder {
         StartFinder {
             blocking: self.blocking.clone(),
@@ -147,7 +148,7 @@ impl<U> GroupMember<U> {
         }
     }
 
-    /// Returns what fetches topic ids for this member.
+    /// Returns the function that fetches topic ids for this member.
     pub(crate) fn topic_id_fetcher(&self) -> FetchTopicIds {
         self.fetch_topic_ids.clone()
     }
@@ -161,8 +162,8 @@ impl<U> GroupMember<U> {
         (self.fetch_topic_ids)(connection, topics)
     }
 
-    /// Checks whether a broker answers the member's Kafka consumer. It asks for the metadata of `topic`,
-    /// and is false without one.
+    /// Checks whether a broker answers the member's Kafka consumer. It asks for the metadata of
+    /// `topic`, and is false without one.
     pub(crate) fn probe_broker(
         &self,
         connection: Arc<GroupConnection>,
@@ -192,8 +193,8 @@ impl<U> GroupMember<U> {
         (is_refusal && !reason.contains(NONEXISTENT_TOPIC)).then_some(code)
     }
 
-    /// Returns the error for a code that [`note_error`](Self::note_error) has returned. Brokers also
-    /// refuse an expired token. Then the error says why there is no new one.
+    /// Returns the error for a code that [`note_error`](Self::note_error) has returned. Brokers
+    /// also refuse an expired token. Then the error says why there is no new one.
     pub(crate) fn refusal_error(&self, code: Code) -> Error {
         let is_login = matches!(code, Code::Authentication | Code::SaslAuthenticationFailed);
         let connection = self.connection.as_ref().filter(|_| is_login);
@@ -201,7 +202,7 @@ impl<U> GroupMember<U> {
         token.err().unwrap_or_else(|| code_to_error(code))
     }
 
-    /// Notes what was noticed while records were fetched.
+    /// Applies the summary of a fetch of records to the member's state.
     pub(crate) fn note_fetched(&mut self, summary: FetchSummary) {
         if summary.has_records {
             self.brokers_down = false;
@@ -212,7 +213,7 @@ impl<U> GroupMember<U> {
         }
     }
 
-    /// The error for a request of this queue whose deadline has passed.
+    /// Returns the error for a request of this queue whose deadline has passed.
     pub(crate) fn overdue_error(&self, queue: &RequestQueue<impl QueuedRequest>) -> Error {
         match &self.kafka_error {
             Some(error) => error.clone(),
@@ -259,8 +260,8 @@ impl<U> GroupMember<U> {
             .skip_gaps(&connection.consumer, &mut self.state);
     }
 
-    /// Whether the Kafka consumer is seeking to other offsets, or will do so next. Until then, no
-    /// records may be taken from it.
+    /// Returns whether the Kafka consumer is seeking to other offsets, or will do so next. Until
+    /// then, no records may be taken from it.
     pub(crate) fn is_repositioning(&self) -> bool {
         self.is_reposition_running || self.ops.has_reposition()
     }
@@ -275,7 +276,7 @@ impl<U> GroupMember<U> {
         self.status = AssignmentStatus::Joining;
     }
 
-    /// Partitions that cannot start because the group has committed nothing for them.
+    /// Returns the partitions that cannot start because the group has committed nothing for them.
     pub(crate) fn never_committed(&self) -> Partitions {
         let all = self.state.partition_states().iter();
         all.filter(|partition| partition.was_never_committed())
@@ -284,7 +285,7 @@ impl<U> GroupMember<U> {
     }
 }
 
-/// The error of requests that wait while no broker answers.
+/// Returns the error of requests that wait while no broker answers.
 pub(crate) fn no_broker_error() -> Error {
     Error::KafkaUnavailable("no broker can be reached".to_owned())
 }

@@ -26,7 +26,8 @@ pub(crate) enum NextOp<U, R> {
 }
 
 impl<U> GroupMember<U> {
-    /// Takes the next op. No other op may be running. `requests` is `None` if none may start.
+    /// Takes the op that the group member must run next. No other op may be running. `requests` is
+    /// `None` if none may start.
     ///
     /// Calls `watch_delivery` if requests are queued while an answer is in flight. The user must
     /// then ask for the next op again when the delivery acknowledgement comes.

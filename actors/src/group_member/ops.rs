@@ -22,7 +22,7 @@ use crate::kafka::LogBounds;
 /// able to run meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// An op that every member has.
+/// Names an op that every group member has.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum MemberOp {
     /// The group revokes these partitions.
@@ -37,7 +37,7 @@ pub(crate) enum MemberOp {
     CommitStarts(Offsets),
 }
 
-/// An op in the queue: one that every member has, or one of its user.
+/// Holds a queued op: either an op that every group member has, or an op of the member's user.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum QueuedMemberOp<U> {
     Member(MemberOp),
@@ -103,10 +103,12 @@ impl<U> Default for MemberOpQueue<U> {
 }
 
 impl<U> MemberOpQueue<U> {
+    /// Queues an op of the group member.
     pub(crate) fn push(&mut self, op: MemberOp) {
         self.ready.push_back(QueuedMemberOp::Member(op));
     }
 
+    /// Queues an op of the group member before all others.
     pub(crate) fn push_front(&mut self, op: MemberOp) {
         self.ready.push_front(QueuedMemberOp::Member(op));
     }
@@ -142,12 +144,12 @@ impl<U> MemberOpQueue<U> {
         self.delayed.push((Instant::now() + RETRY_DELAY, op));
     }
 
-    /// When the next failed op is tried again. The user must start ops then.
+    /// Returns when the next failed op is tried again. The user must start ops then.
     pub(crate) fn next_retry(&self) -> Option<Instant> {
         self.delayed.iter().map(|(due, _)| *due).min()
     }
 
-    /// Takes the next op.
+    /// Takes the next op of the group member from the queue.
     pub(super) fn pop(&mut self) -> Option<QueuedMemberOp<U>> {
         if !self.delayed.is_empty() {
             let now = Instant::now();
@@ -157,17 +159,19 @@ impl<U> MemberOpQueue<U> {
         self.ready.pop_front()
     }
 
-    /// Whether the next op gives partitions back.
+    /// Returns whether the next op gives partitions back.
     pub(crate) fn revokes_next(&self) -> bool {
         let next = self.ready.front();
         matches!(next, Some(QueuedMemberOp::Member(MemberOp::Revoke(_))))
     }
 
+    /// Returns whether an op that moves the Kafka consumer to other offsets is ready to start.
     pub(super) fn has_reposition(&self) -> bool {
         let is_reposition = |op: &_| matches!(op, QueuedMemberOp::Member(MemberOp::Reposition(_)));
         self.ready.iter().any(is_reposition)
     }
 
+    /// Removes all ops of the group member from the queue, including those that wait for a retry.
     pub(crate) fn clear(&mut self) {
         self.ready.clear();
         self.delayed.clear();
@@ -175,7 +179,7 @@ impl<U> MemberOpQueue<U> {
 }
 
 impl<U> GroupMember<U> {
-    /// Starts an op. Returns `None` if there is nothing left to do.
+    /// Starts an op of the group member. Returns `None` if there is nothing left to do.
     pub(crate) fn start(&mut self, op: MemberOp) -> Option<BoxFuture<'static, MemberOpResult>> {
         let connection = self.connection.clone()?;
         match op {
@@ -189,7 +193,7 @@ impl<U> GroupMember<U> {
         }
     }
 
-    /// Applies the result of an op.
+    /// Applies the result of an op to the group member.
     pub(crate) fn apply(&mut self, result: MemberOpResult) -> MemberOpEffects {
         let mut effects = MemberOpEffects::default();
         match result {

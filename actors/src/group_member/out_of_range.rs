@@ -6,7 +6,7 @@ use sluice_types::{Offset, TopicPartition};
 use crate::Error;
 use crate::kafka::LogBounds;
 
-/// Why a partition cannot be read.
+/// Tells why a partition cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutOfRange {
     /// The session's position; `None` if nothing was committed.
@@ -16,7 +16,7 @@ pub(crate) struct OutOfRange {
 }
 
 impl OutOfRange {
-    /// The error that a poll returns.
+    /// Returns the error with which a poll reports this partition.
     pub(crate) fn error(&self, topic_partition: &TopicPartition) -> Error {
         Error::OffsetOutOfRange {
             partition: topic_partition.clone(),

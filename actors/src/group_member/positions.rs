@@ -42,6 +42,8 @@ impl<U> GroupMember<U> {
         Some(result.boxed())
     }
 
+    /// Notes whether the Kafka consumer has moved to these offsets, and retries later if it has
+    /// not.
     pub(super) fn apply_reposition(&mut self, targets: Offsets, result: Result<(), Error>) {
         self.is_reposition_running = false;
         self.state

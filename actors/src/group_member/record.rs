@@ -3,7 +3,7 @@
 
 use sluice_types::Offset;
 
-/// A Kafka record with borrowed key, value and headers.
+/// Borrows the key, value and headers of a Kafka record.
 #[derive(Clone, Copy)]
 pub(crate) struct RecordRef<'a> {
     pub(crate) topic: &'a str,
@@ -17,14 +17,14 @@ pub(crate) struct RecordRef<'a> {
 }
 
 impl RecordRef<'_> {
-    /// Bytes of the key, the value, and the names and values of the headers.
+    /// Returns the bytes of the key, the value, and the names and values of the headers.
     pub(crate) fn size(&self) -> u64 {
         let payload = self.key.map_or(0, <[u8]>::len) + self.value.map_or(0, <[u8]>::len);
         let size = payload + self.headers.size();
         size as u64
     }
 
-    /// Bytes that the record takes in memory while it is buffered.
+    /// Returns the bytes that the record takes in memory while it is buffered.
     pub(super) fn memory_size(&self) -> u64 {
         const RECORD_OVERHEAD: usize = 128;
         let headers = self.headers.memory_size() - self.headers.size();
@@ -32,7 +32,7 @@ impl RecordRef<'_> {
     }
 }
 
-/// The headers of a Kafka record, in their order. All names and values are in one buffer.
+/// Holds the headers of a Kafka record, in their order. All names and values are in one buffer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RecordHeaders {
     bytes: Vec<u8>,
@@ -40,7 +40,7 @@ pub(crate) struct RecordHeaders {
     ends: Vec<(u32, Option<u32>)>,
 }
 
-/// A header with borrowed name and value.
+/// Borrows the name and value of a record header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeaderRef<'a> {
     pub(crate) name: &'a [u8],
@@ -51,7 +51,7 @@ impl RecordHeaders {
     /// How much memory [`clear`](Self::clear) keeps in each vector for the next record.
     const MAX_KEPT_BYTES: usize = 16 * 1024;
 
-    /// The headers of a record without headers.
+    /// Returns the headers of a record without headers.
     pub(crate) fn empty() -> &'static Self {
         static EMPTY: RecordHeaders = RecordHeaders {
             bytes: Vec::new(),
@@ -80,20 +80,22 @@ impl RecordHeaders {
             .shrink_to(Self::MAX_KEPT_BYTES / size_of::<(u32, Option<u32>)>());
     }
 
+    /// Returns the number of record headers.
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Bytes of all names and values.
+    /// Returns the bytes of all header names and values.
     pub(crate) fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Bytes that the headers take in memory.
+    /// Returns the bytes that the headers take in memory.
     pub(crate) fn memory_size(&self) -> usize {
         self.bytes.len() + size_of_val(self.ends.as_slice())
     }
 
+    /// Iterates over the record headers in their order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = HeaderRef<'_>> {
         let mut start = 0;
         self.ends.iter().map(move |&(end_of_name, end)| {

@@ -10,7 +10,7 @@ use super::next_op::RequestPrecondition;
 /// How long the queue waits before it repeats a request, after a rebalance for example.
 const REPEAT_DELAY: Duration = Duration::from_millis(100);
 
-/// A request that can wait in a [`RequestQueue`].
+/// Lets a request wait in a [`RequestQueue`].
 pub(crate) trait QueuedRequest {
     /// When the request fails if it has not started. Without a deadline, it waits until it starts.
     fn deadline(&self) -> Option<Instant>;
@@ -25,7 +25,7 @@ pub(crate) trait QueuedRequest {
     fn is_auto_commit(&self) -> bool;
 }
 
-/// The requests that wait, in the order in which they came.
+/// Holds the requests that wait, in the order in which they came.
 pub(crate) struct RequestQueue<R> {
     waiting: VecDeque<R>,
     /// When the delay after the last failed request ends.
@@ -42,6 +42,7 @@ impl<R> Default for RequestQueue<R> {
 }
 
 impl<R: QueuedRequest> RequestQueue<R> {
+    /// Adds a request to the end of the queue.
     pub(crate) fn push(&mut self, request: R) {
         self.waiting.push_back(request);
     }
@@ -53,13 +54,13 @@ impl<R: QueuedRequest> RequestQueue<R> {
         *self.retry_at.insert(Instant::now() + REPEAT_DELAY)
     }
 
-    /// When a failed request is repeated. It is `None` from the first
+    /// Returns when a failed request is repeated. It is `None` from the first
     /// [`take_first`](Self::take_first) after that time.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
         self.retry_at
     }
 
-    /// Whether the delay after a failed request is still running.
+    /// Returns whether the delay after a failed request is still running.
     pub(crate) fn awaits_retry(&self) -> bool {
         self.retry_at.is_some_and(|at| at > Instant::now())
     }
@@ -75,7 +76,7 @@ impl<R: QueuedRequest> RequestQueue<R> {
         self.waiting.remove(index)
     }
 
-    /// The earliest deadline of all requests.
+    /// Returns the earliest deadline of all requests.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.waiting.iter().filter_map(R::deadline).min()
     }
@@ -89,10 +90,12 @@ impl<R: QueuedRequest> RequestQueue<R> {
         overdue
     }
 
+    /// Removes all requests from the queue, and returns them.
     pub(crate) fn take_all(&mut self) -> VecDeque<R> {
         std::mem::take(&mut self.waiting)
     }
 
+    /// Iterates over the waiting requests in their order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &R> {
         self.waiting.iter()
     }

@@ -33,7 +33,8 @@ pub(crate) struct StartInputs<'a> {
     pub(crate) start_override: Option<&'a StartOverride>,
     /// The offset that the group has committed, from a successful answer of Kafka.
     pub(crate) committed: Option<&'a OffsetAndMetadata>,
-    /// Whether the partition was created after the session, or replaces one that the group has read.
+    /// Whether the partition was created after the session, or replaces one that the group has
+    /// read.
     pub(crate) is_new: bool,
 }
 

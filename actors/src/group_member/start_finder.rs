@@ -15,9 +15,9 @@ use super::topic_ids::{recorded_topic_ids, was_recreated};
 use crate::blocking_pool::BlockingPool;
 use crate::{Error, SeekTarget, SessionMetadata};
 
-/// How long one request to Kafka may take.
+/// Limits how long one request to Kafka may take.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait before a failed request is sent again.
+/// Sets how long to wait before a failed request is sent again.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a partition may be without a leader before the others start without it. The election of
 /// a leader takes a moment.
@@ -82,7 +82,7 @@ impl StartFinder {
         }
     }
 
-    /// Finds all starts with one attempt, and commits none.
+    /// Finds the start offsets of all partitions with one attempt, and commits none.
     ///
     /// # Errors
     /// [`Error::KafkaUnavailable`] if a partition has no leader.
@@ -104,8 +104,9 @@ impl StartFinder {
         }
     }
 
-    /// Like [`try_find`](Self::try_find), but returns partitions without a leader as `leaderless`.
-    /// It uses the handover in `metadata`, if there is one, so this must be the first assignment.
+    /// Finds start offsets like [`try_find`](Self::try_find), but returns partitions without a
+    /// leader as `leaderless`. It uses the handover in `metadata`, if there is one, so this must be
+    /// the first assignment.
     pub(crate) async fn find_available(
         &self,
         connection: &Arc<GroupConnection>,

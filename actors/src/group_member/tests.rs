@@ -27,10 +27,12 @@ fn topic_partition(partition: i32) -> TopicPartition {
     }
 }
 
+/// Converts a number to an offset.
 pub(super) fn offset(number: i64) -> Offset {
     Offset::new(number).unwrap()
 }
 
+/// Builds offsets from pairs of a partition number and an offset.
 pub(super) fn offsets<const N: usize>(entries: [(i32, i64); N]) -> Offsets {
     entries
         .into_iter()

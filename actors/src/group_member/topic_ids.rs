@@ -36,8 +36,9 @@ pub(crate) fn encode_topic_ids(ids: &BTreeMap<TopicName, TopicId>) -> BTreeMap<T
     ids.iter().filter_map(entry).collect()
 }
 
-/// Returns the ids that the registry entries record for the topics of these partitions. A topic that
-/// was created again is left out, because the entries do not show which of its ids is the latest.
+/// Returns the ids that the registry entries record for the topics of these partitions. A topic
+/// that was created again is left out, because the entries do not show which of its ids is the
+/// latest.
 pub(crate) fn recorded_topic_ids(
     partitions: &Partitions,
     latest_partition_counts: &BTreeMap<TopicName, i32>,
@@ -80,6 +81,7 @@ pub(super) fn format_topic_id(id: TopicId) -> String {
     URL_SAFE_NO_PAD.encode(id.get().to_be_bytes())
 }
 
+/// Parses a topic id in the format of Kafka's own tools.
 pub(super) fn parse_topic_id(text: &str) -> Option<TopicId> {
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
     TopicId::new(u128::from_be_bytes(bytes.try_into().ok()?))
@@ -90,7 +92,7 @@ fn topic_hash(topic: &TopicName) -> i32 {
     i32::try_from(hash >> 1).unwrap_or(i32::MAX)
 }
 
-/// The differences between the topic ids in Kafka and the known ones.
+/// Holds the differences between the topic ids in Kafka and the known ones.
 #[derive(Debug, Default)]
 pub(crate) struct TopicIdChanges {
     /// Topics that were created again since their ids were recorded.
@@ -158,11 +160,11 @@ impl TopicIdChanges {
 }
 
 impl<U> GroupMember<U> {
-    /// Whether it is time to fetch the ids of the topics again. If it is, the next check is due after
-    /// `interval`.
+    /// Returns whether it is time to fetch the ids of the topics again. If it is, the next check is
+    /// due after `interval`.
     ///
-    /// The request also updates librdkafka's metadata, and a broker that has just started may not know
-    /// the topics yet. So after all brokers were down, no check is due until one has answered.
+    /// The request also updates librdkafka's metadata, and a broker that has just started may not
+    /// know the topics yet. So after all brokers were down, no check is due until one has answered.
     pub(crate) fn begin_topic_check(&mut self, interval: Duration) -> bool {
         let has_passed = |last: Instant| last.elapsed() >= interval;
         let is_due = self.is_assigned()
@@ -192,7 +194,8 @@ impl<U> GroupMember<U> {
         None
     }
 
-    /// Whether the partition belongs to a topic that was created again, and has not started there.
+    /// Returns whether the partition belongs to a topic that was created again, and has not started
+    /// there.
     pub(crate) fn is_recreated(&self, topic_partition: &TopicPartition) -> bool {
         self.recreated_topics.contains(&topic_partition.topic)
     }

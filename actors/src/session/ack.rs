@@ -21,6 +21,7 @@ pub struct AckId {
 }
 
 impl AckId {
+    /// Creates the ack id of an answer that the session sends in the epoch of `claim`.
     pub(super) fn new(creation_stamp: CreationStamp, claim: &Claim, answer_number: u64) -> Self {
         Self {
             creation_stamp,

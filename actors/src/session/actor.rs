@@ -31,7 +31,7 @@ use crate::group_member::{
 use crate::kafka::KafkaEvent;
 use crate::{Assignment, EndReason, Error, KafkaCredentials, OpenRequest};
 
-/// The actor that runs one session.
+/// Runs one session as an actor.
 pub(crate) struct SessionActor {
     /// The first field, so that it is dropped first. It sets the end reason, which requests read
     /// when their reply channel closes without a reply.
@@ -75,6 +75,7 @@ pub(crate) struct SessionActor {
 struct WakeUp;
 
 impl SessionActor {
+    /// Creates the actor for a session that the node opens.
     pub(crate) fn new(
         env: Arc<Environment>,
         open_request: OpenRequest,
@@ -142,12 +143,12 @@ impl SessionActor {
         }
     }
 
-    /// Whether the session has its partitions and does not end.
+    /// Returns whether the session has its partitions and does not end.
     pub(super) fn is_running(&self) -> bool {
         self.member.is_assigned() && !self.phase.is_ending()
     }
 
-    /// Whether the session serves its client, and its group does not rebalance.
+    /// Returns whether the session serves its client, and its group does not rebalance.
     pub(super) fn is_steady(&self) -> bool {
         self.phase.is_serving() && self.member.status == AssignmentStatus::Assigned
     }
@@ -158,6 +159,7 @@ impl SessionActor {
         self.joining.set(is_joining);
     }
 
+    /// Returns the session's partitions and their generation.
     pub(super) fn assignment(&self) -> Assignment {
         let assignment = self.member.state.partitions();
         Assignment {
@@ -187,6 +189,7 @@ impl SessionActor {
         ctx.stop();
     }
 
+    /// Answers all waiting requests and polls with this error.
     pub(super) fn refuse_all(&mut self, error: &Error) {
         self.phase.refuse_waiting(error);
         self.polls.refuse_all(error);
@@ -243,6 +246,7 @@ impl SessionActor {
         }
     }
 
+    /// Returns whether the session is subscribed or manually assigned.
     pub(super) fn mode(&self) -> &AssignmentMode {
         &self.member.metadata.mode
     }

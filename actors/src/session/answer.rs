@@ -14,10 +14,12 @@ use crate::group_member::RecordRef;
 use crate::record_json::{MessageEncoder, RecordFormat, write_integer, write_record, write_string};
 use crate::{BodyChunks, PollRequest};
 
-/// This `ack` value acknowledges nothing. Answers without messages have it; clients may send it.
+/// Defines the `ack` value that acknowledges no records. Answers without messages have it; clients
+/// may send it.
 pub const NOTHING_TO_ACKNOWLEDGE: &str = "none";
 
-/// The `hint` in the answers to a subscribe and to a poll if the session has no partitions.
+/// Explains in the `hint` of the answers to a subscribe and to a poll that the session has no
+/// partitions.
 pub const NO_PARTITIONS_HINT: &str = "The session has no partitions. Either the group is still \
                                       assigning them, or it has more members than partitions. \
                                       Polls return records as soon as the session gets partitions.";
@@ -26,11 +28,11 @@ pub const NO_PARTITIONS_HINT: &str = "The session has no partitions. Either the 
 /// chunks low, and leaves little to send at the end.
 const CHUNK_SIZE: usize = 128 * 1024;
 
-/// How many bytes of a pooled buffer are planned for records. The rest is for the JSON around the last
-/// record, whose size is not known before it is written.
+/// How many bytes of a pooled buffer are planned for records. The rest is for the JSON around the
+/// last record, whose size is not known before it is written.
 const KEPT_CHUNK_SIZE: usize = BUFFER_BYTES - BUFFER_BYTES / 8;
 
-/// The JSON format of the records in an answer.
+/// Selects the JSON format of the records in an answer.
 #[derive(Clone, Copy)]
 pub(super) enum AnswerFormat<'s> {
     /// The format of the session API, with the settings of the session.
@@ -49,7 +51,7 @@ impl AnswerFormat<'_> {
     }
 }
 
-/// An answer that is being built. Its records are in no other answer.
+/// Builds the answer to a poll from records. Its records are in no other answer.
 pub(super) struct AnswerBuilder {
     /// The complete chunks of an answer that is not streamed.
     kept_chunks: Vec<Bytes>,
@@ -122,8 +124,9 @@ impl AnswerBuilder {
         }
     }
 
-    /// Begins a new chunk if a record does not fit and the current one is at least half full. One growing
-    /// buffer would be copied again and again, and would need up to three times the memory meanwhile.
+    /// Begins a new chunk if a record does not fit and the current one is at least half full. One
+    /// growing buffer would be copied again and again, and would need up to three times the memory
+    /// meanwhile.
     fn make_room(&mut self, record_bytes: u64, pool: &ChunkPool) {
         let fits_after = |bytes: usize| bytes as u64 + record_bytes <= KEPT_CHUNK_SIZE as u64;
         if self.body.len() < BUFFER_BYTES / 2 || fits_after(self.body.len()) {
@@ -146,7 +149,7 @@ impl AnswerBuilder {
         });
     }
 
-    /// Bytes of the whole answer so far, including streamed chunks.
+    /// Returns the bytes of the whole answer so far, including streamed chunks.
     pub(super) fn len(&self) -> u64 {
         (self.streamed_bytes + self.kept_bytes + self.body.len()) as u64
     }
@@ -163,7 +166,7 @@ impl AnswerBuilder {
         self.held_bytes = Some(held_bytes);
     }
 
-    /// Time since the last record was added.
+    /// Returns the time since the last record was added.
     pub(super) fn idle_gap(&self) -> Duration {
         self.last_record_at.elapsed()
     }

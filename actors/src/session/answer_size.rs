@@ -40,7 +40,8 @@ impl Default for AnswerSizeLimit {
 }
 
 impl AnswerSizeLimit {
-    /// Most bytes of keys, values and headers in the next answer. Its first record may exceed it.
+    /// Returns the maximum bytes of keys, values and headers in the next answer. Its first record
+    /// may exceed it.
     pub(super) fn max_bytes(&self) -> u64 {
         self.max_bytes
     }

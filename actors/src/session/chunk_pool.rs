@@ -1,8 +1,8 @@
 //! The chunk pool keeps the buffers of large answers for the next answers.
 //!
-//! If an answer of several megabytes were simply freed, the C library would return its memory to the
-//! system, and the next answer would get it back page by page. With answers of 10 MB, the node would
-//! need about 15 % more CPU time.
+//! If an answer of several megabytes were simply freed, the C library would return its memory to
+//! the system, and the next answer would get it back page by page. With answers of 10 MB, the node
+//! would need about 15 % more CPU time.
 
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,14 +14,14 @@ use tokio::time::Instant;
 use crate::blocking_pool::BlockingPool;
 use crate::kafka::trim_memory_soon;
 
-/// The capacity of a buffer in bytes.
+/// Sets the capacity of a buffer for the body of an answer, in bytes.
 pub(super) const BUFFER_BYTES: usize = 256 * 1024;
 /// The maximum number of unused buffers: 16 MiB.
 const MAX_UNUSED_BUFFERS: usize = 64;
 /// The unused buffers are freed when none has been returned for this time.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
 
-/// The unused buffers of all sessions of a node. Clones share them.
+/// Keeps the unused buffers of all sessions of a node. Clones share them.
 #[derive(Clone)]
 pub(crate) struct ChunkPool(Arc<ChunkPoolInner>);
 
@@ -50,6 +50,7 @@ impl ChunkPool {
         Self::with_idle_time(blocking, MAX_IDLE_TIME)
     }
 
+    /// Creates an empty pool that keeps unused answer buffers for `max_idle_time`.
     pub(super) fn with_idle_time(blocking: BlockingPool, max_idle_time: Duration) -> Self {
         Self(Arc::new(ChunkPoolInner {
             unused: Mutex::default(),
@@ -64,8 +65,8 @@ impl ChunkPool {
         unused.unwrap_or_else(|| Vec::with_capacity(BUFFER_BYTES))
     }
 
-    /// Converts a buffer from [`take`](Self::take) to a chunk. The buffer returns to the pool when the
-    /// chunk and all its parts are dropped, unless a large record has made it grow.
+    /// Converts a buffer from [`take`](Self::take) to a chunk. The buffer returns to the pool when
+    /// the chunk and all its parts are dropped, unless a large record has made it grow.
     pub(super) fn freeze(&self, buffer: Vec<u8>) -> Bytes {
         if buffer.capacity() > BUFFER_BYTES {
             return buffer.into();

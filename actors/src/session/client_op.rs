@@ -9,7 +9,7 @@ use super::reply::SessionReply;
 use crate::group_member::{QueuedRequest, RequestPrecondition};
 use crate::{Assignment, Commit, Deadline, Error, Positions, Seek, SeekResult};
 
-/// An operation that a client has requested, directly or by enabling auto-commit.
+/// Describes an operation that a client has requested, directly or by enabling auto-commit.
 pub(crate) enum ClientOp {
     Commit(ClientCommit),
     Seek {
@@ -70,7 +70,7 @@ impl QueuedRequest for ClientOp {
 }
 
 impl ClientOp {
-    /// Whether a client waits for an answer that needs a broker.
+    /// Returns whether a client waits for an answer that needs a broker.
     pub(super) fn needs_broker(&self) -> bool {
         matches!(
             self,
@@ -78,6 +78,7 @@ impl ClientOp {
         )
     }
 
+    /// Answers the client's request with this error.
     pub(super) fn refuse(self, error: Error) {
         match self {
             Self::Commit(commit) => commit.finish(Err(error)),

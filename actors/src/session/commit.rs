@@ -20,6 +20,7 @@ pub(crate) struct ClientCommit {
 }
 
 impl ClientCommit {
+    /// Creates a client's commit that has made no attempt yet.
     pub(crate) fn new(what: Commit, deadline: Deadline, reply: SessionReply<Committed>) -> Self {
         Self {
             what,
@@ -29,11 +30,12 @@ impl ClientCommit {
         }
     }
 
+    /// Returns whether the client no longer waits for the result of the commit.
     pub(super) fn is_cancelled(&self) -> bool {
         self.reply.is_closed()
     }
 
-    /// Sends the result to the client.
+    /// Sends the result of the commit to the client.
     pub(super) fn finish(self, result: Result<Committed, Error>) {
         let answer = result.map_err(|error| self.attempts.error_for_caller(error));
         let _ = self.reply.send(answer);

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::actor::SessionActor;
 use crate::Error;
 
-/// The timer, and the deadline for which it is set.
+/// Holds the timer for a session's waiting requests, and the deadline for which the timer is set.
 pub(super) struct DeadlineTimer {
     deadline: Instant,
     timer: SpawnHandle,

@@ -30,6 +30,7 @@ pub struct DeliveryAck {
 }
 
 impl DeliveryAck {
+    /// Creates the delivery acknowledgement of an answer that is not delivered yet.
     pub(super) fn new(
         answer_number: u64,
         latest: Arc<LatestDelivery>,
@@ -45,8 +46,9 @@ impl DeliveryAck {
         }
     }
 
-    /// Whether the first byte of the answer may be sent. Check this directly before sending. If it
-    /// is false, another node may already serve the session, and the request must be sent there.
+    /// Returns whether the first byte of the answer may be sent. Check this directly before
+    /// sending. If it is false, another node may already serve the session, and the request must be
+    /// sent there.
     pub fn may_send(&self) -> bool {
         self.lease.is_valid()
     }
@@ -71,7 +73,7 @@ impl fmt::Debug for DeliveryAck {
     }
 }
 
-/// The delivery of the latest answer with records. The session shares it with the answer's
+/// Tracks the delivery of the latest answer with records. The session shares it with the answer's
 /// [`DeliveryAck`].
 #[derive(Debug)]
 pub(super) struct LatestDelivery {
@@ -88,7 +90,7 @@ struct UnsettledAnswer {
     outcome: Option<AnswerOutcome>,
 }
 
-/// Whether an answer was delivered, and when.
+/// Records whether an answer was delivered, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AnswerOutcome {
     /// Whether the client's connection has taken the whole answer.
@@ -98,6 +100,7 @@ pub(super) struct AnswerOutcome {
 }
 
 impl LatestDelivery {
+    /// Creates the delivery state of a session that has sent no answer yet.
     pub(super) fn new(wake: Arc<Notify>) -> Self {
         Self {
             answer: Mutex::default(),
@@ -151,8 +154,8 @@ impl LatestDelivery {
 }
 
 impl SessionActor {
-    /// Whether something that needs the outcome of the answer in flight must wait. If so, the
-    /// delivery acknowledgement wakes the session, so that it can try again.
+    /// Returns whether a request or an op that needs the outcome of the answer in flight must wait.
+    /// If so, the delivery acknowledgement wakes the session, so that it can try again.
     pub(super) fn awaits_delivery_ack(&self) -> bool {
         let must_wait = self.member.state.has_answer_in_flight();
         if must_wait {

@@ -57,6 +57,7 @@ impl SessionActor {
         ending.ops.remove(ending.ops.iter().position(can_start)?)
     }
 
+    /// Starts an op that ends the session: the final commit, or leaving the consumer group.
     pub(super) fn start_end_op(&mut self, op: EndOp) -> OpFuture {
         self.member.skip_gaps();
         match op {

@@ -6,7 +6,8 @@ use tokio::sync::mpsc;
 
 use crate::{EndReason, SessionEnd};
 
-/// Called when the actor has ended, with the reason; with `None` if the node requested the end.
+/// Reports to the node that the session's actor has ended, with the reason; with `None` if the node
+/// requested the end.
 pub(crate) type OnEnd = Box<dyn FnOnce(Option<&EndReason>) + Send>;
 
 /// Reports the end of a session to the node when it is dropped together with the actor.

@@ -4,7 +4,7 @@ use tokio::sync::oneshot;
 
 use crate::Deadline;
 
-/// Why a session ends. This decides which offsets auto-commit commits last.
+/// Tells why a session ends. This decides which offsets auto-commit commits last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FinishReason {
     /// The client has deleted the session, or the session has expired.
@@ -26,7 +26,7 @@ pub enum GroupMembershipOperation {
     RemainInGroup,
 }
 
-/// A step in the end of a session.
+/// Describes a step in the end of a session.
 pub(crate) enum EndOp {
     /// Makes the final auto-commit.
     Finish {
@@ -43,12 +43,13 @@ pub(crate) enum EndOp {
 }
 
 impl EndOp {
-    /// Whether the op must wait for the delivery acknowledgement of the answer in flight, so that its
-    /// records can be committed.
+    /// Returns whether the op must wait for the delivery acknowledgement of the answer in flight,
+    /// so that its records can be committed.
     pub(super) fn needs_delivery_ack(&self) -> bool {
         matches!(self, Self::Finish { why, .. } if *why == FinishReason::Deleted)
     }
 
+    /// Answers the node's request without running the op.
     pub(super) fn refuse(self) {
         match self {
             Self::Finish { reply, .. } => drop(reply.send(())),

@@ -21,7 +21,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 /// How long Kafka may take to return topic ids.
 const TOPIC_IDS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Shared by all sessions of a node.
+/// Holds the configuration, registry, Kafka clients and caches that all sessions of a node share.
 pub(crate) struct Environment {
     pub(crate) config: Config,
     pub(crate) registry: Arc<dyn SessionRegistry>,
@@ -38,15 +38,16 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Whether a broker answers, or did so within the last second. Takes at most about a second.
+    /// Returns whether a broker answers, or did so within the last second. Takes at most about a
+    /// second.
     pub(crate) async fn was_kafka_reachable(&self) -> bool {
         let probe = self.check_kafka(PROBE_TIMEOUT);
         let is_reachable = async move { probe.await.is_ok() };
         self.reachability.is_reachable(is_reachable).await
     }
 
-    /// Returns the number of partitions of each topic that Kafka shows to `identity`. Topics that do not
-    /// exist are left out.
+    /// Returns the number of partitions of each topic that Kafka shows to `identity`. Topics that
+    /// do not exist are left out.
     pub(crate) async fn describe_topics(
         &self,
         topics: Vec<TopicName>,

@@ -28,7 +28,7 @@ use crate::{Deadline, EndReason, Error};
 /// Time that is reserved for the last steps: the commit, and reading the committed offsets.
 const COMMIT_RESERVE: Duration = Duration::from_secs(3);
 
-/// A handover that waits until it can begin.
+/// Holds a session's handover until the handover can begin.
 pub(super) struct QueuedHandover {
     /// Until when it waits for a rebalance and for the answer in flight.
     wait_until: Instant,
@@ -37,6 +37,7 @@ pub(super) struct QueuedHandover {
 }
 
 impl QueuedHandover {
+    /// Creates a handover request whose wait leaves time for the final commit before `deadline`.
     pub(super) fn new(deadline: Deadline, reply: SessionReply<Option<Handover>>) -> Self {
         let remaining = deadline.remaining();
         let max_wait = remaining.saturating_sub(COMMIT_RESERVE).max(remaining / 2);
@@ -47,6 +48,7 @@ impl QueuedHandover {
         }
     }
 
+    /// Answers the handover request with this error.
     pub(super) fn refuse(self, error: Error) {
         drop(self.reply.send(Err(error)));
     }

@@ -28,8 +28,9 @@ impl IdleTimer {
         }
     }
 
-    /// Must be called once in each `interval`. If the last call was two intervals ago or more, the
-    /// process was suspended, and this time does not count.
+    /// Checks whether the node's process was suspended, and must be called once in each `interval`.
+    /// If the last call was two intervals ago or more, the process was suspended, and this time
+    /// does not count.
     pub(super) fn tick(&mut self, interval: Duration) {
         let passed = self.last_tick.elapsed();
         self.last_tick += passed;
@@ -43,7 +44,7 @@ impl IdleTimer {
         *self = Self::with_elapsed(Duration::ZERO);
     }
 
-    /// How long the client has been idle.
+    /// Returns how long the client has been idle.
     pub(super) fn elapsed(&self) -> Duration {
         self.previous.saturating_add(self.since.elapsed())
     }

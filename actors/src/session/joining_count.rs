@@ -9,6 +9,7 @@ pub(super) struct JoiningCount {
 }
 
 impl JoiningCount {
+    /// Creates a count that does not include the session yet.
     pub(super) fn new(gauge: IntGauge) -> Self {
         Self {
             gauge,
@@ -16,6 +17,7 @@ impl JoiningCount {
         }
     }
 
+    /// Adds the session to the gauge if `is_joining`, and removes it otherwise.
     pub(super) fn set(&mut self, is_joining: bool) {
         self.gauge
             .add(i64::from(is_joining) - i64::from(self.is_counted));

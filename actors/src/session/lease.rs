@@ -15,23 +15,23 @@ use sluice_types::AssignmentMode;
 use super::actor::SessionActor;
 use crate::{EndReason, SessionRegistry};
 
-/// The lease that a session needs to be served. Its time is read anew at each check. A session that
-/// needs no lease has one that never ends.
+/// Checks the lease that a session needs to be served. Its time is read anew at each check. A
+/// session that needs no lease has one that never ends.
 #[derive(Clone)]
 pub(crate) struct SessionLease(Option<Arc<dyn SessionRegistry>>);
 
 impl SessionLease {
-    /// The lease of a session that needs none, because Kafka fences its previous owners.
+    /// Returns the lease of a session that needs none, because Kafka fences its previous owners.
     pub(crate) fn not_needed() -> Self {
         Self(None)
     }
 
-    /// The lease of this node.
+    /// Returns the lease of this node.
     pub(crate) fn new(registry: &Arc<dyn SessionRegistry>) -> Self {
         Self(Some(registry.clone()))
     }
 
-    /// Whether the session may be served now.
+    /// Returns whether the session may be served now.
     pub(crate) fn is_valid(&self) -> bool {
         !self.remaining().is_zero()
     }
@@ -60,8 +60,8 @@ impl SessionActor {
         }
     }
 
-    /// Whether the session may be served now. If not, it ends, and its waiting requests are sent to
-    /// the next owner. If it is already being ended, that goes on, but without a commit.
+    /// Returns whether the session may be served now. If not, it ends, and its waiting requests are
+    /// sent to the next owner. If it is already being ended, that goes on, but without a commit.
     pub(super) fn check_lease(&mut self, ctx: &mut Context<Self>) -> bool {
         let is_valid = self.lease().is_valid();
         if !is_valid && !self.phase.is_ending() {

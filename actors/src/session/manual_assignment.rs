@@ -188,8 +188,8 @@ async fn check_partitions_exist(
     }
 }
 
-/// Returns start overrides for the partitions without a committed offset. A manually assigned session
-/// must start at the same offsets after a crash.
+/// Returns start overrides for the partitions without a committed offset. A manually assigned
+/// session must start at the same offsets after a crash.
 async fn start_overrides(
     finder: &StartFinder,
     connection: &Arc<GroupConnection>,

@@ -32,7 +32,8 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the second join may take, including the request for metadata.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How far the check has come for partitions that were added before this Kafka consumer joined.
+/// Tracks how far the check has come for partitions that were added before this Kafka consumer
+/// joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NewPartitions {
     /// The check begins when there is an assignment.
@@ -46,7 +47,8 @@ pub(super) enum NewPartitions {
 }
 
 impl NewPartitions {
-    /// Only a session that was taken over needs the check.
+    /// Creates the state of the check for new partitions, which a session needs only after a
+    /// takeover.
     pub(super) fn new(is_takeover: bool) -> Self {
         match is_takeover {
             true => Self::Unknown,
@@ -56,7 +58,8 @@ impl NewPartitions {
 }
 
 impl SessionActor {
-    /// Takes the next step of the check, if it is due. Called about once a second.
+    /// Takes the next step of the check for new partitions, if that step is due. Called about once
+    /// a second.
     pub(super) fn check_new_partitions(&mut self, ctx: &mut Context<Self>) {
         let has_settled = self.member.status == AssignmentStatus::Assigned;
         match self.new_partitions {

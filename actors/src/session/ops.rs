@@ -22,7 +22,7 @@ use crate::{EndReason, Error, Positions};
 /// How long a rebalance, or the end of the session, waits for the op that is running.
 const OP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The change that an op makes to the actor when it ends.
+/// Changes the session's actor when an op ends.
 pub(super) type OpCompletion = Box<dyn FnOnce(&mut SessionActor, &mut Context<SessionActor>)>;
 
 /// Wraps a change to the actor as the completion of an op.
@@ -32,10 +32,10 @@ pub(super) fn then(
     Box::new(change)
 }
 
-/// The future of an op.
+/// Runs an op of the session, and yields the op's [`OpCompletion`].
 pub(super) type OpFuture = LocalBoxFuture<'static, OpCompletion>;
 
-/// Operations that only a session's group member has.
+/// Lists the operations that only a session's group member has.
 #[derive(Debug)]
 pub(super) enum SessionOp {
     /// Creates the Kafka consumer.
@@ -223,6 +223,7 @@ impl SessionActor {
         }
     }
 
+    /// Runs an op of the session, and applies the op's completion to the actor.
     pub(super) fn run_op(&mut self, future: OpFuture, source: OpSource, ctx: &mut Context<Self>) {
         let (future, abort) = abortable(future);
         let op_id = self.running_op.start(source, abort);
@@ -266,7 +267,7 @@ fn start_next_op_at(due: Instant, ctx: &mut Context<SessionActor>) {
     ctx.run_later(wait, |actor, ctx| actor.start_next_op(ctx));
 }
 
-/// Why a session ends when its state in the registry is unknown.
+/// Returns the end reason of a session whose state in the registry is unknown.
 pub(super) fn registry_outcome_unknown() -> EndReason {
     let why = "the state of the session in the registry is unknown";
     EndReason::Failed(Error::OutcomeUnknown(why.to_owned()))

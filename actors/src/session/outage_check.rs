@@ -1,15 +1,16 @@
-//! While no broker answers the node's own client, the sessions check whether one still answers them.
+//! While no broker answers the node's own client, the sessions check whether one still answers
+//! them.
 //!
-//! If the network allows no new connections, a session may still have its old ones. Then it can read
-//! and commit, and the circuit breaker must not refuse that.
+//! If the network allows no new connections, a session may still have its old ones. Then it can
+//! read and commit, and the circuit breaker must not refuse that.
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 
 use super::actor::SessionActor;
 
 impl SessionActor {
-    /// Reports to the circuit breaker if a broker answers this session, unless it is known that none
-    /// does. This costs a request to Kafka only while the circuit breaker is in doubt.
+    /// Reports to the circuit breaker if a broker answers this session, unless it is known that
+    /// none does. This costs a request to Kafka only while the circuit breaker is in doubt.
     pub(super) fn check_outage(&self, ctx: &mut Context<Self>) {
         let Some(connection) = self
             .member

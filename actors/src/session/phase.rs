@@ -20,8 +20,9 @@
 //!      └───────────────────►┘
 //! ```
 //!
-//! Each phase owns the requests that can wait in it, and refuses them when it ends. Polls are not among
-//! them: they wait in `poll_queue.rs`, because the current one is answered when a move or the end begins.
+//! Each phase owns the requests that can wait in it, and refuses them when it ends. Polls are not
+//! among them: they wait in `poll_queue.rs`, because the current one is answered when a move or the
+//! end begins.
 
 use std::collections::VecDeque;
 
@@ -35,7 +36,7 @@ use super::requests::SessionRequest;
 use crate::Error;
 use crate::group_member::RequestQueue;
 
-/// Whether a session serves its client, moves to another node, or ends.
+/// Tells whether a session serves its client, moves to another node, or ends.
 pub(super) enum SessionPhase {
     /// It accepts all requests.
     Serving(ServingPhase),
@@ -48,7 +49,7 @@ pub(super) enum SessionPhase {
     Ending(EndingPhase),
 }
 
-/// The requests that wait while a session serves its client, besides polls.
+/// Holds the requests that wait while a session serves its client, besides polls.
 #[derive(Default)]
 pub(super) struct ServingPhase {
     pub(super) ops: RequestQueue<ClientOp>,
@@ -56,7 +57,7 @@ pub(super) struct ServingPhase {
     pub(super) ready_waiters: Vec<ReadyWaiter>,
 }
 
-/// The state of a session that is being ended.
+/// Holds the state of a session that is being ended.
 pub(super) struct EndingPhase {
     /// When it began to end.
     pub(super) since: Instant,
@@ -153,7 +154,8 @@ impl SessionPhase {
         }
     }
 
-    /// Like [`serving`](Self::serving), to change the requests.
+    /// Returns the waiting requests like [`serving`](Self::serving), so that the caller can change
+    /// them.
     pub(super) fn serving_mut(&mut self) -> Result<&mut ServingPhase, Error> {
         match self {
             Self::Serving(serving) => Ok(serving),
@@ -162,15 +164,17 @@ impl SessionPhase {
         }
     }
 
+    /// Returns whether the session serves its client.
     pub(super) fn is_serving(&self) -> bool {
         matches!(self, Self::Serving(_))
     }
 
+    /// Returns whether the session is ending.
     pub(super) fn is_ending(&self) -> bool {
         matches!(self, Self::Ending(_))
     }
 
-    /// Why this request is refused in this phase. Some requests of the node are not.
+    /// Returns why this request is refused in this phase. Some requests of the node are not.
     pub(super) fn refusal_of(&self, request: &SessionRequest) -> Option<Error> {
         let is_moving = matches!(self, Self::Moving { .. });
         let is_accepted =

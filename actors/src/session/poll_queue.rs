@@ -10,7 +10,7 @@ use super::reply::SessionReply;
 use super::waiting_poll::WaitingPoll;
 use crate::{Deadline, Error, PollAnswer, PollRequest};
 
-/// The polls that are not answered yet.
+/// Holds the polls that are not answered yet.
 #[derive(Default)]
 pub(super) struct PollQueue {
     polls: VecDeque<WaitingPoll>,
@@ -39,11 +39,12 @@ impl PollQueue {
         self.polls.push_front(poll);
     }
 
-    /// The poll that gets the next records.
+    /// Returns the poll that gets the next records.
     pub(super) fn current(&self) -> Option<&WaitingPoll> {
         self.polls.front()
     }
 
+    /// Returns the poll that gets the next records, so that the caller can change the poll.
     pub(super) fn current_mut(&mut self) -> Option<&mut WaitingPoll> {
         self.polls.front_mut()
     }
@@ -58,13 +59,13 @@ impl PollQueue {
         self.current().filter(|poll| poll.id == id)
     }
 
-    /// Whether the poll with this id has collected records.
+    /// Returns whether the poll with this id has collected records.
     pub(super) fn is_gathering(&self, id: u64) -> bool {
         let current = self.current_with_id(id);
         current.is_some_and(|poll| poll.answer.is_some())
     }
 
-    /// Whether the poll with this id is not answered yet.
+    /// Returns whether the poll with this id is not answered yet.
     pub(super) fn contains(&self, id: u64) -> bool {
         self.iter().any(|poll| poll.id == id)
     }
@@ -98,6 +99,7 @@ impl PollQueue {
         }
     }
 
+    /// Iterates over the waiting polls, beginning with the current poll.
     pub(super) fn iter(&self) -> impl Iterator<Item = &WaitingPoll> {
         self.polls.iter()
     }
@@ -110,7 +112,7 @@ impl PollQueue {
         }
     }
 
-    /// When the time of the next poll is over.
+    /// Returns when the time of the next poll is over.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         self.iter().filter_map(|poll| poll.times_out_at).min()
     }

@@ -6,7 +6,7 @@ use super::actor::SessionActor;
 use super::reply::SessionReply;
 use crate::{Assignment, Deadline, Error, ReadySession};
 
-/// A request that waits for the session's partitions.
+/// Holds a request that waits for the session's partitions.
 pub(super) struct ReadyWaiter {
     pub(super) deadline: Deadline,
     pub(super) reply: SessionReply<ReadySession>,

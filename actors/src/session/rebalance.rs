@@ -137,8 +137,8 @@ impl SessionActor {
         }))
     }
 
-    /// Fails the waiting requests, because this node cannot log in as the session's Kafka user. It is
-    /// tried again, because the access file or a password may still be on its way to this node.
+    /// Fails the waiting requests, because this node cannot log in as the session's Kafka user. It
+    /// is tried again, because the access file or a password may still be on its way to this node.
     fn retry_open(&mut self, error: Error, ctx: &mut Context<Self>) {
         if self.member.kafka_error.as_ref() != Some(&error) {
             tracing::error!(parent: &self.span, %error, "the session cannot be opened yet");
@@ -196,8 +196,8 @@ fn decline(connection: &GroupConnection) {
     }
 }
 
-/// Leaves the group and ends the session. librdkafka leaves the group only after it has an answer to
-/// the assignment.
+/// Leaves the group and ends the session. librdkafka leaves the group only after it has an answer
+/// to the assignment.
 async fn decline_and_leave(connection: &Arc<GroupConnection>, why: EndReason) -> OpCompletion {
     decline(connection);
     leave_group(connection, false, Instant::now() + LEAVE_TIMEOUT).await;

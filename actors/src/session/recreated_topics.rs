@@ -28,8 +28,8 @@ use crate::group_member::{
 use crate::session_registry::SessionRegistryError;
 use crate::{EndReason, Error, SessionMetadata};
 
-/// How often a session asks for topic ids itself, because it has a Kafka user of its own. All others
-/// share one request.
+/// How often a session asks for topic ids itself, because it has a Kafka user of its own. All
+/// others share one request.
 const OWN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Records where recreated topics start, and then their ids. If the owner is lost in between, this

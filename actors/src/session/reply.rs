@@ -29,7 +29,7 @@ impl<T> SessionReply<T> {
         }
     }
 
-    /// Whether the caller no longer waits.
+    /// Returns whether the caller no longer waits.
     pub(crate) fn is_closed(&self) -> bool {
         self.sender.as_ref().is_none_or(oneshot::Sender::is_closed)
     }

@@ -12,7 +12,7 @@ use crate::{
     Assignment, Deadline, Error, PollAnswer, PollRequest, ReadySession, ResumeFrom, SessionSnapshot,
 };
 
-/// A request to a session.
+/// Carries a request to a session.
 pub(crate) enum SessionRequest {
     WaitUntilReady {
         resume_from: ResumeFrom,
@@ -57,11 +57,13 @@ impl Message for SessionRequest {
 }
 
 impl SessionRequest {
+    /// Returns whether the request ends the session.
     pub(super) fn ends_session(&self) -> bool {
         matches!(self, Self::End(_) | Self::Abandon { .. })
     }
 
-    /// Whether the client no longer waits for the answer, so that the request must change nothing.
+    /// Returns whether the client no longer waits for the answer, so that the request must change
+    /// nothing.
     pub(super) fn is_client_gone(&self) -> bool {
         match self {
             Self::WaitUntilReady { reply, .. } => reply.is_closed(),
@@ -75,7 +77,8 @@ impl SessionRequest {
         }
     }
 
-    /// Whether the request is refused during a handover, so that the next owner can serve it.
+    /// Returns whether the request is refused during a handover, so that the next owner can serve
+    /// it.
     pub(super) fn is_refused_while_moving(&self) -> bool {
         match self {
             Self::WaitUntilReady { .. }
@@ -91,6 +94,7 @@ impl SessionRequest {
         }
     }
 
+    /// Refuses the request, with this error if the request's reply can carry an error.
     pub(crate) fn refuse(self, error: Error) {
         match self {
             Self::WaitUntilReady { reply, .. } => drop(reply.send(Err(error))),

@@ -23,7 +23,7 @@ use super::ops::{OpFuture, SessionOp, then};
 use crate::group_member::{CommitKind, Cursor, FoundStarts, MemberOp, REQUEST_TIMEOUT};
 use crate::{EndReason, Error, SessionMetadata};
 
-/// A pending restart of reading.
+/// Holds a pending restart of reading in the session's partitions.
 pub(super) struct Rewind {
     /// The cursor from the subscribe. Where it is valid, the client has the records before it.
     pub(super) cursor: Option<Cursor>,

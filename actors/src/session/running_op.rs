@@ -31,8 +31,8 @@ pub(super) enum OpSource {
     Client,
 }
 
-/// The op that is running, if there is one. Timers refer to an op by its id, because another op may
-/// be running when they fire.
+/// Tracks the session's running op, if there is one. Timers refer to an op by its id, because
+/// another op may be running when they fire.
 #[derive(Default)]
 pub(super) struct RunningOp {
     /// The id of the op that was started last.
@@ -50,7 +50,7 @@ impl RunningOp {
         self.last_id
     }
 
-    /// The id and the source of the op, if one is running.
+    /// Returns the id and the source of the op, if one is running.
     pub(super) fn get(&self) -> Option<(u64, OpSource)> {
         let (source, _) = self.running.as_ref()?;
         Some((self.last_id, *source))
@@ -66,7 +66,8 @@ impl RunningOp {
         (self.running.is_some() && self.last_id == id).then(|| self.timeout_action.get())
     }
 
-    /// Notes that this op has ended or is about to be cancelled. Returns its handle if it was running.
+    /// Notes that this op has ended or is about to be cancelled. Returns its handle if it was
+    /// running.
     pub(super) fn take(&mut self, id: u64) -> Option<AbortHandle> {
         let (_, abort) = self.running.take_if(|_| self.last_id == id)?;
         Some(abort)

@@ -17,7 +17,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a poll that waits only for a schema may exceed its time.
 const EXTRA_WAIT: Duration = Duration::from_secs(3);
 
-/// The schemas of a session, and the state of its requests for them.
+/// Holds the schemas of a session, and the state of its requests for them.
 #[derive(Default)]
 pub(super) struct SessionSchemas {
     pub(super) known: KnownSchemas,
@@ -74,8 +74,8 @@ impl SessionActor {
         self.end_late_poll(ctx);
     }
 
-    /// Whether the poll with this id cannot be answered without a schema. If the schema is being
-    /// fetched, the poll waits a little longer. Otherwise it ends with an error.
+    /// Returns whether the poll with this id cannot be answered without a schema. If the schema is
+    /// being fetched, the poll waits a little longer. Otherwise it ends with an error.
     pub(super) fn await_schema(&mut self, poll_id: u64, ctx: &mut Context<Self>) -> bool {
         let current = self.polls.current_with_id(poll_id);
         let Some(waiting) = current.filter(|_| self.schemas.is_awaited) else {

@@ -145,8 +145,8 @@ impl SessionActor {
         ctx.run_later(DELIVERY_ACK_TIMEOUT, |actor, ctx| actor.start_next_op(ctx));
     }
 
-    /// Whether a revocation waits for the delivery acknowledgement of the answer in flight, so that
-    /// its records can be committed.
+    /// Returns whether a revocation waits for the delivery acknowledgement of the answer in flight,
+    /// so that its records can be committed.
     pub(super) fn revocation_awaits_ack(&self) -> bool {
         let may_wait = match self.member.status {
             AssignmentStatus::Rebalancing(since) => since.elapsed() < DELIVERY_ACK_TIMEOUT,
@@ -158,9 +158,9 @@ impl SessionActor {
             && self.member.ops.revokes_next()
     }
 
-    /// Whether a delete waits for the delivery acknowledgement of the answer in flight, so that its
-    /// records can be committed. The client may have sent the poll and the delete to different
-    /// nodes.
+    /// Returns whether a delete waits for the delivery acknowledgement of the answer in flight, so
+    /// that its records can be committed. The client may have sent the poll and the delete to
+    /// different nodes.
     pub(super) fn finish_awaits_ack(&self) -> bool {
         let may_wait = match &self.phase {
             SessionPhase::Ending(ending) => {
@@ -171,8 +171,8 @@ impl SessionActor {
         may_wait && self.open_request.spec.auto_commit && self.awaits_delivery_ack()
     }
 
-    /// Whether the current poll may get records now. During a rebalance, a poll that shares the
-    /// session must wait, because another member may get the same records next.
+    /// Returns whether the current poll may get records now. During a rebalance, a poll that shares
+    /// the session must wait, because another member may get the same records next.
     pub(super) fn can_serve_poll(&self) -> bool {
         let is_shared = |poll: &WaitingPoll| poll.request.shared.is_some();
         let is_rebalancing = matches!(self.member.status, AssignmentStatus::Rebalancing(_));

@@ -15,9 +15,9 @@ use crate::{EndReason, SessionEnd};
 /// How often a session polls its Kafka consumer, whether or not a client polls.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Ticks begin at multiples of this time, so that a thread wakes up once for many sessions. Waking up
-/// costs more than a tick. With a longer time, a poll could have to wait for the ticks of hundreds of
-/// sessions.
+/// Ticks begin at multiples of this time, so that a thread wakes up once for many sessions. Waking
+/// up costs more than a tick. With a longer time, a poll could have to wait for the ticks of
+/// hundreds of sessions.
 const TICK_ALIGNMENT: Duration = Duration::from_millis(50);
 
 /// Returns the first multiple of [`TICK_ALIGNMENT`] that is not before `time`.
@@ -29,6 +29,7 @@ fn align(time: Instant) -> Instant {
 }
 
 impl SessionActor {
+    /// Starts the session's periodic timer.
     pub(super) fn start_ticking(&self, ctx: &mut Context<Self>) {
         let spec = &self.open_request.spec;
         let interval = if spec.auto_commit {
@@ -96,6 +97,7 @@ impl SessionActor {
             || matches!(self.running_op.get(), Some((_, OpSource::Client)))
     }
 
+    /// Queues an auto-commit if the session serves its client and needs an auto-commit.
     pub(super) fn queue_auto_commit(&mut self, ctx: &mut Context<Self>) {
         if let Ok(serving) = self.phase.serving()
             && self.member.needs_auto_commit(&serving.ops)

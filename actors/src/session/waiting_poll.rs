@@ -9,7 +9,7 @@ use super::reply::SessionReply;
 use crate::group_member::Cursor;
 use crate::{Deadline, ExplicitAck, PollAnswer, PollRequest};
 
-/// A poll that is not answered yet.
+/// Holds a poll that is not answered yet.
 pub(super) struct WaitingPoll {
     pub(super) id: u64,
     pub(super) request: PollRequest,
@@ -29,8 +29,8 @@ pub(super) struct WaitingPoll {
 }
 
 impl WaitingPoll {
-    /// Whether the poll waits for more records than it has; `is_full` if the answer can take no
-    /// more.
+    /// Returns whether the poll waits for more records than it has; `is_full` if the answer can
+    /// take no more.
     pub(super) fn keeps_gathering(&self, is_full: bool) -> bool {
         self.request.shared.is_some() && !is_full
     }
@@ -68,20 +68,20 @@ impl WaitingPoll {
         self.times_out_at = Some(Instant::now() + timeout);
     }
 
-    /// Whether the time of the poll is over. Returns `true` only once.
+    /// Returns whether the time of the poll is over. Returns `true` only once.
     pub(super) fn has_timed_out(&mut self, now: Instant) -> bool {
         self.times_out_at
             .take_if(|times_out_at| *times_out_at <= now)
             .is_some()
     }
 
-    /// How the caller acknowledges the records, if delivery is not enough.
+    /// Returns how the caller acknowledges the records, if delivery is not enough.
     pub(super) fn explicit_ack(&self) -> Option<ExplicitAck> {
         self.request.shared?.explicit_ack
     }
 
-    /// Whether this poll acknowledges what was delivered. If it has `after`, the cursor does that
-    /// instead.
+    /// Returns whether this poll acknowledges what was delivered. If it has `after`, the cursor
+    /// does that instead.
     pub(super) fn acknowledges_delivered(&self) -> bool {
         self.request.cursor.is_none()
     }

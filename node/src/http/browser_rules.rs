@@ -39,15 +39,15 @@ const EXPOSED_HEADERS: &str = "allow, retry-after, x-request-id";
 /// How many seconds a browser remembers that a page is allowed. Chromium limits this to two hours.
 const PREFLIGHT_MAX_AGE: &str = "7200";
 
-/// The rules of both ports.
+/// Holds the rules for requests of web pages, for both ports.
 #[derive(Debug, Default)]
 pub(crate) struct PortRules {
     client: BrowserRules,
     admin: BrowserRules,
 }
 
-/// Which web pages can use a port, and under which host names. Programs that are not browsers send
-/// none of the headers about pages, so they can use the port too.
+/// Decides which web pages can use a port, and under which host names. Programs that are not
+/// browsers send none of the headers about pages, so they can use the port too.
 #[derive(Debug, Default)]
 pub(super) struct BrowserRules {
     /// The accepted host names besides `localhost`, in lower case; `None` if all are accepted. The
@@ -92,8 +92,8 @@ fn host_names(configured: &[String], is_private: bool) -> Option<Vec<String>> {
 }
 
 impl BrowserRules {
-    /// Checks a request. Returns the answer if it is only the question whether a page can send
-    /// another request (CORS preflight).
+    /// Checks a request against the rules for web pages and host names. Returns the answer if it is
+    /// only the question whether a page can send another request (CORS preflight).
     pub(super) fn check(
         &self,
         method: &Method,

@@ -6,11 +6,12 @@ use actix_web::http::header::{HeaderMap, X_FORWARDED_FOR};
 
 use crate::config::IpNetwork;
 
-/// The load balancers whose headers are believed.
+/// Lists the load balancers whose headers with the client's address are trusted.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TrustedProxies(Vec<IpNetwork>);
 
 impl TrustedProxies {
+    /// Trusts the load balancers in these networks.
     pub(super) fn new(networks: Vec<IpNetwork>) -> Self {
         Self(networks)
     }

@@ -2,8 +2,8 @@
 
 use tokio::net::TcpStream;
 
-/// How much of the sent data has reached the system of a client. How much its program has read is not
-/// known.
+/// Tells how much of the sent data has reached the system of a client. How much its program has
+/// read is not known.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientProgress {
     /// The number of bytes since the connection was opened.
@@ -14,13 +14,14 @@ pub(super) struct ClientProgress {
 }
 
 impl ClientProgress {
-    /// Returns the current progress. `None` if the kernel does not report it.
+    /// Returns how much data the client of this socket has received. `None` if the kernel does not
+    /// report it.
     #[cfg(target_os = "linux")]
     pub(super) fn of(socket: &TcpStream) -> Option<Self> {
         tcp_info::read(socket)
     }
 
-    /// Returns `None`. Only Linux reports the progress.
+    /// Returns `None` for every socket. Only Linux reports the progress.
     #[cfg(not(target_os = "linux"))]
     pub(super) fn of(_socket: &TcpStream) -> Option<Self> {
         None
@@ -56,6 +57,7 @@ mod tcp_info {
         GetStruct<TcpInfo>
     );
 
+    /// Asks the kernel how much data the client of this socket has received.
     pub(super) fn read(socket: &TcpStream) -> Option<ClientProgress> {
         let info = getsockopt(socket, TcpInfoOption).ok()?;
         let unacked_packets = u32::from_ne_bytes(field(&info, UNACKED_PACKETS)?);

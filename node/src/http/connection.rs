@@ -20,8 +20,8 @@ use super::memory::{LARGE_BODY_BYTES, ReadBufferPermit, RequestMemory};
 use super::stall_timer::{ClientStalled, StallTimer};
 use crate::tls::ClientCertificate;
 
-/// A connection that the HTTP server reads and writes. If the client stalls while data is written, the
-/// write fails, and the HTTP server closes the connection.
+/// Wraps a connection that the HTTP server reads and writes. If the client stalls while data is
+/// written, the write fails, and the HTTP server closes the connection.
 pub(crate) struct Connection {
     stream: Stream,
     sending: SendState,
@@ -33,10 +33,10 @@ enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Whether the kernel has taken everything that was written to a connection, and whether more answers
-/// follow. The connection shares this with its requests and answers: the HTTP server and the TLS
-/// library buffer data too, and the HTTP server asks for the end of an answer while they still do.
-/// Clones share one state.
+/// Tracks whether the kernel has taken everything that was written to a connection, and whether
+/// more answers follow. The connection shares this with its requests and answers: the HTTP server
+/// and the TLS library buffer data too, and the HTTP server asks for the end of an answer while
+/// they still do. Clones share one state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SendState(Rc<SendFlags>);
 
@@ -57,8 +57,8 @@ impl SendState {
         self.0.has_unsent.set(true);
     }
 
-    /// Returns whether the kernel has taken everything. If not, the task of the connection is woken
-    /// when it has.
+    /// Returns whether the kernel has taken all data that was written to the connection. If not,
+    /// the task of the connection is woken when it has.
     pub(crate) fn poll_sent(&self) -> Poll<()> {
         if self.0.has_unsent.get() {
             self.0.is_awaited.set(true);
@@ -67,9 +67,9 @@ impl SendState {
         Poll::Ready(())
     }
 
-    /// Must be called when a request arrives. Returns whether it follows the last answer of the
-    /// connection. Such a request must not be served (RFC 9112, section 9.6), and the connection closes
-    /// as soon as that answer is sent.
+    /// Returns whether a request follows the last answer of the connection. Such a request must not
+    /// be served (RFC 9112, section 9.6), and the connection closes as soon as that answer is sent.
+    /// Must be called whenever a request arrives.
     pub(super) fn close_after_last_answer(&self) -> bool {
         let is_closing = self.0.has_last_answer.get();
         self.0.is_closing.set(is_closing);
@@ -103,7 +103,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether everything is sent. The state changes with the connection.
+    /// Returns the state that tells whether all data of the connection is sent. The state changes
+    /// with the connection.
     pub(crate) fn send_state(&self) -> SendState {
         self.sending.clone()
     }

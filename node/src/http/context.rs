@@ -30,11 +30,12 @@ use crate::access::{AccessDenied, Caller};
 use crate::ownership::{self, LocalSession, RoutedRequest};
 use crate::peer::{MAX_ANSWER_BYTES, NEW_CONSUMER_ID};
 
-/// The header with the id of a request. The id stays the same when the request is forwarded.
+/// Names the header with the id of a request. The id stays the same when the request is forwarded.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// Names the header with the client's trace context.
 pub(super) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// One request.
+/// Holds the input, the time limits and the routing state of one request.
 pub(crate) struct RequestContext {
     state: Arc<AppState>,
     route: &'static Route,
@@ -99,12 +100,12 @@ impl RequestContext {
         self.port = port;
     }
 
-    /// Sets where it is noted what the request is about.
+    /// Sets the object that collects details of the request for the logs.
     pub(super) fn set_details(&mut self, details: RequestDetails) {
         self.details = details;
     }
 
-    /// Returns where it is noted what the request is about.
+    /// Returns the object that collects details of the request for the logs.
     pub(super) fn details(&self) -> &RequestDetails {
         &self.details
     }
@@ -177,7 +178,8 @@ impl RequestContext {
         &self.routed
     }
 
-    /// Returns the same to add to it, for example a node that cannot be reached.
+    /// Returns the routing state of the request to add to it, for example a node that cannot be
+    /// reached.
     pub(super) fn routed_mut(&mut self) -> &mut RoutedRequest {
         &mut self.routed
     }
@@ -286,7 +288,7 @@ impl RequestContext {
         self.port
     }
 
-    /// Parses the query. The errors that it returns are those of the headers.
+    /// Parses the query of the request. The errors that it returns are those of the headers.
     pub(crate) fn query(&self) -> (Query, FieldErrors) {
         let mut errors = FieldErrors::default();
         if self.allowed_time.is_err() {

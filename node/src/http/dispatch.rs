@@ -34,7 +34,7 @@ use super::reply::Reply;
 use super::request_times::TimeLimit;
 use crate::ownership;
 
-/// The typed input of a request.
+/// Parses a request into the typed input of its handler.
 pub(crate) trait Input: Sized {
     /// Parses path, query, headers and body.
     ///
@@ -52,7 +52,7 @@ pub(crate) trait Input: Sized {
     }
 }
 
-/// The input of a request that only one node can serve.
+/// Finds the target, such as a session, of a request that only one node can serve.
 pub(crate) trait RoutedInput: Input {
     /// Holds the object that the handler needs on the serving node, for example the running
     /// session.
@@ -74,7 +74,7 @@ pub(crate) trait RoutedInput: Input {
     }
 }
 
-/// The input of a request that has no parameters.
+/// Serves as the input of a request that has no parameters.
 #[derive(Debug)]
 pub(crate) struct NoParameters;
 

@@ -43,7 +43,7 @@ pub(super) struct Forwarding {
     wants_one_record: bool,
 }
 
-/// The result of one attempt.
+/// Tells how one attempt to forward a request has ended.
 pub(super) enum Forwarded {
     /// The owner has answered.
     Answered(Reply),

@@ -10,16 +10,18 @@ use super::error::Problem;
 /// anyway, but the error names the topic, which can be in the body.
 const MAX_REFUSED_BYTES: usize = 16 * 1024;
 
-/// A part of the node that can use every topic. Handlers get it only from the request, for a topic
-/// that its caller may use: see [`RequestContext::producers`] and [`RequestContext::topic_tail`].
+/// Guards a part of the node that can use every topic. Handlers get it only from the request, for a
+/// topic that its caller may use: see [`RequestContext::producers`] and
+/// [`RequestContext::topic_tail`].
 pub(crate) struct Guarded<T>(T);
 
 impl<T> Guarded<T> {
+    /// Wraps a part of the node, so that handlers get it only after a check of the caller's rights.
     pub(crate) const fn new(part: T) -> Self {
         Self(part)
     }
 
-    /// Returns the part without a check.
+    /// Returns the guarded part of the node without a check of the caller's rights.
     pub(super) const fn unchecked(&self) -> &T {
         &self.0
     }

@@ -3,7 +3,7 @@
 use super::error::Problem;
 use crate::ownership::{self, SessionLeft};
 
-/// Why a handler returns no answer.
+/// Tells why the handler of a request returns no answer.
 #[derive(Debug)]
 pub(crate) enum HandlerError {
     /// The client gets this error.

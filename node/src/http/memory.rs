@@ -16,13 +16,13 @@ const MAX_UNCOUNTED_BYTES: usize = 32 * KIB;
 /// The limit for all larger bodies together, in KiB.
 const MAX_BODIES_KIB: usize = 64 * KIB;
 
-/// A connection that has sent more than this at once keeps a read buffer of up to 512 KiB until it
-/// is closed.
+/// Sets the size above which a request body counts as large. A connection that has sent more than
+/// this at once keeps a read buffer of up to 512 KiB until it is closed.
 pub(crate) const LARGE_BODY_BYTES: usize = 64 * KIB;
 /// How many connections with such a buffer can stay open.
 const MAX_LARGE_BUFFERS: usize = 256;
 
-/// The memory limits of a node.
+/// Limits the memory that requests can use on a node.
 #[derive(Debug)]
 pub(crate) struct RequestMemory {
     bodies: Arc<Semaphore>,
@@ -38,7 +38,7 @@ impl Default for RequestMemory {
     }
 }
 
-/// The memory that is reserved for a body. It is released on drop.
+/// Holds the memory that is reserved for the body of a request. It is released on drop.
 #[derive(Debug, Default)]
 pub(crate) struct BodyReservation {
     bytes: usize,
@@ -81,7 +81,7 @@ fn too_many_large_bodies() -> Problem {
     )
 }
 
-/// The permit of a connection to keep a large read buffer. It is stored in the connection's data.
+/// Allows a connection to keep a large read buffer. It is stored in the connection's data.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBufferPermit(OnceCell<Option<OwnedSemaphorePermit>>);
 

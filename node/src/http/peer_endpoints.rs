@@ -24,8 +24,8 @@ const MAX_FRAME_BYTES: usize = 16 << 20;
 /// has a few thousand at most.
 const MAX_ACKS_BYTES: usize = 1 << 20;
 
-/// A request `GET {path}/{name}` that an API defines. With it, another node asks for the state of
-/// something on this node.
+/// Describes a request `GET {path}/{name}` that an API defines. With it, another node asks for the
+/// state of something on this node.
 #[derive(Debug)]
 pub(crate) struct PeerQuery {
     /// The path without the name.
@@ -34,7 +34,7 @@ pub(crate) struct PeerQuery {
     pub(crate) handler: fn(&AppState, &str) -> Option<Vec<u8>>,
 }
 
-/// A path that only other nodes use.
+/// Names a path that only other nodes use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PeerEndpoint {
     /// Raft messages.

@@ -38,6 +38,7 @@ pub(crate) struct RequestRecorder {
 }
 
 impl RequestRecorder {
+    /// Creates the recorder of requests from the HTTP settings, the audit log and the metrics.
     pub(crate) fn new(
         settings: &HttpSettings,
         audit: AuditLog,
@@ -59,6 +60,7 @@ impl RequestRecorder {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestDetails(Option<Rc<RefCell<KnownDetails>>>);
 
+/// Holds the details of a request that are known so far, for the logs.
 #[derive(Debug, Default)]
 pub(super) struct KnownDetails {
     pub(super) topics: RequestedTopics,
@@ -73,7 +75,7 @@ pub(super) struct KnownDetails {
 }
 
 impl RequestDetails {
-    /// Adds something that has become known.
+    /// Adds a detail of the request that has become known.
     pub(super) fn add(&self, change: impl FnOnce(&mut KnownDetails)) {
         if let Some(details) = &self.0 {
             change(&mut details.borrow_mut());
@@ -111,8 +113,9 @@ impl RequestContext {
     }
 }
 
-/// A request that is being served. It is recorded when this is dropped. If there was no answer until
-/// then, the client has disconnected, and the request may have been applied all the same.
+/// Tracks a request that is being served, to record it when it ends. It is recorded when this is
+/// dropped. If there was no answer until then, the client has disconnected, and the request may
+/// have been applied all the same.
 pub(super) struct RequestRecord<'a> {
     state: &'a AppState,
     request_id: &'a HeaderValue,
@@ -137,6 +140,7 @@ struct AnswerSummary {
 }
 
 impl<'a> RequestRecord<'a> {
+    /// Starts to track a request that has just arrived.
     pub(super) fn start(
         state: &'a AppState,
         http: &Request,
@@ -162,7 +166,7 @@ impl<'a> RequestRecord<'a> {
         }
     }
 
-    /// Returns the details, to add to them.
+    /// Returns the details of the request, to add to them.
     pub(super) fn details(&self) -> RequestDetails {
         self.details.clone()
     }

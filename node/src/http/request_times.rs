@@ -12,8 +12,9 @@ use tokio::time::Instant;
 use crate::ownership::SubscribeDeadlines;
 use crate::peer::ELAPSED_MS;
 
-/// The header that lowers the time for a request, in milliseconds.
+/// Names the header that lowers the time for a request, in milliseconds.
 pub(crate) const TIMEOUT_HEADER: &str = "x-request-timeout-ms";
+/// Holds [`TIMEOUT_HEADER`] as a parsed header name.
 pub(super) const TIMEOUT: HeaderName = HeaderName::from_static(TIMEOUT_HEADER);
 
 /// The time for every request except polls.
@@ -29,20 +30,21 @@ const PART_RETURN_TIME: Duration = Duration::from_millis(100);
 /// How long this node waits until its registry has a change that another node already knows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long this node waits for the answer of a process whose node was declared dead. It may have been
-/// frozen or cut off, and run again.
+/// Limits how long this node waits for the answer of a process whose node was declared dead. It may
+/// have been frozen or cut off, and run again.
 pub(super) const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a subscribe waits until the group has assigned partitions.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much longer `POST /consume` can take while its session joins the group.
+/// Limits how much longer `POST /consume` can take while its session joins the group.
 pub(crate) const MAX_JOIN_TIME: Duration = Duration::from_secs(10);
 
-/// How much longer a receive can take if it creates its queue.
+/// Limits how much longer a receive request can take if it creates its queue.
 pub(crate) const QUEUE_CREATION_TIME: Duration = Duration::from_secs(10);
 
-/// A step that has its own limit, so that it does not use up the time of the whole request.
+/// Names a step that has its own time limit, so that it does not use up the time of the whole
+/// request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RequestStep {
     /// A description asks the other nodes for their part. A healthy one answers in a few
@@ -58,7 +60,7 @@ pub(crate) enum RequestStep {
     AckBeforeReceive,
 }
 
-/// How long a request can take.
+/// Selects how long a request can take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeLimit {
     /// 30 s.
@@ -72,7 +74,7 @@ pub(crate) enum TimeLimit {
     },
 }
 
-/// The time limits of a request. Each wait in the code ends at one of them, or earlier.
+/// Holds the time limits of a request. Each wait in the code ends at one of them, or earlier.
 ///
 /// ```text
 /// received_at              wait_deadline   work_deadline   remote_deadline   client_deadline
@@ -128,7 +130,8 @@ pub(crate) struct RequestTimes {
 }
 
 impl RequestTimes {
-    /// Computes the limits. `requested` is the time that the client allows, if it is less.
+    /// Computes the time limits of a request. `requested` is the time that the client allows, if it
+    /// is less.
     pub(crate) fn new(received_at: Instant, requested: Option<Duration>, limit: TimeLimit) -> Self {
         let (longest, wait, join) = match limit {
             TimeLimit::Default => (DEFAULT_TIMEOUT, None, Duration::ZERO),

@@ -8,7 +8,7 @@ use super::context::RequestContext;
 use super::error::{Applied, Code, Problem};
 use super::reply::Reply;
 
-/// A port of a node.
+/// Names one of the HTTP ports of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortKind {
     /// The port for clients.
@@ -17,7 +17,7 @@ pub enum PortKind {
     Admin,
 }
 
-/// The type of a successful answer.
+/// Tells whether a successful answer of a route is JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResponseType {
     /// JSON. If the client does not accept it, the answer is 406.
@@ -79,7 +79,7 @@ pub(crate) enum RouteAccess {
 /// Serves a request from its parsing to its answer.
 pub(crate) type Handler = fn(RequestContext) -> LocalBoxFuture<'static, Result<Reply, Problem>>;
 
-/// One method of one path, with its handler.
+/// Binds one HTTP method of one path to its handler.
 pub(crate) struct Route {
     pub(crate) method: Method,
     pub(crate) path: &'static str,
@@ -91,7 +91,7 @@ pub(crate) struct Route {
     pub(crate) handler: Handler,
 }
 
-/// The errors of routes with a body.
+/// Lists the errors of routes with a body.
 pub(crate) const BODY_ERRORS: &[Code] = &[
     Code::MalformedJson,
     Code::BodyTooLarge,
@@ -100,7 +100,7 @@ pub(crate) const BODY_ERRORS: &[Code] = &[
     Code::QueueFull,
 ];
 
-/// The errors of routes that need Kafka.
+/// Lists the errors of routes that need Kafka.
 pub(crate) const KAFKA_ERRORS: &[Code] = &[
     Code::KafkaAccessDenied,
     Code::KafkaUnavailable,
@@ -109,6 +109,6 @@ pub(crate) const KAFKA_ERRORS: &[Code] = &[
     Code::KafkaTimeout,
 ];
 
-/// The errors of routes that need the owner of a session.
+/// Lists the errors of routes that need the owner of a session.
 pub(crate) const OWNER_ERRORS: &[Code] =
     &[Code::NoQuorum, Code::OwnerUnavailable, Code::ShuttingDown];

@@ -12,13 +12,13 @@ use crate::metrics::RouteMetrics;
 /// The end of a parameter that is the rest of the path.
 const REST: &str = ":.*}";
 
-/// The routes of a port, by their paths.
+/// Holds the routes of a port, by their paths.
 pub(super) struct RouteTable {
     paths: Vec<PathRoutes>,
     unknown_path: PathRoutes,
 }
 
-/// The routes of one path; none if the path does not exist.
+/// Holds the routes of one path; none if the path does not exist.
 pub(super) struct PathRoutes {
     /// The path, as its routes have it.
     pub(super) template: &'static str,
@@ -31,6 +31,7 @@ pub(super) struct PathRoutes {
 }
 
 impl RouteTable {
+    /// Creates the table, and groups the routes by their paths.
     pub(super) fn new(routes: impl Iterator<Item = &'static Route>) -> Self {
         let mut paths: Vec<PathRoutes> = Vec::new();
         for route in routes {

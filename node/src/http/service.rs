@@ -37,7 +37,7 @@ use crate::peer::{SERVED_MICROS, forwarded_sender};
 /// Answers the requests of a port. Each worker thread has its own.
 pub(crate) type PortHandler = Rc<dyn Fn(Request) -> LocalBoxFuture<'static, HttpResponse<BoxBody>>>;
 
-/// The routes of a port, and everything that every request needs.
+/// Serves the requests of a port with its routes and the state that every request needs.
 pub(crate) struct PortService {
     state: Arc<AppState>,
     routes: RouteTable,
@@ -64,6 +64,7 @@ pub(crate) enum RequestSource {
 }
 
 impl PortService {
+    /// Creates the service of a port with these routes.
     pub(crate) fn new(
         state: &Arc<AppState>,
         routes: impl Iterator<Item = &'static Route>,

@@ -32,7 +32,7 @@ const MIN_READ_BYTES_PER_MS: u64 = 10;
 /// receive buffer with which Linux begins. It grows only for fast clients.
 const MAX_READ_TIME: Duration = Duration::from_secs(13);
 
-/// The client has received nothing for too long.
+/// Reports that the client has received nothing for too long.
 #[derive(Debug, thiserror::Error)]
 #[error("the client no longer receives its answer")]
 pub(super) struct ClientStalled;
@@ -70,8 +70,8 @@ impl StallTimer {
         self.is_waiting = false;
     }
 
-    /// Must be called when the connection takes no data. Returns `Ready` if the client has stalled.
-    /// If not, the task is woken for the next check.
+    /// Returns `Ready` if the client has received nothing for too long. If not, the task is woken
+    /// for the next check. Must be called when the connection takes no data.
     pub(super) fn poll_stalled(
         &mut self,
         cx: &mut Context<'_>,

@@ -22,7 +22,7 @@ use crate::ownership::Ownership;
 use crate::peer::{PeerAuth, PeerClient, PendingAcks, RejectedPeers};
 use crate::queues::ClusterQueues;
 
-/// The state that all handlers share. A process has one.
+/// Holds the state that all request handlers share. A process has one.
 pub(crate) struct AppState {
     /// The access rules that are in force.
     pub(crate) access: AccessControl,

@@ -15,8 +15,8 @@ impl SubscriptionState {
         }
     }
 
-    /// Lets the time for the acknowledgement begin when the caller has the whole answer. Otherwise, it
-    /// could already be over for a slow caller, and the same records would be delivered forever.
+    /// Lets the time for the acknowledgement begin when the caller has the whole answer. Otherwise,
+    /// it could already be over for a slow caller, and the same records would be delivered forever.
     pub(crate) fn restart_ack_time(&mut self, number: u64, now: Instant) {
         let in_flight = self.in_flight.as_mut();
         if let Some(answer) = in_flight.filter(|answer| answer.number == number)
@@ -39,13 +39,13 @@ impl SubscriptionState {
         self.acknowledge_delivered();
     }
 
-    /// How many answers are not acknowledged and still have time left for it.
+    /// Counts the answers that are not acknowledged and still have time left for it.
     pub(crate) fn count_unacknowledged(&self, now: Instant) -> usize {
         let times = self.unacknowledged.values();
         times.filter(|until| **until > now).count()
     }
 
-    /// Whether an answer is not acknowledged and still has time left for it.
+    /// Returns whether an answer is not acknowledged and still has time left for it.
     pub(crate) fn has_unacknowledged(&self, now: Instant) -> bool {
         self.unacknowledged.values().any(|until| *until > now)
     }
@@ -67,8 +67,8 @@ impl SubscriptionState {
         seek_to
     }
 
-    /// The positions at which the next owner continues. They are before the first record that is
-    /// not acknowledged, because the next owner does not know which records wait for that.
+    /// Returns the positions at which the next owner continues. They are before the first record
+    /// that is not acknowledged, because the next owner does not know which records wait for that.
     pub(crate) fn handover_positions(&self) -> Offsets {
         let mut positions = self.positions();
         positions.retain(|topic_partition, position| {

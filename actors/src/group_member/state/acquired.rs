@@ -21,7 +21,8 @@ struct AcquiredRange {
     answer: Option<u64>,
 }
 
-/// The acquired ranges of a partition. There are none if no caller has to acknowledge records.
+/// Holds the offset ranges of a partition that callers have acquired. There are none if no caller
+/// has to acknowledge records.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AcquiredRanges {
     /// Sorted, without overlaps.
@@ -29,10 +30,12 @@ pub(super) struct AcquiredRanges {
 }
 
 impl AcquiredRanges {
+    /// Returns whether the partition has no acquired range.
     pub(super) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
+    /// Removes all acquired ranges of the partition.
     pub(super) fn clear(&mut self) {
         self.ranges.clear();
     }
@@ -77,7 +80,8 @@ impl AcquiredRanges {
         Some(first)
     }
 
-    /// If the record at this offset is acquired, returns the first offset after it that is not.
+    /// Returns the first later offset that is not acquired, if the record at this offset is
+    /// acquired.
     pub(super) fn acquired_until(&self, offset: Offset) -> Option<Offset> {
         let index = self.ranges.partition_point(|range| range.to <= offset);
         let mut end = None;
@@ -90,13 +94,13 @@ impl AcquiredRanges {
         end
     }
 
-    /// The start of the first acquired range at or after this offset.
+    /// Returns the start of the first acquired range at or after this offset.
     pub(super) fn next_acquired(&self, offset: Offset) -> Option<Offset> {
         let mut starts = self.ranges.iter().map(|range| range.from);
         starts.find(|from| *from >= offset)
     }
 
-    /// The first record that is not acknowledged.
+    /// Returns the offset of the first record that is not acknowledged.
     pub(super) fn first_unacknowledged(&self) -> Option<Offset> {
         let is_unacknowledged = |range: &&AcquiredRange| range.answer.is_some();
         self.ranges

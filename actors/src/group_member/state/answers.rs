@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::SubscriptionState;
 
-/// An answer that waits for its delivery acknowledgement.
+/// Tracks an answer that waits for its delivery acknowledgement.
 #[derive(Clone, Debug)]
 pub(super) struct InFlightAnswer {
     pub(super) number: u64,
@@ -63,7 +63,7 @@ impl SubscriptionState {
         })
     }
 
-    /// Whether an answer was sent and waits for its delivery acknowledgement.
+    /// Returns whether an answer was sent and waits for its delivery acknowledgement.
     pub(crate) fn has_answer_in_flight(&self) -> bool {
         self.in_flight.is_some()
     }
@@ -127,7 +127,7 @@ impl SubscriptionState {
         seek_to
     }
 
-    /// Acknowledges everything delivered so far, because the client asks for more.
+    /// Acknowledges all records delivered so far, because the client asks for more.
     pub(crate) fn acknowledge_delivered(&mut self) {
         self.uses_cursors = false;
         for partition in &mut self.partition_states {

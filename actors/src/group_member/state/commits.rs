@@ -20,8 +20,8 @@ impl SubscriptionState {
         })
     }
 
-    /// Everything that is delivered and not committed, including the latest answer, which the client
-    /// has not acknowledged yet.
+    /// Returns the offsets of all records that are delivered and not committed, including the
+    /// latest answer, which the client has not acknowledged yet.
     pub(crate) fn uncommitted_delivered(&self) -> Offsets {
         self.collect_offsets(|partition| {
             partition

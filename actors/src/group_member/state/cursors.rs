@@ -41,7 +41,7 @@ impl SubscriptionState {
         seek_to
     }
 
-    /// The positions of a cursor that are still valid.
+    /// Returns the positions of a cursor that are still valid.
     pub(crate) fn valid_positions(&self, cursor: &Cursor) -> Offsets {
         if cursor.creation_stamp != self.creation_stamp || cursor.is_manual != self.is_manual {
             return Offsets::new();
@@ -65,12 +65,12 @@ impl SubscriptionState {
             .collect()
     }
 
-    /// The cursor after all records that are in answers.
+    /// Returns the cursor after all records that are in answers.
     pub(crate) fn next_cursor(&self) -> Cursor {
         self.build_cursor(|partition| partition.answered_position)
     }
 
-    /// The cursor after all records that were delivered.
+    /// Returns the cursor after all records that were delivered.
     pub(crate) fn delivered_cursor(&self) -> Cursor {
         self.build_cursor(|partition| partition.position)
     }

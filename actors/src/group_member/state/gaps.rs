@@ -79,6 +79,8 @@ impl PartitionState {
         self.read_end = self.read_end.max(end);
     }
 
+    /// Returns the end of the partition's gap if the offset is in the gap, otherwise the offset
+    /// itself.
     pub(super) fn offset_after_gap(&self, offset: Offset) -> Offset {
         match self.gap.contains(&offset) {
             true => self.gap.end,

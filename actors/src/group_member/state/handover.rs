@@ -5,7 +5,7 @@ use sluice_types::{Offsets, OverrideSource, PartitionMap, SeekSeq, StartOverride
 use super::SubscriptionState;
 
 impl SubscriptionState {
-    /// The last known positions of a client that sends cursors, where they are before the
+    /// Returns the last known positions of a client that sends cursors, where they are before the
     /// session's.
     ///
     /// The client may never have received the latest answer. It then sends the cursor of the answer

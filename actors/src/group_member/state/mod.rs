@@ -31,7 +31,7 @@ use super::out_of_range::OutOfRange;
 use answers::InFlightAnswer;
 pub(crate) use partition_state::PartitionState;
 
-/// The partitions of a session and its positions in them.
+/// Tracks the partitions of a session and its positions in them.
 #[derive(Debug)]
 pub(crate) struct SubscriptionState {
     creation_stamp: CreationStamp,
@@ -79,25 +79,28 @@ impl SubscriptionState {
         }
     }
 
+    /// Returns whether the partitions are assigned manually.
     pub(crate) fn is_manual(&self) -> bool {
         self.is_manual
     }
 
-    /// The generation of the current assignment. It is 0 if there is none, so that one generation
-    /// never stands for two assignments.
+    /// Returns the generation of the current assignment. It is 0 if there is none, so that one
+    /// generation never stands for two assignments.
     pub(crate) fn generation(&self) -> i32 {
         if self.is_assigned { self.generation } else { 0 }
     }
 
-    /// The generation of the last assignment, even if that was revoked.
+    /// Returns the generation of the last assignment, even if that was revoked.
     pub(crate) fn last_generation(&self) -> i32 {
         self.generation
     }
 
+    /// Returns the sequence number of the last seek.
     pub(crate) fn seek_seq(&self) -> SeekSeq {
         self.seek_seq
     }
 
+    /// Returns the assigned partitions.
     pub(crate) fn partitions(&self) -> Partitions {
         self.partition_states
             .iter()
@@ -105,14 +108,17 @@ impl SubscriptionState {
             .collect()
     }
 
+    /// Returns the state of each assigned partition.
     pub(crate) fn partition_states(&self) -> &[PartitionState] {
         &self.partition_states
     }
 
+    /// Iterates over the states of the assigned partitions, so that the caller can change them.
     pub(crate) fn partition_states_mut(&mut self) -> impl Iterator<Item = &mut PartitionState> {
         self.partition_states.iter_mut()
     }
 
+    /// Returns whether this partition is assigned to the member.
     pub(crate) fn has_partition(&self, topic_partition: &TopicPartition) -> bool {
         self.partition_state(topic_partition).is_some()
     }
@@ -180,7 +186,7 @@ impl SubscriptionState {
         self.partition_states[index].answered_position = offset.next();
     }
 
-    /// The next offset that a poll returns, for each partition that can be read.
+    /// Returns the next offset that a poll returns, for each partition that can be read.
     pub(crate) fn positions(&self) -> Offsets {
         self.partition_states
             .iter()
@@ -189,7 +195,7 @@ impl SubscriptionState {
             .collect()
     }
 
-    /// The next offset that the Kafka consumer returns, for each partition.
+    /// Returns the next offset that the Kafka consumer returns, for each partition.
     pub(crate) fn fetch_positions(&self) -> Offsets {
         self.partition_states
             .iter()
@@ -204,7 +210,7 @@ impl SubscriptionState {
             .collect()
     }
 
-    /// The range of offsets that was read since reading last started.
+    /// Returns the range of offsets that was read since reading last started.
     pub(crate) fn read_range(
         &self,
         topic_partition: &TopicPartition,
@@ -224,14 +230,14 @@ impl SubscriptionState {
         }
     }
 
-    /// Those of `partitions` that are paused.
+    /// Returns those of `partitions` that are paused.
     pub(crate) fn paused_among(&self, partitions: &Partitions) -> Partitions {
         self.partitions_where(|partition| {
             partition.is_paused && partitions.contains(&partition.topic_partition)
         })
     }
 
-    /// The paused partitions from which fetching may resume.
+    /// Returns the paused partitions from which fetching may resume.
     pub(crate) fn resumable(&self) -> Partitions {
         self.partitions_where(|partition| {
             partition.is_paused && !partition.is_out_of_range() && !partition.start_uncommitted
@@ -260,14 +266,14 @@ impl SubscriptionState {
         }
     }
 
-    /// The first partition that cannot be read, and the reason.
+    /// Returns the first partition that cannot be read, and the reason.
     pub(crate) fn out_of_range(&self) -> Option<(&TopicPartition, &OutOfRange)> {
         self.partition_states.iter().find_map(|partition| {
             Some((&partition.topic_partition, partition.out_of_range.as_ref()?))
         })
     }
 
-    /// The assigned partitions of a topic.
+    /// Returns the assigned partitions of a topic.
     pub(crate) fn partitions_of_topic(&self, topic: &TopicName) -> Vec<TopicPartition> {
         let of = |partition: &&PartitionState| partition.topic_partition.topic == *topic;
         self.partition_states

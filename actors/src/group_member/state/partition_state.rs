@@ -7,7 +7,7 @@ use sluice_types::{Offset, SeekSeq, TopicPartition};
 use super::acquired::AcquiredRanges;
 use crate::group_member::out_of_range::OutOfRange;
 
-/// The session's position in one partition, and what can be delivered or committed there.
+/// Tracks the session's position in one partition, and what can be delivered or committed there.
 #[derive(Clone, Debug)]
 pub(crate) struct PartitionState {
     pub(crate) topic_partition: TopicPartition,
@@ -97,15 +97,16 @@ impl PartitionState {
         self.gap = start..start;
     }
 
-    /// The offset after what was delivered, but at most that of the first record that its caller
-    /// has yet to acknowledge.
+    /// Returns the offset after what was delivered, but at most that of the first record that its
+    /// caller has yet to acknowledge.
     pub(super) fn committable_offset(&self) -> Option<Offset> {
         let unacknowledged = self.acquired.first_unacknowledged();
         self.delivered
             .map(|end| unacknowledged.map_or(end, |unacknowledged| unacknowledged.min(end)))
     }
 
-    /// Reads again from `start`. Cursors that the client may already have stay valid.
+    /// Reads the partition again from the offset `start`. Cursors that the client may already have
+    /// stay valid.
     pub(super) fn rewind_to(&mut self, start: Offset) {
         let (read_start, read_end, is_reset) = (self.read_start, self.read_end, self.is_reset);
         self.restart_at(start);
@@ -114,22 +115,25 @@ impl PartitionState {
         self.is_reset = is_reset;
     }
 
-    /// Whether the client can have a cursor with this offset from the time since reading last
-    /// started.
+    /// Returns whether the client can have a cursor with this offset from the time since reading
+    /// last started.
     pub(super) fn may_have_returned(&self, offset: Offset) -> bool {
         !self.is_reset || (self.read_start..=self.read_end).contains(&offset)
     }
 
-    /// Why the partition cannot be read.
+    /// Returns why the partition cannot be read.
     pub(crate) fn out_of_range(&self) -> Option<&OutOfRange> {
         self.out_of_range.as_ref()
     }
 
+    /// Returns whether the partition cannot be read because its position is missing or outside the
+    /// log.
     pub(crate) fn is_out_of_range(&self) -> bool {
         self.out_of_range.is_some()
     }
 
-    /// Whether the partition cannot be read because the group has never committed an offset for it.
+    /// Returns whether the partition cannot be read because the group has never committed an offset
+    /// for it.
     pub(crate) fn was_never_committed(&self) -> bool {
         self.out_of_range
             .is_some_and(|out_of_range| out_of_range.position.is_none())

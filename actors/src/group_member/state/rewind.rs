@@ -1,12 +1,12 @@
-//! Rewinds the positions when a client subscribes the session again. It may be a new process, so what
-//! was delivered before may be lost.
+//! Rewinds the positions when a client subscribes the session again. It may be a new process, so
+//! what was delivered before may be lost.
 
 use sluice_types::{Offsets, Partitions};
 
 use super::SubscriptionState;
 
 impl SubscriptionState {
-    /// Forgets what was delivered, and reads and delivers nothing until
+    /// Forgets which records were delivered, and reads and delivers none until
     /// [`finish_rewind`](Self::finish_rewind) sets where partitions start. Returns the partitions
     /// that wait for that; the others are starting already. Acknowledged offsets still have to be
     /// committed.
@@ -27,7 +27,8 @@ impl SubscriptionState {
         rewinding
     }
 
-    /// Continues at these starts. Earlier cursors stay as valid as they were.
+    /// Continues to read the partitions at these start offsets. Earlier cursors stay as valid as
+    /// they were.
     pub(crate) fn finish_rewind(&mut self, starts: &Offsets) {
         for (topic_partition, start) in starts.iter() {
             if let Some(partition) = self.partition_state_mut(&topic_partition) {
@@ -37,7 +38,7 @@ impl SubscriptionState {
         }
     }
 
-    /// The offsets to which the Kafka consumer has yet to seek.
+    /// Returns the offsets to which the Kafka consumer has yet to seek.
     pub(crate) fn pending_seeks(&self) -> Offsets {
         let moved = self
             .partition_states

@@ -5,7 +5,8 @@ use sluice_types::{Offset, Offsets, SeekSeq, TopicPartition};
 use super::{PartitionState, SubscriptionState};
 
 impl SubscriptionState {
-    /// Applies a seek. Its offsets count as delivered, and nothing is acknowledged there.
+    /// Applies a seek to the positions of the partitions. Its offsets count as delivered, and
+    /// nothing is acknowledged there.
     pub(crate) fn apply_seek(&mut self, targets: &Offsets, seq: SeekSeq) {
         self.seek_seq = seq;
         for (topic_partition, offset) in targets.iter() {
@@ -39,7 +40,8 @@ impl SubscriptionState {
         }
     }
 
-    /// Reads a partition from another offset. What is on its way to the client no longer counts there.
+    /// Reads a partition from another offset. What is on its way to the client no longer counts
+    /// there.
     fn restart_partition(
         &mut self,
         topic_partition: &TopicPartition,
@@ -55,7 +57,7 @@ impl SubscriptionState {
         Some(partition)
     }
 
-    /// Whether a partition still waits to start at this offset.
+    /// Returns whether a partition still waits to start at this offset.
     pub(crate) fn awaits_start_at(&self, topic_partition: &TopicPartition, offset: Offset) -> bool {
         let starts = |partition: &PartitionState| {
             partition.start_uncommitted && partition.read_start == offset

@@ -13,7 +13,7 @@ use crate::http::reply::Reply;
 use crate::node_admin::NodeAdminError;
 use crate::peer::ACCESS_RULES_PATH;
 
-/// The errors of a drain, besides those of every route.
+/// Lists the errors of a request to drain a node, besides those of every route.
 pub(super) const DRAIN_ERRORS: &[Code] = &[
     Code::NodeNotFound,
     Code::NodeDead,
@@ -22,7 +22,7 @@ pub(super) const DRAIN_ERRORS: &[Code] = &[
     Code::OutcomeUnknown,
 ];
 
-/// The errors of an undrain, besides those of every route.
+/// Lists the errors of a request to undrain a node, besides those of every route.
 pub(super) const UNDRAIN_ERRORS: &[Code] = &[
     Code::NodeNotFound,
     Code::NodeDead,
@@ -30,7 +30,7 @@ pub(super) const UNDRAIN_ERRORS: &[Code] = &[
     Code::OutcomeUnknown,
 ];
 
-/// The errors of a removal, besides those of every route.
+/// Lists the errors of a request to remove a node, besides those of every route.
 pub(super) const REMOVE_ERRORS: &[Code] = &[
     Code::NodeNotFound,
     Code::NodeNotDead,

@@ -11,7 +11,7 @@ use crate::http::error::Problem;
 use crate::http::input::{FieldErrors, Query};
 use crate::http::reply::Reply;
 
-/// Which sessions to list.
+/// Selects the sessions to list.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ListRequest {
     /// Only the sessions of this group.

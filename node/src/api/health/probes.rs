@@ -11,7 +11,7 @@ use crate::http::error::{Code, Problem, shutting_down};
 use crate::http::reply::Reply;
 use crate::http::state::AppState;
 
-/// The errors of `GET /readyz`, besides those of every route.
+/// Lists the errors of `GET /readyz`, besides those of every route.
 pub(super) const READYZ_ERRORS: &[&[Code]] = &[&[
     Code::NoQuorum,
     Code::NodeNameTaken,

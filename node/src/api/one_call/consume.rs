@@ -35,7 +35,7 @@ const IDLE_GAP: Duration = Duration::from_millis(100);
 /// The most bytes of keys, values and headers in an answer.
 const MAX_ANSWER_BYTES: NonZeroU64 = NonZeroU64::new(16 * 1024 * 1024).expect("not zero");
 
-/// The errors of a `POST /consume`, besides those of every route.
+/// Lists the errors of a `POST /consume`, besides those of every route.
 pub(super) const CONSUME_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
@@ -54,7 +54,7 @@ pub(super) const CONSUME_ERRORS: &[&[Code]] = &[
     ],
 ];
 
-/// A call that reads messages, with the session that it shares with others.
+/// Holds a `POST /consume` request, with the session that it shares with other requests.
 pub(super) struct ConsumeOnce {
     parameters: ConsumeOnceRequest,
     id: ConsumerId,

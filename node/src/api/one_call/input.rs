@@ -23,7 +23,7 @@ const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest `ack`, in characters. Those in answers are not longer.
 const MAX_ACK_LENGTH: usize = 100;
 
-/// The body of a `POST /consume`, with the defaults filled in.
+/// Holds the body of a `POST /consume`, with the defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ConsumeOnceRequest {
     /// The topic to read.
@@ -40,7 +40,7 @@ pub(crate) struct ConsumeOnceRequest {
     pub(crate) ack: Option<AckFields>,
 }
 
-/// The fields of a call that acknowledges messages explicitly.
+/// Holds the fields of a request that acknowledges messages explicitly.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AckFields {
     /// The `ack` of the last answer, or `none`.
@@ -50,7 +50,8 @@ pub(crate) struct AckFields {
 }
 
 impl ConsumeOnceRequest {
-    /// Parses the body. `default_group` returns the group of a call that names none.
+    /// Parses the body of a `POST /consume`. `default_group` returns the group of a call that names
+    /// none.
     pub(crate) fn parse(
         body: Option<Value>,
         default_group: impl Fn(&TopicName) -> Result<GroupId, String>,
@@ -133,7 +134,7 @@ fn parse_duration(
     seconds.map(Duration::from_secs_f64)
 }
 
-/// The query of `GET /messages/{topic}`, with the defaults filled in.
+/// Holds the query of `GET /messages/{topic}`, with the defaults filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MessagesQuery {
     /// The most messages in the answer.
@@ -143,7 +144,7 @@ pub(crate) struct MessagesQuery {
 }
 
 impl MessagesQuery {
-    /// Parses the query.
+    /// Parses the query of `GET /messages/{topic}`.
     pub(crate) fn parse(mut query: Query, mut errors: FieldErrors) -> Result<Self, Problem> {
         let name = query.sent_name("max_records", "limit", &mut errors);
         let max_records = query.take(name, &mut errors, |text| {

@@ -11,7 +11,7 @@ use crate::http::error::{Code, Problem};
 use crate::http::reply::Reply;
 use crate::http::route::KAFKA_ERRORS;
 
-/// The errors of this request, besides those of every route.
+/// Lists the errors of `GET /messages/{topic}`, besides those of every route.
 pub(super) const MESSAGES_ERRORS: &[&[Code]] = &[
     KAFKA_ERRORS,
     &[
@@ -22,7 +22,7 @@ pub(super) const MESSAGES_ERRORS: &[&[Code]] = &[
     ],
 ];
 
-/// Which messages to return.
+/// Selects the messages that `GET /messages/{topic}` returns.
 pub(super) struct NewestMessages {
     topic: TopicName,
     query: MessagesQuery,

@@ -14,7 +14,7 @@ use crate::http::input::body::parse_body;
 use crate::http::reply::Reply;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 
-/// The errors of this request, besides those of every route.
+/// Lists the errors of `POST /produce`, besides those of every route.
 pub(super) const PRODUCE_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
@@ -32,7 +32,7 @@ pub(super) const PRODUCE_ERRORS: &[&[Code]] = &[
     ],
 ];
 
-/// The message to write.
+/// Holds the message that a `POST /produce` writes.
 pub(super) struct ProduceOne {
     message: ProduceRequest,
     buffered_bytes: BufferedBytes,

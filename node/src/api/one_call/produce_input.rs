@@ -34,7 +34,8 @@ const SCALARS: [&str; 6] = [
     VALUE_SCHEMA,
 ];
 
-/// Parses the body. Key and value remain slices of the body, as the client has sent them.
+/// Parses the body of a `POST /produce`. Key and value remain slices of the body, as the client has
+/// sent them.
 ///
 /// # Errors
 /// 400 if the body is not JSON, 422 with all errors if fields are not valid.

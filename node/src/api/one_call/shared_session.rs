@@ -53,8 +53,9 @@ pub(super) fn shared_session(
     (id, spec)
 }
 
-/// Returns whether calls can share this session. It does not matter who has created it. Neither does its
-/// assignment strategy: the node that created the session may have another default.
+/// Returns whether `POST /consume` requests can share this session. It does not matter who has
+/// created it. Neither does its assignment strategy: the node that created the session may have
+/// another default.
 pub(super) fn is_shared_session(session: &SessionSpec, spec: &SessionSpec) -> bool {
     let spec = SessionSpec {
         principal: session.principal.clone(),

@@ -8,7 +8,7 @@ use sluice_types::TopicName;
 use crate::http::error::{Problem, all_records_failed, record_problem};
 use crate::http::reply::Reply;
 
-/// The result of one record, as it appears in an answer.
+/// Holds the result of one record, as it appears in the answer to a produce request.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(super) enum RecordAnswer {
@@ -22,6 +22,7 @@ pub(super) enum RecordAnswer {
     },
 }
 
+/// Tells the client why a record has failed.
 #[derive(Serialize)]
 pub(super) struct RecordAnswerError {
     code: &'static str,
@@ -29,6 +30,7 @@ pub(super) struct RecordAnswerError {
 }
 
 impl RecordAnswer {
+    /// Converts the result of writing a record to its entry in the answer.
     pub(super) fn from_outcome(outcome: &RecordOutcome, topic: &TopicName) -> Self {
         match outcome {
             Ok(written) => Self::Written {

@@ -22,7 +22,7 @@ use crate::http::input::json_visitor::{AnyJson, JsonVisitor, NULL};
 use crate::http::input::schema_ref::parse_schema;
 use crate::http::input::{FORMATS, Query};
 
-/// How the records of a request are written to Kafka.
+/// Sets how the records of a request are written to Kafka.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProduceOptions {
     /// The format of the keys.
@@ -40,7 +40,8 @@ pub(crate) struct ProduceOptions {
 }
 
 impl ProduceOptions {
-    /// Parses the query. Each of the formats and schemas has a second name, with a dot.
+    /// Parses the query of a produce request. Each of the formats and schemas has a second name,
+    /// with a dot.
     pub(crate) fn parse(mut query: Query, errors: &mut FieldErrors) -> Self {
         let [key_format, value_format] = [
             ("key_format", "key.format"),
@@ -73,7 +74,7 @@ impl ProduceOptions {
     }
 }
 
-/// Parses the body. Returns the records in their order.
+/// Parses the body of a produce request. Returns the records in their order.
 ///
 /// # Errors
 /// 400 if the body is not JSON, 422 with all errors if fields are not valid.

@@ -22,7 +22,7 @@ use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 use crate::http::state::AppState;
 use crate::local_id::{LocalId, LocalIdKind};
 
-/// The errors of a produce request, besides those of every route.
+/// Lists the errors of a produce request, besides those of every route.
 pub(super) const PRODUCE_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
@@ -41,7 +41,7 @@ pub(super) const PRODUCE_ERRORS: &[&[Code]] = &[
     ],
 ];
 
-/// The records of a request, and how to write them.
+/// Holds the records of a produce request, and the options for writing them.
 pub(super) struct Produce {
     records: ProduceRequest,
     buffered_bytes: BufferedBytes,

@@ -16,7 +16,7 @@ use crate::http::reply::Reply;
 use crate::local_id::{LocalId, LocalIdKind};
 use crate::ownership::{Error, NodeProcess};
 
-/// The errors of a status request, besides those of every route.
+/// Lists the errors of a status request, besides those of every route.
 pub(super) const STATUS_ERRORS: &[&[Code]] = &[&[
     Code::RequestNotFound,
     Code::NoQuorum,
@@ -24,7 +24,8 @@ pub(super) const STATUS_ERRORS: &[&[Code]] = &[&[
     Code::KafkaTimeout,
 ]];
 
-/// A question about an asynchronous request. Only the node that accepted the request can answer it.
+/// Names the asynchronous produce request whose status a client asks for. Only the node that
+/// accepted the request can answer it.
 pub(super) struct StatusOf(LocalId);
 
 impl Input for StatusOf {

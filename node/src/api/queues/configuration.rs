@@ -15,14 +15,14 @@ use crate::http::reply::Reply;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 use crate::queues::default_dead_letter_topic;
 
-/// The errors of a configuration, besides those of every route.
+/// Lists the errors of a request to configure a queue, besides those of every route.
 pub(super) const CONFIGURE_ERRORS: &[&[Code]] = &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS];
 
-/// The errors of a deletion, besides those of every route.
+/// Lists the errors of a request to delete a queue, besides those of every route.
 pub(super) const DELETE_ERRORS: &[&[Code]] =
     &[&[Code::QueueNotFound, Code::NoQuorum, Code::OutcomeUnknown]];
 
-/// A new configuration.
+/// Holds a request that sets the configuration of a queue.
 pub(super) struct ConfigureQueue {
     queue: RequestedQueue,
     spec: Arc<QueueSpec>,

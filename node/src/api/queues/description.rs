@@ -15,14 +15,15 @@ use crate::http::request_times::RequestStep;
 use crate::http::state::AppState;
 use crate::queues::parse_queue_name;
 
-/// The errors of a description, besides those of every route.
+/// Lists the errors of a request to describe a queue, besides those of every route.
 pub(super) const DESCRIBE_ERRORS: &[&[Code]] = &[&[
     Code::QueueNotFound,
     Code::UnsupportedByDevBroker,
     Code::NoQuorum,
 ]];
 
-/// The path below which a node tells other nodes what a queue does on it. The name of the queue follows.
+/// Names the path below which a node tells other nodes what a queue does on it. The name of the
+/// queue follows.
 pub(super) const QUEUE_USE_PATH: &str = "/queue-use";
 
 /// Describes the queue: its configuration, how much is in it, and what clients do with it.

@@ -15,25 +15,25 @@ use crate::http::reply::Reply;
 use crate::http::route::BODY_ERRORS;
 use crate::queues::Receipt;
 
-/// The errors of requests with receipts, besides those of every route. What happens to a single
-/// message is in the answer.
+/// Lists the errors of requests with receipts, besides those of every route. What happens to a
+/// single message is in the answer.
 pub(super) const FINISH_ERRORS: &[&[Code]] = &[BODY_ERRORS];
 
-/// A route that does something with received messages.
+/// Names the action that a route applies to received messages of a queue.
 pub(super) trait FinishRoute {
     const ACTION: FinishAction;
 }
 
-/// `…/ack`.
+/// Selects the route `…/ack`, which acknowledges messages.
 pub(super) struct AckRoute;
 
-/// `…/release`.
+/// Selects the route `…/release`, which releases messages for another delivery.
 pub(super) struct ReleaseRoute;
 
-/// `…/reject`.
+/// Selects the route `…/reject`, which rejects messages.
 pub(super) struct RejectRoute;
 
-/// `…/extend`.
+/// Selects the route `…/extend`, which lets a client keep messages longer.
 pub(super) struct ExtendRoute;
 
 impl FinishRoute for AckRoute {
@@ -52,7 +52,7 @@ impl FinishRoute for ExtendRoute {
     const ACTION: FinishAction = FinishAction::Extend;
 }
 
-/// A request with receipts.
+/// Holds a request that finishes messages of a queue: their receipts and the action.
 pub(super) struct Finish<R> {
     queue: RequestedQueue,
     receipts: Vec<Receipt>,

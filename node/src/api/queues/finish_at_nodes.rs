@@ -33,7 +33,7 @@ use crate::http::route::Effect;
 use crate::ownership::{self, NodeProcess};
 use crate::queues::Receipt;
 
-/// The answer to a request with receipts.
+/// Holds the answer to a request that finishes messages of a queue.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct FinishAnswer {
     /// One for each receipt, in order.

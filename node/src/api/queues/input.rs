@@ -26,7 +26,7 @@ const DEFAULT_VISIBILITY_MS: i64 = 60_000;
 /// The longest time for which a released message is held back, in milliseconds.
 const MAX_DELAY_MS: i64 = 900_000;
 
-/// The body of a receive request, with the defaults filled in.
+/// Holds the body of a receive request, with the defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ReceiveParameters {
     /// The topics that the queue must have, and gets if it is created.

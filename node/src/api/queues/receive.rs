@@ -19,7 +19,7 @@ use crate::http::request_times::{QUEUE_CREATION_TIME, RequestStep, TimeLimit};
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS};
 use crate::queues::ReceivedMessages;
 
-/// The errors of a receive request, besides those of every route.
+/// Lists the errors of a receive request, besides those of every route.
 pub(super) const RECEIVE_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
@@ -35,7 +35,7 @@ pub(super) const RECEIVE_ERRORS: &[&[Code]] = &[
 /// How many bytes of an answer are written before other requests of this thread have their turn.
 const BYTES_PER_TURN: usize = 256 * 1024;
 
-/// A request for messages.
+/// Holds a request for messages of a queue.
 pub(super) struct ReceiveInput {
     queue: RequestedQueue,
     parameters: ReceiveParameters,

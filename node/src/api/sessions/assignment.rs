@@ -12,7 +12,7 @@ use crate::http::handler_error::HandlerError;
 use crate::http::reply::Reply;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 
-/// The errors of a manual assignment, besides those of every route.
+/// Lists the errors of a manual assignment, besides those of every route.
 pub(super) const ASSIGN_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,

@@ -17,7 +17,7 @@ use crate::http::request_times::TimeLimit;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 use crate::ownership::{Error, LocalSession};
 
-/// The errors of a poll, besides those of every route.
+/// Lists the errors of a poll, besides those of every route.
 pub(super) const CONSUME_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
@@ -32,7 +32,7 @@ pub(super) const CONSUME_ERRORS: &[&[Code]] = &[
     ],
 ];
 
-/// A poll of a session.
+/// Holds a request to poll a session.
 pub(super) struct Consume {
     id: ConsumerId,
     poll: PollRequest,

@@ -14,7 +14,7 @@ use crate::http::reply::Reply;
 use crate::http::route::OWNER_ERRORS;
 use crate::ownership::{Error, SessionDescription};
 
-/// The errors of a delete, besides those of every route.
+/// Lists the errors of a request to delete a session, besides those of every route.
 pub(super) const DELETE_ERRORS: &[&[Code]] = &[
     OWNER_ERRORS,
     &[
@@ -25,7 +25,7 @@ pub(super) const DELETE_ERRORS: &[&[Code]] = &[
     ],
 ];
 
-/// A request to describe a session, which need not run now.
+/// Holds a request to describe a session, which need not run now.
 pub(super) struct Describe(ConsumerId);
 
 impl Input for Describe {
@@ -49,7 +49,7 @@ impl RoutedInput for Describe {
     }
 }
 
-/// A request to delete a session.
+/// Holds a request to delete a session.
 pub(super) struct Delete(ConsumerId);
 
 impl Input for Delete {

@@ -14,7 +14,7 @@ use crate::http::handler_error::HandlerError;
 use crate::http::reply::Reply;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 
-/// The errors of a commit, besides those of every route.
+/// Lists the errors of a commit, besides those of every route.
 pub(super) const COMMIT_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
@@ -30,7 +30,7 @@ pub(super) const COMMIT_ERRORS: &[&[Code]] = &[
     ],
 ];
 
-/// The errors of a seek, besides those of every route.
+/// Lists the errors of a seek, besides those of every route.
 pub(super) const SEEK_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,

@@ -16,7 +16,7 @@ use crate::http::reply::Reply;
 use crate::http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 use crate::ownership::{Error, SubscribeResult};
 
-/// The errors of a subscribe, besides those of every route.
+/// Lists the errors of a subscribe, besides those of every route.
 pub(super) const SUBSCRIBE_ERRORS: &[&[Code]] = &[
     BODY_ERRORS,
     KAFKA_ERRORS,
@@ -34,7 +34,7 @@ pub(super) const SUBSCRIBE_ERRORS: &[&[Code]] = &[
     ],
 ];
 
-/// A subscribe whose session has an id.
+/// Holds a subscribe request whose session has an id.
 pub(super) struct Subscribe {
     id: ConsumerId,
     spec: SessionSpec,

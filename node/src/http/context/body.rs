@@ -35,7 +35,7 @@ impl RequestContext {
         parsed
     }
 
-    /// Like [`read_json`](Self::read_json), but a missing body is an error.
+    /// Reads the body like [`read_json`](Self::read_json), but a missing body is an error.
     pub(crate) async fn read_required_json(&mut self) -> Result<Option<Value>, Problem> {
         match self.read_json().await? {
             Some(body) => Ok(Some(body)),

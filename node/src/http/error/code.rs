@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 
-/// An error code of the API. A code never changes its meaning.
+/// Names the kind of error in an error answer of the API. A code never changes its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Code {
     /// The body is not valid JSON.
@@ -154,7 +154,7 @@ pub enum Origin {
 }
 
 impl Code {
-    /// All codes.
+    /// Lists all error codes.
     pub const ALL: [Self; 57] = [
         Self::MalformedJson,
         Self::Unauthorized,

@@ -12,7 +12,7 @@ use super::code::Code;
 use crate::node_admin::NodeAdminError;
 use crate::ownership;
 
-/// An error answer of the API, as in RFC 9457.
+/// Holds an error answer of the API, as in RFC 9457.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem {
     /// The error code.
@@ -29,7 +29,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Creates an error without further members.
+    /// Creates an error answer without extension members.
     pub fn new(code: Code, detail: impl Into<Cow<'static, str>>) -> Self {
         Self {
             code,
@@ -40,7 +40,7 @@ impl Problem {
         }
     }
 
-    /// Adds a further member.
+    /// Adds an extension member to the JSON document of the error answer.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.extensions.insert(name.to_owned(), value.into());
@@ -261,7 +261,7 @@ impl From<SessionError> for Problem {
     }
 }
 
-/// One invalid field of a request.
+/// Describes one invalid field of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
     /// The field, as a path with dots within the body, or the name of a parameter or header.

@@ -11,12 +11,13 @@ use crate::http::error::{FieldError, Problem, invalid_fields};
 /// hundred times as long as what caused it.
 const MAX_FIELD_ERRORS: usize = 100;
 
-/// The errors of a request. If there are too many, the last one says so.
+/// Collects the errors in the fields of a request. If there are too many, the last one says so.
 #[derive(Debug, Default)]
 pub(crate) struct FieldErrors(Vec<FieldError>);
 
 impl FieldErrors {
-    /// Adds an error. The message continues a sentence that begins with the field.
+    /// Adds an error for a field of the request. The message continues a sentence that begins with
+    /// the field.
     pub(crate) fn add(&mut self, field: impl Into<String>, message: impl Into<String>) {
         let (field, message) = match self.0.len() {
             ..MAX_FIELD_ERRORS => (field.into(), message.into()),
@@ -29,7 +30,7 @@ impl FieldErrors {
         self.0.push(FieldError { field, message });
     }
 
-    /// Returns the value if there are no errors.
+    /// Returns the value if no field of the request has an error.
     pub(crate) fn into_result<T>(self, value: Option<T>) -> Result<T, Problem> {
         match value {
             Some(value) if self.0.is_empty() => Ok(value),
@@ -38,7 +39,8 @@ impl FieldErrors {
     }
 }
 
-/// A JSON object whose fields are taken one by one. Fields that remain are refused at the end.
+/// Holds a JSON object of a request, whose fields are taken one by one. Fields that remain are
+/// refused at the end.
 pub(crate) struct Fields<'a> {
     members: Map<String, Value>,
     known_names: Vec<&'static str>,
@@ -94,7 +96,7 @@ impl<'a> Fields<'a> {
         sent
     }
 
-    /// Adds an error.
+    /// Adds an error for a field of the request.
     pub(crate) fn add_error(&mut self, field: impl Into<String>, message: impl Into<String>) {
         self.errors.add(field, message);
     }
@@ -151,7 +153,7 @@ impl<'a> Fields<'a> {
             .ok()
     }
 
-    /// Like [`text`](Self::text), but the field must be present.
+    /// Takes a string field like [`text`](Self::text), but the field must be present.
     pub(crate) fn required_text<T>(
         &mut self,
         name: &'static str,

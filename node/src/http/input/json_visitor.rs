@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// The type with which [`JsonVisitor::visit_unexpected`] is called for a null.
+/// Names the JSON type with which [`JsonVisitor::visit_unexpected`] is called for a null.
 pub(crate) const NULL: &str = "null";
 
 /// Reads a JSON value that should have a certain type but can have any.

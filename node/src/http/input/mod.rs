@@ -18,7 +18,7 @@ pub(crate) use query::Query;
 use sluice_actors::HeadersFormat;
 use sluice_types::{Format, IsolationLevel};
 
-/// The formats of keys and values, by their names in the API.
+/// Lists the formats of record keys and values, by their names in the API.
 pub(crate) const FORMATS: &[(&str, Format)] = &[
     ("string", Format::String),
     ("json", Format::Json),
@@ -26,13 +26,14 @@ pub(crate) const FORMATS: &[(&str, Format)] = &[
     ("avro", Format::Avro),
 ];
 
-/// The formats of headers, by their names in the API.
+/// Lists the formats of record headers, by their names in the API.
 pub(crate) const HEADERS_FORMATS: &[(&str, HeadersFormat)] = &[
     ("object", HeadersFormat::Object),
     ("list", HeadersFormat::List),
 ];
 
-/// Which records of transactions are returned, by the names in the API.
+/// Lists the isolation levels by their names in the API. They select which records of transactions
+/// are returned.
 pub(crate) const ISOLATION_LEVELS: &[(&str, IsolationLevel)] = &[
     ("read_committed", IsolationLevel::ReadCommitted),
     ("read_uncommitted", IsolationLevel::ReadUncommitted),

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::fields::{FieldErrors, find_choice, same_meaning};
 
-/// The parameters of a query. If a parameter is given twice, the last one counts.
+/// Holds the query parameters of a request. If a parameter is given twice, the last one counts.
 #[derive(Debug, Default)]
 pub(crate) struct Query {
     parameters: BTreeMap<String, String>,

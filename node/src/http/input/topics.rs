@@ -7,7 +7,7 @@ use sluice_types::TopicName;
 
 use super::fields::{Fields, display_value};
 
-/// The most topics in a request. Neither a session nor a queue can have more.
+/// Limits the number of topics in a request. Neither a session nor a queue can have more.
 pub(crate) const MAX_TOPICS: usize = 100;
 
 /// Takes the field `topics`: 1 to 100 distinct names, in the client's order. `None` if it is absent or
@@ -48,7 +48,7 @@ pub(crate) fn parse_topics(fields: &mut Fields<'_>) -> Option<Vec<TopicName>> {
     Some(topics)
 }
 
-/// Like [`parse_topics`], but the field must be present.
+/// Takes the field `topics` like [`parse_topics`], but the field must be present.
 pub(crate) fn parse_required_topics(fields: &mut Fields<'_>) -> Option<Vec<TopicName>> {
     if !fields.has("topics") {
         fields.add_missing("topics");

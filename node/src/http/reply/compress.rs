@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::content_negotiation::ContentEncoding;
 
-/// Answers up to this size are not compressed.
+/// Sets the size up to which answers are not compressed.
 pub(crate) const MAX_UNCOMPRESSED_BYTES: usize = 1024;
 
 /// Bodies over this size are compressed on a thread for blocking work.

@@ -41,10 +41,11 @@ const CLIENT_HEADERS: [HeaderName; 4] = [CONTENT_TYPE, RETRY_AFTER, ALLOW, WWW_A
 /// How a client can show who it is (RFC 9110, section 11.6.1).
 const AUTHENTICATION_SCHEMES: &str = "Bearer realm=\"sluice\", Basic realm=\"sluice\"";
 
+/// Names the media type of JSON answers.
 pub(crate) const JSON: &str = "application/json";
 const PROBLEM_JSON: &str = "application/problem+json";
 
-/// An answer with its status, headers and body.
+/// Holds an answer with its status, headers and body.
 #[derive(Debug)]
 pub(crate) struct Reply {
     status: StatusCode,
@@ -60,7 +61,7 @@ pub(crate) struct Reply {
     pub(crate) record_count: Option<u64>,
 }
 
-/// Something that is acknowledged when an answer is delivered to the client. If the answer is not
+/// Receives the acknowledgement that an answer was delivered to the client. If the answer is not
 /// delivered, it is dropped without a call of [`ack`](Self::ack).
 pub(crate) trait AckOnDelivery: Debug + Send + Sync {
     /// Records that the client's connection has taken the whole answer.
@@ -253,7 +254,7 @@ impl Reply {
         self
     }
 
-    /// Returns the status.
+    /// Returns the HTTP status of the answer.
     pub(crate) fn status(&self) -> StatusCode {
         self.status
     }

@@ -24,7 +24,7 @@ use super::{JSON, Reply};
 use crate::peer::{ANSWER_ID, PendingAcks};
 use crate::unique_id::unique_id;
 
-/// The last part of an answer.
+/// Holds the last part of an answer.
 pub(crate) struct LastChunk {
     /// How many bytes of the answer were sent before this part.
     pub(crate) streamed_bytes: usize,

@@ -12,10 +12,11 @@ use tokio::task::yield_now;
 use crate::http::connection::SendState;
 use crate::peer::Body;
 
-/// The most bytes that are passed to a client's connection at once. Each chunk needs a system call.
+/// Limits how many bytes are passed to a client's connection at once. Each chunk needs a system
+/// call.
 pub(crate) const CLIENT_CHUNK_BYTES: usize = 256 * 1024;
-/// The same for the connection of another node. That node is near, and reports the delivery itself.
-/// Larger parts cost less.
+/// Limits how many bytes are passed to the connection of another node at once. That node is near,
+/// and reports the delivery itself. Larger parts cost less.
 pub(crate) const PEER_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Lets the runtime ask the kernel about its connections. The client may have closed its connection

@@ -8,7 +8,7 @@ use super::offsets::{parse_by_partition, parse_offset};
 use crate::http::error::Problem;
 use crate::http::input::fields::{FieldErrors, Fields, display_value, parse_integer};
 
-/// A seek, and the partition that determines the format of its answer.
+/// Holds a seek request, and the partition that determines the format of its answer.
 #[derive(Clone, Debug)]
 pub(crate) struct SeekRequest {
     /// The partitions and their new offsets.

@@ -12,7 +12,7 @@ use crate::http::input::fields::{FieldErrors, Fields, millis};
 use crate::http::input::topics::parse_required_topics;
 use crate::http::input::{FORMATS, ISOLATION_LEVELS};
 
-/// The body of a subscribe, with the defaults filled in.
+/// Holds the body of a subscribe request, with the defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct SubscribeRequest {
     /// The id that the client has chosen for the session.
@@ -31,8 +31,8 @@ const RESERVED_IDS: &[&str] = &["subscribe", ".", ".."];
 const MAX_CLIENT_ID_LENGTH: usize = 249;
 
 impl SubscribeRequest {
-    /// Parses the body. `default_strategy` is this node's default, and `has_schema_registry` says
-    /// whether it can read Avro.
+    /// Parses the body of a subscribe request. `default_strategy` is this node's default, and
+    /// `has_schema_registry` says whether it can read Avro.
     pub(crate) fn parse(
         body: Option<Value>,
         default_strategy: AssignmentStrategy,

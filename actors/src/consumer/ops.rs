@@ -175,8 +175,13 @@ impl Worker {
     pub(super) fn apply_outcome(&mut self, done: OpOutcome) {
         match done {
             OpOutcome::Member(result) => {
-                if let Some(changes) = self.member.apply(result).recreated {
+                let effects = self.member.apply(result);
+                if let Some(changes) = effects.recreated {
                     self.restart_recreated(changes);
+                }
+                // The member repeats the op, so later polls fail too, until Kafka allows it.
+                if let Some(refusal) = effects.refusal {
+                    self.fail_poll(refusal);
                 }
             }
             OpOutcome::StartsFound { partitions, found } => {

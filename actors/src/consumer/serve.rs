@@ -37,7 +37,8 @@ impl Worker {
         self.resume_drained();
     }
 
-    fn fail_poll(&mut self, error: Error) {
+    /// Answers the first waiting poll with an error.
+    pub(super) fn fail_poll(&mut self, error: Error) {
         if let Some(poll) = self.polls.pop_front() {
             let _ = poll.reply.send(Err(error));
         }

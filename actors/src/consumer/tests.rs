@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use sluice_types::OffsetReset;
 use tokio::time::timeout;
 
 use super::Consumer;
+use crate::Error;
 use crate::mock_broker::{TOPIC, mock_broker};
 
 /// Polls until each of the five records of a partition has come.
@@ -45,4 +47,21 @@ async fn a_leaderless_partition_does_not_block_the_others() {
         consumer.close().await.unwrap();
     };
     tokio::join!(read_both(Some("group")), read_both(None));
+}
+
+#[tokio::test]
+async fn a_poll_fails_if_kafka_denies_the_commit_of_a_start() {
+    let broker = mock_broker(1);
+    let denied = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
+    broker.request_errors(RDKafkaApiKey::OffsetCommit, &[denied; 1000]);
+    let builder = Consumer::builder()
+        .bootstrap_servers(broker.bootstrap_servers())
+        .topics([TOPIC])
+        .group_id("group")
+        .auto_offset_reset(OffsetReset::Latest);
+    let consumer = builder.build().await.unwrap();
+    let error = consumer.poll(Duration::from_secs(30)).await.err();
+    assert!(matches!(error, Some(Error::AccessDenied(_))), "{error:?}");
+    broker.clear_request_errors(RDKafkaApiKey::OffsetCommit);
+    consumer.close().await.unwrap();
 }

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use sluice_types::{
-    Offsets, OverrideSource, PartitionMap, Partitions, StartOverride, TopicId, TopicName,
+    Offset, OffsetReset, Offsets, OverrideSource, PartitionMap, Partitions, StartOverride, TopicId,
+    TopicName,
 };
 
 use super::connection::GroupConnection;
@@ -63,6 +64,28 @@ impl FoundStarts {
         });
         starts
     }
+
+    /// Returns the starts that the registry must store for these topics. The registry replaces start
+    /// overrides, but removes none. So a partition that has one from the old topic (`overridden`)
+    /// gets the offset 0 if its start is not known: it has no leader, or is not assigned.
+    pub(crate) fn starts_to_store(
+        &self,
+        recreated: &BTreeSet<TopicName>,
+        overridden: &Partitions,
+        offset_reset: OffsetReset,
+    ) -> Offsets {
+        let mut starts = self.recreated_starts(recreated);
+        // With this policy, only the client may choose a start.
+        if offset_reset == OffsetReset::None {
+            return starts;
+        }
+        for topic_partition in overridden.iter() {
+            if recreated.contains(&topic_partition.topic) && !starts.contains(&topic_partition) {
+                starts.insert(&topic_partition, Offset::ZERO);
+            }
+        }
+        starts
+    }
 }
 
 /// Returns start overrides that make a later Kafka consumer start at these offsets.
@@ -96,5 +119,24 @@ mod tests {
         let starts_in = |topic: &str| found.recreated_starts(&[topic.parse().unwrap()].into());
         assert_eq!(starts_in("t"), offsets([(0, 3)]));
         assert_eq!(starts_in("other"), offsets([]));
+    }
+
+    // INV-130
+    #[test]
+    fn a_seek_in_the_old_topic_is_replaced_even_if_the_new_start_is_not_known() {
+        // Partition 1 has no leader, and 2 belongs to another member.
+        let found = FoundStarts {
+            starts: offsets([(0, 3), (1, 0)]),
+            leaderless: offsets([(1, 0)]).partitions(),
+            ..FoundStarts::default()
+        };
+        let overridden = offsets([(0, 500), (1, 500), (2, 500)]).partitions();
+        let stored = |topic: &str, offset_reset| {
+            found.starts_to_store(&[topic.parse().unwrap()].into(), &overridden, offset_reset)
+        };
+        let replaced = offsets([(0, 3), (1, 0), (2, 0)]);
+        assert_eq!(stored("t", OffsetReset::Latest), replaced);
+        assert_eq!(stored("t", OffsetReset::None), offsets([(0, 3)]));
+        assert_eq!(stored("other", OffsetReset::Latest), offsets([]));
     }
 }

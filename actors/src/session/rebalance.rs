@@ -75,6 +75,7 @@ impl SessionActor {
         let pending_handover = metadata.pending_handover.clone();
         let source = assignment_source(self.mode());
         let fetch_topic_ids = self.member.topic_id_fetcher();
+        let offset_reset = self.open_request.spec.auto_offset_reset;
         let is_first = confirmed_id.is_none();
         let is_fresh = is_first && !self.open_request.is_takeover;
         Some(Box::pin(async move {
@@ -107,6 +108,7 @@ impl SessionActor {
                     recreated_topics::wait_for_topic_ids(fetch, &partitions).await
                 }
             };
+            let overridden = metadata.start_overrides.partitions();
             let finding =
                 finder.find_for_assignment(&connection, is_first, &partitions, &ids, &mut metadata);
             let (found, id_changes) = match finding.await {
@@ -120,8 +122,15 @@ impl SessionActor {
                     });
                 }
             };
-            let saving =
-                recreated_topics::save_recreated(&env, &claim, &id_changes, &found, &mut metadata);
+            let stored = found.starts_to_store(&id_changes.recreated, &overridden, offset_reset);
+            let saving = recreated_topics::save_recreated(
+                &env,
+                &claim,
+                &id_changes,
+                &found,
+                &stored,
+                &mut metadata,
+            );
             if let Err(completion) = saving.await {
                 return completion;
             }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use sluice_types::{Claim, KafkaIdentity, OverrideSource, Partitions, TopicId, TopicName};
+use sluice_types::{Claim, KafkaIdentity, Offsets, OverrideSource, Partitions, TopicId, TopicName};
 use tokio::time::sleep;
 
 use super::actor::SessionActor;
@@ -39,18 +39,19 @@ pub(super) async fn save_recreated(
     claim: &Claim,
     id_changes: &TopicIdChanges,
     found: &FoundStarts,
+    stored_starts: &Offsets,
     metadata: &mut SessionMetadata,
 ) -> Result<(), OpCompletion> {
     if !id_changes.recreated.is_empty() {
         let seq = metadata.seek_seq.next();
-        let starts = found.recreated_starts(&id_changes.recreated);
-        let start_overrides = start_overrides_at(&starts, OverrideSource::Seek(seq));
+        let stored = start_overrides_at(stored_starts, OverrideSource::Seek(seq));
         write_registry(env, async || {
-            env.registry
-                .record_seek(claim, seq, start_overrides.clone())
-                .await
+            env.registry.record_seek(claim, seq, stored.clone()).await
         })
         .await?;
+        // This owner asks Kafka for the other starts when it can.
+        let starts = found.recreated_starts(&id_changes.recreated);
+        let start_overrides = start_overrides_at(&starts, OverrideSource::Seek(seq));
         metadata.seek_seq = seq;
         metadata.start_overrides.extend(
             start_overrides

@@ -8,8 +8,8 @@ use crate::group_member::encode_topic_ids;
 // INV-130
 #[tokio::test]
 async fn the_next_owner_reads_a_recreated_topic_from_its_beginning() {
-    // The former owner has recorded the new id. It has stored no start, because the partition had no
-    // leader yet.
+    // The former owner has recorded the new id. It has stored no start, because the partition had
+    // no leader yet.
     let entries = |id| {
         let ids = [(TOPIC.parse().unwrap(), TopicId::new(id).unwrap())];
         encode_topic_ids(&ids.into())

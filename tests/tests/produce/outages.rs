@@ -244,6 +244,8 @@ async fn without_kafka_the_answer_says_which_records_may_have_been_written() {
         }
     };
     kafka.restart().await.unwrap();
+    // After so long an outage, the node refuses records until a broker has answered it.
+    wait_for_metric(&node, "sluice_kafka_breaker_open 0\n").await;
     produce_within(&client, &topic, 30_000, &["last"])
         .await
         .expect(200);
@@ -259,13 +261,15 @@ async fn without_kafka_the_answer_says_which_records_may_have_been_written() {
 
 /// Waits until this number of records waits for Kafka.
 async fn wait_until_queued(node: &TestNode, records: usize) {
-    let (admin, expected) = (
-        node.admin(),
-        format!("sluice_producer_queued_records {records}\n"),
-    );
-    eventually(DEADLINE, "all records are in the queue", async || {
+    wait_for_metric(node, &format!("sluice_producer_queued_records {records}\n")).await;
+}
+
+/// Waits until the metrics of the node have this line.
+async fn wait_for_metric(node: &TestNode, line: &str) {
+    let admin = node.admin();
+    eventually(DEADLINE, line, async || {
         let metrics = admin.call(Method::GET, "/metrics", ()).await.expect(200);
-        metrics.text.contains(&expected)
+        metrics.text.contains(line)
     })
     .await;
 }

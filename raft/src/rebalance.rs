@@ -48,7 +48,7 @@ struct PendingMove {
     requested_at: BootInstant,
 }
 
-/// Plans the rebalancing for one term of the leader.
+/// Plans which sessions move between nodes to even out the load, during one Raft term.
 #[derive(Clone, Debug)]
 pub struct RebalancePlanner {
     policy: RebalancePolicy,

@@ -42,7 +42,7 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Forms the cluster from the first nodes only. The other nodes have never run, and their only
+    /// Sets how many of the nodes form the cluster. The other nodes have never run, and their only
     /// configured peer is the first node. [`restart`](TestCluster::restart) starts them.
     pub fn initial_nodes(mut self, initial_nodes: usize) -> Self {
         self.initial_nodes = initial_nodes;

@@ -33,7 +33,7 @@ impl EntryNodes {
         self.0.in_rotation[number].store(false, Ordering::Relaxed);
     }
 
-    /// Adds a node to the rotation.
+    /// Adds a node to those that get the requests of clients in turn.
     pub fn add(&self, number: usize) {
         self.0.in_rotation[number].store(true, Ordering::Relaxed);
     }

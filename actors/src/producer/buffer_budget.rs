@@ -122,7 +122,7 @@ pub struct BufferedBytes {
 }
 
 impl BufferedBytes {
-    /// Begins to count further bytes of the same principal.
+    /// Returns a new, empty count of bytes for the same budget and principal.
     #[must_use]
     pub fn begin_more(&self) -> Self {
         Self {

@@ -9,9 +9,9 @@
 //!     |/            \/\/\/  \___
 //!     +----------------------------> time: what was used decreases steadily, by the limit
 //! ```
-//! A request passes if at least one whole request or byte of the allowance is left. So a body may be
-//! larger than the allowance of one second, but no part of a request is enough for a whole one. There
-//! is no fixed second at whose end many requests could pass at once.
+//! A request passes if at least one whole request or byte of the allowance is left. So a body may
+//! be larger than the allowance of one second, but no part of a request is enough for a whole one.
+//! There is no fixed second at whose end many requests could pass at once.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -40,8 +40,9 @@ impl NodeShare {
         time.as_nanos().saturating_mul(rate) / u128::from(self.nodes.get())
     }
 
-    /// Returns how much can be used at once: the allowance of one second. It is at least one request
-    /// or byte. Otherwise, nothing would pass if there are more nodes than requests per second.
+    /// Returns how much can be used at once: the allowance of one second. It is at least one
+    /// request or byte. Otherwise, nothing would pass if there are more nodes than requests per
+    /// second.
     fn burst(self) -> u128 {
         self.allowance(ONE_SECOND).max(ONE)
     }
@@ -54,8 +55,8 @@ impl NodeShare {
     }
 }
 
-/// Tracks how much of a rate limit was used. All times are measured from the same moment, which
-/// does not matter.
+/// Tracks how much of a rate limit for requests or produced bytes was used. All times are measured
+/// from the same moment, which does not matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bucket {
     /// The amount that was used and is not paid back yet, in billionths.
@@ -92,8 +93,8 @@ impl Bucket {
         self.add(amount);
     }
 
-    /// Returns the time at which the bucket will be empty. From then on, the bucket is like a new
-    /// one.
+    /// Returns the time at which earlier requests no longer count against the limit, and the bucket
+    /// is empty. From then on, the bucket is like a new one.
     pub fn empty_at(&self, share: NodeShare) -> Duration {
         self.updated_at.saturating_add(share.time_for(self.used))
     }

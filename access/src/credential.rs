@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CredentialKind {
-    /// With an API key.
+    /// An API key.
     ApiKey,
-    /// With a token of an OIDC issuer.
+    /// A token of an OIDC issuer.
     Token,
-    /// With the client certificate of its connection.
+    /// The client certificate of the request's connection.
     Certificate,
-    /// With a certificate that the sidecar of a service mesh has checked.
+    /// A client certificate that the sidecar of a service mesh has checked.
     MeshHeader,
-    /// Not at all. Its principal is `anonymous`.
+    /// No credential. The principal of the request is `anonymous`.
     Anonymous,
 }

@@ -13,15 +13,16 @@ use crate::rights::RoleRights;
 /// Explains why a principal has a right or lacks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Explanation {
-    /// This entry allows it.
+    /// This entry of a role grants the right.
     Allowed(RoleEntry),
-    /// This entry denies it, whatever the other roles say.
+    /// This entry of a role denies the right, whatever the other roles say.
     Denied(RoleEntry),
-    /// No role allows it.
+    /// No role grants the right.
     NotAllowed,
 }
 
-/// Identifies one value in a role of the access file: `[role.billing] read = "orders"`.
+/// Identifies one value of a role that allows or denies a request:
+/// `[role.billing] read = "orders"`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoleEntry {
     /// The role.

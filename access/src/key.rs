@@ -49,8 +49,8 @@ impl fmt::Debug for ApiKey {
     }
 }
 
-/// Returns whether a text has an API key. Names can begin like a key, for example those of metrics, but
-/// are shorter.
+/// Returns whether a text has an API key. Names can begin like a key, for example those of metrics,
+/// but are shorter.
 pub(crate) fn contains_key(text: &str) -> bool {
     let mut rests = text.split(PREFIX).skip(1);
     rests.any(|rest| encoded_len(rest) >= ENCODED_LEN)

@@ -18,7 +18,7 @@ pub enum Pattern {
 pub struct InvalidPattern;
 
 impl Pattern {
-    /// Returns whether the pattern includes a name.
+    /// Returns whether the pattern includes the name of a topic or group.
     pub fn matches(&self, name: &str) -> bool {
         match self {
             Self::Exact(exact) => exact == name,

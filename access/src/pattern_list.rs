@@ -16,7 +16,7 @@ pub(crate) struct PatternList {
 }
 
 impl PatternList {
-    /// Returns whether a pattern includes this name.
+    /// Returns whether a pattern includes this name of a topic or group.
     pub(crate) fn includes(&self, name: &str) -> bool {
         // A prefix of the name can only be the last one that is not greater: any other one in between
         // would begin with it.
@@ -27,7 +27,7 @@ impl PatternList {
         last.is_some_and(|prefix| name.starts_with(prefix)) || self.names.contains(name)
     }
 
-    /// Returns all patterns.
+    /// Returns all patterns for topic or group names.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Pattern> {
         self.patterns.iter()
     }

@@ -1,4 +1,4 @@
-//! Tests properties that hold for all rules, with generated access files.
+//! Tests properties of the rights to topics and groups, with generated access files.
 
 use std::fmt::Write as _;
 

@@ -15,8 +15,8 @@ pub struct RequiredRights<'a> {
     pub read: Vec<&'a TopicName>,
     /// The topics to which records are written.
     pub write: Vec<&'a TopicName>,
-    /// The topic to which the node writes the dead letters of a queue, if its name follows from that of
-    /// the queue. This needs no right, but the topic must not be denied.
+    /// The dead-letter topic of a queue, if its name is derived from the name of the queue. This
+    /// needs no right, but the topic must not be denied.
     pub dead_letters: Option<&'a TopicName>,
     /// The group in which records are consumed.
     pub group: Option<&'a GroupId>,
@@ -25,8 +25,8 @@ pub struct RequiredRights<'a> {
 }
 
 impl<'a> FromIterator<&'a Right> for RequiredRights<'a> {
-    /// Returns what a request needs for which exactly these rights are required. It can use only one
-    /// group.
+    /// Returns what a request needs for which exactly these rights are required. It can use only
+    /// one group.
     fn from_iter<I: IntoIterator<Item = &'a Right>>(rights: I) -> Self {
         let mut required = Self::default();
         for right in rights {
@@ -55,7 +55,7 @@ pub(crate) struct RoleRights {
     pub(crate) requests: Option<Rate>,
     pub(crate) produce: Option<Rate>,
     pub(crate) kafka_user: Option<KafkaUserName>,
-    /// Whether its principals share no Kafka clients with others.
+    /// Whether each principal with this role gets Kafka clients that no other principal uses.
     pub(crate) has_own_kafka_clients: bool,
 }
 
@@ -134,20 +134,21 @@ impl Rights {
         self.most_generous(|role| role.requests)
     }
 
-    /// Returns the maximum number of bytes that are written.
+    /// Returns how many bytes per second the principal may produce.
     pub fn produce_rate(&self) -> Option<Rate> {
         self.most_generous(|role| role.produce)
     }
 
-    /// Returns the Kafka user as which requests are sent to Kafka; `None` for the node's own. If roles
-    /// have different ones, the one whose name comes first counts: the order of the roles in a token
-    /// has no meaning.
+    /// Returns the Kafka user as which requests are sent to Kafka; `None` for the node's own. If
+    /// roles have different ones, the one whose name comes first counts: the order of the roles in
+    /// a token has no meaning.
     pub fn kafka_user(&self) -> Option<&KafkaUserName> {
         let users = self.0.iter().filter_map(|role| role.kafka_user.as_ref());
         users.min()
     }
 
-    /// Returns whether the principal has Kafka clients of its own. One role with this option is enough.
+    /// Returns whether the principal has Kafka clients of its own. One role with this option is
+    /// enough.
     pub fn has_own_kafka_clients(&self) -> bool {
         self.0.iter().any(|role| role.has_own_kafka_clients)
     }

@@ -16,14 +16,15 @@ use crate::{
 /// Selects whether a request that the access rules do not allow is refused or only reported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// It is refused.
+    /// A request that the rules do not allow is refused.
     #[default]
     Enforce,
-    /// It is served, and reported. So rules can be tried out on a running cluster.
+    /// Such a request is served, and reported. So rules can be tried out on a running cluster.
     Observe,
 }
 
-/// Holds the rules of one access file. They never change: another file makes new ones.
+/// Holds the rules of one access file, which decide whether a request is allowed. They never
+/// change: another file makes new ones.
 #[derive(Clone, Debug, Default)]
 pub struct Rules {
     pub(crate) mode: Mode,
@@ -40,7 +41,7 @@ pub struct Rules {
 #[derive(Clone, Debug)]
 pub(crate) struct KeyEntry {
     pub(crate) identity: Identity,
-    /// When it stops being valid.
+    /// When the API key stops being valid.
     pub(crate) end: Option<Timestamp>,
 }
 
@@ -209,8 +210,8 @@ impl Rules {
         }
     }
 
-    /// Returns the roles of a principal that the file defines: those that its credential names, then
-    /// those that the file has for its name.
+    /// Returns the roles of a principal that the file defines: those that its credential names,
+    /// then those that the file has for its name.
     pub(crate) fn roles_of<'a>(
         &'a self,
         principal: &'a Principal,

@@ -17,8 +17,8 @@ pub struct Config {
     /// The maximum number of sessions on this node.
     pub max_sessions: usize,
     /// The maximum number of Kafka users and principals that have Kafka clients of their own at the
-    /// same time. Principals can have half of these places. The clients of the node itself and of
-    /// sessions do not count.
+    /// same time. At most half of this number can be principals. The clients of the node itself and
+    /// of sessions do not count.
     pub max_kafka_accounts: usize,
     /// The maximum number of bytes in answers that are being sent. The less of it is free, the
     /// smaller are the answers to further polls.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, ring};
 
-/// Returns the implementation of the cryptography for TLS. `ring` compiles in seconds, and the default
-/// one in minutes.
+/// Returns the implementation of the cryptography for TLS. `ring` compiles in seconds, and the
+/// default one in minutes.
 #[expect(
     deprecated,
     reason = "rustls deprecates ring only because it has no post-quantum algorithms"

@@ -78,16 +78,17 @@ pub enum Error {
     KafkaUserUnavailable {
         /// The name of the user in the access file.
         user: KafkaUserName,
-        /// Why, as the end of a sentence.
+        /// Why the node cannot log in, as the end of a sentence.
         reason: String,
     },
-    /// The request needs its own Kafka clients, and the node has reached its limit of Kafka users and
-    /// principals with such clients.
+    /// The request needs its own Kafka clients, and the node has reached its limit of Kafka users
+    /// and principals with such clients.
     #[error(
         "this node has reached its limit of {limit} users and principals with their own kafka clients"
     )]
     TooManyKafkaClients {
-        /// The limit that applied. That for principals is lower than that for Kafka users.
+        /// The limit that applied. The limit for principals is lower than the limit for Kafka
+        /// users.
         limit: usize,
     },
     /// Kafka refuses access, because of its ACLs or of the credentials of this node.

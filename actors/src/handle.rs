@@ -33,24 +33,25 @@ pub struct OpenRequest {
     pub metadata: SessionMetadata,
     /// When the session was created.
     pub created_at: Timestamp,
-    /// Whether the session has run before, on this node or another one. For such sessions the limit
-    /// is half as high again, because a session without an owner is worse than a full node.
+    /// Whether the session has run before, on this node or another one. For such sessions the
+    /// node's session limit is 50% higher, because a session without an owner is worse than a full
+    /// node.
     pub is_takeover: bool,
 }
 
 /// Tells why a session has ended on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EndReason {
-    /// No request has renewed it during the session timeout.
+    /// No request has renewed the session during the session timeout.
     Expired,
-    /// Its actor panicked.
+    /// The session's actor panicked.
     Panicked,
-    /// Another member replaced it in the group, or its claim is no longer valid.
+    /// Another member replaced the session in the group, or its claim is no longer valid.
     Fenced,
-    /// The lease under which it was served has ended.
+    /// The node's lease, under which the session was served, has ended.
     LeaseLost,
-    /// One of its topics was deleted and created again. Its Kafka consumer would continue in the
-    /// new topic at the position of the old one, or read nothing.
+    /// One of the session's topics was deleted and created again. Its Kafka consumer would continue
+    /// in the new topic at the position of the old one, or read nothing.
     TopicRecreated,
     /// Kafka refuses the session permanently, or its Kafka consumer has failed.
     Failed(Error),
@@ -59,7 +60,7 @@ pub enum EndReason {
 /// Reports to the node that a session has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionEnd {
-    /// The session and the ownership under which it ran.
+    /// The `consumer_id` and the epoch under which the session ran.
     pub claim: Claim,
     /// Why the session has ended.
     pub reason: EndReason,
@@ -268,8 +269,8 @@ impl SessionHandle {
             .await;
     }
 
-    /// Stops the session like [`finish`](Self::finish), but commits nothing, because the session may
-    /// no longer use its group.
+    /// Stops the session like [`finish`](Self::finish), but commits nothing, because the session
+    /// may no longer use its group.
     pub async fn finish_without_commit(&self, deadline: Deadline) {
         self.finish_with_reason(FinishReason::AccessLost, deadline)
             .await;

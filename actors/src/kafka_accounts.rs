@@ -1,6 +1,6 @@
-//! Keeps the Kafka clients that belong to no session: they look topics up, write records, and read the
-//! newest records of a topic. Each Kafka user has an account, and each principal with Kafka clients of
-//! its own.
+//! Keeps the Kafka clients that belong to no session: they look topics up, write records, and read
+//! the newest records of a topic. Each Kafka user has an account, and each principal with Kafka
+//! clients of its own.
 //!
 //! ```text
 //!   a request as `billing` --> KafkaAccounts::get --> KafkaAccount: cluster, producers
@@ -31,8 +31,8 @@ pub(crate) use account::KafkaAccount;
 
 /// How long the clients of an account are kept without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// Clients that were used later than this are not closed for those of another account. Until then, all
-/// records in their queues are written or have failed.
+/// Clients that were used later than this are not closed for those of another account. Until then,
+/// all records in their queues are written or have failed.
 const MIN_IDLE_TIME: Duration = Duration::from_secs(60);
 
 /// Holds the Kafka accounts of a node: its own, and those of Kafka users and principals in the
@@ -176,11 +176,11 @@ impl KafkaAccounts {
         Some(Arc::clone(account))
     }
 
-    /// Closes the account that has been idle for the longest time, if there is no room for a further
-    /// one.
+    /// Closes the account that has been idle for the longest time, if there is no room for a
+    /// further one.
     ///
-    /// Principals can have only half of the places. Tokens can name any number of principals, and the
-    /// Kafka users in the access file must still have room.
+    /// Principals can have only half of the places. Tokens can name any number of principals, and
+    /// the Kafka users in the access file must still have room.
     fn make_room(&self, identity: &KafkaIdentity) -> Result<(), Error> {
         let max_accounts = self.config.max_kafka_accounts;
         let max_principals = max_accounts / 2;

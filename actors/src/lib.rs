@@ -4,8 +4,8 @@
 //! and sends requests to them through [`SessionHandle`]s. It writes records through [`Producers`],
 //! which has one Kafka producer for each compression codec.
 //!
-//! Every request can be sent to Kafka as another user than the node's own. [`KafkaUsers`], which the
-//! node implements, has the credentials. This crate does not know who may use which of them.
+//! Every request can be sent to Kafka as another user than the node's own. [`KafkaUsers`], which
+//! the node implements, has the credentials. This crate does not know who may use which of them.
 //!
 //! Sessions ask a [`SessionRegistry`] whether this node still owns them. The node implements this
 //! trait. This crate does not depend on the HTTP API, on Raft or on other nodes.

@@ -20,22 +20,22 @@ use crate::session::{AckId, DeliveryAck};
 pub struct Deadline(Instant);
 
 impl Deadline {
-    /// Returns the deadline that is this long from now.
+    /// Returns the deadline of a request whose client waits for `wait` from now.
     pub fn after(wait: Duration) -> Self {
         Self(Instant::now() + wait)
     }
 
-    /// Returns the deadline at this instant.
+    /// Returns the deadline of a request whose client waits until `end`.
     pub fn at(end: Instant) -> Self {
         Self(end)
     }
 
-    /// Returns the deadline as an instant.
+    /// Returns the instant at which the client stops waiting.
     pub fn instant(self) -> Instant {
         self.0
     }
 
-    /// Returns the time until the deadline, or zero if it has passed.
+    /// Returns how long the client still waits, or zero if the deadline has passed.
     pub fn remaining(self) -> Duration {
         self.0.saturating_duration_since(Instant::now())
     }
@@ -131,7 +131,8 @@ const MAX_PENDING_CHUNKS: usize = 16;
 pub struct BodyChunks(Sender<Bytes>);
 
 impl BodyChunks {
-    /// Returns the sender of the chunks, and their receiver.
+    /// Creates a channel for the chunks of a response body, and returns its sender and its
+    /// receiver.
     pub fn new() -> (Self, Receiver<Bytes>) {
         let (sender, chunks) = channel(MAX_PENDING_CHUNKS);
         (Self(sender), chunks)
@@ -154,8 +155,8 @@ pub struct PollAnswer {
     pub streamed_bytes: usize,
     /// The number of records in the document.
     pub record_count: usize,
-    /// Acknowledge it when the whole body was sent. If it is dropped before, the answer counts as
-    /// lost.
+    /// Tells the session that the client's connection has taken the answer. Acknowledge it when the
+    /// whole body was sent. If it is dropped before, the answer counts as lost.
     pub delivery_ack: DeliveryAck,
 }
 
@@ -233,8 +234,8 @@ pub struct Assignment {
 pub enum ResumeFrom {
     /// At its current position, because several clients share the session or it was just created.
     Position,
-    /// Where its partitions start, usually at the committed offsets. What was delivered since may
-    /// have been lost.
+    /// At the start positions of its partitions, usually the committed offsets. What was delivered
+    /// since may have been lost.
     Committed,
     /// After the answer with this cursor, as far as the cursor is valid. Otherwise as
     /// [`Committed`](Self::Committed).
@@ -253,7 +254,7 @@ pub struct ReadySession {
 /// Holds the next offset that a poll returns, for each assigned partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Positions {
-    /// The offsets.
+    /// The next offset that a poll returns, for each partition.
     pub offsets: Offsets,
     /// The generation of the assignment.
     pub generation: i32,
@@ -273,7 +274,7 @@ pub enum SnapshotState {
 /// renew the session.
 #[derive(Clone, Debug)]
 pub struct SessionSnapshot {
-    /// The ownership under which it runs.
+    /// The `consumer_id` and the epoch under which the session runs.
     pub claim: Claim,
     /// What the client chose when it subscribed.
     pub spec: SessionSpec,

@@ -198,8 +198,8 @@ impl Sessions {
         self.0.env.check_kafka(timeout).await
     }
 
-    /// Refuses a request that needs a broker, while none can be reached. Sessions and producers check
-    /// this themselves.
+    /// Refuses a request that needs a broker, while none can be reached. Sessions and producers
+    /// check this themselves.
     ///
     /// # Errors
     /// [`Error::KafkaUnavailable`].

@@ -1,4 +1,5 @@
-//! `sluice key` creates API keys. `sluice access` checks the access file, and explains what it allows.
+//! `sluice key` creates API keys. `sluice access` checks the access file, and explains what it
+//! allows.
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal, stdout};
@@ -128,7 +129,7 @@ fn principal_lines(name: &PrincipalName, entry: &str, roles: &[RoleName]) -> Str
     format!("\n{section}\nkeys = {keys}\nroles = {roles}\n")
 }
 
-/// Runs `sluice access`.
+/// Runs `sluice access`, which checks an access file or explains what a principal may do.
 pub(crate) fn run_access(command: &AccessCommand) -> ExitCode {
     match command {
         AccessCommand::Check { file } => match load_rules(file) {

@@ -1,4 +1,4 @@
-//! Parses the command line and runs the command.
+//! Parses the command line, and runs a node or another command.
 
 use std::io::{IsTerminal, stderr};
 use std::path::{Path, PathBuf};
@@ -83,7 +83,8 @@ enum ConfigCommand {
 
 /// Runs the command and returns the exit status of the process.
 ///
-/// This function is not generic. Otherwise, the whole program would be compiled again with `main.rs`.
+/// This function is not generic. Otherwise, the whole program would be compiled again with
+/// `main.rs`.
 pub fn run(args: std::env::ArgsOs, env: &Env) -> ExitCode {
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
@@ -233,9 +234,9 @@ fn report_config_errors(errors: &ConfigErrors) -> ExitCode {
     ExitCode::from(EXIT_USAGE)
 }
 
-/// Runs a node, and ends the process with the status that `work` returns. Kafka clients may still run
-/// then, above all after a fatal error. The cleanup of a normal exit could crash them, and the status
-/// would be lost.
+/// Runs a node, and ends the process with the status that `work` returns. Kafka clients may still
+/// run then, above all after a fatal error. The cleanup of a normal exit could crash them, and the
+/// status would be lost.
 fn run_node_and_exit(env: &Env, work: impl Future<Output = u8>) -> ! {
     telemetry::init(env);
     let status = run_on_runtime(work);

@@ -79,8 +79,8 @@ pub(crate) struct RaftMembership {
 }
 
 impl RaftMembership {
-    /// Returns whether this node is cut off from the cluster, as far as it knows: no leader sends it
-    /// messages, or none with a majority answers its heartbeats.
+    /// Returns whether this node is cut off from the cluster, as far as it knows: no leader sends
+    /// it messages, or none with a majority answers its heartbeats.
     pub(crate) fn is_cut_off(&self) -> bool {
         !self.agent.has_leader() || self.agent.remaining_lease().is_zero()
     }
@@ -207,7 +207,7 @@ impl ClusterMember {
         self.registry.clone()
     }
 
-    /// Returns the identity of this process.
+    /// Returns the identity of this node: its name, its incarnation and its lease.
     pub(crate) fn identity(&self) -> NodeIdentity {
         self.identity.clone()
     }

@@ -52,7 +52,7 @@ pub(crate) struct LocalId {
 pub(crate) struct InvalidLocalId;
 
 impl LocalId {
-    /// Returns the text of the id.
+    /// Formats the id as the text that clients get.
     pub(crate) fn to_text(&self, kind: LocalIdKind<'_>) -> String {
         let (time, number) = (self.created_at.as_millis(), self.number);
         let (incarnation, name) = (self.node.incarnation.get(), &self.node.name);
@@ -60,7 +60,7 @@ impl LocalId {
         format!("{prefix}{time:012x}{number:016x}{incarnation:016x}{sum:08x}_{name}")
     }
 
-    /// Parses the text of an id.
+    /// Parses the text of an id that a client has sent.
     ///
     /// # Errors
     /// If it is not exactly what [`to_text`](Self::to_text) returns for an id of this kind.

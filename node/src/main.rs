@@ -1,4 +1,4 @@
-//! Runs the `sluice` program.
+//! Runs the `sluice` program, an HTTP proxy for Kafka.
 
 #![forbid(unsafe_code)]
 

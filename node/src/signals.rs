@@ -20,8 +20,8 @@ use nix::sys::signal::Signal;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::Instant;
 
-/// The minimum time between the first SIGINT and one that ends the node at once. If a program passes
-/// signals on to the node, a single Ctrl-C can arrive twice.
+/// The minimum time between the first SIGINT and one that ends the node at once. If a program
+/// passes signals on to the node, a single Ctrl-C can arrive twice.
 const SECOND_INTERRUPT_DELAY: Duration = Duration::from_millis(500);
 
 /// The effect of a signal.
@@ -42,7 +42,7 @@ const SIGNAL_EFFECTS: [(Signal, SignalEffect); 6] = [
     (Signal::SIGXFSZ, SignalEffect::Ignore),
 ];
 
-/// Receives the signals that stop the process. A signal that arrives between two calls is not lost.
+/// Receives the signals that stop the node. A signal that arrives between two calls is not lost.
 #[derive(Debug)]
 pub struct StopSignals {
     signals: Vec<(Signal, SignalEffect, unix::Signal)>,
@@ -51,8 +51,8 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Starts to listen for the signals that stop the process. Call this before anything starts
-    /// that needs a graceful shutdown. Until then, a signal kills the process, or is ignored if the
+    /// Starts to listen for the signals that stop the node. Call this before anything starts that
+    /// needs a graceful shutdown. Until then, a signal kills the process, or is ignored if the
     /// process is the first one in a container.
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl StopSignals {
         })
     }
 
-    /// Waits for the next signal that stops the process, and returns its name.
+    /// Waits for the next signal that stops the node, and returns its name.
     pub async fn next(&mut self) -> &'static str {
         loop {
             match self.next_signal().await {
@@ -90,7 +90,7 @@ impl StopSignals {
         }
     }
 
-    /// Waits until the user presses Ctrl-C a second time while the process stops, to end it at once.
+    /// Waits until the user presses Ctrl-C a second time while the node stops, to end it at once.
     /// All other signals only cause a warning, because orchestrators may repeat SIGTERM.
     pub async fn wait_for_second_interrupt(&mut self) {
         loop {

@@ -16,19 +16,19 @@ const ISOLATION: &str = "share.isolation.level";
 const DELIVERIES: &str = "share.delivery.count.limit";
 const LOCK: &str = "share.record.lock.duration.ms";
 
-/// How long Kafka keeps a message for a node that does not renew its lock. So if a node is frozen, or its
-/// machine is lost, others get its messages after this time. It is the least that brokers allow by
-/// default.
+/// How long Kafka keeps a message for a node that does not renew its lock. So if a node is frozen,
+/// or its machine is lost, others get its messages after this time. It is the least that brokers
+/// allow by default.
 ///
-/// A node renews its locks every 5 s. So the node can stand still, or a broker can be slow, for 10 s
-/// without consequences. By default, a node counts as dead after 5 s without a heartbeat.
+/// A node renews its locks every 5 s. So the node can stand still, or a broker can be slow, for 10
+/// s without consequences. By default, a node counts as dead after 5 s without a heartbeat.
 const LOCK_MS: u32 = 15_000;
 
 /// How long Kafka can take to count the messages of one of many queues.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many queues are counted at the same time. The client sends more requests than this to a broker at
-/// once, so others need not wait.
+/// How many queues are counted at the same time. The client sends more requests than this to a
+/// broker at once, so others need not wait.
 const PARALLEL_COUNTS: usize = 2;
 
 /// Prepares a queue in Kafka: its topics, the topic for dead letters and the settings of the group.
@@ -76,8 +76,8 @@ pub(crate) async fn configure(client: &KafkaClient, queue: &Queue) -> Result<(),
     }
 }
 
-/// Lets a new queue begin with the messages that are written from now on. Otherwise, Kafka would choose the
-/// start at the first fetch, and the queue would miss what is written until then.
+/// Lets a new queue begin with the messages that are written from now on. Otherwise, Kafka would
+/// choose the start at the first fetch, and the queue would miss what is written until then.
 pub(crate) async fn start_at_end(client: &KafkaClient, queue: &Queue) -> Result<(), Error> {
     let leaders = client.leaders(&queue.spec.topics).await?;
     client
@@ -98,8 +98,8 @@ pub(crate) async fn depth(client: &KafkaClient, queue: &Queue) -> Result<QueueDe
     })
 }
 
-/// Returns how many messages each of these queues has that are not done. `None` means that this is not
-/// known, for example because there was no time for this queue before the deadline.
+/// Returns how many messages each of these queues has that are not done. `None` means that this is
+/// not known, for example because there was no time for this queue before the deadline.
 pub(crate) async fn count_messages_of_all(
     client: &KafkaClient,
     queues: &[Queue],
@@ -124,9 +124,9 @@ pub(crate) async fn count_messages_of_all(
 
 /// Returns how many messages are not done; `None` if that is not known.
 ///
-/// Kafka does not know where the group starts in a partition in which it has not finished a message yet,
-/// unless [`start_at_end`] has set that. If the queue starts at the beginning, such a partition counts as
-/// a whole.
+/// Kafka does not know where the group starts in a partition in which it has not finished a message
+/// yet, unless [`start_at_end`] has set that. If the queue starts at the beginning, such a
+/// partition counts as a whole.
 async fn count_messages(client: &KafkaClient, queue: &Queue) -> Result<Option<u64>, Error> {
     let mut partitions = client.leaders(&queue.spec.topics).await?.partitions;
     let lag = client.group_lag(&queue.name, &partitions).await?;

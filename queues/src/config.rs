@@ -5,6 +5,7 @@
 pub struct Config {
     /// How many members of share groups can run on the node.
     pub max_members: usize,
-    /// How many bytes of messages can be open, of all queues together.
+    /// How many bytes of messages can be open (delivered and not yet finished), in all queues
+    /// together.
     pub max_open_bytes: u64,
 }

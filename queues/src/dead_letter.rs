@@ -37,18 +37,18 @@ pub struct DeadLetter {
     pub queue: GroupId,
     /// The message.
     pub message: Arc<Message>,
-    /// Why it became a dead letter.
+    /// Why the message became a dead letter.
     pub reason: DeadLetterReason,
 }
 
 /// Tells why a message became a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeadLetterReason {
-    /// A client rejected it.
+    /// A client rejected the message.
     Rejected,
-    /// It was delivered as often as the queue allows.
+    /// The message was delivered as often as the queue allows.
     MaxDeliveries,
-    /// It could not be read in any delivery: its batch is damaged, or has a format from before Kafka
-    /// 0.11. So key, value and headers are missing. The original stays in its topic.
+    /// The message could not be read in any delivery: its batch is damaged, or has a format from
+    /// before Kafka 0.11. So key, value and headers are missing. The original stays in its topic.
     Unreadable,
 }

@@ -5,22 +5,23 @@ use sluice_types::{GroupId, TopicName};
 /// Tells why a queue did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The brokers do not offer share groups: they are older than Kafka 4.2, or the feature is off. Or
-    /// queues cannot use the node's settings for Kafka. The text says what is needed.
+    /// The brokers do not offer share groups: they are older than Kafka 4.2, or the feature is off.
+    /// Or queues cannot use the node's settings for Kafka. The text says what is needed.
     #[error("{0}")]
     Unsupported(String),
     /// Kafka does not have these topics.
     #[error("kafka does not have the topics {0:?}")]
     TopicNotFound(Vec<TopicName>),
-    /// Kafka has a consumer group with the name of the queue. Both kinds of groups share their names.
+    /// Kafka has a consumer group with the name of the queue. Both kinds of groups share their
+    /// names.
     #[error("kafka has a consumer group with the name {0}")]
     ConsumerGroupExists(GroupId),
-    /// The topic for dead letters is compacted. Kafka would delete letters with the same key, and refuse
-    /// those without a key.
+    /// The topic for dead letters is compacted. Kafka would delete letters with the same key, and
+    /// refuse those without a key.
     #[error("the topic for dead letters {0} is compacted")]
     CompactedTopic(TopicName),
-    /// Kafka refuses to create the topic for dead letters, because its name differs from that of another
-    /// topic only in `.` and `_`.
+    /// Kafka refuses to create the topic for dead letters, because its name differs from that of
+    /// another topic only in `.` and `_`.
     #[error("kafka refuses to create the topic for dead letters {topic}: {reason}")]
     InvalidLetterTopic {
         /// The topic.

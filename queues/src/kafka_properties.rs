@@ -9,8 +9,8 @@ use sluice_types::{KafkaTokenError, KafkaUserName};
 #[async_trait]
 pub trait KafkaProperties: Send + Sync + 'static {
     /// Returns the properties as librdkafka names them, for example `bootstrap.servers`,
-    /// `security.protocol`, `sasl.username` or `ssl.ca.location`, for a Kafka user. `None` means the
-    /// node's own. New connections use the current properties.
+    /// `security.protocol`, `sasl.username` or `ssl.ca.location`, for a Kafka user. `None` means
+    /// the node's own. New connections use the current properties.
     ///
     /// # Errors
     /// Why this node cannot log in as this user, as the end of a sentence.

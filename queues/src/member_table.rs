@@ -1,4 +1,5 @@
-//! Stores the members of share groups that run on this node: for each queue, one for each Kafka user.
+//! Stores the members of share groups that run on this node: for each queue, one for each Kafka
+//! user.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -49,8 +50,8 @@ impl ShareMemberTable {
         }
     }
 
-    /// Returns the member for a queue and a Kafka user. If there is none, or one that reads other topics,
-    /// `start` starts a new one.
+    /// Returns the member for a queue and a Kafka user. If there is none, or one that reads other
+    /// topics, `start` starts a new one.
     ///
     /// # Errors
     /// [`Error::ShuttingDown`], [`Error::TooMany`], and the errors of `start`.

@@ -31,7 +31,7 @@ pub struct Message {
     pub value: Option<Bytes>,
     /// The headers, in order. Names may repeat.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
-    /// How often Kafka has delivered it, including this delivery. At least 1.
+    /// How often Kafka has delivered the message, including this delivery. At least 1.
     pub delivery_count: u16,
 }
 

@@ -20,8 +20,8 @@ use crate::{
     QueueRegistry, ReceiptNumber, Receive, ShareMemberStatus, administration,
 };
 
-/// The answer of Kafka. It is boxed, so that the compiler does not compile the Kafka client again for
-/// each crate that awaits an answer.
+/// The answer of Kafka. It is boxed, so that the compiler does not compile the Kafka client again
+/// for each crate that awaits an answer.
 type Answer<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 /// Serves the queues of a node with Kafka's share groups. Clones share them.
@@ -38,8 +38,8 @@ struct QueuesInner {
 }
 
 impl Queues {
-    /// Prepares the queues of a node. It connects to Kafka only when a queue is used. Call it within
-    /// a tokio runtime, which must live as long as the queues are used.
+    /// Prepares the queues of a node. It connects to Kafka only when a queue is used. Call it
+    /// within a tokio runtime, which must live as long as the queues are used.
     ///
     /// # Errors
     /// If the name of a metric is already registered.
@@ -89,8 +89,8 @@ impl Queues {
     /// without any when the time is over. If the future is dropped, messages that it would have
     /// returned go to the next request.
     ///
-    /// The first request of a queue on this node joins the share group, which takes about a second. If
-    /// less time is left, it can take up to 4 s more than requested.
+    /// The first request of a queue on this node joins the share group, which takes about a second.
+    /// If less time is left, it can take up to 4 s more than requested.
     pub async fn receive(
         &self,
         queue: &Queue,
@@ -155,8 +155,8 @@ impl Queues {
         Box::pin(async move { within(deadline, administration::depth(&client, queue)).await })
     }
 
-    /// Asks Kafka how many messages each of these queues has that are not done. `None` means that this is
-    /// not known, for example because there was no time for this queue before the deadline.
+    /// Asks Kafka how many messages each of these queues has that are not done. `None` means that
+    /// this is not known, for example because there was no time for this queue before the deadline.
     pub fn count_messages<'a>(
         &'a self,
         queues: &'a [Queue],
@@ -182,8 +182,8 @@ impl Queues {
     /// the queue reads other topics now: then its members are [closed](Self::close), and the next
     /// request starts a new one.
     ///
-    /// Releasing the messages would count as a delivery. After some changes, Kafka would drop a message
-    /// whose dead letter cannot be written.
+    /// Releasing the messages would count as a delivery. After some changes, Kafka would drop a
+    /// message whose dead letter cannot be written.
     pub async fn update_members(&self, queue: &GroupId, spec: &QueueSpec) {
         let members = self.0.members.of(queue);
         for member in &members {
@@ -201,8 +201,9 @@ impl Queues {
         self.0.members.close(queue).await;
     }
 
-    /// Deletes the share group and its configuration in Kafka. Returns false if not all nodes have left
-    /// it yet. It does not wait for them: meanwhile, there may be a new queue with the same name.
+    /// Deletes the share group and its configuration in Kafka. Returns false if not all nodes have
+    /// left it yet. It does not wait for them: meanwhile, there may be a new queue with the same
+    /// name.
     pub fn delete<'a>(&'a self, queue: &'a Queue, deadline: Instant) -> Answer<'a, bool> {
         let client = self.0.clients.of_user(queue.user.as_ref());
         Box::pin(async move { within(deadline, administration::delete(&client, queue)).await })

@@ -7,7 +7,7 @@ use crate::state::RandomNumbers;
 /// How many numbers one system call returns. Each message needs one.
 const NUMBERS_PER_CALL: usize = 64;
 
-/// Returns a source of random numbers from the operating system.
+/// Returns the operating system's source of random numbers, for receipts.
 pub(crate) fn system_random_numbers() -> RandomNumbers {
     let mut unused = Vec::new();
     Box::new(move || {

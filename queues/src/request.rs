@@ -49,12 +49,12 @@ impl Receive {
 pub enum Action {
     /// The message is done.
     Acknowledge,
-    /// It is delivered again, after this time.
+    /// The message is delivered again, after this time.
     Release(Duration),
-    /// It becomes a dead letter.
+    /// The message becomes a dead letter.
     Reject,
-    /// The client keeps it for this time, from now on. The whole time since Kafka delivered the
-    /// message cannot be longer than [`MAX_HOLD`](crate::MAX_HOLD).
+    /// The client keeps the message for this time, from now on. The whole time since Kafka
+    /// delivered the message cannot be longer than [`MAX_HOLD`](crate::MAX_HOLD).
     Extend(Duration),
 }
 
@@ -63,12 +63,13 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It is as requested, and Kafka has confirmed it. A dead letter is written.
+    /// The action was carried out, and Kafka has confirmed it. If the message became a dead letter,
+    /// the letter is written.
     Confirmed,
-    /// The client no longer has the message: its time was over, it is already done, or the connection
-    /// to Kafka was lost. It is delivered again, unless it is done.
+    /// The client no longer has the message: its time was over, it is already done, or the
+    /// connection to Kafka was lost. It is delivered again, unless it is done.
     Expired,
-    /// It is not known whether Kafka has stored it. The client can send its request again. Otherwise, the
-    /// message may be delivered again.
+    /// It is not known whether Kafka has stored the action. The client can send its request again.
+    /// Otherwise, the message may be delivered again.
     NotConfirmed,
 }

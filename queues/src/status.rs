@@ -9,7 +9,7 @@ use sluice_types::{Offset, Partition, TopicName};
 pub struct QueueDepth {
     /// The messages that are not done, including the open ones; `None` if Kafka does not know it.
     pub messages: Option<u64>,
-    /// The messages in the topic for dead letters; `None` if Kafka did not say it.
+    /// The messages in the topic for dead letters; `None` if Kafka did not report their number.
     pub dead_letters: Option<u64>,
 }
 
@@ -17,7 +17,7 @@ pub struct QueueDepth {
 /// group. Nodes exchange it as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShareMemberStatus {
-    /// The messages that clients have.
+    /// The messages that clients have received and not yet finished.
     pub open: usize,
     /// Those of the open messages that had been delivered before.
     #[serde(default)]
@@ -32,7 +32,7 @@ pub struct ShareMemberStatus {
     /// The dead letters that could not be written yet.
     #[serde(default)]
     pub unwritten_letters: usize,
-    /// Why one of them was not written.
+    /// Why one of the dead letters was not written.
     #[serde(default)]
     pub letter_problem: Option<String>,
 }

@@ -19,8 +19,8 @@ use crate::{NodeAddress, RaftId};
 ///
 /// A command about an existing session takes effect only if the epoch in its claim is still the
 /// session's epoch. A command about a node takes effect only on the node's current incarnation, and
-/// one about a queue only on the revision on which it was decided. So a command that arrives late or
-/// twice changes nothing.
+/// one about a queue only on the revision on which it was decided. So a command that arrives late
+/// or twice changes nothing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// Creates a session.
@@ -39,7 +39,7 @@ pub enum Command {
     },
     /// Changes the start positions of a session's partitions.
     Seek {
-        /// The session.
+        /// The session, with the epoch that the proposer knows.
         claim: Claim,
         /// The number of this seek. It is larger than the numbers of all earlier seeks.
         seq: SeekSeq,
@@ -48,7 +48,7 @@ pub enum Command {
     },
     /// Assigns partitions manually to a session.
     Assign {
-        /// The session.
+        /// The session, with the epoch that the proposer knows.
         claim: Claim,
         /// The partitions that the session reads from now on.
         partitions: Partitions,
@@ -59,16 +59,17 @@ pub enum Command {
     },
     /// Records how many partitions topics have.
     PartitionCounts {
-        /// The session.
+        /// The session, with the epoch that the proposer knows.
         claim: Claim,
         /// The partition counts. A count that is smaller than the recorded one is ignored.
         counts: BTreeMap<TopicName, i32>,
     },
     /// Starts the deletion of a session. For clients, the session no longer exists, but its owner
-    /// must still leave the consumer group. The new epoch allows one opening, with which the owner
-    /// can take over a group member that cannot be reached, and leave the group.
+    /// must still leave the consumer group. The new epoch allows the owner to open one Kafka
+    /// consumer, with which it can take over a group member that cannot be reached, and leave the
+    /// group.
     Delete {
-        /// The session.
+        /// The session, with the epoch that the proposer knows.
         claim: Claim,
         /// When the deletion started.
         at: Timestamp,
@@ -83,7 +84,8 @@ pub enum Command {
         /// When the session was removed.
         at: Timestamp,
     },
-    /// Moves sessions to new owners. Each session gets a new epoch, which allows one opening.
+    /// Moves sessions to new owners. Each session gets a new epoch, which allows its owner to open
+    /// one Kafka consumer.
     ///
     /// The new owner must be alive and not draining. There is one exception: a draining owner may
     /// move a session to itself to store a handover, which the next owner then uses. A session that
@@ -99,7 +101,7 @@ pub enum Command {
     /// takes the partitions. So no later opening can mistake a used handover for an unused one.
     /// Like a linearizable read, the command also confirms that the claim is still valid.
     HandoverUsed {
-        /// The session.
+        /// The session, with the epoch that its owner knows.
         claim: Claim,
     },
     /// Registers a process as a node. This ends the node's earlier incarnation, whose sessions then
@@ -109,7 +111,7 @@ pub enum Command {
     ChangeNode {
         /// The node and its incarnation.
         node: NodeId,
-        /// How often the node's state had changed when this was decided.
+        /// The node's revision (the number of its state changes) that the proposer knows.
         revision: u32,
         /// The new state. [`NodeState::Dead`] is final.
         to: NodeState,
@@ -141,7 +143,7 @@ pub enum Command {
     PutQueue {
         /// The name of the queue.
         name: GroupId,
-        /// The revision that the registry had under this name when this was decided.
+        /// The revision of the queue with this name that the proposer knows.
         revision: QueueRevision,
         /// The configuration.
         spec: Arc<QueueSpec>,
@@ -151,7 +153,7 @@ pub enum Command {
     DeleteQueue {
         /// The name of the queue.
         name: GroupId,
-        /// The revision that the registry had under this name when this was decided.
+        /// The revision of the queue with this name that the proposer knows.
         revision: QueueRevision,
     },
     /// Removes a queue that is being deleted. Its name can then be used again.
@@ -170,7 +172,7 @@ pub struct NewSession {
     pub id: ConsumerId,
     /// Distinguishes this session from earlier and later ones with the same id.
     pub creation_stamp: CreationStamp,
-    /// What the client requested.
+    /// The session's configuration, as the client requested it.
     pub spec: SessionSpec,
     /// The most active sessions that its principal can have, this one included. It is part of the
     /// command, because the nodes may have different access rules, but must all decide the same.
@@ -190,7 +192,7 @@ pub struct Move {
     pub epoch: Epoch,
     /// The new owner.
     pub to: NodeId,
-    /// What the old owner hands over in a planned move, otherwise `None`.
+    /// The positions that the old owner hands over in a planned move, otherwise `None`.
     pub handover: Option<Handover>,
 }
 
@@ -224,7 +226,7 @@ pub struct NodeRegistration {
 pub struct QueueRevision(u64);
 
 impl QueueRevision {
-    /// Returns the revision after this one.
+    /// Returns the revision that the queue has after its next change.
     pub(crate) fn next(self) -> Self {
         Self(self.0 + 1)
     }
@@ -250,12 +252,12 @@ impl ProtocolVersion {
     /// Names the first protocol version, which every node supports.
     pub const FIRST: Self = Self(1);
 
-    /// Creates the version with this number. 0 is treated as 1.
+    /// Creates the version of the protocol between nodes from its number. 0 is treated as 1.
     pub fn from_number(number: u32) -> Self {
         Self(number.max(1))
     }
 
-    /// Returns the protocol version as a number.
+    /// Returns the version of the protocol between nodes as a number.
     pub fn get(self) -> u32 {
         self.0
     }

@@ -61,7 +61,8 @@ impl RegistryHandle {
         self.inner.client.is_some()
     }
 
-    /// Proposes a command and returns its outcome. The outcome is as durable as the registry.
+    /// Proposes a change of the registry and returns its outcome. The outcome is as durable as the
+    /// registry.
     ///
     /// If the future is dropped, the command may still take effect.
     ///

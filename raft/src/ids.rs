@@ -21,7 +21,7 @@ impl RaftId {
         self.0
     }
 
-    /// Creates a random id for a new volume.
+    /// Creates a random Raft id for a new volume.
     pub fn random() -> Self {
         Self::from_number(Uuid::new_v4().as_u64_pair().0)
     }

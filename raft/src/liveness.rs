@@ -29,14 +29,15 @@ const REFUSAL_THRESHOLD: u32 = 2;
 /// on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LivenessTiming {
-    /// How long a lease lasts, counted from the time at which the quorum was asked.
+    /// How long a lease lasts, counted from when the leader asked a quorum to confirm its
+    /// leadership.
     pub lease_duration: Duration,
     /// How long a node may be silent before it is declared dead. Longer than the lease.
     pub heartbeat_timeout: Duration,
     /// The time between two probes of a node whose heartbeat stream is broken.
     pub probe_interval: Duration,
-    /// If the leader has not updated its state for this long, it was frozen itself and has received
-    /// no heartbeats.
+    /// If the leader has not updated its state for this long, it assumes that its own process was
+    /// suspended and could not receive heartbeats.
     pub stall_threshold: Duration,
 }
 
@@ -58,7 +59,7 @@ pub enum ProbeResult {
     Refused,
     /// The connection was accepted.
     Connected,
-    /// Neither: there was no answer in time, or the host name is unknown.
+    /// The attempt got no answer in time, or the host name is unknown.
     Unknown,
 }
 
@@ -78,10 +79,10 @@ pub enum HeartbeatResponse {
 /// Tracks the previous Raft leader until it sends its first heartbeat to the new leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreviousLeader {
-    /// The node, in the incarnation that led.
+    /// The node that was the leader, in the incarnation that it had then.
     pub node: NodeId,
-    /// When this node last received a message from it as its follower. Never earlier than the real
-    /// time.
+    /// When this node, as a follower, last received a message from that leader. Never earlier than
+    /// the real time.
     pub last_contact_at: BootInstant,
 }
 

@@ -142,7 +142,7 @@ impl Counters {
         requested_moves.get(id) == Some(&epoch)
     }
 
-    /// Returns how many moves were counted. For tests.
+    /// Returns how many session moves were counted for this cause. For tests.
     #[cfg(test)]
     pub(crate) fn moved_count(&self, cause: &str) -> u64 {
         self.sessions_moved.with_label_values(&[cause]).get()
@@ -152,9 +152,9 @@ impl Counters {
 /// Why a session was moved.
 #[derive(Clone, Copy)]
 enum MoveCause {
-    /// Its owner has ended.
+    /// The session moved without a handover, for example because its owner is dead.
     Failover,
-    /// Its owner handed it over.
+    /// The session's owner handed it over.
     Handover,
     /// Its owner handed it over because the leader requested it for rebalancing.
     Rebalance,

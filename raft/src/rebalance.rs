@@ -33,8 +33,8 @@ const RETRY_DELAY_FACTOR: u32 = 10;
 /// Names a session that the leader requests its owner to hand over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestedMove {
-    /// The session and the ownership that should end. If the claim is no longer valid, the move is
-    /// done.
+    /// The session, with the epoch of its current owner. If the claim is no longer valid, the move
+    /// is done.
     pub claim: Claim,
     /// The new owner.
     pub to: NodeId,

@@ -27,7 +27,8 @@ impl Replica {
         }
     }
 
-    /// Applies a command and notifies the watches of what has changed.
+    /// Applies a command to this replica of the registry, and notifies the watches of what has
+    /// changed.
     pub(crate) fn apply(&self, command: Command) -> CommandOutcome {
         let mut registry = self.write();
         let is_removal = matches!(command, Command::Remove { .. });

@@ -44,13 +44,13 @@ impl InMemoryNetwork {
         self.state().members.remove(address);
     }
 
-    /// Loses all frames in this direction from now on.
+    /// Loses all frames from one Raft member to another from now on.
     pub(crate) fn cut_one_way(&self, from: &str, to: &str) {
         let link = (from.to_owned(), to.to_owned());
         self.state().cut_links.insert(link);
     }
 
-    /// Loses all frames between the two sides from now on.
+    /// Loses all frames between two sets of Raft members from now on.
     pub(crate) fn partition(&self, one: &[&str], other: &[&str]) {
         for a in one {
             for b in other {
@@ -60,7 +60,7 @@ impl InMemoryNetwork {
         }
     }
 
-    /// Repairs all links.
+    /// Repairs all links between the Raft members.
     pub(crate) fn heal(&self) {
         self.state().cut_links.clear();
     }
@@ -77,7 +77,7 @@ impl InMemoryNetwork {
         }
     }
 
-    /// Delays every frame by this time, in each direction.
+    /// Delays every request and every response by this time.
     pub(crate) fn set_delay(&self, delay: Duration) {
         self.state().delay = delay;
     }
@@ -87,7 +87,7 @@ impl InMemoryNetwork {
         self.state().delay_per_kib = delay;
     }
 
-    /// Returns the number of calls so far.
+    /// Returns how many requests the Raft members have sent so far.
     pub(crate) fn call_count(&self) -> usize {
         self.state().call_count
     }

@@ -1,4 +1,4 @@
-//! Defines the type parameters of openraft.
+//! Defines the types with which the openraft library runs this Raft cluster.
 
 use std::io::Cursor;
 

@@ -107,7 +107,7 @@ impl Watchers {
         self.change_count.send_modify(|count| *count += 1);
     }
 
-    /// Notifies the watches that anything may have changed. `current` returns a session as it is
+    /// Notifies the watches that any session may have changed. `current` returns a session as it is
     /// now. A watch is also notified if its session is unchanged but `is_affected` returns `true`.
     pub(crate) fn publish_all(
         &self,

@@ -40,8 +40,8 @@ pub struct AccessFile {
 }
 
 impl AccessFile {
-    /// Creates an access file. Each of these principals gets an API key, and the role of the same
-    /// name. `rules` is the rest of the file, with the roles.
+    /// Creates an access file for nodes under test. Each of these principals gets an API key, and
+    /// the role of the same name. `rules` is the rest of the file, with the roles.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -81,7 +81,7 @@ impl AccessFile {
         format!("{rules}\n{}", principals.collect::<String>())
     }
 
-    /// Returns the path of the access file.
+    /// Returns the path from which nodes read the access file.
     pub fn path(&self) -> PathBuf {
         self.run.path().join("access.toml")
     }

@@ -6,10 +6,10 @@
 //! network faults, and [`ApiClient`] sends HTTP requests like any other client. Tests use
 //! [`eventually`] to wait for a condition.
 //!
-//! To write a test, begin with [`TestTopic::create`], which uses the Kafka and the node that all tests
-//! share. There are examples in `tests/tests/consume.rs`. A test that breaks something starts its own
-//! [`TestCluster`], or its own broker with [`TestKafka::start`]. [`Traffic`] checks that no record is
-//! lost meanwhile. Add a new file as a module to `tests/tests/main.rs`.
+//! To write a test, begin with [`TestTopic::create`], which uses the Kafka and the node that all
+//! tests share. There are examples in `tests/tests/consume.rs`. A test that breaks something starts
+//! its own [`TestCluster`], or its own broker with [`TestKafka::start`]. [`Traffic`] checks that no
+//! record is lost meanwhile. Add a new file as a module to `tests/tests/main.rs`.
 //!
 //! | variable | effect |
 //! |---|---|

@@ -4,8 +4,8 @@
 //! than there are processors. But nodes that start, fail or move sessions need the processors. If
 //! too many of them did this at the same time, their requests would miss their deadlines.
 //!
-//! So a few tests and clusters can always run, and further ones start only while the load is low; see
-//! [`MachineLoad`]. On a slow or busy machine, the tests take longer instead of failing.
+//! So a few tests and clusters can always run, and further ones start only while the load is low;
+//! see [`MachineLoad`]. On a slow or busy machine, the tests take longer instead of failing.
 
 use std::cell::OnceCell;
 use std::sync::LazyLock;
@@ -23,8 +23,8 @@ const NODES_PER_PROCESSOR: usize = 3;
 /// How many nodes can run for each processor if the load is low.
 const MAX_NODES_PER_PROCESSOR: usize = 12;
 
-/// After this time at the head of the queue, a test starts whatever the load is. The running tests may
-/// be waiting for something that they share with it.
+/// After this time at the head of the queue, a test starts whatever the load is. The running tests
+/// may be waiting for something that they share with it.
 const MAX_ADMISSION_WAIT: Duration = Duration::from_secs(120);
 
 static RUNNING_TESTS: AtomicUsize = AtomicUsize::new(0);
@@ -51,8 +51,8 @@ impl Drop for Reservation {
     }
 }
 
-/// Waits until the test that calls this can run beside the others. Later calls of the same test return
-/// at once, and so do calls from threads that are not tests.
+/// Waits until the test that calls this can run beside the others. Later calls of the same test
+/// return at once, and so do calls from threads that are not tests.
 pub(crate) async fn admit_test() {
     thread_local! {
         // Each test has a thread of its own, so this is dropped when the test ends.
@@ -89,7 +89,8 @@ pub(crate) async fn reserve_nodes(nodes: usize) -> Reservation {
     Reservation::new(&RUNNING_NODES, nodes)
 }
 
-/// Waits until `has_room` is true. It is called after each sample, and learns whether the load is low.
+/// Waits until `has_room` is true. It is called after each sample, and learns whether the load is
+/// low.
 async fn wait_for_room(has_room: impl Fn(bool) -> bool) {
     let mut load = MachineLoad::subscribe();
     let sampled = load.wait_for(|load| has_room(load.is_low())).await;

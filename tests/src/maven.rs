@@ -74,7 +74,7 @@ pub(crate) struct Java {
     pub(crate) version: String,
 }
 
-/// Finds Java, version 17 or newer.
+/// Finds a Java that can run Kafka: version 17 or newer.
 pub(crate) fn find_java() -> Result<Java, Error> {
     let java = match env::var_os("JAVA_HOME") {
         Some(home) if !home.is_empty() => Path::new(&home).join("bin/java").into_os_string(),

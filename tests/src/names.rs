@@ -2,8 +2,8 @@
 
 use uuid::Uuid;
 
-/// Returns `prefix` with a random suffix. So tests can share a broker and run at the same time
-/// without using the same topic, group or id.
+/// Returns a name for a topic, a group or a session: `prefix` with a random suffix. So tests can
+/// share a broker and run at the same time without using the same topic, group or id.
 ///
 /// ```
 /// assert_ne!(sluice_tests::unique("orders"), sluice_tests::unique("orders"));

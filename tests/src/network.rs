@@ -162,7 +162,8 @@ impl TestNetwork {
         listener.wait_until_listening(true).await;
     }
 
-    /// Ends the faults of all links. Nodes that refuse connections continue to do so.
+    /// Ends the faults of all links between the nodes. Nodes that refuse connections continue to do
+    /// so.
     pub fn heal(&self) {
         for link in self
             .listeners

@@ -1,4 +1,4 @@
-//! Builds the `sluice` binary that tests and benchmarks run.
+//! Builds the `sluice` binary that tests and benchmarks run as a node.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,8 @@ use tokio::task::spawn_blocking;
 
 use crate::{Error, node_process, workspace};
 
-/// Returns the path of the binary under test. It is built once per test process, with the cargo
-/// profile of the tests. If `SLUICE_TEST_NODE` is set, that binary is used instead.
+/// Returns the path of the node binary under test. It is built once per test process, with the
+/// cargo profile of the tests. If `SLUICE_TEST_NODE` is set, that binary is used instead.
 pub(crate) async fn node_binary() -> Result<&'static Path, Error> {
     static BINARY: OnceCell<PathBuf> = OnceCell::const_new();
     let built = BINARY.get_or_try_init(async || match env::var_os("SLUICE_TEST_NODE") {

@@ -55,14 +55,14 @@ impl TestNodeBuilder {
         self.env("SLUICE_KAFKA__BOOTSTRAP_SERVERS", bootstrap)
     }
 
-    /// Sets an environment variable. It replaces the value that the harness sets.
+    /// Sets an environment variable of the node. It replaces the value that the harness sets.
     pub fn env(mut self, key: &str, value: impl ToString) -> Self {
         self.environment.insert(key.to_owned(), value.to_string());
         self
     }
 
-    /// Uses TLS on the client port and the admin port, with these files. The clients of the node show
-    /// no certificate.
+    /// Uses TLS on the client port and the admin port, with these files. The clients of the node
+    /// show no certificate.
     pub fn tls(mut self, files: &PortFiles) -> Self {
         self.tls = Some(files.ca().client(None));
         ["HTTP", "ADMIN"]
@@ -89,13 +89,14 @@ impl TestNodeBuilder {
         self
     }
 
-    /// Adds an argument after the subcommand.
+    /// Adds an argument to the node's command line, after the subcommand.
     pub fn arg(mut self, argument: impl Into<OsString>) -> Self {
         self.arguments.push(argument.into());
         self
     }
 
-    /// Runs another subcommand instead of `serve`. Arguments that were added before are removed.
+    /// Runs the node binary with another subcommand instead of `serve`. Arguments that were added
+    /// before are removed.
     pub fn subcommand(mut self, name: &str) -> Self {
         self.arguments = vec![name.into()];
         self
@@ -134,8 +135,8 @@ impl TestNodeBuilder {
         Ok((status, node.log()))
     }
 
-    /// Runs this binary instead of the one that is built from this repository, for example an older
-    /// version.
+    /// Runs the node from this binary, for example an older version, instead of the one that is
+    /// built from this repository.
     pub fn binary(mut self, path: impl Into<PathBuf>) -> Self {
         self.binary = Some(path.into());
         self

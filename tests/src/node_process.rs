@@ -1,4 +1,4 @@
-//! Runs the `sluice` binary as a process under test.
+//! Runs a node under test as a process of the `sluice` binary.
 
 mod node_log;
 mod resource_usage;

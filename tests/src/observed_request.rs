@@ -31,8 +31,8 @@ pub(crate) struct SimulatedRequest<'a> {
 }
 
 impl SimulatedRequest<'_> {
-    /// Sends the request to the next node. Returns the answer, if there is one, and what the checker
-    /// has to know. `now` returns the time of the history.
+    /// Sends the request to the next node. Returns the answer, if there is one, and what the
+    /// checker has to know. `now` returns the time of the history.
     pub(crate) async fn send(
         self,
         entry_nodes: &EntryNodes,
@@ -74,8 +74,8 @@ impl SimulatedRequest<'_> {
     }
 }
 
-/// Waits before the next request of a client: as long as `Retry-After` says, or a moment if there was
-/// no answer.
+/// Waits before the next request of a client: as long as `Retry-After` says, or a moment if there
+/// was no answer.
 pub(crate) async fn pause_after(answer: Option<&ApiAnswer>) {
     match answer {
         Some(answer) => {

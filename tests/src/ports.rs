@@ -78,7 +78,7 @@ impl ReservedPort {
         self.number
     }
 
-    /// Returns `127.0.0.1:<number>`.
+    /// Returns the address of the port: `127.0.0.1:<number>`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.number)
     }
@@ -86,8 +86,8 @@ impl ReservedPort {
 
 /// Ends a listener, so that its port refuses connections and is free at once.
 ///
-/// Closing the socket is not enough. A process that another thread starts has a copy of the socket for
-/// a moment, until it runs its program. The copy would listen on.
+/// Closing the socket is not enough. A process that another thread starts has a copy of the socket
+/// for a moment, until it runs its program. The copy would listen on.
 pub(crate) fn stop_listening(listener: impl AsFd) {
     let _ = SockRef::from(&listener).shutdown(Shutdown::Read);
 }

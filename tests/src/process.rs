@@ -1,4 +1,5 @@
-//! Runs a child process that ends when the test process ends.
+//! Runs a broker, a node or a schema registry as a child process that ends when the test process
+//! ends.
 //!
 //! Destructors do not run for statics, and not when the test process is killed. So a watchdog ends
 //! the child: a shell starts the watchdog and then becomes the child itself. The watchdog reads a
@@ -54,9 +55,9 @@ pub(crate) struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Starts `program` with `arguments`. `configure` can change the command, for example its
-    /// environment. The output is appended to `log`. The folder `data` is removed if the test
-    /// process ends before the child is stopped.
+    /// Starts the `program` of a broker, a node or a schema registry with `arguments`. `configure`
+    /// can change the command, for example its environment. The output is appended to `log`. The
+    /// folder `data` is removed if the test process ends before the child is stopped.
     pub(crate) fn spawn<A: AsRef<OsStr>>(
         name: &str,
         program: &OsStr,

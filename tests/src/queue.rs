@@ -200,7 +200,8 @@ impl ReceiptOutcome {
         parse_member(answer, "results")
     }
 
-    /// Returns the results for the field `ack` of a receive request, or `None` if the answer has none.
+    /// Returns the results for the field `ack` of a receive request, or `None` if the answer has
+    /// none.
     pub fn acks_of(answer: &ApiAnswer) -> Option<Vec<Self>> {
         parse_member(answer, "ack_results")
     }

@@ -139,8 +139,8 @@ impl RawConnection {
         self.received.len() >= bytes
     }
 
-    /// Waits until a part of the answer has arrived, and reads at most this number of bytes. Returns
-    /// `false` if the connection has ended.
+    /// Waits until a part of the answer has arrived, and reads at most this number of bytes.
+    /// Returns `false` if the connection has ended.
     pub async fn read_part(&mut self, max_bytes: usize) -> bool {
         let mut part = vec![0; max_bytes];
         let read = self.stream.reader().read(&mut part).await;
@@ -162,8 +162,8 @@ impl RawConnection {
         }
     }
 
-    /// Closes the connection normally, even if the answer was not read. With TLS, there is no message
-    /// that ends it, as with many clients.
+    /// Closes the connection normally, even if the answer was not read. With TLS, there is no
+    /// message that ends it, as with many clients.
     pub fn close(self) {}
 
     /// Resets the connection, as a client that crashes or a broken network does.

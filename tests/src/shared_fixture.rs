@@ -9,7 +9,7 @@ use crate::load;
 pub struct SharedFixture<T>(OnceCell<T>);
 
 impl<T> SharedFixture<T> {
-    /// Returns a fixture whose value does not exist yet.
+    /// Returns a fixture whose value, such as a node or a broker, does not exist yet.
     pub const fn empty() -> Self {
         Self(OnceCell::const_new())
     }

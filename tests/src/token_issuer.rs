@@ -99,8 +99,8 @@ impl TestTokenIssuer {
         format!("{}/token", self.url())
     }
 
-    /// Lets one client get tokens with this secret. Its id is their claim `sub`. Both may contain only
-    /// letters, digits, `-` and `_`.
+    /// Lets one client get tokens with this secret. Its id is their claim `sub`. Both may contain
+    /// only letters, digits, `-` and `_`.
     pub fn set_client(&self, id: &str, secret: &str, token_lifetime: Duration) {
         self.state().client = Some(TokenClient {
             id: id.to_owned(),

@@ -53,8 +53,8 @@ impl TestTopic {
         }
     }
 
-    /// Creates two topics like [`create_with`](Self::create_with). The requests for the second one use
-    /// TLS.
+    /// Creates two topics like [`create_with`](Self::create_with). The requests for the second one
+    /// use TLS.
     ///
     /// # Panics
     /// If Kafka refuses them, or if a shared node cannot be started.

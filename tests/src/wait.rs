@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The limits of the pause between two checks of a condition. Between them, it is a tenth of the time
-/// that has passed: most checks are requests, and long waits would keep nodes and brokers busy.
+/// The limits of the pause between two checks of a condition. Between them, it is a tenth of the
+/// time that has passed: most checks are requests, and long waits would keep nodes and brokers
+/// busy.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
@@ -114,8 +115,8 @@ where
     retry_with_pauses(deadline, MAX_PAUSE, condition).await
 }
 
-/// Waits until `is_logged` is true. The pauses stay short, because tests cause faults at the moment of
-/// a log line.
+/// Waits until `is_logged` finds a line in a node's log. The pauses stay short, because tests cause
+/// faults at the moment of a log line.
 ///
 /// # Panics
 /// With `reason`, if this takes longer than a minute.

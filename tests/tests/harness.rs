@@ -1,4 +1,4 @@
-//! Tests the test harness.
+//! Tests the test harness, such as its Kafka brokers, topics and fault proxies.
 
 use std::collections::BTreeSet;
 use std::process::Command;

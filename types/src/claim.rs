@@ -46,12 +46,12 @@ impl fmt::Display for Epoch {
 pub struct CreationStamp(u64);
 
 impl CreationStamp {
-    /// Makes a new random stamp.
+    /// Makes a random creation stamp for a new session.
     pub fn random() -> Self {
         Self(Uuid::new_v4().as_u64_pair().0)
     }
 
-    /// Returns the stamp as a number.
+    /// Returns the session's creation stamp as a number.
     pub fn get(self) -> u64 {
         self.0
     }
@@ -115,9 +115,9 @@ impl fmt::Display for Claim {
 /// Tells how a session gets its partitions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AssignmentMode {
-    /// The consumer group assigns them.
+    /// The consumer group assigns the partitions.
     Subscribed,
-    /// The client named them. The session takes no part in the group's rebalancing.
+    /// The client named the partitions. The session takes no part in the group's rebalancing.
     Assigned {
         /// The partitions that the client named.
         partitions: Partitions,

@@ -1,4 +1,4 @@
-//! Defines timestamps, and the clock that code takes as an argument.
+//! Defines the timestamps of records and sessions, and the clock that code takes as an argument.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The last second of the year 9999, in seconds since 1970-01-01 UTC.
 const LAST_SECOND: u64 = 253_402_300_799;
 
-/// A timestamp is a point in wall-clock time, in milliseconds since 1970-01-01 UTC.
+/// Holds a wall-clock time, such as that of a record, in milliseconds since 1970-01-01 UTC.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(i64);
 

@@ -23,7 +23,7 @@ pub enum InvalidId {
     ControlCharacter(char),
 }
 
-/// Checks that an id or a name has 1 to `max` characters.
+/// Checks that an id or a name, such as a group id, has 1 to `max` characters.
 pub(crate) fn check_length(text: &str, max: usize) -> Result<(), InvalidId> {
     let got = text.chars().count();
     if got == 0 || got > max {
@@ -41,7 +41,7 @@ pub(crate) fn check_url_safe(text: &str) -> Result<(), InvalidId> {
     }
 }
 
-/// Checks that a text has no control characters.
+/// Checks that an id or a name, such as a group id, has no control characters.
 pub(crate) fn check_printable(text: &str) -> Result<(), InvalidId> {
     match text.chars().find(|c| c.is_control()) {
         Some(character) => Err(InvalidId::ControlCharacter(character)),
@@ -49,8 +49,8 @@ pub(crate) fn check_printable(text: &str) -> Result<(), InvalidId> {
     }
 }
 
-/// Defines an id or a name: a text of 1 to `$max` characters. `$check` is the function of this module
-/// that checks them.
+/// Defines an id or a name: a text of 1 to `$max` characters. `$check` is the function of this
+/// module that checks them.
 macro_rules! text_id {
     ($(#[$doc:meta])* pub struct $name:ident(max $max:literal, $check:ident);) => {
         $(#[$doc])*

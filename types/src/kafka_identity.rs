@@ -8,8 +8,8 @@ use crate::{KafkaUserName, PrincipalName};
 pub struct KafkaIdentity {
     /// The Kafka user of the access file; `None` for the node's own.
     pub user: Option<KafkaUserName>,
-    /// The principal that has Kafka clients of its own, with its name as `client.id`. `None` if all who
-    /// have the same Kafka user share their clients.
+    /// The principal that has Kafka clients of its own, with its name as `client.id`. `None` if all
+    /// who have the same Kafka user share their clients.
     pub principal: Option<PrincipalName>,
 }
 
@@ -28,8 +28,8 @@ impl KafkaIdentity {
         }
     }
 
-    /// Returns Kafka's `client.id`. `None` for the node itself: its clients have different ones, which
-    /// begin with `sluice`.
+    /// Returns Kafka's `client.id`. `None` for the node itself: its clients have different ones,
+    /// which begin with `sluice`.
     pub fn client_id(&self) -> Option<&str> {
         let principal = self.principal.as_ref().map(PrincipalName::as_str);
         principal.or(self.user.as_ref().map(KafkaUserName::as_str))

@@ -21,7 +21,7 @@ pub struct InvalidNodeName(pub String);
 pub struct NodeName(Arc<str>);
 
 impl NodeName {
-    /// Returns the name as text.
+    /// Returns the node's name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -70,7 +70,7 @@ impl Incarnation {
 pub struct NodeId {
     /// The name of the node.
     pub name: NodeName,
-    /// The run of the node.
+    /// The run of the node: a process gets a new one when it starts and after it was declared dead.
     pub incarnation: Incarnation,
 }
 

@@ -25,7 +25,7 @@ pub struct QueueSpec {
     pub topics: BTreeSet<TopicName>,
     /// Where the queue starts in topics that already have records.
     pub start: QueueStart,
-    /// Which records of transactions it delivers.
+    /// Which records of transactions the queue delivers.
     pub isolation_level: IsolationLevel,
     /// After how many deliveries a message becomes a dead letter if its client fails, at most
     /// [`MAX_DELIVERIES`](Self::MAX_DELIVERIES).

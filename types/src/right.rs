@@ -34,12 +34,12 @@ impl AdminRight {
     /// Lists all rights at the admin port, each of which includes the ones before it.
     pub const ALL: [Self; 3] = [Self::Metrics, Self::Read, Self::Write];
 
-    /// Returns the right with this name in the access file.
+    /// Returns the right at the admin port that has this name in the access file.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|right| right.as_str() == name)
     }
 
-    /// Returns the name of the right in the access file.
+    /// Returns the name that this right at the admin port has in the access file.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Metrics => "metrics",

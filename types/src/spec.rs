@@ -78,8 +78,8 @@ impl AssignmentStrategy {
 /// with the defaults filled in.
 ///
 /// Two subscribes with the same id mean the same session only if their specifications are equal.
-/// Topics are compared as a set, principals by their names. The Kafka user is not compared, so that a
-/// client finds its session again after its role got another one.
+/// Topics are compared as a set, principals by their names. The Kafka user is not compared, so that
+/// a client finds its session again after its role got another one.
 #[derive(Clone, Debug, Eq, Serialize, Deserialize)]
 pub struct SessionSpec {
     /// The principal that created the session, and against whose session limit it counts. `None`
@@ -113,8 +113,8 @@ pub struct SessionSpec {
 }
 
 impl SessionSpec {
-    /// Returns the principal to which the session with this id belongs. `None` if it belongs to nobody:
-    /// it was created without access control, or several clients share it.
+    /// Returns the principal to which the session with this id belongs. `None` if it belongs to
+    /// nobody: it was created without access control, or several clients share it.
     pub fn owning_principal(&self, id: &ConsumerId) -> Option<&Principal> {
         self.principal.as_ref().filter(|_| !id.is_shared())
     }

@@ -29,7 +29,7 @@ pub struct StartOverride {
 /// Tells whether a seek, a manual assignment or a planned move wrote a start override.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum OverrideSource {
-    /// A seek of the client, which has this number.
+    /// A seek of the client, with the sequence number of this seek.
     Seek(SeekSeq),
     /// A manual assignment, whose start offset was resolved. The number is that of the last seek.
     Assign(SeekSeq),

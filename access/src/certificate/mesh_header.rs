@@ -33,9 +33,9 @@ pub(crate) enum TrustedPeer {
 /// Describes the other end of the connection on which a request has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoteEnd {
-    /// Its address.
+    /// The IP address from which the connection comes.
     pub address: IpAddr,
-    /// Whether it is on the same machine, or in the same pod.
+    /// Whether the sender is on the same machine as this node, or in the same pod.
     pub is_this_machine: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct RemoteEnd {
 /// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMeshHeader {
-    /// It comes from somebody else.
+    /// The header comes from an address that is not trusted to send it.
     #[error("{address} sends the header {header}, but is not in `from` of the access file")]
     UntrustedPeer {
         /// The name of the header.
@@ -51,7 +51,7 @@ pub enum InvalidMeshHeader {
         /// The IP address that has sent the header.
         address: IpAddr,
     },
-    /// It has another format.
+    /// The value of the header does not have the expected format.
     #[error("the header {0} cannot be read")]
     Malformed(&'static str),
 }

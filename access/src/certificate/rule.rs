@@ -9,10 +9,10 @@ use super::{CertificateNames, TrustedHeader};
 /// Defines which client certificates belong to principals: `[certificate.mesh]` in the access file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateRule {
-    /// The names that are principals.
+    /// The names in client certificates that are accepted as principals.
     pub(crate) pattern: NamePattern,
-    /// The header that has the names, where a sidecar ends TLS. `None` for the certificates of
-    /// connections to this node.
+    /// The header with the client's names, if a sidecar terminates TLS. `None` for the certificates
+    /// of connections to this node.
     pub(crate) header: Option<TrustedHeader>,
 }
 

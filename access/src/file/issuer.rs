@@ -5,7 +5,8 @@ use sluice_types::IssuerName;
 use super::reader::TableReader;
 use crate::{Issuer, SecureUrl, TokenClaimPath};
 
-/// Reads the settings of an issuer. Returns `None` if a required one is missing or invalid.
+/// Reads the settings of an OIDC issuer of tokens. Returns `None` if a required one is missing or
+/// invalid.
 pub(super) fn parse(name: IssuerName, mut issuer: TableReader<'_>) -> Option<Issuer> {
     let url: Option<SecureUrl> = issuer.required_text("url", "https://id.example.com");
     let audience: Option<String> = issuer.required_text("audience", "sluice");

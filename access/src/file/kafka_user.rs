@@ -12,14 +12,14 @@ use crate::Rules;
 /// files are not read here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KafkaUser {
-    /// With a name and a password (SASL).
+    /// Logs in to Kafka with a name and a password (SASL).
     Password {
         /// The name of the user in Kafka.
         username: String,
         /// The file with the password.
         password_file: PathBuf,
     },
-    /// With a client certificate (mutual TLS). Both files are in PEM.
+    /// Logs in to Kafka with a client certificate (mutual TLS). Both files are in PEM.
     Certificate {
         /// The file with the certificate, and with those of its issuers.
         certificate_file: PathBuf,

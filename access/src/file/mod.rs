@@ -1,4 +1,5 @@
-//! Reads the access file. All mistakes are reported together.
+//! Reads the access file, whose rules say who may use which topics and groups. All mistakes are
+//! reported together.
 //!
 //! ```text
 //! reader.rs       reads the keys of a table, and collects mistakes
@@ -69,7 +70,7 @@ impl fmt::Display for Mistakes {
 }
 
 impl Rules {
-    /// Reads the text of an access file.
+    /// Parses the text of an access file into the rules that requests are checked against.
     ///
     /// # Errors
     /// All mistakes together.
@@ -86,8 +87,8 @@ impl Rules {
     }
 }
 
-/// Reports API keys wherever they are in the file. In a name, for example, a key would be valid, and then
-/// be shown to others.
+/// Reports API keys wherever they are in the file. In a name, for example, a key would be valid,
+/// and then be shown to others.
 fn report_keys(text: &str, log: &MistakeLog) {
     let lines = (1..).zip(text.lines());
     for (number, _) in lines.filter(|(_, line)| contains_key(line)) {

@@ -8,8 +8,8 @@ use toml::{Table, Value};
 
 use super::Mistake;
 
-/// The key whose wrong values are never shown. Somebody may have written a password there, which does not
-/// look like an API key.
+/// The key whose wrong values are never shown. Somebody may have written a password there, which
+/// does not look like an API key.
 const SECRET_KEY: &str = "keys";
 
 /// Collects the mistakes found so far in an access file. All readers of a file share it.

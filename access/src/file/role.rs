@@ -1,4 +1,4 @@
-//! Reads a role: `[role.billing]`.
+//! Reads a role, which grants rights to topics and groups: `[role.billing]`.
 
 use sluice_types::AdminRight;
 use toml::Value;
@@ -8,7 +8,7 @@ use crate::Pattern;
 use crate::pattern_list::PatternList;
 use crate::rights::RoleRights;
 
-/// Reads the rights and limits of a role.
+/// Reads a role's limits and its rights, such as the topics that it may read.
 pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
     let rights = RoleRights {
         read: patterns(&mut role, "read"),

@@ -24,7 +24,7 @@ impl TokenClaimPath {
         find(claims, &self.0)
     }
 
-    /// Returns the path as the access file has it.
+    /// Returns the path of the token's claim, as the access file has it.
     pub(super) fn as_str(&self) -> &str {
         &self.0
     }

@@ -21,7 +21,7 @@ pub struct Issuer {
     pub name_claim: TokenClaimPath,
     /// The claim with the roles.
     pub roles_claim: Option<TokenClaimPath>,
-    /// The certificates of the authorities for its URL. `None` for those of the system.
+    /// The CA certificates for HTTPS connections to the issuer. `None` for those of the system.
     pub ca_file: Option<PathBuf>,
     /// A file with the token that Sluice sends to the issuer when it fetches the issuer's keys.
     pub token_file: Option<PathBuf>,

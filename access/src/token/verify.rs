@@ -18,25 +18,25 @@ pub const CLOCK_LEEWAY: Duration = Duration::from_secs(60);
 /// Explains why a token is not valid. It is for the log: the sender must not see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It has another format.
+    /// The token is not a well-formed JWT.
     #[error("it is neither a known API key nor a token")]
     Malformed,
-    /// The access file does not have its issuer.
+    /// The access file does not list the issuer of the token.
     #[error("the access file has no issuer with the url {0:?}")]
     UnknownIssuer(String),
-    /// The issuer has no such key. It may be newer than the known ones.
+    /// The token's signing key is not among the known keys of its issuer. It may be a new key.
     #[error("the issuer of the token has no key with this id and algorithm")]
     UnknownKey,
     /// The signature, the audience or another claim is wrong.
     #[error("the token is refused: {0}")]
     Refused(jsonwebtoken::errors::Error),
-    /// It is no longer valid.
+    /// The token is no longer valid.
     #[error("the token has expired")]
     Expired,
-    /// It is not valid yet.
+    /// The token is not valid yet.
     #[error("the token is not valid yet")]
     NotYetValid,
-    /// The claim with the name of the principal is missing, or no text that can be a name.
+    /// The claim with the name of the principal is missing, or is not a valid name.
     #[error("the token has no name in the claim {0}")]
     NoName(String),
 }
@@ -46,7 +46,7 @@ pub enum InvalidToken {
 pub(crate) struct VerifiedToken {
     /// The principal that sends the token, with all roles that the token names.
     pub(crate) principal: Principal,
-    /// When it stops being valid.
+    /// When the token stops being valid.
     pub(crate) end: Timestamp,
 }
 

@@ -67,7 +67,7 @@ impl SchemaMismatch {
         self.prefix_path(&name)
     }
 
-    /// Adds the array item that contains the wrong value to the path of the mismatch.
+    /// Adds the index of the JSON array item that has the wrong value to the path of the mismatch.
     #[must_use]
     pub(super) fn in_item(self, index: usize) -> Self {
         self.prefix_path(&format!("[{index}]"))

@@ -1,9 +1,9 @@
 //! Parses the JSON of Avro schemas.
 //!
 //! It accepts what Java clients and schema registries accept. That is more than the specification
-//! allows, but existing data must be readable. Names may have any characters, and may be used before
-//! they are defined. A default may not fit its type, which matters only if its field is left out. A
-//! logical type is ignored if it does not fit the type that it annotates.
+//! allows, but existing data must be readable. Names may have any characters, and may be used
+//! before they are defined. A default may not fit its type, which matters only if its field is left
+//! out. A logical type is ignored if it does not fit the type that it annotates.
 
 use std::collections::HashMap;
 

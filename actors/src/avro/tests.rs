@@ -4,10 +4,12 @@ use serde_json::{Value, json};
 
 use super::*;
 
+/// Parses an Avro schema that is given as JSON.
 pub(super) fn schema(text: &Value) -> Schema {
     Schema::parse(&text.to_string(), &[]).unwrap()
 }
 
+/// Converts a JSON value to Avro data, or returns why it does not fit the schema.
 pub(super) fn encoded(schema: &Schema, json: &Value) -> Result<Vec<u8>, String> {
     encoded_text(schema, &json.to_string())
 }
@@ -19,6 +21,7 @@ fn encoded_text(schema: &Schema, json: &str) -> Result<Vec<u8>, String> {
     Ok(out)
 }
 
+/// Converts Avro data to a JSON value, or returns `None` if the data cannot be decoded.
 pub(super) fn decoded(schema: &Schema, data: &[u8]) -> Option<Value> {
     let mut out = b"before".to_vec();
     let is_whole = decode_to_json(&mut out, schema, data);

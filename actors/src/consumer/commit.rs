@@ -17,7 +17,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tells why offsets are committed.
 pub(super) enum CommitTrigger {
-    /// The program requested it.
+    /// The program that uses the consumer requested the commit.
     Caller(ConsumerReply<Offsets>),
     /// The consumer is closed. If it was dropped, there is no reply, and the program may not have
     /// processed the last records.

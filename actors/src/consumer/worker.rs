@@ -56,7 +56,7 @@ pub(super) struct Worker {
     pub(super) settings: ConsumerSettings,
     pub(super) blocking: BlockingPool,
     wake: Arc<Notify>,
-    /// Its partitions, positions and `KafkaConsumer`.
+    /// The consumer's partitions, positions and `KafkaConsumer`.
     pub(super) member: GroupMember<ConsumerOp>,
     pub(super) polls: VecDeque<QueuedPoll>,
     pub(super) in_flight: Option<InFlightBatch>,

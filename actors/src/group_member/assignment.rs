@@ -22,10 +22,11 @@ const REVOKE_COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) enum AssignmentSource {
     /// The group. Its protocol decides whether other partitions are kept.
     Group,
-    /// A client, which has named them. They replace all others, and the revision is returned as
-    /// their generation.
+    /// A client, which has named the partitions. They replace all others, and the revision is
+    /// returned as their generation.
     Client { revision: i32 },
-    /// The member itself, which has no group and reads all partitions. These ones are new.
+    /// The member itself, which has no group and reads all partitions. The assigned partitions are
+    /// new ones.
     Member,
 }
 

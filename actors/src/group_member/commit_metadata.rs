@@ -17,7 +17,7 @@ pub(crate) struct CommitMetadata {
     pub(crate) creation_stamp: CreationStamp,
     pub(crate) seek_seq: SeekSeq,
     pub(crate) number: u64,
-    /// `None` if the member did not know the topic id.
+    /// The topic in which the offset was reached; `None` if the member did not know the topic id.
     pub(crate) origin: Option<OffsetOrigin>,
 }
 

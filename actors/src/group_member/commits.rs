@@ -16,11 +16,11 @@ const AUTO_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Tells why a group member commits offsets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CommitKind {
-    /// A caller has requested it, and gets the result.
+    /// A caller has requested the commit, and gets the result.
     Client,
     /// Auto-commit is due, or the member is about to give up partitions.
     Auto,
-    /// The start of a partition must be committed before its records are delivered.
+    /// The start offset of a partition must be committed before its records are delivered.
     Start,
 }
 

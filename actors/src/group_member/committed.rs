@@ -16,7 +16,7 @@ use crate::kafka::CommittedOffset;
 /// Holds the offsets that a consumer group has committed for some partitions.
 #[derive(Debug, Default)]
 pub(crate) struct GroupCommits {
-    /// The commits that count. Partitions without one are left out.
+    /// The commits that apply to the current topics. Partitions without one are left out.
     pub(crate) valid: PartitionMap<CommittedOffset>,
     /// The partitions whose commit belongs to a deleted topic.
     pub(crate) outdated: Partitions,

@@ -38,7 +38,8 @@ pub struct Cursor {
     pub(crate) seek_seq: SeekSeq,
     /// The assignment's generation at the time of the answer.
     pub(crate) generation: i32,
-    /// The most important positions come first, because not all may fit into the text.
+    /// The next offset to read in each partition. The most important positions come first, because
+    /// not all may fit into the cursor's text.
     pub(crate) positions: Vec<CursorPosition>,
 }
 

@@ -13,14 +13,14 @@ use crate::kafka::{KafkaConsumer, NativeRecord, PollOutcome};
 /// Tells for each record whether the visitor takes the record, and whether the visitor wants more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DrainControl {
-    /// It takes the record, and wants more.
+    /// The visitor takes the record, and wants more.
     Take,
-    /// It takes the record, and wants no more.
+    /// The visitor takes the record, and wants no more.
     TakeLast,
-    /// It does not take the record, and wants no more.
+    /// The visitor does not take the record, and wants no more.
     Stop,
-    /// It does not take the record, but wants records of other partitions. In this pass, it must
-    /// return the same for all further records of this partition.
+    /// The visitor does not take the record, but wants records of other partitions. In this pass,
+    /// it must return the same for all further records of this partition.
     SkipPartition,
 }
 

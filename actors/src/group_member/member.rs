@@ -64,12 +64,12 @@ pub(crate) struct MemberSettings {
 /// Tells whether a member has its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AssignmentStatus {
-    /// It waits for partitions: it has just joined, or has lost all of them.
+    /// The member waits for partitions: it has just joined, or has lost all of them.
     Joining,
-    /// It has an assignment, which may be empty.
+    /// The member has an assignment, which may be empty.
     Assigned,
-    /// It has an assignment, but the group has revoked partitions at this time, and has not sent
-    /// the new assignment yet.
+    /// The member has an assignment, but the group has revoked partitions at this time, and has not
+    /// sent the new assignment yet.
     Rebalancing(Instant),
 }
 
@@ -91,7 +91,7 @@ pub(crate) struct GroupMember<U> {
     pub(crate) brokers_down: bool,
     /// When paused partitions were last resumed.
     pub(crate) fetch_resumed_at: Option<Instant>,
-    /// Topics that were created again, until their first assigned partitions have a start.
+    /// Topics that were created again, until their first assigned partitions have a start offset.
     pub(crate) recreated_topics: BTreeSet<TopicName>,
     /// The Kafka consumer is seeking to other offsets.
     pub(super) is_reposition_running: bool,

@@ -60,7 +60,8 @@ pub(crate) enum MemberOpResult {
         suspects: Partitions,
         /// The positions at the time of the request.
         positions: Offsets,
-        /// Partitions without an answer are missing.
+        /// The first offset and the end of each log. Partitions for which Kafka did not answer are
+        /// missing.
         bounds: PartitionMap<LogBounds>,
     },
     TopicsRecreated(TopicIdChanges),
@@ -144,7 +145,7 @@ impl<U> MemberOpQueue<U> {
         self.delayed.push((Instant::now() + RETRY_DELAY, op));
     }
 
-    /// Returns when the next failed op is tried again. The user must start ops then.
+    /// Returns when the group member tries its next failed op again. The user must start ops then.
     pub(crate) fn next_retry(&self) -> Option<Instant> {
         self.delayed.iter().map(|(due, _)| *due).min()
     }

@@ -65,9 +65,10 @@ impl FoundStarts {
         starts
     }
 
-    /// Returns the starts that the registry must store for these topics. The registry replaces start
-    /// overrides, but removes none. So a partition that has one from the old topic (`overridden`)
-    /// gets the offset 0 if its start is not known: it has no leader, or is not assigned.
+    /// Returns the starts that the registry must store for these topics. The registry replaces
+    /// start overrides, but removes none. So a partition that has one from the old topic
+    /// (`overridden`) gets the offset 0 if its start is not known: it has no leader, or is not
+    /// assigned.
     pub(crate) fn starts_to_store(
         &self,
         recreated: &BTreeSet<TopicName>,

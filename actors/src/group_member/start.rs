@@ -26,8 +26,8 @@ pub(crate) enum StartPosition {
 /// Holds the facts that decide the start offset of a newly assigned partition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StartInputs<'a> {
-    /// The start that the previous owner has handed over. It is set only in the first assignment of
-    /// the Kafka consumer that it was handed to.
+    /// The start offset that the previous owner has handed over. It is set only in the first
+    /// assignment of the Kafka consumer that it was handed to.
     pub(crate) handed_over: Option<&'a StartOverride>,
     /// The session's start override for the partition.
     pub(crate) start_override: Option<&'a StartOverride>,

@@ -27,16 +27,16 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// start.
 #[derive(Debug, Default)]
 pub(crate) struct FoundStarts {
-    /// The start of each partition.
+    /// The start offset of each partition.
     pub(crate) starts: Offsets,
     /// Those of `starts` that must be committed before their records are delivered.
     pub(crate) uncommitted_starts: Offsets,
     /// Those of `starts` up to which the previous owner has delivered.
     pub(crate) handed_over: Offsets,
-    /// The last known position of the client in some of these partitions, where it is before the
-    /// start.
+    /// The last known position of the client, in those partitions where it is before the start
+    /// offset.
     pub(crate) client_positions: Offsets,
-    /// Partitions that cannot start.
+    /// Partitions that have no valid start offset.
     pub(crate) out_of_range: PartitionMap<OutOfRange>,
     /// Partitions whose log is not available now. Their entry in `starts` has no meaning.
     pub(crate) leaderless: Partitions,

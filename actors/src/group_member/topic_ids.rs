@@ -97,7 +97,7 @@ fn topic_hash(topic: &TopicName) -> i32 {
 pub(crate) struct TopicIdChanges {
     /// Topics that were created again since their ids were recorded.
     pub(crate) recreated: BTreeSet<TopicName>,
-    /// Ids that are not recorded yet.
+    /// Topic ids that are not recorded yet.
     pub(crate) new_ids: BTreeMap<TopicName, TopicId>,
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn ignore_refusal(
 }
 
 impl TopicIdChanges {
-    /// Adds the new ids to the known ones, so that the same change is not found again.
+    /// Adds the new topic ids to the known ones, so that the same change is not found again.
     pub(crate) fn record_new_ids(&self, latest_partition_counts: &mut BTreeMap<TopicName, i32>) {
         latest_partition_counts.extend(encode_topic_ids(&self.new_ids));
     }

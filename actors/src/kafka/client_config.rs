@@ -154,8 +154,8 @@ pub(crate) fn base_config(config: &Config) -> ClientConfig {
     client
 }
 
-/// Returns the properties with which a client of an account connects and logs in, if the client is not
-/// librdkafka.
+/// Returns the properties with which a client of an account connects and logs in, if the client is
+/// not librdkafka.
 ///
 /// # Errors
 /// [`Error::KafkaUserUnavailable`].

@@ -29,7 +29,7 @@ pub(crate) enum QueueEvent<'q> {
 /// Holds the result of one offset commit.
 #[derive(Debug)]
 pub(crate) struct CommitEvent {
-    /// The number with which the commit was sent.
+    /// The number that was sent with the commit to identify its result.
     pub(crate) number: u64,
     /// Why the whole commit failed.
     pub(crate) error: Option<RDKafkaErrorCode>,

@@ -27,13 +27,13 @@ const BOOTSTRAP_DELAY: Duration = Duration::from_secs(10);
 /// The maximum number of different warnings that are remembered.
 const MAX_WARNINGS: usize = 1_000;
 
-/// The warnings of all clients of this process. If several clients have the same problem, one line is
-/// enough.
+/// The warnings of all clients of this process. If several clients have the same problem, one line
+/// is enough.
 static WARNINGS: LazyLock<RecentWarnings> = LazyLock::new(RecentWarnings::default);
 
 /// Forwards a log line of librdkafka. `level` is a syslog level. Most errors of librdkafka are lost
-/// connections that it opens again itself, so they are logged as warnings. Repetitions are logged at
-/// the level `debug`.
+/// connections that it opens again itself, so they are logged as warnings. Repetitions are logged
+/// at the level `debug`.
 pub(crate) fn forward_log(level: i32, facility: &str, message: &str) {
     let is_warning = level <= RDKafkaLogLevel::Warning as i32 && !message.contains(FENCED_MESSAGE);
     if is_warning && let Some(repeated) = WARNINGS.add(message, Instant::now()) {
@@ -92,8 +92,8 @@ impl RecentWarnings {
 mod tests {
     use super::*;
 
-    /// Returns whether a failed connection is logged in these seconds, and how often it was left out
-    /// before.
+    /// Returns whether a failed connection is logged in these seconds, and how often it was left
+    /// out before.
     fn lines(broker: &str, seconds: &[u64]) -> Vec<Option<u64>> {
         let (warnings, start) = (RecentWarnings::default(), Instant::now());
         let lines = seconds.iter().map(|second| {

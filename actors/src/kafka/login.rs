@@ -38,8 +38,8 @@ impl fmt::Debug for KafkaCredentials {
 
 /// Returns the credentials of Kafka users. The node implements it with its access rules.
 pub trait KafkaUsers: Send + Sync + 'static {
-    /// Returns the current credentials of a user. This is called for every request and once a second
-    /// for every session, also on async threads.
+    /// Returns the current credentials of a user. This is called for every request and once a
+    /// second for every session, also on async threads.
     ///
     /// # Errors
     /// Why this node does not have them, as the end of a sentence. Clients see it.
@@ -78,7 +78,7 @@ const CERTIFICATE_PROPERTIES: &[&str] = &[
 /// login of the node itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AccountLogin {
-    /// As whom the clients log in; `None` for the node's own Kafka user.
+    /// The Kafka user as which the clients log in; `None` for the node's own.
     pub(crate) user: Option<KafkaLogin>,
     /// Their `client.id`. `None` if each kind of client keeps its own, which begins with `sluice`.
     pub(crate) client_id: Option<String>,

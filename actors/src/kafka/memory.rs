@@ -1,6 +1,6 @@
-//! Returns the memory that librdkafka has freed to the system. Otherwise the C library keeps it in the
-//! heap of the thread that allocated it: tens of megabytes for each session whose fetched records
-//! were dropped.
+//! Returns the memory that librdkafka has freed to the system. Otherwise the C library keeps it in
+//! the heap of the thread that allocated it: tens of megabytes for each session whose fetched
+//! records were dropped.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,7 +15,7 @@ const TRIM_DELAY: Duration = Duration::from_secs(1);
 /// Whether a call is already scheduled. It concerns all heaps of the process.
 static IS_SCHEDULED: AtomicBool = AtomicBool::new(false);
 
-/// Returns freed memory to the system soon, at most once per second.
+/// Returns the memory that librdkafka has freed to the system soon, at most once per second.
 pub(crate) fn trim_memory_soon(blocking: &BlockingPool) {
     if !IS_SCHEDULED.swap(true, Ordering::Relaxed) {
         blocking.run_later(TRIM_DELAY, || {

@@ -16,8 +16,8 @@ use super::topic_cache::TopicCache;
 use crate::blocking_pool::BlockingPool;
 use crate::kafka::KafkaCluster;
 
-/// From this number of open requests on, they are faster if their records share batches. With fewer,
-/// each would only take longer.
+/// From this number of open requests on, they are faster if their records share batches. With
+/// fewer, each would only take longer.
 const BUSY_REQUESTS: usize = 8;
 
 /// Holds the producers of one Kafka account, and the topics to which the account has written. A

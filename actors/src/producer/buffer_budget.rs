@@ -7,8 +7,8 @@
 //!   two                        |aaaaaaaabbbbbbbb        |  a third each
 //!   three                      |aaaaaabbbbbbcccccc      |  a quarter each
 //! ```
-//! For produce requests, the bytes count from the first one of a body until Kafka has acknowledged the
-//! records.
+//! For produce requests, the bytes count from the first one of a body until Kafka has acknowledged
+//! the records.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -83,8 +83,8 @@ impl BufferBudget {
         }))
     }
 
-    /// Begins to count the bytes of a request, with none so far. Without a principal, only the limit for
-    /// all requests counts.
+    /// Begins to count the bytes of a request, with none so far. Without a principal, only the
+    /// limit for all requests counts.
     pub fn begin_buffering(&self, principal: Option<&PrincipalName>) -> BufferedBytes {
         let principals = || {
             let principals = self.0.principals.lock();
@@ -135,8 +135,8 @@ impl BufferedBytes {
     /// Adds this many bytes to the request's count, or none if the budget has no room.
     ///
     /// # Errors
-    /// [`BufferExhausted`] if the budget does not have enough, or if the principal would use more than
-    /// its share.
+    /// [`BufferExhausted`] if the budget does not have enough, or if the principal would use more
+    /// than its share.
     pub fn grow(&mut self, bytes: u64) -> Result<(), BufferExhausted> {
         let inner = &*self.budget.0;
         let free_after = |used: u64| inner.limit.checked_sub(used.checked_add(bytes)?);

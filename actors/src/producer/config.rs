@@ -25,9 +25,9 @@ pub struct ProducerConfig {
 /// Selects how long a producer waits for further records before it sends a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Linger {
-    /// As long as the operator has set, by default not at all.
+    /// The producer waits for more records as long as the operator has set, by default not at all.
     Configured,
-    /// Half a millisecond, unless the operator has set a time.
+    /// The producer waits half a millisecond for more records, unless the operator has set a time.
     Short,
 }
 

@@ -8,9 +8,9 @@ use super::record::RecordError;
 /// Tells whether Kafka may have a record that was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteStatus {
-    /// Kafka does not have it, and will not get it.
+    /// Kafka does not have the record, and will not get it.
     NotWritten,
-    /// Kafka may have it.
+    /// Kafka may have the record.
     MaybeWritten,
 }
 

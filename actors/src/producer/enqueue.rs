@@ -17,7 +17,7 @@ use super::serializer::Serializer;
 /// Tells how far the records of a request were put into the producer's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EnqueueProgress {
-    /// All of them are in the queue, or were refused.
+    /// All records of the request are in the producer's queue, or were refused.
     Done,
     /// The partition of the next record exists, but the producer does not know it yet.
     UnknownPartition,

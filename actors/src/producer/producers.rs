@@ -28,8 +28,8 @@ const LARGE_RECORDS: usize = 500;
 /// How long a producer may take to fetch the partitions of a topic.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Writes records to Kafka, with two producers for each Kafka account and codec. A producer is created
-/// when it is first used. This type is cheap to clone.
+/// Writes records to Kafka, with two producers for each Kafka account and codec. A producer is
+/// created when it is first used. This type is cheap to clone.
 #[derive(Clone)]
 pub struct Producers(Arc<ProducersInner>);
 
@@ -112,13 +112,13 @@ impl Producers {
         &self.0.budget
     }
 
-    /// Puts the records of a request into a producer's queue, in order. If it returns an error, none of
-    /// them is in the queue. The [`Delivery`] reports errors of single records. They are written as
-    /// `identity`. Records that are in the queue wait for a broker; while none can be reached, further
-    /// requests get an error.
+    /// Puts the records of a request into a producer's queue, in order. If it returns an error,
+    /// none of them is in the queue. The [`Delivery`] reports errors of single records. They are
+    /// written as `identity`. Records that are in the queue wait for a broker; while none can be
+    /// reached, further requests get an error.
     ///
-    /// `body` counts the bytes from which the records were parsed, until they are in the queue. There
-    /// they count for the same principal.
+    /// `body` counts the bytes from which the records were parsed, until they are in the queue.
+    /// There they count for the same principal.
     ///
     /// If the future is dropped, it is not known how many records are in the queue.
     ///
@@ -299,7 +299,8 @@ impl Producers {
     }
 }
 
-/// Returns the number of partitions of the topic. It is refreshed if a record names a higher partition.
+/// Returns the number of partitions of the topic. It is refreshed if a record names a higher
+/// partition.
 async fn partition_count(
     topics: &TopicCache,
     request: &ProduceRequest,

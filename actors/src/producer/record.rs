@@ -30,7 +30,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// Lists all compression codecs.
+    /// Lists all compression codecs for record batches.
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
 
     /// Returns the name of the codec, which is the same in Kafka.
@@ -48,7 +48,7 @@ impl Compression {
 /// Holds the headers of a record to write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ProducerHeaders {
-    /// There are none.
+    /// The record has no headers.
     #[default]
     None,
     /// Headers as their client sent them.
@@ -161,8 +161,8 @@ impl ProduceRequest {
 pub struct RecordMetadata {
     /// The partition of the record.
     pub partition: Partition,
-    /// The offset of the record. Kafka does not return it if the record was sent again and is
-    /// already stored for long.
+    /// The offset of the record. Kafka does not return it if the producer has retried a record that
+    /// was stored long before.
     pub offset: Option<Offset>,
     /// The timestamp of the record, as stored in Kafka.
     pub timestamp: Option<Timestamp>,
@@ -204,7 +204,7 @@ pub enum RecordError {
     /// The topic no longer exists.
     #[error("the topic no longer exists")]
     TopicNotFound,
-    /// Kafka's ACLs do not allow it.
+    /// Kafka's ACLs do not allow writing the record.
     #[error("kafka refuses access: {0}")]
     AccessDenied(String),
     /// The producer's queue is full.

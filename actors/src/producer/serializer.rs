@@ -25,7 +25,7 @@ pub(super) struct Serializer {
 enum SerializerKind {
     Text(Format),
     Avro(Arc<RegisteredSchema>),
-    /// The format is Avro, but there is no schema. Null needs none.
+    /// The format is Avro, but there is no schema. A null key or value needs none.
     MissingSchema(Arc<MissingSchema>),
 }
 

@@ -250,8 +250,8 @@ async fn a_failed_producer_is_replaced_and_its_records_are_not_reported_as_writt
     assert!(!Arc::ptr_eq(&broken, &replaced));
 }
 
-/// Writes 10 records, one in each request, and returns which requests `producer` has written. All of
-/// them are open until the last one is in the queue.
+/// Writes 10 records, one in each request, and returns which requests `producer` has written. All
+/// of them are open until the last one is in the queue.
 async fn written_by(
     producers: &Producers,
     producer: &Arc<KafkaProducer>,

@@ -109,11 +109,11 @@ pub(super) fn write_payload(
 /// Whether bytes could be written as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JsonOutcome {
-    /// They are valid JSON, and were written unchanged.
+    /// The bytes are valid JSON, and were written unchanged.
     Written,
-    /// They are valid JSON, but common parsers refuse them. Nothing was written.
+    /// The bytes are valid JSON, but common parsers refuse them. Nothing was written.
     Unreadable,
-    /// They are not JSON. Nothing was written.
+    /// The bytes are not JSON. Nothing was written.
     Invalid,
 }
 

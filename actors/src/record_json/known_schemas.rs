@@ -92,8 +92,8 @@ impl KnownSchemas {
         }
     }
 
-    /// Stores what the schema registry has returned for this id. An error means that it could not be
-    /// asked, and has the reason.
+    /// Stores what the schema registry has returned for this id. An error means that it could not
+    /// be asked, and has the reason.
     pub(crate) fn store(
         &mut self,
         id: SchemaId,

@@ -38,10 +38,10 @@ pub(crate) struct RegisteredSchema {
 /// Tells why a schema is not available.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SchemaError {
-    /// The schema registry does not have it.
+    /// The schema registry does not have the schema.
     #[error("the schema registry does not have the schema")]
     NotFound,
-    /// It is not a valid Avro schema. The text has the reason.
+    /// The schema is not a valid Avro schema. The text has the reason.
     #[error("it is not a valid Avro schema: {0}")]
     Unusable(String),
     /// The schema registry cannot be reached, so it is not known whether the schema exists.

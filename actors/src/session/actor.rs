@@ -42,7 +42,7 @@ pub(crate) struct SessionActor {
     pub(super) wake: Arc<Notify>,
     pub(super) phase: SessionPhase,
     pub(super) joining: JoiningCount,
-    /// Its partitions, positions and Kafka consumer.
+    /// The session's partitions, positions and Kafka consumer.
     pub(super) member: GroupMember<SessionOp>,
     /// The group member id for which the registry has confirmed the claim.
     pub(super) confirmed_member_id: Option<String>,

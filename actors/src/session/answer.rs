@@ -154,7 +154,7 @@ impl AnswerBuilder {
         (self.streamed_bytes + self.kept_bytes + self.body.len()) as u64
     }
 
-    /// Returns the chunks that were not streamed.
+    /// Returns the chunks of the response body that were not streamed.
     pub(super) fn into_chunks(mut self, pool: &ChunkPool) -> Vec<Bytes> {
         self.keep_body(pool);
         self.kept_chunks

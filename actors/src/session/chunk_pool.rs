@@ -45,7 +45,8 @@ struct PooledBuffer {
 }
 
 impl ChunkPool {
-    /// Creates an empty pool. Its unused buffers are freed on a thread of `blocking`.
+    /// Creates an empty pool of buffers for response bodies. Its unused buffers are freed on a
+    /// thread of `blocking`.
     pub(crate) fn new(blocking: BlockingPool) -> Self {
         Self::with_idle_time(blocking, MAX_IDLE_TIME)
     }
@@ -59,14 +60,15 @@ impl ChunkPool {
         }))
     }
 
-    /// Returns an empty buffer for [`BUFFER_BYTES`].
+    /// Returns an empty buffer for [`BUFFER_BYTES`] of a response body.
     pub(super) fn take(&self) -> Vec<u8> {
         let unused = self.unused().buffers.pop();
         unused.unwrap_or_else(|| Vec::with_capacity(BUFFER_BYTES))
     }
 
-    /// Converts a buffer from [`take`](Self::take) to a chunk. The buffer returns to the pool when
-    /// the chunk and all its parts are dropped, unless a large record has made it grow.
+    /// Converts a buffer from [`take`](Self::take) to a chunk of a response body. The buffer
+    /// returns to the pool when the chunk and all its parts are dropped, unless a large record has
+    /// made it grow.
     pub(super) fn freeze(&self, buffer: Vec<u8>) -> Bytes {
         if buffer.capacity() > BUFFER_BYTES {
             return buffer.into();
@@ -118,7 +120,7 @@ impl ChunkPool {
         self.0.unused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the number of unused buffers.
+    /// Returns the number of buffers that wait for the next answer.
     #[cfg(test)]
     pub(super) fn unused_count(&self) -> usize {
         self.unused().buffers.len()

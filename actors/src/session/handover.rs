@@ -92,8 +92,8 @@ impl SessionActor {
         self.start_next_op(ctx);
     }
 
-    /// Takes the handover if it can begin: there is nothing to wait for, or the time for that is
-    /// over. An answer that is still in flight then counts as not delivered.
+    /// Takes the session's queued handover if it can begin: there is nothing to wait for, or the
+    /// time for that is over. An answer that is still in flight then counts as not delivered.
     pub(super) fn next_handover(&mut self) -> Option<QueuedHandover> {
         if !matches!(self.phase, SessionPhase::Moving { queued: Some(_) }) {
             return None;

@@ -18,7 +18,7 @@ pub(super) struct IdleTimer {
 }
 
 impl IdleTimer {
-    /// Creates a timer that has already measured `previous`.
+    /// Creates the timer of a session whose client has already been idle for `previous`.
     pub(super) fn with_elapsed(previous: Duration) -> Self {
         let now = Instant::now();
         Self {

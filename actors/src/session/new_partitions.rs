@@ -36,7 +36,7 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NewPartitions {
-    /// The check begins when there is an assignment.
+    /// The check for new partitions begins when there is an assignment.
     Unknown,
     /// The partition counts have been requested from Kafka.
     Counting,

@@ -25,7 +25,7 @@ const OP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Changes the session's actor when an op ends.
 pub(super) type OpCompletion = Box<dyn FnOnce(&mut SessionActor, &mut Context<SessionActor>)>;
 
-/// Wraps a change to the actor as the completion of an op.
+/// Wraps a change to the session actor as the completion of an op.
 pub(super) fn then(
     change: impl FnOnce(&mut SessionActor, &mut Context<SessionActor>) + 'static,
 ) -> OpCompletion {
@@ -93,7 +93,7 @@ impl SessionActor {
         self.start_next_op(ctx);
     }
 
-    /// Starts the next op if none is running. Those of the group member go first.
+    /// Starts the session's next op if none is running. Those of the group member go first.
     pub(super) fn start_next_op(&mut self, ctx: &mut Context<Self>) {
         while self.running_op.get().is_none() && !self.revocation_awaits_ack() {
             let (future, source) = if let Some(op) = self.next_op() {

@@ -38,14 +38,14 @@ use crate::group_member::RequestQueue;
 
 /// Tells whether a session serves its client, moves to another node, or ends.
 pub(super) enum SessionPhase {
-    /// It accepts all requests.
+    /// The session accepts all requests.
     Serving(ServingPhase),
-    /// It is being handed over, and accepts client requests again only if that fails.
+    /// The session is being handed over, and accepts client requests again only if that fails.
     Moving {
         /// The handover, until it can begin.
         queued: Option<QueuedHandover>,
     },
-    /// It is being ended.
+    /// The session is being ended.
     Ending(EndingPhase),
 }
 
@@ -59,9 +59,9 @@ pub(super) struct ServingPhase {
 
 /// Holds the state of a session that is being ended.
 pub(super) struct EndingPhase {
-    /// When it began to end.
+    /// When the session began to end.
     pub(super) since: Instant,
-    /// Whether it ends because its client has sent no request for too long.
+    /// Whether the session ends because its client has sent no request for too long.
     pub(super) is_expired: bool,
     pub(super) ops: VecDeque<EndOp>,
 }
@@ -86,7 +86,7 @@ impl SessionPhase {
         true
     }
 
-    /// Takes the handover that waits, if there is one and `is_due` is true for it.
+    /// Takes the session's queued handover, if there is one and `is_due` is true for it.
     pub(super) fn take_handover_if(
         &mut self,
         is_due: impl FnOnce(&QueuedHandover) -> bool,

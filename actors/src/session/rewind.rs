@@ -25,7 +25,8 @@ use crate::{EndReason, Error, SessionMetadata};
 
 /// Holds a pending restart of reading in the session's partitions.
 pub(super) struct Rewind {
-    /// The cursor from the subscribe. Where it is valid, the client has the records before it.
+    /// The cursor from the subscribe request. Where it is valid, the client has the records before
+    /// it.
     pub(super) cursor: Option<Cursor>,
 }
 

@@ -42,7 +42,7 @@ pub(super) struct RunningOp {
 }
 
 impl RunningOp {
-    /// Notes that an op starts, and returns its id.
+    /// Notes that the session starts an op, and returns the op's id.
     pub(super) fn start(&mut self, source: OpSource, abort: AbortHandle) -> u64 {
         self.last_id += 1;
         self.running = Some((source, abort));
@@ -50,24 +50,25 @@ impl RunningOp {
         self.last_id
     }
 
-    /// Returns the id and the source of the op, if one is running.
+    /// Returns the id and the source of the session's running op, if there is one.
     pub(super) fn get(&self) -> Option<(u64, OpSource)> {
         let (source, _) = self.running.as_ref()?;
         Some((self.last_id, *source))
     }
 
-    /// Returns the place in which an op sets its [`TimeoutAction`].
+    /// Returns the cell in which the session's running op sets its [`TimeoutAction`].
     pub(super) fn timeout_action_cell(&self) -> Rc<Cell<TimeoutAction>> {
         self.timeout_action.clone()
     }
 
-    /// Returns the action to take if this op takes too long; `None` if the op is no longer running.
+    /// Returns what the session does if this op takes too long; `None` if the op is no longer
+    /// running.
     pub(super) fn timeout_action(&self, id: u64) -> Option<TimeoutAction> {
         (self.running.is_some() && self.last_id == id).then(|| self.timeout_action.get())
     }
 
-    /// Notes that this op has ended or is about to be cancelled. Returns its handle if it was
-    /// running.
+    /// Notes that this op of the session has ended or is about to be cancelled. Returns its handle
+    /// if it was running.
     pub(super) fn take(&mut self, id: u64) -> Option<AbortHandle> {
         let (_, abort) = self.running.take_if(|_| self.last_id == id)?;
         Some(abort)

@@ -17,11 +17,11 @@ pub(super) struct WaitingPoll {
     pub(super) deadline: Deadline,
     /// Whether the time of the poll has started.
     is_timer_started: bool,
-    /// When the time of the poll is over; `None` before it starts, and after it is over.
+    /// When the poll's waiting time ends; `None` before that time starts, and after it is over.
     pub(super) times_out_at: Option<Instant>,
     /// The time is over, and the poll waits only for a schema that is being fetched.
     pub(super) awaits_schema_only: bool,
-    /// The records that it has collected.
+    /// The records that the poll has collected.
     pub(super) answer: Option<AnswerBuilder>,
     /// The cursor of the client, until there are partitions to which it can be applied.
     pub(super) resume_cursor: Option<Cursor>,

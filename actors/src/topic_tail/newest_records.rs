@@ -10,7 +10,8 @@ use crate::{Deadline, Error, MessageFormat};
 /// Holds the records that were selected from the ends of the partitions' logs.
 pub(super) struct NewestRecords {
     pub(super) tails: Vec<PartitionTail>,
-    /// The oldest one first. Each is given by the index of its partition and its index there.
+    /// The selected records, the oldest first. Each is given by the index of its partition and its
+    /// index there.
     pub(super) selected: Vec<(usize, usize)>,
 }
 

@@ -86,8 +86,8 @@ impl TopicTail {
     }
 
     /// Returns the newest `limit` records of all partitions together, the oldest first. There are
-    /// fewer if they have more than 16 MiB. Records of open or aborted transactions are left out. The
-    /// topic is read as `identity`.
+    /// fewer if they have more than 16 MiB. Records of open or aborted transactions are left out.
+    /// The topic is read as `identity`.
     ///
     /// If the future is dropped, reading stops soon.
     ///

@@ -25,7 +25,7 @@ pub(super) struct BucketTable {
 pub(super) struct PrincipalBuckets {
     pub(super) requests: Bucket,
     pub(super) produce: Bucket,
-    /// When both buckets are like new ones, so that they can be forgotten.
+    /// When earlier requests no longer count in either bucket, so that both can be removed.
     pub(super) idle_at: Duration,
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct IdentifiedSender {
     /// The principal that sends the request.
     #[serde(flatten)]
     pub(crate) principal: Principal,
-    /// How it has shown this.
+    /// The kind of credential with which the principal has authenticated.
     pub(crate) credential: CredentialKind,
 }
 
@@ -91,8 +91,8 @@ impl Caller {
         }
     }
 
-    /// Returns this caller for the same request as `earlier`. What is decided about one of them counts
-    /// for both.
+    /// Returns this caller for the same request as `earlier`. What is decided about one of them
+    /// counts for both.
     pub(super) fn for_request_of(self, earlier: &Self) -> Self {
         Self {
             decisions: earlier.decisions.clone().or(self.decisions),
@@ -130,16 +130,17 @@ impl Caller {
         })
     }
 
-    /// Returns the Kafka user of the caller's sessions and queues; `None` for the node's own. While rules
-    /// are only observed, it is always the node's own, because another one could be refused by Kafka.
+    /// Returns the Kafka user of the caller's sessions and queues; `None` for the node's own. While
+    /// rules are only observed, it is always the node's own, because another one could be refused
+    /// by Kafka.
     pub(crate) fn kafka_user(&self) -> Option<&KafkaUserName> {
         let restricted = self.restricted.as_ref()?;
         let kafka_user = restricted.identity.rights().kafka_user();
         kafka_user.filter(|_| restricted.mode == Mode::Enforce)
     }
 
-    /// Returns the Kafka identity of the caller's requests that belong to no session and no queue. While
-    /// rules are only observed, it is the node itself.
+    /// Returns the Kafka identity of the caller's requests that belong to no session and no queue.
+    /// While rules are only observed, it is the node itself.
     pub(crate) fn kafka_identity(&self) -> KafkaIdentity {
         let identity = self.identity().filter(|_| self.has_enforced_rules());
         let owner = identity.filter(|identity| identity.rights().has_own_kafka_clients());
@@ -176,8 +177,8 @@ impl Caller {
         self.is_allowed(|identity| identity.rights().can_write(topic))
     }
 
-    /// Returns whether the caller has all of these rights. Unlike [`check`](Self::check), this reports
-    /// nothing.
+    /// Returns whether the caller has all of these rights. Unlike [`check`](Self::check), this
+    /// reports nothing.
     pub(crate) fn has_rights(&self, required: &RequiredRights<'_>) -> bool {
         self.is_allowed(|identity| identity.rights().missing(required).is_empty())
     }
@@ -227,9 +228,9 @@ impl Caller {
     ///
     /// # Errors
     /// [`SessionAccessError::Hidden`] if the session does not exist for this caller: it belongs to
-    /// another principal. A session that belongs to nobody exists for everybody with the rights for its
-    /// topics and its group whom Kafka sees in the same way. [`SessionAccessError::Denied`] if it is the
-    /// caller's own session, and a right for it is missing.
+    /// another principal. A session that belongs to nobody exists for everybody with the rights for
+    /// its topics and its group whom Kafka sees in the same way. [`SessionAccessError::Denied`] if
+    /// it is the caller's own session, and a right for it is missing.
     pub(crate) fn check_session(&self, session: &Session) -> Result<(), SessionAccessError> {
         let Some(Restricted { identity, mode, .. }) = &self.restricted else {
             return Ok(());
@@ -264,9 +265,9 @@ impl Caller {
         })
     }
 
-    /// Returns whether a session belongs to the caller. If it belongs to nobody, returns whether it has
-    /// the same Kafka user. Clients that share a session must also have the same `client.id`: otherwise,
-    /// one could use up the quota of another in Kafka.
+    /// Returns whether a session belongs to the caller. If it belongs to nobody, returns whether it
+    /// has the same Kafka user. Clients that share a session must also have the same `client.id`:
+    /// otherwise, one could use up the quota of another in Kafka.
     fn is_own(&self, id: &ConsumerId, spec: &SessionSpec, identity: &Identity) -> bool {
         match spec.owning_principal(id) {
             Some(owner) => owner.name == identity.principal().name,
@@ -279,8 +280,8 @@ impl Caller {
         }
     }
 
-    /// Returns the principal whose share of the node's memory the request uses. `None` if the memory is
-    /// not divided: there are no rules, or they are only observed.
+    /// Returns the principal whose share of the node's memory the request uses. `None` if the
+    /// memory is not divided: there are no rules, or they are only observed.
     pub(crate) fn sharing_principal(&self) -> Option<&PrincipalName> {
         let principal = self.principal().filter(|_| self.has_enforced_rules())?;
         Some(&principal.name)
@@ -292,7 +293,8 @@ impl Caller {
         restricted.is_some_and(|restricted| restricted.mode == Mode::Enforce)
     }
 
-    /// Returns whether the rules are only observed: they decide, but refuse nothing.
+    /// Returns whether the access rules are only observed: they check the request, but never refuse
+    /// it.
     pub(crate) fn is_only_observed(&self) -> bool {
         match &self.restricted {
             Some(restricted) => restricted.mode == Mode::Observe,
@@ -300,8 +302,8 @@ impl Caller {
         }
     }
 
-    /// Notes that the request exceeds a limit of its principal, by the name of the limit in the access
-    /// file.
+    /// Notes that the request exceeds a limit of its principal, by the name of the limit in the
+    /// access file.
     pub(crate) fn note_exceeded(&self, limit: &'static str) {
         if let Some(mut decisions) = self.lock_decisions() {
             decisions.add_exceeded(limit);

@@ -39,7 +39,8 @@ pub(crate) enum NotIdentified {
 }
 
 impl AccessControl {
-    /// Creates the access control with these rules. Call it within a tokio runtime.
+    /// Creates the access control, which checks requests against these rules. Call it within a
+    /// tokio runtime.
     pub(crate) fn new(rules: watch::Receiver<Option<Arc<Rules>>>, clock: Arc<dyn Clock>) -> Self {
         Self {
             tokens: TokenVerifier::new(rules.clone()),
@@ -48,19 +49,19 @@ impl AccessControl {
         }
     }
 
-    /// Returns the rules that are in force now.
+    /// Returns the access rules that apply to requests now.
     pub(super) fn rules(&self) -> Option<Arc<Rules>> {
         self.rules.borrow().clone()
     }
 
-    /// Returns the issuers of tokens in the rules, each with whether its keys could not be fetched at
-    /// the last attempt.
+    /// Returns the issuers of tokens in the rules, each with whether its keys could not be fetched
+    /// at the last attempt.
     pub(super) fn issuers(&self) -> Vec<(IssuerName, bool)> {
         self.tokens.issuers()
     }
 
-    /// Returns who sends a request to this node, by its credential. If the keys of an issuer must be
-    /// fetched first, waits for them until `deadline`, which is computed only for tokens.
+    /// Returns who sends a request to this node, by its credential. If the keys of an issuer must
+    /// be fetched first, waits for them until `deadline`, which is computed only for tokens.
     pub(crate) async fn identify(
         &self,
         http: &Request,
@@ -131,7 +132,8 @@ impl AccessControl {
     }
 }
 
-/// Returns the caller of a request. While rules are only observed, it need not be known who that is.
+/// Returns the caller of a request. While rules are only observed, it need not be known who that
+/// is.
 fn caller(
     rules: &Rules,
     sender: Result<(Identity, CredentialKind), NotIdentified>,

@@ -22,13 +22,13 @@ pub(crate) enum InvalidCredential {
     /// The value of Basic cannot be decoded.
     #[error("the header authorization does not have user:password in base64")]
     MalformedBasic,
-    /// It is not clear which one counts.
+    /// The request has several different credentials.
     #[error("the request has several different credentials")]
     Contradictory,
-    /// It is neither a known API key nor a valid token.
+    /// The credential is neither a known API key nor a valid token.
     #[error(transparent)]
     Token(#[from] InvalidToken),
-    /// The header of a sidecar is not believed.
+    /// The identity header of a service mesh is malformed, or comes from an untrusted address.
     #[error(transparent)]
     MeshHeader(#[from] InvalidMeshHeader),
 }

@@ -23,7 +23,7 @@ pub(crate) enum DecisionSubject {
 }
 
 impl DecisionSubject {
-    /// Lists all subjects of access decisions.
+    /// Lists everything that access control can check for a request.
     pub(super) const ALL: [Self; 6] = [
         Self::Credential,
         Self::Read,
@@ -114,7 +114,7 @@ impl Decisions {
         self.exceeded.is_empty() && self.iter().all(|(_, is_allowed)| is_allowed)
     }
 
-    /// Returns the rights that are missing.
+    /// Returns the rights that the request needs and its principal lacks.
     pub(crate) fn missing(&self) -> &[Right] {
         &self.missing
     }

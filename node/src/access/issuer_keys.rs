@@ -16,8 +16,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(600);
 /// How long keys are kept while the issuer cannot be reached.
 const MAX_KEY_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The minimum time between two fetches because of tokens with an unknown key. Anybody can send such
-/// tokens.
+/// The minimum time between two fetches because of tokens with an unknown key. Anybody can send
+/// such tokens.
 const MIN_REQUEST_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The longest pause after a failed fetch.
@@ -93,8 +93,8 @@ impl IssuerKeys {
     /// Returns the public keys of the token issuer. Directly after the start, waits for the first
     /// attempt to fetch them. Later, `None` is returned at once while the issuer cannot be reached.
     ///
-    /// Keep only a `Weak` of the keys: when the issuer has others, these must be dropped, so that the
-    /// tokens that were checked with them are checked again.
+    /// Keep only a `Weak` of the keys: when the issuer has others, these must be dropped, so that
+    /// the tokens that were checked with them are checked again.
     pub(super) async fn get(&self) -> Option<Arc<KeySet>> {
         let mut state = self.state.clone();
         let known = state.wait_for(|state| state.keys.is_some() || state.attempts > 0);

@@ -8,8 +8,8 @@ use super::AccessControl;
 
 const LABELS: &[&str] = &["issuer"];
 
-/// The issuers are those of the access rules, which can change at any time. So the metric is made anew
-/// when the metrics are collected.
+/// The issuers are those of the access rules, which can change at any time. So the metric is made
+/// anew when the metrics are collected.
 struct IssuerMetric {
     access: AccessControl,
     options: Opts,

@@ -1,8 +1,8 @@
 //! Limits how many requests, and how many bytes of records, a principal sends in a second.
 //!
 //! Each request is counted once, by the node that the client has sent it to, before its body is
-//! read. The limits of the access file are for the whole cluster: each node allows its share, so the
-//! nodes need not tell each other what they have counted.
+//! read. The limits of the access file are for the whole cluster: each node allows its share, so
+//! the nodes need not tell each other what they have counted.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,7 +21,7 @@ use super::node_count::NodeCount;
 /// The buckets are in this many tables, so that requests rarely wait for each other.
 const TABLES: usize = 32;
 
-/// Names one of the rate limits of a role.
+/// Names one of the rate limits of a role: for requests or for produced bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RateLimit {
     /// The number of requests.
@@ -39,7 +39,7 @@ pub(crate) struct RateLimited {
     pub(crate) limit: RateLimit,
     /// The limit for the whole cluster.
     pub(crate) rate: Rate,
-    /// After which time a request passes.
+    /// How long the client must wait until the limit allows another request.
     pub(crate) wait: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Counts the decisions of the access rules, for Prometheus.
+//! Counts how the access rules decide about requests, for Prometheus.
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 use sluice_types::Timestamp;
@@ -12,7 +12,8 @@ const REFUSED: usize = 1;
 const WOULD_REFUSE: usize = 2;
 const DECISIONS: [&str; 3] = ["allowed", "refused", "would_refuse"];
 
-/// Counts the decisions about requests. Each request counts on the node that got it from the client.
+/// Counts the decisions about requests. Each request counts on the node that got it from the
+/// client.
 #[derive(Clone, Debug)]
 pub(crate) struct DecisionMetrics {
     /// By subject and decision.
@@ -58,7 +59,7 @@ impl DecisionMetrics {
     }
 }
 
-/// Shows whether the access file is in force.
+/// Holds the metrics that show whether the node has accepted the access file.
 #[derive(Clone, Debug)]
 pub(super) struct RulesFileMetrics {
     is_rejected: IntGauge,

@@ -1,4 +1,4 @@
-//! Reports whether access is controlled, and by which rules.
+//! Reports whether the node checks requests against access rules, and against which ones.
 
 use sluice_access::Mode;
 use sluice_types::{Principal, RoleName};
@@ -34,7 +34,7 @@ impl AccessMode {
 }
 
 impl AccessControl {
-    /// Returns whether access is controlled now.
+    /// Returns whether the node now enforces access rules, only observes them, or has none.
     pub(crate) fn mode(&self) -> AccessMode {
         match self.rules().map(|rules| rules.mode()) {
             None => AccessMode::Off,

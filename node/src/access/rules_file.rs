@@ -1,5 +1,5 @@
-//! Reads the access file when the node starts, and again when its content changes. Does the same with
-//! the files of the Kafka users that it defines.
+//! Reads the access file when the node starts, and again when its content changes. Does the same
+//! with the files of the Kafka users that it defines.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// and with half of the rules, sessions would end whose rights come in the other half.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
 
-/// Explains why an access file cannot be used.
+/// Explains why a node cannot use an access file.
 #[derive(Debug, thiserror::Error)]
 pub enum RulesFileError {
     /// The file cannot be read.
@@ -60,8 +60,8 @@ pub(crate) fn load_rules(path: &Path) -> Result<(String, Rules), RulesFileError>
     Ok((text, rules))
 }
 
-/// Does the same if the file has another text than `known`, otherwise returns `None`. Waits until the
-/// text stays the same.
+/// Does the same if the file has another text than `known`, otherwise returns `None`. Waits until
+/// the text stays the same.
 async fn load_changed_rules(
     path: &Path,
     known: &str,
@@ -104,13 +104,13 @@ fn parse(path: &Path, text: &str) -> Result<Rules, RulesFileError> {
     })
 }
 
-/// Reads the access file and keeps the rules up to date, until nobody needs them any more. Also keeps the
-/// credentials of their Kafka users up to date. Without a file there are no rules. Call it within a tokio
-/// runtime.
+/// Reads the access file and keeps the node's rules up to date, until nobody needs them any more.
+/// Also keeps the credentials of their Kafka users up to date. Without a file there are no rules.
+/// Call it within a tokio runtime.
 ///
 /// # Errors
-/// If the file cannot be used now. Later, a faulty file is reported, and the last good rules stay in
-/// force.
+/// If the file cannot be used now. Later, a faulty file is reported, and the last good rules stay
+/// in force.
 pub(crate) fn watch_rules(
     path: Option<PathBuf>,
     kafka_users: &Arc<KafkaUserFiles>,

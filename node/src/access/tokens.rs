@@ -25,7 +25,8 @@ pub(super) struct TokenVerifier {
 }
 
 impl TokenVerifier {
-    /// Creates a verifier for the issuers that the rules name. Call it within a tokio runtime.
+    /// Creates a verifier for the tokens of the issuers that the access rules name. Call it within
+    /// a tokio runtime.
     pub(super) fn new(rules: watch::Receiver<Option<Arc<Rules>>>) -> Self {
         Self {
             issuers: watch_issuers(rules),

@@ -21,7 +21,7 @@ pub(super) struct CachedToken {
     pub(super) end: Timestamp,
     /// The rules that gave the identity its rights.
     pub(super) rules: Weak<Rules>,
-    /// The keys with which the token was checked. They exist until the issuer has others.
+    /// The keys with which the token was checked. They are dropped when the issuer's keys change.
     pub(super) keys: Weak<KeySet>,
 }
 

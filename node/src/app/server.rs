@@ -28,11 +28,11 @@ use crate::tls::Acceptor;
 /// has disappeared. Without them, its records would be sent to nobody and count as delivered.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of unanswered probes after which a connection is closed, 10 s after the last packet. One
-/// lost packet does not end a poll.
+/// The number of unanswered probes after which a connection is closed, 10 s after the last packet.
+/// One lost packet does not end a poll.
 ///
-/// `TCP_USER_TIMEOUT` would do the same, but Linux would also close the connection of a client whose
-/// receive buffer is full for that long, although it reads slowly.
+/// `TCP_USER_TIMEOUT` would do the same, but Linux would also close the connection of a client
+/// whose receive buffer is full for that long, although it reads slowly.
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// The maximum number of unsent bytes that the kernel buffers for a connection. Without this limit,

@@ -108,8 +108,8 @@ impl RequestLog {
         })
     }
 
-    /// Returns the status of a request; `None` if it is unknown, if its result is no longer kept, or
-    /// if another principal has sent it.
+    /// Returns the status of a request; `None` if it is unknown, if its result is no longer kept,
+    /// or if another principal has sent it.
     pub(crate) fn status(&self, number: u64, caller: &Caller) -> Option<RequestStatus> {
         let entries = self.lock();
         let entry = entries.by_number.get(&number)?;

@@ -23,13 +23,13 @@ pub(crate) enum AuditedAction {
     EndSession,
     /// Receives messages of a queue.
     Receive,
-    /// Finishes messages of a queue.
+    /// Acknowledges messages of a queue.
     Ack,
     /// Gives messages back to their queue.
     Release,
-    /// Makes messages dead letters.
+    /// Rejects messages of a queue, so that they become dead letters.
     Reject,
-    /// Keeps messages for longer.
+    /// Gives the client more time for messages of a queue.
     Extend,
     /// Creates a queue, or changes its configuration.
     ConfigureQueue,
@@ -45,18 +45,18 @@ pub(crate) enum AuditedAction {
     Undrain,
     /// Removes a node from the cluster.
     Remove,
-    /// Only shows something else than records.
+    /// Only reads information other than records.
     View,
 }
 
 /// Selects how the audit log records the requests of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ActionKind {
-    /// It changes something that lasts: each request has a line.
+    /// The action makes a lasting change: each request gets a line.
     Change,
-    /// It reads or writes records: the requests of a minute are joined.
+    /// The action reads or writes records: the requests of an interval are summarized.
     Records,
-    /// It has a line only if it was refused.
+    /// The action only reads information: a request gets a line only if it was refused.
     View,
 }
 

@@ -59,7 +59,7 @@ impl LineFormat {
     }
 }
 
-/// Returns a time as the lines have it (RFC 3339).
+/// Formats a time for a line of the audit log (RFC 3339).
 pub(super) fn timestamp_text(time: Timestamp) -> String {
     time.rfc3339()
         .map_or_else(String::new, |time| time.to_string())

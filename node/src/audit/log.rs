@@ -133,8 +133,8 @@ impl AuditLog {
         });
     }
 
-    /// Records which access rules are in force, now and whenever they change. Call it within a tokio
-    /// runtime.
+    /// Records which access rules are in force, now and whenever they change. Call it within a
+    /// tokio runtime.
     pub(crate) fn record_rules(&self, mut rules: watch::Receiver<Option<Arc<Rules>>>) {
         let Some(log) = &self.0 else { return };
         let weak_log = Arc::downgrade(log);

@@ -15,13 +15,13 @@ const MAX_TOPICS: usize = 100;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AuditedOutcome {
-    /// It was served.
+    /// The request was served.
     Ok,
-    /// It was not allowed, or was over a limit.
+    /// The request was not allowed, or was over a limit.
     Refused,
-    /// It was served, but only because the access rules are not enforced yet.
+    /// The request was served, but only because the access rules are not enforced yet.
     WouldRefuse,
-    /// It was allowed, but failed.
+    /// The request was allowed, but failed.
     Failed,
     /// The client has closed the connection before the answer. The request may have been applied.
     Aborted,
@@ -69,7 +69,7 @@ pub(crate) struct Operation {
     /// `None` without access control, or if the credential was refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) principal: Option<PrincipalName>,
-    /// How the principal has shown who it is.
+    /// The kind of credential with which the principal has authenticated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) credential: Option<CredentialKind>,
     pub(crate) action: AuditedAction,

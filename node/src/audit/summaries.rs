@@ -12,8 +12,8 @@ use super::operation::{Counts, Operation};
 const MAX_OPERATIONS: usize = 10_000;
 const MAX_NAME_BYTES: usize = 2 * 1024 * 1024;
 
-/// The maximum number of refusals with a line of their own. A client that is refused again and again
-/// would fill the disk.
+/// The maximum number of refusals with a line of their own. A client that is refused again and
+/// again would fill the disk.
 const MAX_SINGLE_REFUSALS: u32 = 1_000;
 
 /// Aggregates the requests since the last summary in the audit log.
@@ -33,7 +33,7 @@ pub(super) struct IntervalSummary {
     /// The start of the interval.
     pub(super) since: Timestamp,
     pub(super) operations: Vec<(Operation, Counts)>,
-    /// All further requests together.
+    /// The totals of the requests that did not get a summary of their own.
     pub(super) others: Counts,
 }
 
@@ -62,13 +62,15 @@ impl Summaries {
         self.counts.insert(operation, counts);
     }
 
-    /// Returns whether one more refusal gets a line of its own. If not, add it to the summary.
+    /// Returns whether one more refused request gets its own line in the audit log. If not, add it
+    /// to the summary.
     pub(super) fn allows_single_refusal(&mut self) -> bool {
         self.single_refusals = self.single_refusals.saturating_add(1);
         self.single_refusals <= MAX_SINGLE_REFUSALS
     }
 
-    /// Ends the interval at `now` and begins the next one.
+    /// Ends the interval at `now`, returns the summary of its requests, and begins the next
+    /// interval.
     pub(super) fn take(&mut self, now: Timestamp) -> IntervalSummary {
         let ended = std::mem::replace(self, Self::new(now));
         IntervalSummary {

@@ -15,7 +15,7 @@ struct DescriptorMetrics {
     max: IntGauge,
 }
 
-/// Registers the number of open descriptors and the maximum.
+/// Registers the metrics for the number of open files and connections, and for their maximum.
 pub(crate) fn register(registry: &Registry) -> Result<(), Error> {
     let descriptors = DescriptorMetrics {
         open: IntGauge::new("process_open_fds", "Open files and connections")?,

@@ -6,9 +6,9 @@
 //!   threads      |<- node itself, accounts ->|<- Kafka handles of sessions ->|
 //!   memory       |<- node itself, accounts ->|<- their threads' stacks     ->|
 //! ```
-//! An account has the Kafka clients of a Kafka user, or of a principal with Kafka clients of its own.
-//! The parts are separate: if clients use all of their connections, there are still descriptors for
-//! Kafka, other nodes and the volume.
+//! An account has the Kafka clients of a Kafka user, or of a principal with Kafka clients of its
+//! own. The parts are separate: if clients use all of their connections, there are still
+//! descriptors for Kafka, other nodes and the volume.
 
 mod descriptors;
 mod system;
@@ -36,21 +36,22 @@ const EXTRA_HANDLE_DESCRIPTORS: usize = 5;
 /// records, and those that are being closed.
 const OTHER_HANDLES: usize = 8;
 
-/// The Kafka clients of each account besides the node's own: one for metadata, two producers for one
-/// compression codec, and one that sends refused records again. Most accounts have fewer.
+/// The Kafka clients of each account besides the node's own: one for metadata, two producers for
+/// one compression codec, and one that sends refused records again. Most accounts have fewer.
 ///
-/// Each can have 21: four producers for each of the five codecs. Then it uses what is reserved for other
-/// accounts, and for sessions of lost nodes.
+/// Each can have 21: four producers for each of the five codecs. Then it uses what is reserved for
+/// other accounts, and for sessions of lost nodes.
 const HANDLES_PER_KAFKA_ACCOUNT: usize = 4;
 
-/// The minimum and the maximum number of these accounts at the same time, and the part of each limit
-/// that their clients can take. With two accounts, there is one for a principal and one for a Kafka user.
+/// The minimum and the maximum number of these accounts at the same time, and the part of each
+/// limit that their clients can take. With two accounts, there is one for a principal and one for a
+/// Kafka user.
 const MIN_KAFKA_ACCOUNTS: usize = 2;
 const MAX_KAFKA_ACCOUNTS: usize = 100;
 const KAFKA_ACCOUNTS_SHARE: usize = 8;
 
-/// The connections to each broker for a member of a share group: one for its messages, and one for the
-/// other requests of its Kafka user.
+/// The connections to each broker for a member of a share group: one for its messages, and one for
+/// the other requests of its Kafka user.
 const QUEUE_CONNECTIONS_PER_BROKER: usize = 2;
 
 /// The minimum and the maximum number of these members. A cluster can have 1,000 queues.
@@ -80,10 +81,11 @@ const MAX_CONNECTIONS_PER_THREAD: usize = 25_600;
 /// Holds the numbers of sessions, queues and connections that this node accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Capacity {
-    /// The maximum number of new sessions. A node may take over half as many again from lost nodes.
+    /// The number of sessions up to which the node accepts new ones. With sessions that it takes
+    /// over from lost nodes, it can have up to 1.5 times as many.
     pub(crate) max_sessions: NonZeroUsize,
-    /// For how many Kafka users, and principals with Kafka clients of their own, there can be clients at
-    /// the same time.
+    /// The maximum number of accounts that have Kafka clients at the same time. An account is a
+    /// Kafka user, or a principal with Kafka clients of its own.
     pub(crate) max_kafka_accounts: usize,
     /// The maximum number of members of share groups: one for each queue and Kafka user.
     pub(crate) max_queue_members: usize,

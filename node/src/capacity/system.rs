@@ -1,4 +1,4 @@
-//! Reads the resource limits of this process.
+//! Reads how many threads and sockets, and how much address space, the system allows the node.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,8 +8,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 /// The stack size that the C library uses for threads if the limit is unlimited.
 const DEFAULT_STACK_BYTES: usize = 2 << 20;
 
-/// Holds the resource limits of this process. `usize::MAX` means that there is no limit, or that it
-/// cannot be read.
+/// Holds the system's limits on the threads, sockets and address space of the node. `usize::MAX`
+/// means that there is no limit, or that it cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SystemLimits {
     /// The number of threads: the smallest limit of the cgroups, the user and the kernel.
@@ -23,7 +23,7 @@ pub(super) struct SystemLimits {
 }
 
 impl SystemLimits {
-    /// Reads the resource limits of this process. `root` is `/`, except in tests.
+    /// Reads the resource limits of the node's process. `root` is `/`, except in tests.
     pub(super) fn read(root: &Path) -> Self {
         let proc = root.join("proc/self");
         let limits = fs::read_to_string(proc.join("limits")).unwrap_or_default();
@@ -48,7 +48,8 @@ impl SystemLimits {
     }
 }
 
-/// Returns how many descriptors the process may have. This needs no free descriptor.
+/// Returns how many descriptors (files and sockets) the node may have open. This needs no free
+/// descriptor.
 pub(super) fn descriptor_limit() -> usize {
     let limits = getrlimit(Resource::RLIMIT_NOFILE);
     limits.map_or(usize::MAX, |(soft, _)| {
@@ -56,8 +57,9 @@ pub(super) fn descriptor_limit() -> usize {
     })
 }
 
-/// Raises the soft limit on descriptors to the hard limit. The soft limit is low by default for
-/// programs that use `select`, which supports only 1,024 descriptors. This program does not use it.
+/// Raises the soft limit on descriptors (files and sockets) to the hard limit. The soft limit is
+/// low by default for programs that use `select`, which supports only 1,024 descriptors. This
+/// program does not use it.
 pub(super) fn raise_descriptor_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| match soft < hard {
         true => setrlimit(Resource::RLIMIT_NOFILE, hard, hard),

@@ -22,7 +22,7 @@ const FILE: KeyDefinition = KeyDefinition {
             that this node can.",
 };
 
-/// Holds the settings of access control.
+/// Holds the settings for the access control of requests.
 #[derive(Clone, Debug)]
 pub struct AccessSettings {
     /// The access file. Without one, everybody can do everything.
@@ -30,7 +30,7 @@ pub struct AccessSettings {
 }
 
 impl AccessSettings {
-    /// Parses the section `[access]`.
+    /// Parses the section `[access]` of the node's configuration.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let file = section.get(&FILE, text).map(PathBuf::from);
         section.reject_unknown_keys();

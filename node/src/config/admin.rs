@@ -41,7 +41,7 @@ pub struct AdminSettings {
 }
 
 impl AdminSettings {
-    /// Parses the section `[admin]`.
+    /// Parses the section `[admin]`, which configures the HTTP port for operators.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let checked = Self {
             bind: section.get_or_default(&BIND, address),

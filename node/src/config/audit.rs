@@ -73,7 +73,7 @@ fn target(value: &Value) -> Option<AuditTarget> {
 }
 
 impl AuditSettings {
-    /// Parses the section `[audit]`.
+    /// Parses the section `[audit]`, which configures the audit log of requests.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let checked = Self {
             target: section.get(&FILE, target),

@@ -45,7 +45,7 @@ pub(super) enum KeyDefault {
 pub(super) type Example = &'static str;
 
 impl KeyDefinition {
-    /// Parses the default like a value from the file.
+    /// Parses the default of a configuration key like a value from the file.
     ///
     /// # Panics
     /// If there is no default, or an invalid one. A test parses all defaults.

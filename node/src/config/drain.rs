@@ -48,7 +48,7 @@ pub struct DrainSettings {
 }
 
 impl DrainSettings {
-    /// Parses the section `[drain]`.
+    /// Parses the section `[drain]`, which sets the time limits of a node's shutdown.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let checked = Self {
             linger: section.get_or_default(&LINGER, |value| duration_within(value, 0..=600_000)),

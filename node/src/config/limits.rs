@@ -132,7 +132,7 @@ pub struct LimitSettings {
 }
 
 impl LimitSettings {
-    /// Parses the section `[limits]`.
+    /// Parses the section `[limits]`, which limits the sessions, requests and memory of a node.
     pub(super) fn parse(mut section: SectionParser<'_>) -> Self {
         let sessions_per_node = section.get_or_default(&SESSIONS_PER_NODE, |value| {
             NonZeroUsize::new(number_within(value, 1..=100_000)?)

@@ -23,8 +23,8 @@ const MAX_GROUPS: KeyDefinition = KeyDefinition {
 /// Holds the settings of the metrics.
 #[derive(Clone, Debug)]
 pub struct MetricsSettings {
-    /// The maximum number of consumer groups that have their own time series, and the same for queues.
-    /// Further ones are counted together as `other`.
+    /// The maximum number of consumer groups that have their own time series, and the same for
+    /// queues. Further ones are counted together as `other`.
     pub max_groups: usize,
 }
 

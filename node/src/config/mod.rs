@@ -106,7 +106,8 @@ pub struct Flags {
 }
 
 impl Config {
-    /// Reads the file at `path`, if there is one, then the environment, then the flags.
+    /// Reads the node's configuration: the file at `path`, if there is one, then the environment,
+    /// then the flags.
     ///
     /// # Errors
     /// All errors of the configuration together, each with its key, its value and what is allowed.

@@ -1,4 +1,5 @@
-//! Collects raw values from the file, the environment and the flags. Later sources take precedence.
+//! Collects the node's raw configuration from the file, the environment and the flags. Later
+//! sources take precedence.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +8,8 @@ use toml::{Table, Value};
 use super::SECTIONS;
 use super::error::{ConfigError, ConfigErrors};
 
-/// Holds environment variables by name. They are passed as an argument, so that tests can choose
-/// them.
+/// Holds the environment variables that configure a node, by name. They are passed as an argument,
+/// so that tests can choose them.
 pub type Env = BTreeMap<String, String>;
 
 /// The prefix of Sluice's variables. Those that also contain `__` override a configuration key.

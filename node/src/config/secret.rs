@@ -6,7 +6,8 @@ use super::definition::KeyDefinition;
 use super::section::SectionParser;
 use super::value::{TRAILING_LINE_BREAK, ends_with_line_break, text};
 
-/// Holds a secret text, such as a password. `Debug` hides it, and there is no `Display`.
+/// Holds a secret of the node's configuration, such as a password. `Debug` hides it, and there is
+/// no `Display`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 

@@ -53,7 +53,7 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// Parses a text that is not empty.
+/// Parses a configuration value as a text that is not empty.
 pub(super) fn text(value: &Value) -> Option<String> {
     value
         .as_str()
@@ -80,7 +80,7 @@ fn integer(value: &Value) -> Option<u64> {
     }
 }
 
-/// Parses `true` or `false`.
+/// Parses a configuration value as `true` or `false`.
 pub(super) fn boolean(value: &Value) -> Option<bool> {
     match value {
         Value::Boolean(given) => Some(*given),
@@ -89,7 +89,7 @@ pub(super) fn boolean(value: &Value) -> Option<bool> {
     }
 }
 
-/// Parses an integer within `bounds`.
+/// Parses a configuration value as an integer within `bounds`.
 pub(super) fn number_within<T: TryFrom<u64>>(
     value: &Value,
     bounds: RangeInclusive<u64>,
@@ -103,7 +103,7 @@ fn duration(value: &Value) -> Option<Duration> {
     humantime::parse_duration(value.as_str()?.trim()).ok()
 }
 
-/// Parses a duration within `bounds`, which are in milliseconds.
+/// Parses a configuration value as a duration within `bounds`, which are in milliseconds.
 pub(super) fn duration_within(value: &Value, bounds: RangeInclusive<u64>) -> Option<Duration> {
     let min = Duration::from_millis(*bounds.start());
     let max = Duration::from_millis(*bounds.end());
@@ -118,7 +118,7 @@ fn size(value: &Value) -> Option<u64> {
     }
 }
 
-/// Parses a size within `bounds`, which are in bytes.
+/// Parses a configuration value as a size within `bounds`, which are in bytes.
 pub(super) fn size_within(value: &Value, bounds: RangeInclusive<u64>) -> Option<u64> {
     size(value).filter(|bytes| bounds.contains(bytes))
 }
@@ -128,7 +128,8 @@ pub(super) fn address(value: &Value) -> Option<SocketAddr> {
     value.as_str()?.trim().parse().ok()
 }
 
-/// Parses an array, or a text with commas. An empty text is an empty list.
+/// Parses a configuration value as a list: an array, or a text with commas. An empty text is an
+/// empty list.
 pub(super) fn list<T>(value: &Value, item: impl Fn(&Value) -> Option<T>) -> Option<Vec<T>> {
     match value {
         Value::Array(values) => values.iter().map(item).collect(),

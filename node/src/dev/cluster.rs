@@ -58,7 +58,8 @@ struct DevNode {
 
 struct DevProcess {
     process: Child,
-    /// The system closes this pipe when this process ends, even if it is killed. The node ends then.
+    /// The system closes this pipe when this process ends, even if it is killed. The node ends
+    /// then.
     _pipe: Option<ChildStdin>,
 }
 

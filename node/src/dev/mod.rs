@@ -87,7 +87,8 @@ const REFUSED_VARIABLES: [(&str, &str); 5] = [
 const NO_TLS: &str = "sluice dev uses no TLS: unset this variable, or use sluice serve";
 
 impl Args {
-    /// Checks that no variable is set that `sluice dev` does not support.
+    /// Checks that the environment has no configuration variable that `sluice dev` does not
+    /// support.
     ///
     /// # Errors
     /// One error for each such variable.
@@ -197,7 +198,8 @@ async fn run_node(
     }
 }
 
-/// Sets the properties of Kafka consumers that suit the embedded broker, if they are not configured.
+/// Sets the properties of Kafka consumers that suit the embedded broker, if they are not
+/// configured.
 pub(crate) fn adapt_to_broker(config: &mut Config) {
     for (name, value) in CONSUMER_PROPERTIES {
         let consumer = &mut config.kafka.consumer.0;
@@ -207,7 +209,7 @@ pub(crate) fn adapt_to_broker(config: &mut Config) {
     }
 }
 
-/// Waits until the process that has started this one ends: its end of the pipe is closed then.
+/// Waits until the process that has started this node ends: its end of the pipe is closed then.
 pub(crate) async fn wait_for_parent_exit() {
     // An error has the same meaning.
     let _ = tokio::io::stdin().read(&mut [0]).await;

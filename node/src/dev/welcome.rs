@@ -13,7 +13,7 @@ pub(super) struct Welcome<'a> {
     /// Where operators connect.
     pub(super) admin: SocketAddr,
     pub(super) broker: &'a EmbeddedBroker,
-    /// The nodes that are processes of their own.
+    /// The nodes that run as separate processes.
     pub(super) nodes: &'a [ListedNode],
     /// The access file, if access control is on.
     pub(super) access_file: Option<&'a Path>,

@@ -8,8 +8,8 @@ use sluice_types::NodeName;
 use super::context::RequestContext;
 use super::request_times::RequestStep;
 
-/// Returns the answers of the nodes that are not dead, in the given order. `None` means that a node has
-/// not answered in time. `own` is the answer of this node.
+/// Returns the answers of the nodes that are not dead, in the given order. `None` means that a node
+/// has not answered in time. `own` is the answer of this node.
 pub(crate) async fn ask_living_nodes<'a>(
     request: &RequestContext,
     nodes: impl IntoIterator<Item = &'a Node>,

@@ -11,16 +11,17 @@ use crate::config::IpNetwork;
 pub(super) struct TrustedProxies(Vec<IpNetwork>);
 
 impl TrustedProxies {
-    /// Trusts the load balancers in these networks.
+    /// Trusts the header `X-Forwarded-For` from the load balancers in these networks.
     pub(super) fn new(networks: Vec<IpNetwork>) -> Self {
         Self(networks)
     }
 
-    /// Returns the address of the client. `connected` is the address that has opened the connection.
+    /// Returns the address of the client. `connected` is the address that has opened the
+    /// connection.
     ///
-    /// Each proxy adds the address from which it got the request to the end of `X-Forwarded-For`. So
-    /// the header is read from its end, as long as the sender is a trusted proxy. What stands before
-    /// that may be invented.
+    /// Each proxy adds the address from which it got the request to the end of `X-Forwarded-For`.
+    /// So the header is read from its end, as long as the sender is a trusted proxy. What stands
+    /// before that may be invented.
     pub(super) fn client_address(&self, connected: SocketAddr, headers: &HeaderMap) -> IpAddr {
         let mut address = connected.ip().to_canonical();
         let values: Vec<&str> = headers

@@ -8,8 +8,8 @@ use tokio::net::TcpStream;
 pub(super) struct ClientProgress {
     /// The number of bytes since the connection was opened.
     pub(super) received_bytes: u64,
-    /// Whether the client's system has not yet confirmed some of the data that was sent to it. If it
-    /// has confirmed all, and the kernel still has more to send, its receive buffer is full.
+    /// Whether the client's system has not yet confirmed some of the data that was sent to it. If
+    /// it has confirmed all, and the kernel still has more to send, its receive buffer is full.
     pub(super) has_data_in_flight: bool,
 }
 

@@ -176,8 +176,8 @@ impl Stream {
     }
 }
 
-/// Returns whether the connection of a request must end with the answer, because the certificate that the
-/// client has shown must be checked again.
+/// Returns whether the connection of a request must end with the answer, because the certificate
+/// that the client has shown must be checked again.
 pub(super) fn has_outdated_certificate(http: &Request, clock: &dyn Clock) -> bool {
     let certificate = http.conn_data::<ClientCertificate>();
     certificate.is_some_and(|shown| shown.is_outdated(clock.now()))

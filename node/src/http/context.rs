@@ -115,7 +115,7 @@ impl RequestContext {
         self.answer_chunks.clone()
     }
 
-    /// Returns the state that all handlers share.
+    /// Returns the state that all request handlers share.
     pub(crate) fn state(&self) -> &Arc<AppState> {
         &self.state
     }
@@ -159,16 +159,16 @@ impl RequestContext {
         self.routed.caller()
     }
 
-    /// Checks that the caller has the rights that the request needs, and notes for the audit log which
-    /// topics and which group these are. It can be called again when more rights are known.
+    /// Checks that the caller has the rights that the request needs, and notes for the audit log
+    /// which topics and which group these are. It can be called again when more rights are known.
     pub(crate) fn check_rights(&self, required: &RequiredRights<'_>) -> Result<(), AccessDenied> {
         self.note_subject(required);
         self.caller().check(required)
     }
 
-    /// Returns the caller of a request that has waited, with the rights that it has now: the access rules
-    /// may have changed meanwhile. If the caller is then refused, the answer counts as lost, and the
-    /// next request gets its records.
+    /// Returns the caller of a request that has waited, with the rights that it has now: the access
+    /// rules may have changed meanwhile. If the caller is then refused, the answer counts as lost,
+    /// and the next request gets its records.
     pub(crate) fn caller_after_wait(&self) -> Result<Caller, Problem> {
         Ok(self.state.access.update_rights(self.caller())?)
     }
@@ -263,7 +263,7 @@ impl RequestContext {
         })
     }
 
-    /// Returns a parameter of the path; empty if there is none with this name.
+    /// Returns a parameter of the request's path; empty if there is none with this name.
     pub(crate) fn path_param(&self, name: &str) -> &str {
         let path = self.decoded_path.as_deref();
         let path = path.unwrap_or_else(|| self.http.path());

@@ -42,8 +42,8 @@ pub(crate) trait Input: Sized {
     /// One error that lists everything that is wrong with the request.
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem>;
 
-    /// Returns the topics and the group that the request uses by itself. The topics and the group of
-    /// an existing session are checked when the session is found.
+    /// Returns the topics and the group that the request uses by itself. The topics and the group
+    /// of an existing session are checked when the session is found.
     fn required_rights(&self) -> RequiredRights<'_>;
 
     /// Returns how long the request can take.

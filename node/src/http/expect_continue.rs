@@ -1,5 +1,5 @@
-//! Serves requests with `Expect: 100-continue`. Their clients send the body only when they are told to
-//! continue (RFC 9110, section 10.1.1).
+//! Serves requests with `Expect: 100-continue`. Their clients send the body only when they are told
+//! to continue (RFC 9110, section 10.1.1).
 //!
 //! ```text
 //! headers ──▶ handler ──┬──▶ needs the body ──▶ 100 Continue ──▶ reads it, and answers
@@ -25,8 +25,8 @@ use super::service::PortHandler;
 /// The answer to a request whose handler has started and needs the body.
 struct StartedAnswer(LocalBoxFuture<'static, HttpResponse<BoxBody>>);
 
-/// Starts to serve a request that has this header. When the handler needs the body, returns a request for
-/// [`serve`]. Before the HTTP server passes that on, it sends `100 Continue`.
+/// Starts to serve a request that has this header. When the handler needs the body, returns a
+/// request for [`serve`]. Before the HTTP server passes that on, it sends `100 Continue`.
 ///
 /// # Errors
 /// The answer, if the handler does not need the body.

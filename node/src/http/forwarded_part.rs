@@ -1,4 +1,5 @@
-//! Forwards one part of a request that needs several nodes, such as the receipts that one node holds.
+//! Forwards one part of a request that needs several nodes, such as the receipts that one node
+//! holds.
 
 use actix_web::http::StatusCode;
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use crate::peer::{ForwardedRequest, PeerAnswer};
 pub(crate) struct RequestPart {
     pub(crate) path: String,
     pub(crate) body: Bytes,
-    /// The effect of the route with this path.
+    /// What the request changes, which decides whether it can be sent again.
     pub(crate) effect: Effect,
     /// Until when the answer must come.
     pub(crate) deadline: Instant,

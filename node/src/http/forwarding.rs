@@ -148,7 +148,8 @@ impl Forwarding {
     }
 }
 
-/// Sends the whole request and waits for the answer, as long as no other node could serve it sooner.
+/// Sends the whole request and waits for the answer, as long as no other node could serve it
+/// sooner.
 async fn send_while_useful(
     request: &RequestContext,
     owner: &Owner,

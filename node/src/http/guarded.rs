@@ -51,8 +51,8 @@ impl RequestContext {
         }
     }
 
-    /// Returns the size of the largest body with records that this caller can send. Callers that may
-    /// write to no topic must not use up the memory of those that may.
+    /// Returns the size of the largest body with records that this caller can send. Callers that
+    /// may write to no topic must not use up the memory of those that may.
     pub(super) fn max_records_bytes(&self) -> usize {
         let limit = self.state().body_bytes;
         match self.caller().can_write_any() {

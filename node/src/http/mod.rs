@@ -14,8 +14,8 @@
 //!            -> reply/               compress.rs -> tracked_body.rs, which reports the delivery
 //! ```
 //! `context.rs` is the request as parsers and handlers see it, `request_times.rs` has its time
-//! limits, and `error/` has all error codes that a client can get. `guarded.rs` has what handlers get
-//! only after a check of the caller's rights. `ask_nodes.rs` asks all nodes of the cluster.
+//! limits, and `error/` has all error codes that a client can get. `guarded.rs` has what handlers
+//! get only after a check of the caller's rights. `ask_nodes.rs` asks all nodes of the cluster.
 //! `request_record.rs` records each request when it has ended.
 //!
 //! `api_definition.rs` is what each API declares. `openapi/` joins their parts into one document.

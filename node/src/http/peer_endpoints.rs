@@ -1,5 +1,5 @@
-//! Serves the paths that only other nodes use: Raft messages, delivery acknowledgements, the fingerprint
-//! of the access rules, and the queries that the APIs define.
+//! Serves the paths that only other nodes use: Raft messages, delivery acknowledgements, the
+//! fingerprint of the access rules, and the queries that the APIs define.
 
 use std::sync::Arc;
 

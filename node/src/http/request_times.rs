@@ -47,8 +47,8 @@ pub(crate) const QUEUE_CREATION_TIME: Duration = Duration::from_secs(10);
 /// request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RequestStep {
-    /// A description asks the other nodes for their part. A healthy one answers in a few
-    /// milliseconds.
+    /// A request for a description asks the other nodes for their part of the answer. A healthy one
+    /// answers in a few milliseconds.
     AskNodes,
     /// `GET /health` asks whether Kafka answers.
     CheckKafka,
@@ -56,7 +56,7 @@ pub(crate) enum RequestStep {
     CheckTopic,
     /// The description of a queue asks Kafka how much is in the queue.
     ReadQueueDepth,
-    /// A receive first finishes the messages in `ack`.
+    /// A receive request first acknowledges the messages in its field `ack`.
     AckBeforeReceive,
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum RequestStep {
 pub(crate) enum TimeLimit {
     /// 30 s.
     Default,
-    /// The waiting time of a poll and 5 s.
+    /// The waiting time of a poll plus 5 s.
     Poll {
         /// How long the poll waits for records.
         wait: Duration,
@@ -119,7 +119,7 @@ pub(crate) struct RequestTimes {
     pub(crate) wait_deadline: Deadline,
     /// When a poll has waited as long as its client asked, not counting the time of joining.
     pub(crate) wait_end: Instant,
-    /// How much more time of joining the group can move `wait_end`.
+    /// How much further `wait_end` can be postponed while the session joins its group.
     pub(crate) join_time_left: Duration,
     /// Until when the work on the node that serves the request must end.
     pub(crate) work_deadline: Deadline,
@@ -156,7 +156,7 @@ impl RequestTimes {
         }
     }
 
-    /// Returns the time until `wait_end`.
+    /// Returns how much longer a poll may wait for records: the time until `wait_end`.
     pub(crate) fn remaining_wait(&self) -> Duration {
         self.wait_end.saturating_duration_since(Instant::now())
     }
@@ -168,7 +168,8 @@ impl RequestTimes {
         self.join_time_left -= excluded;
     }
 
-    /// Returns the end of a step that begins now. It is never after `work_deadline`.
+    /// Returns the deadline for a step of the request that begins now. It is never after
+    /// `work_deadline`.
     pub(crate) fn step_deadline(&self, step: RequestStep) -> Deadline {
         let longest = Duration::from_secs(match step {
             RequestStep::AskNodes | RequestStep::CheckKafka => 1,
@@ -193,8 +194,8 @@ impl RequestTimes {
         Deadline::after(CATCH_UP_TIMEOUT).min(Deadline::at(self.remote_deadline))
     }
 
-    /// Returns until when this node waits for the results of the parts of a request, whose work must
-    /// end at `deadline`.
+    /// Returns until when this node waits for the results of the parts of a request, whose work
+    /// must end at `deadline`.
     pub(crate) fn part_deadline(&self, deadline: Deadline) -> Instant {
         (deadline.instant() + PART_RETURN_TIME).min(self.remote_deadline)
     }

@@ -30,20 +30,20 @@ pub(crate) enum ResponseType {
 /// and what the client is told then, follows from this and from [`Code::applied`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Nothing that lasts if its answer is lost. Subscribing belongs here: a session whose client
-    /// did not get the answer is found by the same subscribe, or expires.
+    /// The request leaves no lasting change if its answer is lost. Subscribing belongs here: a
+    /// session whose client did not get the answer is found by the same subscribe, or expires.
     Read,
-    /// The same, and it waits for records. If this node stops meanwhile, the client polls again on
-    /// another node. Acknowledgements that it carries, and a queue that it creates, do last, but
-    /// repeating them changes nothing more.
+    /// Like `Read`, and the request waits for records. If this node stops meanwhile, the client
+    /// polls again on another node. Acknowledgements that it carries, and a queue that it creates,
+    /// do last, but repeating them changes nothing more.
     Poll,
-    /// Something that lasts, and a repetition has the same result. If its answer is lost, the client
-    /// is told that the request may have been applied.
+    /// The request makes a lasting change, and is idempotent. If its answer is lost, the client is
+    /// told that the request may have been applied.
     Write,
-    /// The same, and if a repetition finds nothing to delete, the first attempt has deleted it.
+    /// Like `Write`, and if a repetition finds nothing to delete, the first attempt has deleted it.
     Delete,
-    /// Something that lasts, and a repetition can have another result: a record is written twice,
-    /// or a receipt that the first attempt has used is reported as expired.
+    /// The request makes a lasting change, and a repetition can have another result: a record is
+    /// written twice, or a receipt that the first attempt has used is reported as expired.
     WriteOnce,
 }
 

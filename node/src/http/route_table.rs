@@ -91,8 +91,8 @@ pub(super) fn decoded_path(url: &Uri) -> Option<String> {
     has_encoding.then(|| Url::new(url.clone()).path().to_owned())
 }
 
-/// Returns a parameter of a path that fits this template; `None` if the template does not have the
-/// parameter.
+/// Returns a parameter of a request path that fits this template; `None` if the template does not
+/// have the parameter.
 pub(super) fn parameter<'a>(template: &str, path: &'a str, name: &str) -> Option<&'a str> {
     let mut rest = path;
     for expected in template.split('/') {

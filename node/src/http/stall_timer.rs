@@ -4,9 +4,9 @@
 //! this node ──▶ receive buffer of the client's system ──▶ the client's program
 //!        sees how much arrives here               does not see how much is read here
 //! ```
-//! When the receive buffer is full, the client's system accepts more only after the program has read a
-//! large part of it, often all of it. So a program that reads steadily can look as if it had stopped.
-//! It gets as much time as it needs at [`MIN_READ_BYTES_PER_MS`].
+//! When the receive buffer is full, the client's system accepts more only after the program has
+//! read a large part of it, often all of it. So a program that reads steadily can look as if it had
+//! stopped. It gets as much time as it needs at [`MIN_READ_BYTES_PER_MS`].
 
 use std::mem;
 use std::pin::Pin;
@@ -28,8 +28,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// [`STALL_TIMEOUT`], 8 bytes are enough if the receive buffer has 128 KiB.
 const MIN_READ_BYTES_PER_MS: u64 = 10;
 
-/// The longest time for reading what the client's system has received. It is enough for 128 KiB, the
-/// receive buffer with which Linux begins. It grows only for fast clients.
+/// The longest time for reading what the client's system has received. It is enough for 128 KiB,
+/// the receive buffer with which Linux begins. It grows only for fast clients.
 const MAX_READ_TIME: Duration = Duration::from_secs(13);
 
 /// Reports that the client has received nothing for too long.

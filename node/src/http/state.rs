@@ -1,4 +1,4 @@
-//! Holds the state that all handlers share.
+//! Holds the state that all request handlers of a node share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +28,7 @@ pub(crate) struct AppState {
     pub(crate) access: AccessControl,
     /// Records the requests of clients.
     pub(crate) recorder: RequestRecorder,
-    /// How many requests and bytes principals send.
+    /// The rate limits on the requests and bytes that principals send.
     pub(crate) limits: RequestLimits,
     /// All sessions of the cluster, wherever they run.
     pub(crate) ownership: Ownership,
@@ -74,7 +74,7 @@ pub(crate) struct AppState {
     pub(crate) produce_records: usize,
     /// Which web pages can use each port.
     pub(crate) browser_rules: PortRules,
-    /// Limits the memory of all other bodies.
+    /// Limits the memory for request bodies, except those of produce requests.
     pub(crate) request_memory: RequestMemory,
     /// Returns the current time.
     pub(crate) clock: Arc<dyn Clock>,

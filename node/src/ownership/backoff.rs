@@ -5,9 +5,9 @@ use std::time::Duration;
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
-/// Computes the delays between attempts, with exponential backoff and jitter. The delay doubles
-/// from 0.1 s to 10 s. Each delay is shortened at random by up to half, so that attempts which
-/// failed together are not repeated at the same time.
+/// Computes the delays between retries for a session, with exponential backoff and jitter. The
+/// delay doubles from 0.1 s to 10 s. Each delay is shortened at random by up to half, so that
+/// attempts which failed together are not repeated at the same time.
 #[derive(Debug)]
 pub(super) struct Backoff {
     rng_state: u64,

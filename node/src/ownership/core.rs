@@ -289,7 +289,7 @@ pub(super) struct PendingSubscribe<H: SessionHost> {
 }
 
 impl<H: SessionHost> PendingSubscribe<H> {
-    /// Waits until a delete cancels the subscribe.
+    /// Waits until a delete of the session cancels the subscribe request.
     pub(super) async fn wait_for_cancel(&self) {
         self.entry.wait_for_cancel().await;
     }

@@ -1,5 +1,5 @@
-//! Deletes a session: at the request of its client, because it has expired, or because of new access
-//! rules.
+//! Deletes a session: at the request of its client, because it has expired, or because of new
+//! access rules.
 //!
 //! ```text
 //!   finish          Delete              leave                Remove
@@ -67,9 +67,9 @@ pub(super) async fn delete<H: SessionHost>(
 }
 
 /// Returns the session with this id. Earlier subscribes that have not created a session yet are
-/// cancelled, if the session would exist for the caller. If one of them is just creating it, this waits
-/// for the result. Otherwise, a client that disconnects from its subscribe and then sends a delete would
-/// get "not found", and the session would appear afterwards.
+/// cancelled, if the session would exist for the caller. If one of them is just creating it, this
+/// waits for the result. Otherwise, a client that disconnects from its subscribe and then sends a
+/// delete would get "not found", and the session would appear afterwards.
 async fn find_to_delete<H: SessionHost>(
     core: &Core<H>,
     id: &sluice_types::ConsumerId,
@@ -119,8 +119,8 @@ pub(super) fn spawn_expire<H: SessionHost>(core: &Arc<Core<H>>, session: Session
     drop(spawn_deletion(core, session, DeleteReason::Expired));
 }
 
-/// Ends a session whose principal has lost these rights. Nothing is committed, and the member leaves
-/// the group as if the session had expired.
+/// Ends a session whose principal has lost these rights. Nothing is committed, and the member
+/// leaves the group as if the session had expired.
 pub(super) fn spawn_end_denied<H: SessionHost>(
     core: &Arc<Core<H>>,
     session: SessionView,
@@ -305,8 +305,8 @@ async fn mark_deleting<H: SessionHost>(
     }
 }
 
-/// The answer if the quorum is lost during a deletion. [`Error::NoQuorum`] would say that nothing has
-/// changed, but the session has stopped, and the deletion continues.
+/// The answer if the quorum is lost during a deletion. [`Error::NoQuorum`] would say that nothing
+/// has changed, but the session has stopped, and the deletion continues.
 fn waiting_for_quorum() -> Error {
     Error::Session(sluice_actors::Error::OutcomeUnknown(
         "the consumer is being deleted, but this node cannot reach a majority of the nodes now"

@@ -17,7 +17,7 @@ pub enum Error {
     /// The principal has as many sessions as its roles allow in the whole cluster.
     #[error("{principal} already has {limit} sessions")]
     SessionLimitReached {
-        /// Whose sessions they are.
+        /// The principal that has reached the limit.
         principal: PrincipalName,
         /// The limit.
         limit: u32,

@@ -125,7 +125,7 @@ fn start_requested_moves<H: SessionHost>(core: &Arc<Core<H>>, moves: Vec<Request
     }
 }
 
-/// Returns whether this process is draining.
+/// Returns whether this node is draining: it hands all its sessions over to other nodes.
 pub(super) fn is_node_draining<H: SessionHost>(core: &Core<H>) -> bool {
     let node = core.identity.node();
     let known = core.registry.node(&node.name);

@@ -1,5 +1,5 @@
-//! Defines the operations on local sessions that the ownership code needs. In tests, a fake implements
-//! them.
+//! Defines the operations on local sessions that the ownership code needs. In tests, a fake
+//! implements them.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,8 +17,8 @@ pub trait SessionHost: Clone + Send + Sync + 'static {
     /// A running session.
     type Session: RunningSession;
 
-    /// Returns the number of partitions of each topic, and the topic ids, which change if a topic is
-    /// deleted and created again.
+    /// Returns the number of partitions of each topic, and the topic ids, which change if a topic
+    /// is deleted and created again.
     fn describe_topics_with_ids(
         &self,
         topics: &[TopicName],

@@ -108,8 +108,8 @@ pub struct Ownership<H: SessionHost = Sessions> {
 }
 
 impl<H: SessionHost> Ownership<H> {
-    /// Starts the reconcile loop. Call it in a tokio runtime. [`shutdown`](Self::shutdown) ends the
-    /// loop.
+    /// Starts the reconcile loop, which opens and closes this node's sessions until they match the
+    /// registry. Call it in a tokio runtime. [`shutdown`](Self::shutdown) ends the loop.
     ///
     /// `rules` are the access rules that are in force; `None` without access control. A session
     /// whose principal loses a right that it needs ends.
@@ -203,8 +203,8 @@ impl<H: SessionHost> Ownership<H> {
         locate::find_session(&self.core, id, deadline, request).await
     }
 
-    /// Finds a session that is to be deleted. Subscribes for this id that have not created a session
-    /// yet are cancelled.
+    /// Finds a session that is to be deleted. Subscribes for this id that have not created a
+    /// session yet are cancelled.
     ///
     /// # Errors
     /// Those of [`find_session`](Self::find_session).
@@ -298,8 +298,8 @@ impl<H: SessionHost> Ownership<H> {
         self.core.waiting_requests.sessions(max)
     }
 
-    /// Starts the task that hands sessions of this node over: all of them while the node drains, and
-    /// at any time those that the leader requests. It runs until the node stops.
+    /// Starts the task that hands sessions of this node over: all of them while the node drains,
+    /// and at any time those that the leader requests. It runs until the node stops.
     pub fn start_handovers(
         &self,
         destinations: Arc<dyn Destinations>,

@@ -17,17 +17,18 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub enum NodeProcess {
     /// It is this process.
     Local,
-    /// The node was declared dead. Its process has ended, or it still runs: then it was frozen or cut
-    /// off from the cluster, and may answer at this address.
+    /// The node was declared dead. Its process has ended, or it still runs: then it was frozen or
+    /// cut off from the cluster, and may answer at this address.
     DeclaredDead(Owner),
     /// The node was removed from the cluster, or has never been in it.
     Removed,
 }
 
 impl<H: SessionHost> Ownership<H> {
-    /// Finds the process of a node, and waits while it cannot be reached. [`NodeProcess::DeclaredDead`]
-    /// and [`NodeProcess::Removed`] are returned only after a linearizable read, because the local copy
-    /// of the registry may not have the latest incarnation yet.
+    /// Finds the process of a node, and waits while it cannot be reached.
+    /// [`NodeProcess::DeclaredDead`] and [`NodeProcess::Removed`] are returned only after a
+    /// linearizable read, because the local copy of the registry may not have the latest
+    /// incarnation yet.
     ///
     /// # Errors
     /// [`Error::OnOtherNode`] if it is another process, and the node is alive.

@@ -31,7 +31,7 @@ pub(super) struct ReconcilePlan {
     pub(super) close_unknown: Vec<Claim>,
     /// Sessions that run here, but belong to another node now.
     pub(super) close_moved: Vec<Claim>,
-    /// The time of the next comparison, even if nothing changes.
+    /// When the sessions are next compared with the registry, even if nothing changes.
     pub(super) wake: Option<Instant>,
 }
 

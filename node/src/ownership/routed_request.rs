@@ -27,9 +27,9 @@ pub struct Owner {
 /// Explains why a session that was found on this node did not serve a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionLeft {
-    /// It has ended here.
+    /// The session has ended on this node.
     Ended,
-    /// It is being handed over to another node.
+    /// The session is being handed over to another node.
     Moving,
 }
 

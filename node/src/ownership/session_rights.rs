@@ -11,8 +11,9 @@
 //!
 //! In both cases this node refuses the requests to the session, so nothing is read meanwhile.
 //!
-//! A session whose Kafka user was removed could not log in to Kafka again, after a crash for example. Its
-//! client gets a new one, with the Kafka user that its role has now, when it subscribes again.
+//! A session whose Kafka user was removed could not log in to Kafka again, after a crash for
+//! example. Its client gets a new one, with the Kafka user that its role has now, when it
+//! subscribes again.
 
 use std::sync::Arc;
 
@@ -40,17 +41,17 @@ pub(super) struct CurrentRules {
 /// Tells whether the access rules allow a session to continue.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum SessionAccess {
-    /// It can go on.
+    /// The session can go on.
     Allowed,
-    /// It needs these rights, which its principal does not have. The rules are only observed, so it
-    /// goes on.
+    /// The session needs these rights, which its principal does not have. The rules are only
+    /// observed, so it goes on.
     Observed(Vec<Right>),
-    /// It needs these rights, which its principal does not have. It goes on for now, because this
-    /// node may have an old file.
+    /// The session needs rights that its principal does not have. It goes on for now,
+    /// because this node may have an old access file.
     Undecided,
-    /// It must end, because its principal has lost these rights.
+    /// The session must end, because its principal has lost these rights.
     Denied(Vec<Right>),
-    /// It must end, because the rules no longer define its Kafka user.
+    /// The session must end, because the rules no longer define its Kafka user.
     WithoutKafkaUser,
 }
 
@@ -73,7 +74,7 @@ impl CurrentRules {
         };
     }
 
-    /// Returns a number that is different for each set of rules.
+    /// Returns a number that changes whenever the node gets new access rules.
     pub(super) fn number(&self) -> u64 {
         self.number
     }
@@ -122,8 +123,9 @@ fn missing_rights(rules: &Rules, session: &Session) -> Vec<Right> {
     identity.rights().missing(&needed_rights(session))
 }
 
-/// Returns the most active sessions that a caller can have in the whole cluster. `count` returns how many
-/// a principal has. While the rules are only observed, there is no limit, and reaching it is noted.
+/// Returns the most active sessions that a caller can have in the whole cluster. `count` returns
+/// how many a principal has. While the rules are only observed, there is no limit, and reaching it
+/// is noted.
 pub(super) fn session_limit(
     rules: Option<&Rules>,
     caller: &Caller,

@@ -60,11 +60,11 @@ struct TrackedSession {
 /// Names the next step for a session that should run on this node, but does not.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RecoveryStep {
-    /// Delete it, because it has expired.
+    /// Delete the session, because it has expired.
     Expire,
-    /// Open it under its current epoch, which has not been used.
+    /// Open the session under its current epoch, which has not been used.
     Open,
-    /// Open it under a new epoch.
+    /// Open the session under a new epoch.
     Reopen,
     /// Check again at this time.
     WaitUntil(Instant),
@@ -247,8 +247,8 @@ impl SessionTracker {
         }
     }
 
-    /// Returns whether the rights of the session must be checked, because there are new access rules
-    /// or the session reads other topics.
+    /// Returns whether the rights of the session must be checked, because there are new access
+    /// rules or the session reads other topics.
     pub(super) fn needs_rights_check(&self, session: &Session, rules: u64) -> bool {
         let tracked = self.sessions.get(&session.id);
         let tracked = tracked.filter(|tracked| tracked.creation_stamp == session.creation_stamp);

@@ -215,7 +215,8 @@ impl<H: SessionHost> SubscribeCall<H> {
 
     /// Returns whether the subscribe means this session: the caller can see it, and the
     /// specification is the same. The principal counts only if the session belongs to one and the
-    /// rules are enforced. If it differs, so does the `client.id`, which is the name of the principal.
+    /// rules are enforced. If it differs, so does the `client.id`, which is the name of the
+    /// principal.
     fn is_for(&self, session: &SessionView) -> bool {
         let (mut spec, caller) = (self.spec.clone(), self.request.caller());
         let has_owner = session.spec.owning_principal(&session.id).is_some();

@@ -59,7 +59,8 @@ impl PeerCredentials {
         }))
     }
 
-    /// Returns the headers of a request to `receiver`: an address, a node, or an incarnation of a node.
+    /// Returns the headers of a request to `receiver`: an address, a node, or an incarnation of a
+    /// node.
     pub(crate) fn headers(&self, receiver: &str) -> HeaderMap {
         let mut headers = HeaderMap::new();
         let (cluster, sender) = (&*self.0.cluster, self.0.sender.as_str());
@@ -96,8 +97,8 @@ impl PeerCredentials {
     }
 
     /// Returns the sender of a request, for the log; `unknown` if it is not a valid name of a node.
-    /// Everybody who reaches the port can send this header, and refused senders are remembered, so a
-    /// long text would take memory.
+    /// Everybody who reaches the port can send this header, and refused senders are remembered, so
+    /// a long text would take memory.
     pub(crate) fn sender(headers: &HeaderMap) -> &str {
         let sender = headers.get(SENDER).and_then(|sender| sender.to_str().ok());
         let sender = sender.filter(|name| name.parse::<NodeName>().is_ok());
@@ -131,8 +132,8 @@ impl PeerAuth {
         self.credentials.headers(receiver.as_str())
     }
 
-    /// Checks that a request comes from a node of this cluster and is for this node: for its current
-    /// incarnation, or for any.
+    /// Checks that a request comes from a node of this cluster and is for this node: for its
+    /// current incarnation, or for any.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), PeerRejection> {
         self.credentials.check(headers)?;
         let own = self.identity.node();

@@ -37,7 +37,7 @@ impl Body {
         Some(taken)
     }
 
-    /// Drops everything except the last `bytes` bytes.
+    /// Drops all of the HTTP body except its last `bytes` bytes.
     pub(crate) fn keep_last(&mut self, bytes: usize) {
         while self.length > bytes {
             let _ = self.take_chunk(self.length - bytes);

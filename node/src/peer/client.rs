@@ -26,8 +26,8 @@ use crate::tls::PeerConnector;
 /// [`ACK_TIMEOUT`](super::ACK_TIMEOUT), after which the owner treats the answer as lost.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Forwards requests to other nodes. Use it on the worker threads of the HTTP server: each of them has
-/// its own connections.
+/// Forwards requests to other nodes. Use it on the worker threads of the HTTP server: each of them
+/// has its own connections.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerClient {
     connector: PeerConnector,
@@ -47,8 +47,8 @@ pub(crate) struct ForwardedRequest<'a> {
     pub(crate) body: Bytes,
     /// Whether at most one record is requested. There is always memory for a single record.
     pub(crate) wants_one_record: bool,
-    /// Whether the process of the node can also handle the request in a later incarnation. This is so
-    /// for data that it does not lose when it is declared dead.
+    /// Whether the receiving process may also serve the request after it was declared dead and got
+    /// a new incarnation. This is so for data that the process keeps in that case.
     pub(crate) is_for_process: bool,
     /// The latest time for the answer.
     pub(crate) deadline: Instant,
@@ -107,7 +107,8 @@ impl PeerClient {
             .unwrap_or(Err(PeerError::TimedOut))
     }
 
-    /// Gets a small document from another node. Returns `None` if that node does not answer in time.
+    /// Gets a small document from another node. Returns `None` if that node does not answer in
+    /// time.
     pub(crate) async fn get(&self, node: &Node, path: &str, deadline: Instant) -> Option<Bytes> {
         let receiver = Owner {
             node: node.id.clone(),

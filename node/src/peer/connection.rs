@@ -1,8 +1,8 @@
 //! Sends a request on an HTTP/1.1 connection to another node, and reads its answer.
 //!
-//! The task of the request writes and reads the connection itself, with the codec of the HTTP server.
-//! So there is no second task, and headers need no conversion. If that task is dropped, the connection
-//! closes, and the other node drops the request.
+//! The task of the request writes and reads the connection itself, with the codec of the HTTP
+//! server. So there is no second task, and headers need no conversion. If that task is dropped, the
+//! connection closes, and the other node drops the request.
 
 use std::error::Error;
 use std::{io, mem};
@@ -25,8 +25,8 @@ use super::error::{PeerError, check_was_read};
 use super::{Body, socket};
 use crate::tls::{PeerConnector, PeerStream};
 
-/// The sizes of read buffers, in bytes. They grow with the answer, because its parts keep their buffers
-/// until the client has them.
+/// The sizes of read buffers, in bytes. They grow with the answer, because its parts keep their
+/// buffers until the client has them.
 const MIN_BUFFER_BYTES: usize = 8 * 1024;
 const MAX_BUFFER_BYTES: usize = 256 * 1024;
 
@@ -79,8 +79,8 @@ impl PeerConnection {
         })
     }
 
-    /// Returns whether the other node has neither closed the connection nor sent anything, as far as the
-    /// runtime knows.
+    /// Returns whether the other node has neither closed the connection nor sent anything, as far
+    /// as the runtime knows.
     pub(super) fn is_usable(&mut self) -> bool {
         // Otherwise tokio lets each read wait after a task has made many, as if nothing had arrived.
         let read = unconstrained(self.reader.stream.read_u8());

@@ -22,8 +22,8 @@ pub(crate) enum PeerError {
     Rejected,
 }
 
-/// Checks that the other node has seen the request. A 408 without a content type comes from its HTTP
-/// server, which did not get the headers in time.
+/// Checks that the other node has seen the request. A 408 without a content type comes from its
+/// HTTP server, which did not get the headers in time.
 pub(super) fn check_was_read(status: u16, has_content_type: bool) -> Result<(), PeerError> {
     if status == StatusCode::REQUEST_TIMEOUT.as_u16() && !has_content_type {
         let reason = "the request was not read in time";

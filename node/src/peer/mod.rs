@@ -9,9 +9,10 @@
 //!                                    large answers are sent in parts: http/reply/streamed_body.rs
 //!   client got it, or not --> acks/ -------------> in a header of the next request
 //! ```
-//! A forwarded request stays on the thread that received it, which has its own connections (`pool.rs`,
-//! `connection.rs`). Raft messages (`transport.rs`) and acknowledgements that need a request of their own
-//! are sent from any thread, with `shared_client.rs`. `socket.rs` has the TCP options of both.
+//! A forwarded request stays on the thread that received it, which has its own connections
+//! (`pool.rs`, `connection.rs`). Raft messages (`transport.rs`) and acknowledgements that need a
+//! request of their own are sent from any thread, with `shared_client.rs`. `socket.rs` has the TCP
+//! options of both.
 
 mod acks;
 mod auth;

@@ -1,7 +1,7 @@
 //! Keeps the idle connections of a thread to other nodes.
 //!
-//! Each thread that serves requests has its own pool, because an answer arrives in many parts, and each
-//! part would otherwise have to pass from one thread to another.
+//! Each thread that serves requests has its own pool, because an answer arrives in many parts, and
+//! each part would otherwise have to pass from one thread to another.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -44,7 +44,7 @@ impl IdleConnection {
 }
 
 impl ConnectionPool {
-    /// Returns the pool of this thread, which must run an actix runtime.
+    /// Returns the connection pool of this thread, which must run an actix runtime.
     pub(super) fn of_thread() -> Rc<Self> {
         thread_local! {
             static POOL: Rc<ConnectionPool> = Rc::new(ConnectionPool {

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Sets how long a connection is idle before the system sends TCP keepalive probes.
 pub(super) const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
-/// Sets the time between two TCP keepalive probes.
+/// Sets the time between two TCP keepalive probes on a connection between nodes.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Sets the number of unanswered keepalive probes after which the connection is closed.
 pub(super) const KEEPALIVE_PROBES: u32 = 3;

@@ -47,8 +47,8 @@ pub(super) enum AfterTimeout {
 }
 
 impl<T: Send + 'static> TimerTable<T> {
-    /// Creates an empty table. `on_timeout` is called when the timer of an entry has ended, and must
-    /// not use the table. Call this within a tokio runtime, on which the timers then run.
+    /// Creates an empty table. `on_timeout` is called when the timer of an entry has ended, and
+    /// must not use the table. Call this within a tokio runtime, on which the timers then run.
     pub(super) fn new(
         duration: Duration,
         on_timeout: impl Fn(Uuid, &T) -> AfterTimeout + Send + Sync + 'static,

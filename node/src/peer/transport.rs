@@ -27,7 +27,7 @@ pub(crate) struct HttpTransport {
 }
 
 impl HttpTransport {
-    /// Creates a transport that authenticates with these credentials.
+    /// Creates a transport for Raft messages that authenticates with these credentials.
     ///
     /// # Errors
     /// If the HTTP client cannot be created.

@@ -12,7 +12,7 @@ const MAX_ANSWER_BYTES: u64 = 16 * 1024 * 1024;
 pub(super) struct FreeAnswerBytes {
     /// The budget for all answers of the node.
     pub(super) of_node: AnswerBudget,
-    /// The budget for those of all queues.
+    /// The budget for the answers of all queues.
     pub(super) of_queues: AnswerBudget,
 }
 

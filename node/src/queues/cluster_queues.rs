@@ -38,8 +38,8 @@ pub(crate) struct ClusterQueues {
     sessions: Sessions,
     open_queues: Arc<OpenQueues>,
     client_limits: ClientLimits,
-    /// The budget for the answers of all queues: a quarter of that for all answers of the node. So workers
-    /// that receive large answers slowly cannot use the memory that sessions need.
+    /// The budget for the answers of all queues: a quarter of that for all answers of the node. So
+    /// workers that receive large answers slowly cannot use the memory that sessions need.
     answer_budget: AnswerBudget,
     pub(super) deletions: Arc<Mutex<RunningDeletions>>,
     pub(super) has_embedded_broker: bool,
@@ -139,8 +139,8 @@ impl ClusterQueues {
         Err(Error::NotFound)
     }
 
-    /// Returns the queues that the caller may use, sorted by name. Without a majority, these are those
-    /// that this node knows.
+    /// Returns the queues that the caller may use, sorted by name. Without a majority, these are
+    /// those that this node knows.
     pub(crate) async fn list(&self, caller: &Caller) -> Vec<(GroupId, Arc<QueueSpec>)> {
         let _ = self.registry.catch_up().await;
         let mut queues = self.registry.queues();
@@ -153,8 +153,8 @@ impl ClusterQueues {
         self.registry.nodes()
     }
 
-    /// Returns the memory for the messages that a caller receives; `None` if it is not divided between
-    /// principals.
+    /// Returns the memory for the messages that a caller receives; `None` if it is not divided
+    /// between principals.
     pub(crate) fn memory_of(&self, caller: &Caller) -> Option<Arc<dyn ClientMemory>> {
         self.client_limits.memory_of(caller)
     }
@@ -167,14 +167,14 @@ impl ClusterQueues {
         })
     }
 
-    /// Receives messages of a queue. If it does not exist, creates it with these topics. Returns none
-    /// if the time is over, if the queue is deleted meanwhile, or if this node stops.
+    /// Receives messages of a queue. If it does not exist, creates it with these topics. Returns
+    /// none if the time is over, if the queue is deleted meanwhile, or if this node stops.
     ///
     /// If the future is dropped, the messages go to the next request.
     ///
     /// # Errors
-    /// [`Error::NotFound`] only if `topics` is `None`. [`Error::OtherTopics`], [`Error::AccessDenied`],
-    /// [`Error::NoQuorum`] and the errors of Kafka.
+    /// [`Error::NotFound`] only if `topics` is `None`. [`Error::OtherTopics`],
+    /// [`Error::AccessDenied`], [`Error::NoQuorum`] and the errors of Kafka.
     pub(crate) async fn receive(
         &self,
         name: &GroupId,
@@ -249,8 +249,8 @@ impl ClusterQueues {
         finishing.await
     }
 
-    /// Refuses a request that cannot be served without Kafka, while no broker can be reached. Requests
-    /// for messages wait instead, like the polls of sessions.
+    /// Refuses a request that cannot be served without Kafka, while no broker can be reached.
+    /// Requests for messages wait instead, like the polls of sessions.
     pub(super) fn check_kafka(&self) -> Result<(), sluice_queues::Error> {
         let checked = self.sessions.check_circuit_breaker();
         checked.map_err(|error| sluice_queues::Error::KafkaUnavailable(error.to_string()))
@@ -263,7 +263,8 @@ impl ClusterQueues {
         serde_json::to_vec(&self.queues.local_status(queue)).unwrap_or_default()
     }
 
-    /// Asks Kafka how much is in the queue; `None` if it cannot be reached or does not answer in time.
+    /// Asks Kafka how much is in the queue; `None` if it cannot be reached or does not answer in
+    /// time.
     pub(crate) async fn depth(
         &self,
         name: &GroupId,
@@ -283,8 +284,8 @@ impl ClusterQueues {
         }
     }
 
-    /// Stops the queues of this node, because it stops. Messages that no client has go back. Returns
-    /// when clients have finished the others, or at the deadline.
+    /// Stops the queues of this node, because it stops. Messages that no client has go back.
+    /// Returns when clients have finished the others, or at the deadline.
     pub(crate) async fn shutdown(&self, deadline: Instant) {
         let messages = self.queues.open_messages();
         if messages > 0 {
@@ -329,7 +330,8 @@ fn of_user(error: sluice_queues::Error, user: Option<&KafkaUserName>) -> Error {
 
 #[cfg(test)]
 impl ClusterQueues {
-    /// Returns the queues of a node without Kafka, and the name of the only one, which reads `images`.
+    /// Returns the queues of a node without Kafka, and the name of the only one, which reads
+    /// `images`.
     pub(super) async fn for_tests() -> (Self, GroupId) {
         use sluice_raft::{Command, CommandOutcome};
         use sluice_types::{IsolationLevel, QueueStart};

@@ -19,7 +19,8 @@ pub(super) struct DeadLetterProducer(pub(super) Producers);
 
 #[async_trait]
 impl DeadLetterWriter for DeadLetterProducer {
-    /// Writes as the node's own Kafka user: clients of a queue need no right to write to this topic.
+    /// Writes as the node's own Kafka user: clients of a queue need no right to write to this
+    /// topic.
     async fn write(&self, letter: DeadLetter) -> Result<(), DeadLetterError> {
         let written = self.write_record(&letter, copy_of(&letter)).await;
         // The headers make the record longer than the message. If it is then too long for Kafka, the

@@ -94,8 +94,8 @@ impl ClusterQueues {
         Ok(())
     }
 
-    /// Gives the share group the configuration that the queue has in the registry. Kafka may have another
-    /// one, for example from a request that came too late for the registry.
+    /// Gives the share group the configuration that the queue has in the registry. Kafka may have
+    /// another one, for example from a request that came too late for the registry.
     pub(super) async fn restore_configuration(
         &self,
         name: &GroupId,
@@ -111,8 +111,8 @@ impl ClusterQueues {
         Ok(())
     }
 
-    /// Creates a queue, or changes its configuration. If the queue already has this one, Kafka gets the
-    /// settings of the share group again: they may be those of an earlier release.
+    /// Creates a queue, or changes its configuration. If the queue already has this one, Kafka gets
+    /// the settings of the share group again: they may be those of an earlier release.
     ///
     /// # Errors
     /// [`Error::AccessDenied`], [`Error::TooManyQueues`], [`Error::NoQuorum`],
@@ -145,8 +145,8 @@ impl ClusterQueues {
         }
     }
 
-    /// Tries to give a queue this configuration. Returns whether it has it now. If not, another change
-    /// came first, or an earlier deletion has just been completed.
+    /// Tries to give a queue this configuration. Returns whether it has it now. If not, another
+    /// change came first, or an earlier deletion has just been completed.
     async fn try_put(
         &self,
         name: &GroupId,

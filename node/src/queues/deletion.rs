@@ -5,8 +5,8 @@
 //!                      ──▶ all nodes leave the share group ──▶ it is deleted in Kafka
 //!                                                          ──▶ registry: removed
 //! ```
-//! If this node stops before the end, the next request that creates or deletes the queue completes the
-//! deletion.
+//! If this node stops before the end, the next request that creates or deletes the queue completes
+//! the deletion.
 
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError};
@@ -23,8 +23,8 @@ use super::Error;
 use super::cluster_queues::{ClusterQueues, as_node, needed_rights};
 use crate::access::Caller;
 
-/// How long this node tries to delete a share group. Kafka counts the member of a lost node for up to
-/// a minute.
+/// How long this node tries to delete a share group. Kafka counts the member of a lost node for up
+/// to a minute.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long an attempt can take. Before each, the registry is checked: another request may have
@@ -38,8 +38,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) type RunningDeletions = HashMap<(GroupId, QueueRevision), JoinHandle<()>>;
 
 impl ClusterQueues {
-    /// Deletes a queue. Returns when there is no queue any more for clients. Its share group is deleted
-    /// afterwards.
+    /// Deletes a queue. Returns when there is no queue any more for clients. Its share group is
+    /// deleted afterwards.
     ///
     /// # Errors
     /// [`Error::NotFound`], also for a second delete. [`Error::AccessDenied`], [`Error::NoQuorum`],

@@ -1,8 +1,8 @@
 //! Exports how many messages each queue has, as a metric.
 //!
-//! One node of the cluster asks Kafka for all queues at regular intervals. It also counts the messages of
-//! queues that no client uses: many backlogs begin when the last worker has ended. Queues that Kafka does
-//! not count in time have no value until the next round.
+//! One node of the cluster asks Kafka for all queues at regular intervals. It also counts the
+//! messages of queues that no client uses: many backlogs begin when the last worker has ended.
+//! Queues that Kafka does not count in time have no value until the next round.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,16 +16,17 @@ use super::ClusterQueues;
 use super::cluster_queues::as_node;
 use crate::identity::NodeIdentity;
 
-/// The time between two rounds, and the longest time that a round can take. So no value is older than 90 s.
+/// The time between two rounds, and the longest time that a round can take. So no value is older
+/// than 90 s.
 const INTERVAL: Duration = Duration::from_secs(30);
 
 /// The label of queues that have no series of their own.
 const OTHER: &str = "other";
 
 impl ClusterQueues {
-    /// Exports the depths of all queues from now on, while this node is the first one of the cluster.
-    /// `max_queues` queues get their own series, and the others are counted together. Call it within a
-    /// tokio runtime.
+    /// Exports the depths of all queues from now on, while this node is the first one of the
+    /// cluster. `max_queues` queues get their own series, and the others are counted together. Call
+    /// it within a tokio runtime.
     ///
     /// # Errors
     /// If the name of the metric is already registered.
@@ -55,8 +56,8 @@ impl ClusterQueues {
         Ok(())
     }
 
-    /// Asks Kafka how many messages the queues have, and returns the numbers by label. Those that are not
-    /// known are missing.
+    /// Asks Kafka how many messages the queues have, and returns the numbers by label. Those that
+    /// are not known are missing.
     async fn depths_by_label(&self, max_queues: usize) -> BTreeMap<String, u64> {
         if self.check_kafka().is_err() {
             return BTreeMap::new();

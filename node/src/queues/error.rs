@@ -44,8 +44,8 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    /// Returns the error for a queue that should be changed or deleted. After a timeout, Kafka may have
-    /// applied the change.
+    /// Returns the error for a queue that should be changed or deleted. After a timeout, Kafka may
+    /// have applied the change.
     pub(super) fn of_change(self) -> Self {
         match self {
             Self::Queue(sluice_queues::Error::KafkaTimeout) => Self::OutcomeUnknown,

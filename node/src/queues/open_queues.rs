@@ -1,8 +1,8 @@
 //! Gives the members of share groups the current configuration of their queues.
 //!
-//! The members of a queue are opened by its first request. When the registry has another configuration,
-//! all requests with the old one end. Then the members get the new one. They are closed if the queue is
-//! deleted, and also if it reads other topics now.
+//! The members of a queue are opened by its first request. When the registry has another
+//! configuration, all requests with the old one end. Then the members get the new one. They are
+//! closed if the queue is deleted, and also if it reads other topics now.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

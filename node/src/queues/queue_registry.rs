@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use crate::cluster::RaftMembership;
 
-/// How long a new member waits for the latest changes. Without a majority, it then uses what this node
-/// knows.
+/// How long a new member waits for the latest changes. Without a majority, it then uses what this
+/// node knows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Looks up queues in the registry of the cluster, for the members of share groups.

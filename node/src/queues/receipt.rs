@@ -6,8 +6,8 @@ use sluice_types::{GroupId, NodeId, NodeName, Timestamp, TopicName};
 
 use crate::local_id::{InvalidLocalId, LocalId, LocalIdKind};
 
-/// The longest name of a queue. The name of its topic for dead letters is longer, and has at most 249
-/// characters.
+/// The longest name of a queue. The name of its topic for dead letters is longer, and has at most
+/// 249 characters.
 const MAX_QUEUE_NAME_LENGTH: usize = 200;
 
 /// Parses the name of a queue. It can be part of a URL path and of the name of a topic.
@@ -57,9 +57,9 @@ impl Receipt {
         self.0.to_text(LocalIdKind::Message(queue))
     }
 
-    /// Returns the node that holds the message. If its process has ended, the next one does not know
-    /// the number. But if the node was only declared dead, the same process has a new incarnation, and
-    /// still knows it.
+    /// Returns the node that holds the message. If its process has ended, the next one does not
+    /// know the number. But if the node was only declared dead, the same process has a new
+    /// incarnation, and still knows it.
     pub(crate) fn node(&self) -> &NodeName {
         &self.0.node.name
     }

@@ -17,8 +17,8 @@ use super::Receipt;
 /// The most bytes of an answer that every connection takes at once.
 const MAX_QUICK_BYTES: u64 = 64 * 1024;
 
-/// How often the client's time for the messages is extended while it receives the answer. Shorter times
-/// are extended when half of them is over.
+/// How often the client's time for the messages is extended while it receives the answer. Shorter
+/// times are extended when half of them is over.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Holds the queue messages that the answer to a client contains. If this is dropped before
@@ -31,9 +31,11 @@ pub(crate) struct ReceivedMessages {
     visibility: Duration,
     /// The budget for the answers of all queues.
     answer_budget: AnswerBudget,
-    /// The memory of the answer, which counts in this budget and in that for all answers of the node.
+    /// The memory of the answer, which counts in this budget and in that for all answers of the
+    /// node.
     held: Option<[HeldBytes; 2]>,
-    /// Extends the client's time while a large answer is being sent. Ends when this value is dropped.
+    /// Extends the client's time while a large answer is being sent. Ends when this value is
+    /// dropped.
     extension: Option<JoinSet<()>>,
 }
 
@@ -90,8 +92,8 @@ impl ReceivedMessages {
     }
 
     /// Extends the client's time for the messages at regular intervals. Otherwise, it could be over
-    /// before a slow client has the answer. The same messages would be sent again and again, until they
-    /// are dead letters that no client has seen.
+    /// before a slow client has the answer. The same messages would be sent again and again, until
+    /// they are dead letters that no client has seen.
     fn extend_while_sending(&self) -> JoinSet<()> {
         let (queues, queue) = (self.queues.clone(), self.queue.clone());
         let receipts: Vec<ReceiptNumber> = self.receipts().collect();
@@ -117,8 +119,8 @@ impl ReceivedMessages {
         self.messages.iter().map(|(number, _)| *number)
     }
 
-    /// Records that the client's connection has taken the whole answer. The messages stay open until
-    /// the client finishes them.
+    /// Records that the client's connection has taken the whole answer. The messages stay open
+    /// until the client finishes them.
     pub(crate) fn set_delivered(mut self) {
         self.messages.clear();
     }

@@ -26,7 +26,7 @@ pub(super) struct Readiness {
 /// Explains why the state of the cluster is not known.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StatusError {
-    /// The node does not show it to this caller.
+    /// The node refuses to show the state of the cluster to this caller.
     #[error(
         "the status is {0}: set --key or SLUICE_API_KEY to an API key with the right admin = \"read\""
     )]

@@ -42,8 +42,8 @@ use span_fields::SpanFields;
 const DEFAULT_FILTER: &str =
     "info,actix_http=off,actix_server=warn,openraft=off,rdkafka::consumer=off";
 
-/// The maximum size of all lines that wait to be written, in bytes. This is enough for some thousand
-/// lines.
+/// The maximum size of all lines that wait to be written, in bytes. This is enough for some
+/// thousand lines.
 const MAX_QUEUED_BYTES: usize = 1024 * 1024;
 
 /// How long the end of the process waits until the last lines are written.
@@ -62,7 +62,8 @@ pub(crate) fn write_plain_text(text: &str) {
     flush();
 }
 
-/// Waits a short time until the last lines are written. Call it before the process ends.
+/// Waits a short time until the last lines of the node's log are written. Call it before the
+/// process ends.
 pub(crate) fn flush() {
     if let Some(output) = OUTPUT.get() {
         output.flush(EXIT_FLUSH_TIMEOUT);

@@ -91,7 +91,8 @@ impl LogGap {
 }
 
 impl LogOutput {
-    /// Starts the thread that writes to `out`. `max_bytes` is the maximum size of all queued lines.
+    /// Starts the thread that writes log lines to `out`. `max_bytes` is the maximum size of all
+    /// queued lines.
     pub(crate) fn start(
         thread_name: &str,
         max_bytes: usize,
@@ -154,7 +155,7 @@ impl LogOutput {
         capture.map(|capture| capture.lines).unwrap_or_default()
     }
 
-    /// Waits until all lines are written, at most for `max_wait`. Returns whether none is left.
+    /// Waits until all log lines are written, at most for `max_wait`. Returns whether none is left.
     pub(crate) fn flush(&self, max_wait: Duration) -> bool {
         let deadline = Instant::now() + max_wait;
         let mut queue = self.queue();

@@ -1,5 +1,5 @@
-//! Limits repeated warnings. If a thousand clients are refused for the same reason, the log needs
-//! only the first ones.
+//! Limits repeated warnings in the node's log. If a thousand clients are refused for the same
+//! reason, the log needs only the first ones.
 
 use std::collections::HashMap;
 use std::fmt::{Debug, Write};

@@ -31,7 +31,7 @@ pub enum TlsError {
         /// The error of the system.
         reason: String,
     },
-    /// A file contains something else than its key in the configuration says.
+    /// A file does not contain what its setting requires, such as a certificate or a private key.
     #[error("{} contains no {expected} in PEM format", path.display())]
     WrongContent {
         /// The file.
@@ -75,7 +75,7 @@ pub(super) struct Credentials {
     pub(super) own: Arc<CertifiedKey>,
     /// The CAs of the clients. In a cluster, these are the other nodes.
     pub(super) client_roots: Arc<RootCertStore>,
-    /// How connections are accepted.
+    /// The TLS settings for incoming connections.
     pub(super) server: Arc<ServerConfig>,
     /// When the first certificate of the chain expires.
     pub(super) expires_at: Timestamp,

@@ -22,8 +22,8 @@ pub(super) type CurrentCredentials = watch::Receiver<Arc<Credentials>>;
 /// Call it within a tokio runtime.
 ///
 /// # Errors
-/// If the files cannot be used now. Later, faulty files are reported, and the last good certificates
-/// stay in use.
+/// If the files cannot be used now. Later, faulty files are reported, and the last good
+/// certificates stay in use.
 pub(super) fn watch_credentials(
     port: &PortTls,
     metrics: PortMetrics,

@@ -291,8 +291,8 @@ async fn a_request_whose_body_does_not_arrive_times_out() {
     assert!(answer.starts_with(b"HTTP/1.1 408 "));
 }
 
-/// An answer counts as delivered by a rule that holds only for HTTP/1. With HTTP/2, the server would
-/// accept this beginning of a connection.
+/// An answer counts as delivered by a rule that holds only for HTTP/1. With HTTP/2, the server
+/// would accept this beginning of a connection.
 #[tokio::test(flavor = "multi_thread")]
 async fn http_2_is_not_accepted() {
     let node = NodeWithClient::start(&[]).await;

@@ -28,17 +28,18 @@ const SETTINGS_TTL: Duration = Duration::from_secs(60);
 /// Unused connections are closed after this time. A broker closes them after ten minutes.
 const IDLE_CONNECTION_TTL: Duration = Duration::from_secs(60);
 
-/// The most requests to a broker at the same time, and the most unused connections to it. Otherwise,
-/// many requests could use up the open files of the node.
+/// The most requests to a broker at the same time, and the most unused connections to it.
+/// Otherwise, many requests could use up the open files of the node.
 const MAX_REQUESTS: usize = 4;
 
-/// How long a request waits for its turn. A broker that does not answer must not delay it for longer.
+/// How long a request waits for its turn. A broker that does not answer must not delay it for
+/// longer.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends requests to a Kafka cluster, as one user.
 ///
-/// Each request has a connection for itself. Connections are used again. If there are too many requests
-/// to a broker, further ones wait.
+/// Each request has a connection for itself. Connections are used again. If there are too many
+/// requests to a broker, further ones wait.
 pub(crate) struct KafkaClient {
     properties: Arc<dyn KafkaProperties>,
     user: Option<KafkaUserName>,
@@ -261,6 +262,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) mod tests {
     use super::*;
 
+    /// Gives the Kafka client of a test an empty set of librdkafka properties.
     pub(in crate::kafka) struct NoProperties;
 
     impl KafkaProperties for NoProperties {

@@ -39,7 +39,7 @@ const MIN_LOGIN_AGE: Duration = Duration::from_millis(1_100);
 #[derive(Clone)]
 pub(super) struct ConnectionContext {
     pub(super) settings: Arc<ClientSettings>,
-    /// Has the tokens, if the client logs in with them.
+    /// Provides the OAuth tokens, if the client logs in with them.
     pub(super) properties: Arc<dyn KafkaProperties>,
 }
 
@@ -125,8 +125,8 @@ impl BrokerConnection {
         &self.address
     }
 
-    /// Sends a request and returns the answer. `wait` is the time that the request allows the broker
-    /// to wait before it answers.
+    /// Sends a request and returns the answer. `wait` is the time that the request allows the
+    /// broker to wait before it answers.
     ///
     /// After an error, or if the future is dropped, the connection cannot be used any more.
     pub(super) async fn call<R: ApiRequest>(

@@ -21,8 +21,8 @@ const JOINING: i32 = 0;
 /// The epoch with which a member leaves.
 const LEAVING: i32 = -1;
 
-/// Kafka assigns partitions with a heartbeat, some hundred milliseconds after the member has joined.
-/// With Kafka's own interval of 5 s, the first message would come 5 s later.
+/// Kafka assigns partitions with a heartbeat, some hundred milliseconds after the member has
+/// joined. With Kafka's own interval of 5 s, the first message would come 5 s later.
 const INTERVAL_WHILE_JOINING: Duration = Duration::from_millis(500);
 
 /// Joins a share group, and stays its member with heartbeats.
@@ -75,8 +75,8 @@ impl ShareGroupMember {
         self.has_assignment
     }
 
-    /// Sends a heartbeat, with which the member also joins if it is not in the group. Returns when the
-    /// next one is due.
+    /// Sends a heartbeat, with which the member also joins if it is not in the group. Returns when
+    /// the next one is due.
     pub(crate) async fn heartbeat(&mut self) -> Result<Duration, crate::Error> {
         let is_joining = self.epoch == JOINING;
         let answer = match self.send(self.epoch).await {

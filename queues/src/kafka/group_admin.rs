@@ -28,8 +28,8 @@ use super::{BrokerId, PartitionKey};
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
-/// How long to wait until all brokers know new settings. They learn them within milliseconds, unless one
-/// is frozen.
+/// How long to wait until all brokers know new settings. They learn them within milliseconds,
+/// unless one is frozen.
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CONFIG_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -81,8 +81,8 @@ impl KafkaClient {
         Ok(false)
     }
 
-    /// Changes the settings of a group, which need not exist yet. Returns when all brokers know them: one
-    /// that does not would deliver the first messages with its defaults.
+    /// Changes the settings of a group, which need not exist yet. Returns when all brokers know
+    /// them: one that does not would deliver the first messages with its defaults.
     pub(crate) async fn configure_group(
         &self,
         group: &GroupId,
@@ -142,8 +142,8 @@ impl KafkaClient {
         Ok(())
     }
 
-    /// Whether a broker applies these settings. A broker that cannot be reached, or that this user may
-    /// not ask, delays nobody.
+    /// Whether a broker applies these settings. A broker that cannot be reached, or that this user
+    /// may not ask, delays nobody.
     async fn knows_config(&self, broker: BrokerId, group: &GroupId, config: &GroupConfig) -> bool {
         let names: Vec<&str> = config.iter().map(|(name, _)| *name).collect();
         let (kind, group) = (ConfigResource::Group, group.as_str());
@@ -156,7 +156,8 @@ impl KafkaClient {
             .all(|(name, value)| known.get(*name) == Some(value))
     }
 
-    /// Lets a new share group begin at the current end of these partitions. Kafka creates the group.
+    /// Lets a new share group begin at the current end of these partitions. Kafka creates the
+    /// group.
     ///
     /// # Errors
     /// Also if the group already has members.
@@ -196,8 +197,8 @@ impl KafkaClient {
         Ok(())
     }
 
-    /// Returns how many records each partition has that the group has not finished. Those of `partitions`
-    /// are missing for which Kafka does not know yet where the group starts.
+    /// Returns how many records each partition has that the group has not finished. Those of
+    /// `partitions` are missing for which Kafka does not know yet where the group starts.
     pub(crate) async fn group_lag(
         &self,
         group: &GroupId,
@@ -252,8 +253,8 @@ impl KafkaClient {
         Ok(lag)
     }
 
-    /// Deletes a share group with everything that Kafka knows about it. Returns false if it still has
-    /// members. It is no error if there is no such group.
+    /// Deletes a share group with everything that Kafka knows about it. Returns false if it still
+    /// has members. It is no error if there is no such group.
     pub(crate) async fn delete_group(&self, group: &GroupId) -> Result<bool, Error> {
         let request = DeleteGroupsRequestData {
             groups_names: vec![kafka_text(group.as_str())],

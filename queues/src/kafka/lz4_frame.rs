@@ -1,8 +1,8 @@
 //! Decompresses the records of a batch that has the LZ4 frame format.
 //!
 //! The libraries do not fit. `kacrab-protocol` refuses blocks of more than 64 KiB, which Go clients
-//! write. The frame decoder of `lz4_flex` clears a buffer of the largest allowed block for each frame:
-//! with these clients, 4 MiB for a batch of a few bytes.
+//! write. The frame decoder of `lz4_flex` clears a buffer of the largest allowed block for each
+//! frame: with these clients, 4 MiB for a batch of a few bytes.
 
 use bytes::{Buf, Bytes};
 use lz4_flex::block::decompress_into;
@@ -15,8 +15,8 @@ const HAS_CONTENT_SIZE: u8 = 0x08;
 
 /// The bit in the length of a block that is stored without compression.
 const IS_UNCOMPRESSED: u32 = 1 << 31;
-/// A block does not say how large its content is. The buffer for it has these multiples of its length,
-/// one after the other, until the content fits. LZ4 cannot compress more than 255 times.
+/// A block does not say how large its content is. The buffer for it has these multiples of its
+/// length, one after the other, until the content fits. LZ4 cannot compress more than 255 times.
 const RATIOS: [usize; 3] = [8, 48, 255];
 
 /// Decompresses the LZ4 frame of a record batch. Returns `None` if the frame is damaged, or has

@@ -31,7 +31,7 @@ pub(crate) struct TopicLeaders {
 pub(crate) struct PartitionLeader {
     pub(crate) topic: TopicName,
     pub(crate) broker: BrokerId,
-    /// Grows with each election. Metadata with a lower epoch is outdated.
+    /// The leader epoch, which grows with each election. Metadata with a lower epoch is outdated.
     pub(crate) epoch: i32,
 }
 

@@ -1,6 +1,7 @@
 //! Reads the wanted records of a batch, and skips the others.
 //!
-//! A batch can have thousands of records of which one is wanted, because a broker sends whole batches.
+//! A batch can have thousands of records of which one is wanted, because a broker sends whole
+//! batches.
 
 use bytes::{Buf, Bytes, BytesMut};
 use kacrab_protocol::compression::{Compression, gzip, snappy, zstd};
@@ -57,8 +58,8 @@ impl ReceivedBatch {
         })
     }
 
-    /// Returns the wanted records with their offsets. Returns `None` if the batch is damaged, or if its
-    /// format is older than 2.
+    /// Returns the wanted records with their offsets. Returns `None` if the batch is damaged, or if
+    /// its format is older than 2.
     pub(super) fn records(
         self,
         is_wanted: impl Fn(i64) -> bool,

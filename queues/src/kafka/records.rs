@@ -12,7 +12,7 @@ use super::record_batch::ReceivedBatch;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AcquiredOffset {
     pub(crate) offset: i64,
-    /// How often Kafka has delivered it, this time included.
+    /// How often Kafka has delivered the record, this time included.
     pub(crate) delivery_count: u16,
     pub(crate) content: AcquiredContent,
 }
@@ -21,7 +21,7 @@ pub(crate) struct AcquiredOffset {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AcquiredContent {
     Record(RecordContent),
-    /// No record.
+    /// There is no record at this offset.
     Gap,
     /// A record that cannot be read: its batch is damaged, or has a format from before Kafka 0.11.
     Unreadable,

@@ -13,7 +13,7 @@ use super::login::Password;
 /// More would block this thread for seconds. Kafka's tools choose 4,096 by default.
 const MAX_ITERATIONS: u32 = 1_000_000;
 
-/// Names the hash function of a SCRAM mechanism.
+/// Names the hash function of a SASL/SCRAM mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScramHash {
     Sha256,

@@ -73,7 +73,7 @@ impl ClientSettings {
     }
 }
 
-/// Returns the value of a property, unless it is missing or empty.
+/// Returns the value of a librdkafka property, unless it is missing or empty.
 pub(super) fn value<'a>(properties: &'a PropertyMap, name: &str) -> Option<&'a str> {
     let value = properties.get(name).map(String::as_str);
     value.filter(|value| !value.is_empty())

@@ -63,10 +63,10 @@ pub(crate) struct FetchedPartition {
 /// Tells why a broker does not serve a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PartitionFault {
-    /// Another broker leads it now, or its topic was deleted. The messages that this broker has
-    /// delivered from it are delivered again.
+    /// Another broker leads the partition now, or its topic was deleted. The messages that this
+    /// broker has delivered from it are delivered again.
     Moved,
-    /// Something else. The text is for the log and for clients.
+    /// Any other error of the partition. The text is for the log and for clients.
     Failed(crate::Error),
 }
 
@@ -76,11 +76,11 @@ pub(crate) enum PartitionFault {
 pub(crate) enum AckKind {
     /// There is no record at this offset.
     Gap = 0,
-    /// It is done.
+    /// The message is done.
     Accept = 1,
-    /// It is delivered again.
+    /// The message is delivered again.
     Release = 2,
-    /// It stays locked for this member.
+    /// The message stays locked for this member.
     Renew = 4,
 }
 
@@ -103,14 +103,15 @@ pub(crate) struct AckResponse {
 /// Tells whether the broker has stored the acknowledgements of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckResult {
-    /// They are stored.
+    /// The broker has stored the acknowledgements.
     Done,
-    /// None is stored, because at least one is about a message that this member does not hold.
+    /// No acknowledgement is stored, because at least one is about a message that this member does
+    /// not hold.
     Refused,
-    /// None is stored, because the broker does not lead the partition any more.
+    /// No acknowledgement is stored, because the broker does not lead the partition any more.
     Moved,
-    /// They could not be stored now, or it is not known whether they were. The member still holds the
-    /// messages.
+    /// The acknowledgements could not be stored now, or it is not known whether they were. The
+    /// member still holds the messages.
     Failed,
 }
 

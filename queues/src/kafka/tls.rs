@@ -56,8 +56,8 @@ pub(super) fn client_config(properties: &PropertyMap) -> Result<Arc<ClientConfig
     Ok(Arc::new(config))
 }
 
-/// Returns the implementation of the cryptography for TLS. `sluice-actors` has the same function: no
-/// crate that both could use has anything to do with TLS.
+/// Returns the implementation of the cryptography for TLS. `sluice-actors` has the same function:
+/// no crate that both could use has anything to do with TLS.
 #[expect(
     deprecated,
     reason = "rustls deprecates ring only because it has no post-quantum algorithms"

@@ -26,8 +26,8 @@ const EARLIEST: i64 = -2;
 const CREATE_TIMEOUT_MS: i32 = 10_000;
 
 impl KafkaClient {
-    /// Creates a topic for dead letters, unless it exists. It has the defaults of the cluster, but is
-    /// never compacted.
+    /// Creates a topic for dead letters, unless it exists. It has the defaults of the cluster, but
+    /// is never compacted.
     ///
     /// # Errors
     /// [`InvalidLetterTopic`](crate::Error::InvalidLetterTopic) if Kafka refuses the name.
@@ -79,7 +79,8 @@ impl KafkaClient {
         Ok(sizes.collect())
     }
 
-    /// Returns the offset of each partition that belongs to this timestamp, for example to [`LATEST`].
+    /// Returns the offset of each partition that belongs to this timestamp, for example to
+    /// [`LATEST`].
     pub(super) async fn offsets(
         &self,
         partitions: &BTreeMap<PartitionKey, PartitionLeader>,

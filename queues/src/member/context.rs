@@ -142,8 +142,8 @@ impl ShareMemberContext {
         }
     }
 
-    /// Logs a message whose last delivery ends before its dead letter is written. Kafka delivers it again
-    /// only if the broker itself was lost. A letter that is on its way may still be stored.
+    /// Logs a message whose last delivery ends before its dead letter is written. Kafka delivers it
+    /// again only if the broker itself was lost. A letter that is on its way may still be stored.
     pub(super) fn log_dropped(&self, message: &Message) {
         tracing::error!(
             queue = %self.queue.name,

@@ -15,8 +15,8 @@
 //!
 //! The member reads all partitions of its topics, not only those that the group assigns to it. An
 //! assignment in a share group is a proposal to spread the load, and is not enforced. Each node has
-//! about the same number of members, but not of waiting clients: with the assignment, a message would
-//! wait at a node without clients while another node has some.
+//! about the same number of members, but not of waiting clients: with the assignment, a message
+//! would wait at a node without clients while another node has some.
 
 mod broker;
 mod context;

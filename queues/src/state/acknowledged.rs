@@ -58,8 +58,8 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// One wrong acknowledgement has spoilt all others of its partition. Halves are sent again, until
-    /// it is alone.
+    /// One wrong acknowledgement has spoilt all others of its partition. Halves are sent again,
+    /// until it is alone.
     fn refuse(&mut self, broker: BrokerId, mut group: AckGroup<S>) {
         if group.acks.len() > 1 {
             if let Some(state) = self.brokers.get_mut(&broker) {
@@ -79,8 +79,8 @@ impl<W, S> QueueState<W, S> {
         self.give_up_ack(ack);
     }
 
-    /// Reports the outcome of an acknowledgement that was refused, or is not sent any more. Requests that
-    /// are repeated later have the same outcome.
+    /// Reports the outcome of an acknowledgement that was refused, or is not sent any more.
+    /// Requests that are repeated later have the same outcome.
     pub(super) fn give_up_ack(&mut self, ack: OutgoingAck<S>) {
         let outcome = match ack.may_be_stored {
             true => Outcome::NotConfirmed,

@@ -33,7 +33,7 @@ pub(crate) enum BrokerStep {
     Fetch(Arc<BTreeSet<PartitionKey>>, FetchLimits),
     /// Send acknowledgements.
     Acknowledge(Vec<PartitionAcks>),
-    /// Nothing, until there is something new or until this time.
+    /// Send nothing until there is new work, or until this time.
     Wait(Option<Instant>),
     /// Close the connection: this broker leads no partition of the queue any more.
     Leave,
@@ -41,15 +41,16 @@ pub(crate) enum BrokerStep {
 
 /// Tracks the fetches and acknowledgements of this share group member at one broker.
 pub(super) struct BrokerState<S> {
-    /// The partitions that it leads.
+    /// The partitions that the broker leads.
     pub(super) partitions: Arc<BTreeSet<PartitionKey>>,
     pub(super) activity: Activity,
     pub(super) outbox: AckOutbox<S>,
     /// The acknowledgements of the request that is under way.
     pub(super) sent: Vec<AckGroup<S>>,
-    /// The number of messages that this member holds from it.
+    /// The number of messages that this member holds from the broker.
     pub(super) held: usize,
-    /// When it last answered a fetch. Messages for which no client waited any more do not count.
+    /// When the broker last answered a fetch. Messages for which no client waited any more do not
+    /// count.
     pub(super) last_turn: Option<Instant>,
     /// When the last fetch was sent that returned nothing.
     pub(super) last_empty: Option<Instant>,
@@ -121,8 +122,8 @@ impl<S> BrokerState<S> {
         matches!(self.activity, Activity::Fetching { due_at, .. } if due_at <= now)
     }
 
-    /// Returns when it is clear that the broker has no message, long before it answers the fetch that is
-    /// under way. `None` if there is no such fetch, or if its answer comes about then.
+    /// Returns when it is clear that the broker has no message, long before it answers the fetch
+    /// that is under way. `None` if there is no such fetch, or if its answer comes about then.
     pub(super) fn silent_at(&self) -> Option<Instant> {
         match self.activity {
             Activity::Fetching {

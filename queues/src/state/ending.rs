@@ -33,8 +33,8 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Ends the requests of a queue that drains, unless a fetch is under way. Its messages would have to
-    /// be released, which counts as a delivery.
+    /// Ends the requests of a queue that drains, unless a fetch is under way. Its messages would
+    /// have to be released, which counts as a delivery.
     pub(super) fn end_unanswerable(&mut self) {
         let is_fetching =
             |broker: &BrokerState<S>| matches!(broker.activity, Activity::Fetching { .. });

@@ -1,5 +1,5 @@
-//! Remembers the last messages that clients have finished. A client that did not get the answer repeats its
-//! request, and must learn that the first one had its effect.
+//! Remembers the last messages that clients have finished. A client that did not get the answer
+//! repeats its request, and must learn that the first one had its effect.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;

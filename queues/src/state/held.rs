@@ -20,46 +20,49 @@ pub(crate) struct RecordKey {
 
 /// Holds a message that Kafka has locked for this member.
 pub(super) struct HeldMessage<S> {
-    /// The broker that has delivered it. Only this one accepts its acknowledgement.
+    /// The broker that has delivered the message. Only this one accepts its acknowledgement.
     pub(super) broker: BrokerId,
     pub(super) message: Arc<Message>,
     /// False if the content of `message` could not be read, and is missing.
     pub(super) is_readable: bool,
-    /// When Kafka delivered it.
+    /// When Kafka delivered the message.
     pub(super) since: Instant,
     pub(super) lock: MessageLock,
     pub(super) stage: Stage<S>,
-    /// Counts the message for the client that has received it, also while it waits for its delay or for
-    /// its dead letter. Otherwise, a client could fill the memory of all others with such messages.
+    /// Counts the message for the client that has received it, also while it waits for its delay or
+    /// for its dead letter. Otherwise, a client could fill the memory of all others with such
+    /// messages.
     pub(super) _client_memory: Option<Box<dyn Send>>,
 }
 
 /// Gives the current stage of a message that this share group member holds.
 pub(super) enum Stage<S> {
-    /// It waits for a client, but not longer than until then.
+    /// The message waits for a client, at most until this time.
     Spare(Instant),
-    /// A client has it.
+    /// A client has the message.
     Open {
         receipt: ReceiptNumber,
         until: Instant,
     },
-    /// It is released then.
+    /// The message is released at this time.
     Delayed(Instant),
-    /// It becomes a dead letter.
+    /// The message becomes a dead letter.
     Letter {
         /// The receipt of the client who had it last, if one had it.
         receipt: Option<ReceiptNumber>,
         reason: DeadLetterReason,
         /// The client that has rejected or released it.
         reply: Option<S>,
-        /// When to write it again, after a failure. `None` while it is queued or being written.
+        /// When to write the dead letter again, after a failure. `None` while it is queued or being
+        /// written.
         retry_at: Option<Instant>,
         failures: u32,
     },
 }
 
 impl<S> Stage<S> {
-    /// Returns the receipt of the client who has the message, or had it before it became a dead letter.
+    /// Returns the receipt of the client who has the message, or had it before it became a dead
+    /// letter.
     pub(super) fn receipt(&self) -> Option<ReceiptNumber> {
         match self {
             Self::Open { receipt, .. } => Some(*receipt),

@@ -1,5 +1,5 @@
-//! Notices when clients could not reach this node: its process was frozen, or it was cut off from its
-//! cluster. A client that does not finish its message in time has not failed then.
+//! Notices when clients could not reach this node: its process was frozen, or it was cut off from
+//! its cluster. A client that does not finish its message in time has not failed then.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use super::{HeldMessage, QueueState, Stage};
 /// How often it is checked whether this process is frozen, while clients have messages.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// If a check comes so much too late, this process was frozen. A freeze of 750 ms is always noticed.
+/// If a check comes so much too late, this process was frozen. A freeze of 750 ms is always
+/// noticed.
 const FROZEN_TIME: Duration = Duration::from_millis(250);
 
 /// How long clients need to repeat the requests that did not reach this node.

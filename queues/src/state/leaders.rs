@@ -14,8 +14,8 @@ use crate::kafka::{BrokerId, PartitionKey, PartitionLeader};
 impl<W, S> QueueState<W, S> {
     /// Stores the current leaders of the partitions. Returns the brokers that need a connection.
     ///
-    /// Partitions that are missing stay where they are: a broker may not know them yet. If they do not
-    /// exist any more, their broker says so.
+    /// Partitions that are missing stay where they are: a broker may not know them yet. If they do
+    /// not exist any more, their broker says so.
     pub(crate) fn set_leaders(
         &mut self,
         leaders: BTreeMap<PartitionKey, PartitionLeader>,

@@ -1,5 +1,5 @@
-//! Turns messages into dead letters. A message stays locked until its letter is written, however long
-//! that takes.
+//! Turns messages into dead letters. A message stays locked until its letter is written, however
+//! long that takes.
 
 use std::sync::Arc;
 use std::time::Duration;

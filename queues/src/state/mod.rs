@@ -13,9 +13,9 @@
 //!      ▼                 └──────────────────────┘
 //!    Accept
 //! ```
-//! `Accept` and `Release` are acknowledgements, which wait in an outbox for the next request to their
-//! broker. If the connection to the broker is lost, its messages are forgotten: Kafka delivers them to
-//! anybody.
+//! `Accept` and `Release` are acknowledgements, which wait in an outbox for the next request to
+//! their broker. If the connection to the broker is lost, its messages are forgotten: Kafka
+//! delivers them to anybody.
 //!
 //! The tasks in `member/` call the methods here, and carry out the [`Effects`].
 
@@ -110,7 +110,7 @@ enum QueuePhase {
     Serving,
     /// Nothing more is fetched. Clients can finish the messages that they have.
     Draining,
-    /// All messages are given back.
+    /// All messages are given back to Kafka.
     Closed,
 }
 

@@ -20,8 +20,8 @@ const MAX_FETCH_BYTES: i32 = 8 * 1024 * 1024;
 pub(crate) const TOO_MANY_MESSAGES: &str = "too many messages are open on this node";
 
 impl<W, S> QueueState<W, S> {
-    /// Returns the next request to a broker. `can_fetch` is false if the node has no memory for more
-    /// messages.
+    /// Returns the next request to a broker. `can_fetch` is false if the node has no memory for
+    /// more messages.
     pub(crate) fn next_step(
         &mut self,
         broker: BrokerId,
@@ -98,12 +98,13 @@ impl<W, S> QueueState<W, S> {
     /// Decides whether a broker gets a fetch, and how large it is.
     ///
     /// All brokers together are asked for as many messages as clients want: what is left over would
-    /// have to be released, which counts as a delivery. A broker that has messages answers at once. So
-    /// after [`ANSWER_TIME`] the others are asked as well, and the first message of any broker comes
-    /// without a delay.
+    /// have to be released, which counts as a delivery. A broker that has messages answers at once.
+    /// So after [`ANSWER_TIME`] the others are asked as well, and the first message of any broker
+    /// comes without a delay.
     ///
-    /// They get shares only if each client wants a single message. Otherwise the answer of one broker can
-    /// end the requests of all clients, and the messages of the others would be left over.
+    /// They get shares only if each client wants a single message. Otherwise the answer of one
+    /// broker can end the requests of all clients, and the messages of the others would be left
+    /// over.
     fn plan_fetch(&self, broker: BrokerId, now: Instant) -> BrokerStep {
         let brokers = self.brokers.values();
         let expected: usize = brokers.map(|broker| broker.expected_messages(now)).sum();
@@ -148,9 +149,9 @@ impl<W, S> QueueState<W, S> {
 
     /// Returns how long a broker can wait for messages; `None` if it gets no fetch now.
     ///
-    /// Its answer must come before the last request ends. Otherwise, nobody would take the messages that
-    /// it delivers in the last moment: they would have to be released, and come later at another node.
-    /// But each request has every broker asked once, even if its time is over.
+    /// Its answer must come before the last request ends. Otherwise, nobody would take the messages
+    /// that it delivers in the last moment: they would have to be released, and come later at
+    /// another node. But each request has every broker asked once, even if its time is over.
     fn fetch_wait(&self, broker: &BrokerState<S>, now: Instant) -> Option<Duration> {
         let last_end = self.waiting.last_end().unwrap_or(now);
         let time_left = last_end.saturating_duration_since(now + ANSWER_TIME);

@@ -18,8 +18,8 @@ pub(super) struct OutgoingAck<S> {
     pub(super) receipt: Option<ReceiptNumber>,
     /// The clients that wait for the result.
     pub(super) replies: Vec<S>,
-    /// When Kafka's lock on the message ends. After that, the acknowledgement could be about another
-    /// delivery of the message.
+    /// When Kafka's lock on the message ends. After that, the acknowledgement could be about
+    /// another delivery of the message.
     pub(super) valid_until: Instant,
     /// Whether an earlier attempt failed in a way that leaves open whether Kafka has stored it.
     pub(super) may_be_stored: bool,
@@ -28,15 +28,15 @@ pub(super) struct OutgoingAck<S> {
 /// Holds the acknowledgements of one partition in a request.
 pub(super) struct AckGroup<S> {
     pub(super) partition: PartitionKey,
-    /// In the order of their offsets.
+    /// The acknowledgements, in the order of their offsets.
     pub(super) acks: Vec<(i64, OutgoingAck<S>)>,
 }
 
 /// Stores the acknowledgements that wait for the next request to their broker.
 pub(super) struct AckOutbox<S> {
     queued: BTreeMap<RecordKey, OutgoingAck<S>>,
-    /// Groups that were refused as a whole, because at least one acknowledgement is wrong. Each half
-    /// is sent without any others of the same partition, until the wrong one is alone.
+    /// Groups that were refused as a whole, because at least one acknowledgement is wrong. Each
+    /// half is sent without any others of the same partition, until the wrong one is alone.
     suspects: Vec<AckGroup<S>>,
 }
 

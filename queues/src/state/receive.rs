@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{Error, ReceiptNumber, Receive};
 
-/// How long a request is refused because of a problem that somebody has to solve. After that, the next
-/// request finds out whether it is solved.
+/// How long a request is refused because of a problem that somebody has to solve. After that, the
+/// next request finds out whether it is solved.
 const PROBLEM_TTL: Duration = Duration::from_secs(1);
 
 impl<W, S> QueueState<W, S> {
@@ -79,8 +79,8 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Gives spare messages to a client: at least one, and otherwise not more than this, nor than the
-    /// request allows.
+    /// Gives spare messages to a client: at least one, and otherwise not more than this, nor than
+    /// the request allows.
     fn open_spares(&mut self, request: &Receive, share: usize, now: Instant) -> Delivered {
         self.start_freeze_checks(now);
         let count = share.min(request.max_messages);
@@ -108,8 +108,8 @@ impl<W, S> QueueState<W, S> {
         messages
     }
 
-    /// Returns the spare message that came first. Forgets those whose lock has ended: this process was
-    /// frozen, or the broker's answer came late, and Kafka has given them to another member.
+    /// Returns the spare message that came first. Forgets those whose lock has ended: this process
+    /// was frozen, or the broker's answer came late, and Kafka has given them to another member.
     fn next_spare(&mut self, now: Instant) -> Option<RecordKey> {
         loop {
             let key = self.held.first_spare()?;
@@ -127,8 +127,8 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Ends a request whose time is over. It waits a little longer if an answer is late, which may have
-    /// a message for it, or if its brokers were not asked yet.
+    /// Ends a request whose time is over. It waits a little longer if an answer is late, which may
+    /// have a message for it, or if its brokers were not asked yet.
     pub(super) fn end_if_asked(&mut self, id: ReceiveId, now: Instant) {
         let Some(waiting) = self.waiting.get(id) else {
             return;

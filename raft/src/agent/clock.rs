@@ -6,8 +6,8 @@ use nix::time::{ClockId, clock_gettime};
 
 use crate::BootInstant;
 
-/// Reads a clock that continues while the machine sleeps. Everything that holds or grants a lease
-/// uses this trait, so that tests can control the time.
+/// Reads the clock for leases and heartbeats, which continues while the machine sleeps. Everything
+/// that holds or grants a lease uses this trait, so that tests can control the time.
 ///
 /// # Requirements for correctness
 /// - The clock never goes back, and runs at the rate of real time.

@@ -38,11 +38,11 @@ const DEFER_CANDIDACY_FOR: Duration = Duration::from_secs(2);
 pub enum DemotionResult {
     /// The member does not vote any more: the cluster does not depend on it.
     NotVoter,
-    /// The member stays a voter, because no other can take over: all stop, are dead, or there is no
-    /// other.
+    /// The member stays a voter, because no other member can take its place: the others are
+    /// stopping or dead, or there are none.
     StaysVoter,
-    /// The time is over, and the member is still a voter. The others treat it like a voter that has
-    /// failed.
+    /// The time limit has passed, and the member is still a voter. The others treat it like a voter
+    /// that has failed.
     TimedOut,
 }
 

@@ -36,9 +36,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Tells whether the process that holds this node's name appears to be alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NameHolder {
-    /// There is none, or it has certainly ended.
+    /// No other process holds the name, or that process has certainly ended.
     Ended,
-    /// It is dead, or it neither answers nor sends heartbeats.
+    /// The node is declared dead, or its process neither answers nor sends heartbeats.
     Unreachable,
     /// The leader has received a heartbeat from it a moment ago.
     RecentlyHeard,

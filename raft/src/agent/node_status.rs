@@ -15,8 +15,8 @@ pub enum NodePhase {
     Registering,
     /// It is registered as a node.
     Registered,
-    /// It has ended, even if this process was never dead. All its Kafka consumers must be dropped
-    /// without leaving their groups. Then
+    /// The incarnation has ended, for example because the node was declared dead while this process
+    /// still ran. All its Kafka consumers must be dropped without leaving their groups. Then
     /// [`NodeAgent::renew_incarnation`](super::NodeAgent::renew_incarnation) begins another.
     Ended,
     /// It cannot register, because the cluster uses commands or formats that this release does not

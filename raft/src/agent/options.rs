@@ -23,8 +23,8 @@ pub trait HeartbeatSource: Send + Sync + 'static {
     fn awaited_sessions(&self) -> Vec<ConsumerId>;
 
     /// Returns at most `max` of the sessions on this node: those whose move clients would notice
-    /// least, best [the longest idle first](crate::placement::choose_longest_idle). Called only while
-    /// sessions are being rebalanced.
+    /// least, best [the longest idle first](crate::placement::choose_longest_idle). Called only
+    /// while sessions are being rebalanced.
     fn longest_idle(&self, max: usize) -> Vec<ConsumerId>;
 }
 
@@ -40,7 +40,7 @@ pub struct AgentOptions {
     pub release: String,
     /// The maximum number of its sessions.
     pub capacity: u32,
-    /// Provides what it reports with its heartbeats.
+    /// Provides what the node reports with its heartbeats.
     pub heartbeat_source: Arc<dyn HeartbeatSource>,
     /// The clock for leases and for the age of heartbeats.
     pub monotonic_clock: Arc<dyn MonotonicClock>,
@@ -50,7 +50,7 @@ pub struct AgentOptions {
     pub prober: Arc<dyn Prober>,
     /// The lease duration and the timeouts, which must be the same on all nodes.
     pub timing: LivenessTiming,
-    /// How fast it gives sessions new owners when it is the leader.
+    /// How fast this node, as the leader, gives the sessions of dead nodes to new owners.
     pub failover_rate: FailoverRate,
     /// When and how fast it rebalances sessions when it is the leader.
     pub rebalance_policy: RebalancePolicy,

@@ -28,7 +28,7 @@ pub(crate) enum PeerState {
         /// Its name and address.
         member: RaftMember,
     },
-    /// A cluster has begun to add it.
+    /// A cluster has begun to add the peer as a Raft member.
     Joining,
     /// It is in a cluster.
     InCluster,

@@ -84,12 +84,12 @@ impl LeaderHandle {
             .filter(|_| !(self.is_leader() && self.is_stepping_down()))
     }
 
-    /// Proposes the command, and returns its result at `deadline` at the latest.
+    /// Proposes the command for the Raft log, and returns its result at `deadline` at the latest.
     pub(crate) async fn propose(&self, command: Command, deadline: Instant) -> ProposalResult {
         self.proposal_queue.propose(command, deadline).await
     }
 
-    /// Returns the read index: a linearizable read must wait until all entries before it are
+    /// Returns the read index: a linearizable read must wait until all log entries before it are
     /// applied. Then it sees everything that was acknowledged before this call.
     pub(crate) async fn read_index(&self, deadline: Instant) -> ReadIndex {
         self.read_index_queue.read_index(deadline).await

@@ -15,7 +15,7 @@ use crate::types::{Raft, RaftMember};
 /// Holds the Raft id of a leader, and its name and address.
 pub(crate) type KnownLeader = (RaftId, RaftMember);
 
-/// Holds the read index of a linearizable read, or the reason why there is none.
+/// Holds the Raft read index of a linearizable read, or the reason why there is none.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadIndex {
     /// This member is the leader. The read must wait until all entries before this index are
@@ -97,7 +97,7 @@ impl LeadershipState {
         }
     }
 
-    /// Returns the read index: a linearizable read must wait until all entries before it are
+    /// Returns the read index: a linearizable read must wait until all log entries before it are
     /// applied. Then it sees everything that was acknowledged before this call.
     pub(crate) async fn read_index(&self, deadline: Instant) -> ReadIndex {
         if self.is_stepping_down() {

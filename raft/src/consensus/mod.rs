@@ -219,13 +219,14 @@ impl Consensus {
         self.identity.raft_id()
     }
 
-    /// Returns a watch that reports when the volume has failed. Then this process must end.
+    /// Returns a watch that reports when this Raft member's volume has failed. Then this process
+    /// must end.
     pub fn volume_failure(&self) -> FailureWatch {
         self.volume_failure.clone()
     }
 
-    /// Returns the free space of the volume. This reads from the disk: do not call it for each
-    /// request.
+    /// Returns the free space of the volume that holds the Raft log. This reads from the disk: do
+    /// not call it for each request.
     ///
     /// # Errors
     /// The error of the operating system.

@@ -63,7 +63,9 @@ pub struct ConsensusTiming {
     /// Time between two Raft heartbeats of the leader, and the time limit for one. A shorter time
     /// detects a dead leader sooner, a longer one tolerates a slower network.
     pub heartbeat_interval: Duration,
-    /// Start of the first election slot: how long member 0 waits before it starts an election.
+    /// Start of the first election slot: how long member 0 waits before it starts an election. An
+    /// election slot is the part of the timeout range from which a member takes its election
+    /// timeout.
     pub election_timeout_min: Duration,
     /// End of the last election slot. Twice this time must be less than half a lease.
     pub election_timeout_max: Duration,

@@ -128,7 +128,7 @@ impl LastLeaderContact {
 /// Tells whether the leader has been silent for too long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LeaderStatus {
-    /// Not yet, and not before this time has passed.
+    /// The leader has not timed out, and cannot time out before this time has passed.
     InContact(Duration),
     /// No leader is known: this process has had no contact with one, or a later election had no
     /// winner.

@@ -70,7 +70,8 @@ impl OnceFlag {
 }
 
 impl ProposalQueue {
-    /// Starts the task that writes the proposals. It waits at most `write_timeout` for each entry.
+    /// Starts the task that writes the proposals to the Raft log. It waits at most `write_timeout`
+    /// for each entry.
     pub(super) fn start(leadership: LeadershipState, write_timeout: Duration) -> Self {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_PROPOSALS);
         let writer = ProposalWriter {
@@ -83,7 +84,7 @@ impl ProposalQueue {
         Self(sender)
     }
 
-    /// Proposes the command, and returns its result at `deadline` at the latest.
+    /// Proposes the command for the Raft log, and returns its result at `deadline` at the latest.
     pub(super) async fn propose(&self, command: Command, deadline: Instant) -> ProposalResult {
         let (reply_sender, reply) = oneshot::channel();
         let is_decided = OnceFlag::default();

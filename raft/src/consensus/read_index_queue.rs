@@ -17,7 +17,8 @@ const MAX_QUEUED_READS: usize = 1024;
 /// disk is blocked.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Accepts linearizable reads. Clones share one queue.
+/// Queues the linearizable reads that wait for a read index from the leader. Clones share one
+/// queue.
 #[derive(Clone)]
 pub(super) struct ReadIndexQueue(mpsc::Sender<oneshot::Sender<ReadIndex>>);
 
@@ -29,7 +30,7 @@ impl ReadIndexQueue {
         Self(sender)
     }
 
-    /// Returns the read index: a linearizable read must wait until all entries before it are
+    /// Returns the read index: a linearizable read must wait until all log entries before it are
     /// applied. Then it sees everything that was acknowledged before this call.
     pub(super) async fn read_index(&self, deadline: Instant) -> ReadIndex {
         let (reply_sender, reply) = oneshot::channel();

@@ -54,7 +54,7 @@ impl Default for FailoverRate {
 /// registry has changed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailoverPlan {
-    /// Nodes to whose address a connection must be tried, each at most once at a time.
+    /// The nodes to probe with a connection attempt. A node has at most one probe at a time.
     pub probes: Vec<NodeId>,
     /// The commands that declare nodes dead, to be proposed.
     pub deaths: Vec<Command>,
@@ -79,7 +79,7 @@ pub struct FailoverPlanner {
 }
 
 impl FailoverPlanner {
-    /// Creates a failover planner that has planned nothing.
+    /// Creates a failover planner that has planned no session moves yet.
     pub fn new(rate: FailoverRate) -> Self {
         Self {
             rate,
@@ -87,10 +87,10 @@ impl FailoverPlanner {
         }
     }
 
-    /// Plans the next steps of the failover. `awaited_sessions` are the sessions that requests are
-    /// waiting for. `at` is the time in the commands. [`Liveness::refresh`] must have been called
-    /// for the same registry and time, and the proposals of the previous plan must have been
-    /// answered.
+    /// Plans which nodes to probe or to declare dead, and which sessions to move to new owners.
+    /// `awaited_sessions` are the sessions that requests are waiting for. `at` is the time in the
+    /// commands. [`Liveness::refresh`] must have been called for the same registry and time, and
+    /// the proposals of the previous plan must have been answered.
     ///
     /// Without a recent quorum, nothing is planned: a leader that is cut off receives no
     /// heartbeats, and its proposals might take effect much later.

@@ -1,4 +1,4 @@
-//! Tests the rules of the failover, one by one.
+//! Tests, one by one, the rules by which the leader declares nodes dead and moves their sessions.
 
 use std::time::Duration;
 

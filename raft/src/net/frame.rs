@@ -112,7 +112,7 @@ pub(crate) enum ResponseV1 {
     AppendedUpTo(Option<LogIdV1>),
     /// The receiver does not have the entry before these entries.
     AppendConflict,
-    /// The receiver has seen a higher vote.
+    /// The receiver has seen a higher vote (openraft's term and candidate) than the sender's.
     HigherVote(VoteV1),
     /// The answer to a vote request.
     Voted {
@@ -198,7 +198,7 @@ pub(crate) struct RequestedMoveV1 {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct HeartbeatSummaryV1 {
     pub(crate) node: NodeId,
-    /// How many log entries the node had applied at that time.
+    /// How many log entries the node had applied at its last heartbeat.
     pub(crate) applied: u64,
     /// The maximum remaining time of the node's lease in milliseconds; 0 without a lease.
     pub(crate) lease_ms: u32,

@@ -17,8 +17,9 @@ pub enum TransportError {
 /// Carries a frame to another Raft member, and its answer back.
 ///
 /// # Requirements for correctness
-/// - A frame is passed to the member's [`RaftServer::handle_frame`](crate::RaftServer::handle_frame)
-///   completely or not at all, and at most once.
+/// - A frame is passed to the member's
+///   [`RaftServer::handle_frame`](crate::RaftServer::handle_frame) completely or not at all, and at
+///   most once.
 /// - [`TransportError::NotReached`] is returned only if the frame was not passed on and never will
 ///   be.
 /// - Only frames from senders that know the cluster's secret are passed on: the member trusts every

@@ -66,10 +66,11 @@ pub enum CommandOutcome {
     /// The claim is not valid, or the registry has a newer state than the command expects. Nothing
     /// changed.
     Stale,
-    /// The node that should get the sessions, that owns one, or that registers, is not able to: its
-    /// incarnation has ended, or it is draining and should get a session. Nothing changed.
+    /// The command names a node whose incarnation has ended (as a new owner, as the current owner
+    /// or in a registration), or gives a session to a draining node. Nothing changed.
     NodeNotAlive,
-    /// The nodes or the version are as requested, because of this command or already before.
+    /// The nodes or the protocol version are as requested, because of this command or already
+    /// before.
     ClusterChanged,
     /// [`Command::RegisterNode`]: the node does not support the active version. Nothing changed.
     UnsupportedVersion,
@@ -116,8 +117,9 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Creates the registry of a new cluster from the sessions and queues of another cluster. It has
-    /// no nodes, so no session has an owner, and the claims of earlier owners are no longer valid.
+    /// Creates the registry of a new cluster from the sessions and queues of another cluster. It
+    /// has no nodes, so no session has an owner, and the claims of earlier owners are no longer
+    /// valid.
     pub(crate) fn imported(
         sessions: impl IntoIterator<Item = Session>,
         queues: impl IntoIterator<Item = (GroupId, Arc<QueueSpec>)>,
@@ -133,7 +135,7 @@ impl Registry {
         registry
     }
 
-    /// Applies a command, unless it is outdated.
+    /// Applies a command to the registry, unless the command is outdated.
     pub fn apply(&mut self, command: Command) -> CommandOutcome {
         match command {
             Command::Create(new_session) => self.create(new_session),
@@ -276,7 +278,7 @@ impl Registry {
         self.generation
     }
 
-    /// Returns the version of commands and formats that is in use.
+    /// Returns the version of commands and formats that the cluster uses.
     pub fn active_version(&self) -> ProtocolVersion {
         self.nodes.active_version()
     }

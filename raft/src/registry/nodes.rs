@@ -15,7 +15,8 @@ const RETENTION: Duration = Duration::from_secs(600);
 /// Tells how a command that changes the nodes has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NodeOutcome {
-    /// The table is as requested, because of this command or already before.
+    /// The nodes or the protocol version are as requested, because of this command or already
+    /// before.
     Changed,
     /// Another change came first.
     Stale,
@@ -100,8 +101,8 @@ impl NodeTable {
             .extend(nodes.map(|node| (node.id.incarnation, at)));
     }
 
-    /// Raises the active protocol version. Dead nodes must support it too: one that comes back
-    /// reads the log.
+    /// Raises the cluster's active protocol version. Dead nodes must support it too: one that comes
+    /// back reads the log.
     pub(super) fn raise_version(&mut self, to: ProtocolVersion) -> NodeOutcome {
         if to <= self.active_version {
             return NodeOutcome::Changed;

@@ -280,8 +280,8 @@ pub struct RebalancePolicy {
     pub interval: Duration,
     /// How long a leader must have led before it rebalances.
     pub initial_delay: Duration,
-    /// How long an owner may take to hand over a session. Then the session is left alone for a
-    /// while.
+    /// How long an owner may take to hand over a session. After that, the leader does not ask to
+    /// move this session for a while.
     pub move_timeout: Duration,
 }
 
@@ -303,9 +303,9 @@ impl Default for RebalancePolicy {
 /// them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RebalanceStep {
-    /// The node that hands them over.
+    /// The node that hands the sessions over.
     pub from: NodeId,
-    /// The node that takes them.
+    /// The node that takes the sessions.
     pub to: NodeId,
     /// How many sessions move.
     pub count: usize,

@@ -14,21 +14,21 @@ const MAX_QUEUES: usize = 1_000;
 /// Holds the status and the revision that the registry stores under the name of a queue.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct QueueEntry {
-    /// Grows with every change under this name. A command that was decided on another revision
-    /// changes nothing.
+    /// A number that grows with every change of the queue with this name. A command that names
+    /// another revision changes nothing.
     pub revision: QueueRevision,
-    /// Whether there is a queue.
+    /// Whether a queue with this name exists.
     pub status: QueueStatus,
 }
 
 /// Tells whether a queue with a given name exists.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum QueueStatus {
-    /// There is none.
+    /// No queue has this name.
     Missing,
-    /// There is one with this configuration.
+    /// The queue exists, with this configuration.
     Active(Arc<QueueSpec>),
-    /// For clients there is none any more, but its share group may still exist in Kafka.
+    /// The queue no longer exists for clients, but its share group may still exist in Kafka.
     Deleting(Arc<QueueSpec>),
 }
 

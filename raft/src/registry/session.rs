@@ -31,11 +31,12 @@ pub struct Session {
     pub id: ConsumerId,
     /// Distinguishes this session from earlier and later ones with the same id.
     pub creation_stamp: CreationStamp,
-    /// What the client requested.
+    /// The session's configuration, as the client requested it.
     pub spec: SessionSpec,
     /// The node that runs it.
     pub owner: NodeId,
-    /// The fencing number. It increases with every new owner and every opening.
+    /// The fencing token. It increases with every new owner, and before the owner opens another
+    /// Kafka consumer.
     pub epoch: Epoch,
     /// Whether it is active or being deleted.
     pub state: SessionState,

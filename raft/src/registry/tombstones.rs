@@ -17,9 +17,9 @@ const RETENTION: Duration = Duration::from_secs(600);
 pub struct LostRights {
     creation_stamp: CreationStamp,
     ended_at: Timestamp,
-    /// Whose session it was.
+    /// The principal to whom the session belonged.
     pub principal: PrincipalName,
-    /// The rights that the session needed.
+    /// The rights that the session needed and that the principal has lost.
     pub rights: Vec<Right>,
 }
 

@@ -1,4 +1,4 @@
-//! Opens files of the volume, even if there is no free file descriptor at the moment.
+//! Opens files of a Raft member's volume, even if there is no free file descriptor at the moment.
 
 use std::io;
 use std::thread;

@@ -1,4 +1,4 @@
-//! Measures the free space of a volume.
+//! Measures the free space of the volume that holds the Raft log and the snapshot.
 
 use std::fs;
 use std::io;
@@ -23,7 +23,8 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Measures the volume that contains a directory. May block, like any disk access.
+    /// Measures the volume that contains a Raft member's data directory. May block, like any disk
+    /// access.
     pub(crate) fn of(dir: &Path) -> io::Result<Self> {
         let volume = statvfs(dir)?;
         #[allow(

@@ -23,12 +23,12 @@ pub struct FailureWatch {
 }
 
 impl FailureWatch {
-    /// Returns the first failure of the store, if there was one.
+    /// Returns the first failure of the Raft store, if there was one.
     pub(crate) fn first_failure(&self) -> Option<StoreFailure> {
         self.receiver.borrow().clone()
     }
 
-    /// Waits until the store has failed, and returns the first failure. Later ones are its
+    /// Waits until the Raft store has failed, and returns the first failure. Later ones are its
     /// consequences. If the store is closed without a failure, this waits forever. No failure is
     /// lost if the future is dropped.
     pub async fn wait_for_failure(&mut self) -> StoreFailure {
@@ -50,7 +50,7 @@ pub(crate) struct FailureReporter {
 }
 
 impl FailureReporter {
-    /// Creates a reporter for a store that has not failed.
+    /// Creates a reporter for a Raft store that has not failed.
     pub(super) fn new() -> Self {
         Self {
             sender: watch::Sender::new(None),
@@ -64,12 +64,13 @@ impl FailureReporter {
         }
     }
 
-    /// Returns the first failure of the store, if there was one.
+    /// Returns the first failure of the Raft store, if there was one.
     pub(super) fn first_failure(&self) -> Option<StoreFailure> {
         self.sender.borrow().clone()
     }
 
-    /// Reports a failure of the store. The owner is notified of the first one only.
+    /// Reports a failure of the Raft store. Each [`FailureWatch`] is notified of the first one
+    /// only.
     pub(super) fn report(&self, operation: &'static str, error: &dyn Display) -> StoreFailure {
         let reason = error.to_string().into();
         let failure = StoreFailure { operation, reason };

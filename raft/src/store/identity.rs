@@ -20,7 +20,7 @@ pub(crate) struct RaftIdentity {
 }
 
 impl RaftIdentity {
-    /// Reads the identity from the volume, or creates one on a new volume.
+    /// Reads the Raft id and the cluster id from the volume, or creates a Raft id on a new volume.
     ///
     /// # Errors
     /// [`StoreFailure`] if the volume cannot be read or written.
@@ -106,7 +106,7 @@ impl RaftIdentity {
         Ok(cluster)
     }
 
-    /// Stops using the volume, so that it can be closed.
+    /// Releases the Raft log, so that the volume can be closed.
     pub(crate) async fn release_volume(&self) {
         self.log.lock().await.take();
     }

@@ -34,10 +34,10 @@ const HEADER_BYTES: usize = MAGIC.len() + size_of::<u32>();
 /// Explains why bytes are not a valid snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CorruptSnapshot {
-    /// They do not start like a snapshot.
+    /// The bytes do not start like a snapshot.
     #[error("not a snapshot")]
     WrongMagic,
-    /// They are not the bytes that were written.
+    /// The checksum does not match: the bytes are not those that were written.
     #[error("the snapshot is corrupt: its checksum does not match")]
     ChecksumMismatch,
     /// The checksum matches, but the content cannot be decoded.

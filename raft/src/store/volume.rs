@@ -40,13 +40,13 @@ pub enum VolumeError {
     Log {
         /// The file.
         path: PathBuf,
-        /// The error of redb.
+        /// The error of redb, the database that holds the log.
         source: Box<redb::Error>,
     },
     /// A part of the log cannot be read.
     #[error("{item} cannot be read: {reason}")]
     Unreadable {
-        /// Which part.
+        /// The name of the part that cannot be read.
         item: &'static str,
         /// What is wrong with it.
         reason: String,
@@ -87,12 +87,12 @@ pub(crate) struct VolumeLock {
     _closed: oneshot::Sender<()>,
 }
 
-/// Signals that a volume is closed, so that it can be opened again.
+/// Signals that a Raft member's volume is closed, so that it can be opened again.
 #[derive(Debug)]
 pub(crate) struct CloseSignal(oneshot::Receiver<()>);
 
 impl CloseSignal {
-    /// Waits until no part of the store uses the directory.
+    /// Waits until no part of the Raft store uses the data directory.
     pub(crate) async fn wait(self) {
         // Nothing is ever sent. The sender is dropped with the lock.
         let _ = self.0.await;
@@ -114,7 +114,7 @@ impl VolumeLock {
 /// Holds the open data directory of a Raft member.
 #[derive(Debug)]
 pub(crate) struct Volume {
-    /// The log, which also stores the identity.
+    /// The Raft log, which also stores the Raft id and the cluster id.
     pub(crate) log: LogStore,
     /// The snapshot.
     pub(crate) snapshots: SnapshotStore,
@@ -216,7 +216,7 @@ pub(super) fn database_builder() -> Builder {
     builder
 }
 
-/// Syncs a directory, so that new and renamed files survive a crash.
+/// Syncs the data directory, so that a new log or snapshot file survives a crash.
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     open_with_retry(|| File::open(dir))?.sync_all()
 }

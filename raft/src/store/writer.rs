@@ -119,7 +119,7 @@ pub(super) struct LogWriter {
     pub(super) jobs: mpsc::Receiver<WriteJob>,
     pub(super) committed: Arc<DeferredCommitId>,
     pub(super) failure_reporter: FailureReporter,
-    /// Released last, after the database was closed.
+    /// The lock on the data directory. It is released last, after the database was closed.
     pub(super) volume_lock: Arc<VolumeLock>,
 }
 

@@ -15,8 +15,8 @@ const RATE: u32 = 100;
 /// The number of clients that wait for records.
 const WAITING_CLIENTS: usize = 50;
 
-/// The time that the answers of the distant Kafka take in addition. Acknowledgements take about this
-/// long if the replicas are in several availability zones.
+/// The time that the answers of the distant Kafka take in addition. Acknowledgements take about
+/// this long if the replicas are in several availability zones.
 const DISTANT_KAFKA_DELAY: Duration = Duration::from_millis(5);
 
 /// Holds the Kafka and the topics that all compared versions and clients use.

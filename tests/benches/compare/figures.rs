@@ -1,4 +1,5 @@
-//! Defines the figures that several workloads or sides report.
+//! Defines the figures for requests, records and node memory that several workloads or sides
+//! report.
 
 use sluice_tests::TestNode;
 use sluice_tests::bench::{Figure, ProduceResult, ReadRun, RecordDelays, percentile};

@@ -1,4 +1,4 @@
-//! Defines the workloads that the benchmark measures.
+//! Defines the workloads that the benchmark measures, such as produce requests and polls.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ pub(crate) enum Workload {
     IdleSessions,
 }
 
-/// Lists the workloads that the benchmark measures.
+/// Lists the workloads that the benchmark measures, such as produce requests and polls.
 pub(crate) const WORKLOADS: [Workload; 9] = [
     Workload::EmptyHandler { connections: 64 },
     Workload::EmptyHandler { connections: 1 },

@@ -19,7 +19,7 @@ pub(crate) struct ElectionStats {
 }
 
 impl ElectionStats {
-    /// Lists the headings of the [`cells`](Self::cells).
+    /// Lists the headings of the [`cells`](Self::cells) for Raft terms, leaders and leases.
     pub(crate) const COLUMNS: [&str; 3] = ["new terms", "new leaders", "min lease left, ms"];
 
     /// Runs `work` and observes these nodes until it is complete.

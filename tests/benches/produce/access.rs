@@ -1,6 +1,6 @@
-//! Measures what access control costs: the same single-record writes to a node with access rules and
-//! to one without. Both sides get the same requests, also the same API keys, so that the client costs the
-//! same on both.
+//! Measures what access control costs: the same single-record writes to a node with access rules
+//! and to one without. Both sides get the same requests, also the same API keys, so that the client
+//! costs the same on both.
 
 use std::fmt::Write as _;
 

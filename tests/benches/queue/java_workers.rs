@@ -63,7 +63,8 @@ impl<'a> JavaWorkers<'a> {
         (consumers as usize).clamp(1, MAX_CONSUMERS)
     }
 
-    /// Runs this number of consumers. Each of them works on up to `parallel` messages at the same time.
+    /// Runs this number of consumers. Each of them works on up to `parallel` messages at the same
+    /// time.
     pub(super) async fn run(&self, consumers: usize, parallel: usize) -> Result<WorkResult, Error> {
         let arguments = vec![
             self.kafka.bootstrap().to_owned(),

@@ -68,8 +68,8 @@ impl ComparisonTable {
         ]))
     }
 
-    /// Adds the figures of a workload. Both sides have a list of figures for each round. Figures that
-    /// the other side does not have are left out.
+    /// Adds the figures of a workload. Both sides have a list of figures for each round. Figures
+    /// that the other side does not have are left out.
     pub fn add(&mut self, workload: &str, other: &[Vec<Figure>], this_tree: &[Vec<Figure>]) {
         for figure in this_tree.first().into_iter().flatten() {
             let values = |side: &[Vec<Figure>]| -> Vec<f64> {

@@ -23,8 +23,8 @@ pub struct DirectCluster {
 }
 
 impl DirectCluster {
-    /// Starts this number of nodes with the same settings. Returns when all nodes are ready and have a
-    /// lease.
+    /// Starts this number of nodes with the same settings. Returns when all nodes are ready and
+    /// have a lease.
     ///
     /// # Errors
     /// If [`TestNodeBuilder::try_start`] returns an error.

@@ -1,4 +1,4 @@
-//! Prints the heading of a benchmark: the machine, the versions and the date.
+//! Prints the heading of a benchmark: the machine, the Kafka broker, the versions and the date.
 
 use std::fs;
 use std::process::Command;
@@ -6,7 +6,8 @@ use std::thread;
 
 use crate::TestKafka;
 
-/// Prints where and when a benchmark ran, so that its tables can be compared later.
+/// Prints where, when and with which Kafka a benchmark ran, so that its tables can be compared
+/// later.
 pub fn print_heading(name: &str, kafka: &TestKafka) {
     let model = read_field("/proc/cpuinfo", "model name");
     let memory = read_field("/proc/meminfo", "MemTotal");

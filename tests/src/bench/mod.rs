@@ -1,9 +1,9 @@
 //! Provides the clients, clusters and statistics that the benchmarks in `tests/benches` share.
 //!
-//! Each benchmark compares Sluice with a plain librdkafka client, or with another version of Sluice,
-//! on the same broker in the same run. The two sides run in alternating rounds, so other load on the
-//! machine affects both. The ratio of the two sides in one round says more than the figure of one
-//! side.
+//! Each benchmark compares Sluice with a plain librdkafka client, or with another version of
+//! Sluice, on the same broker in the same run. The two sides run in alternating rounds, so other
+//! load on the machine affects both. The ratio of the two sides in one round says more than the
+//! figure of one side.
 //!
 //! ```text
 //! benchmark ──HTTP──▶ sluice (its own process) ──▶ Kafka (its own JVM)

@@ -27,8 +27,8 @@ pub enum NativeTask {
     Write(WriteTask),
 }
 
-/// Runs the [`NativeTask`] if this process was started with one, and returns `true`. Then the
-/// `main` function of the benchmark must return at once.
+/// Runs the librdkafka clients of a [`NativeTask`] if this process was started with one, and
+/// returns `true`. Then the `main` function of the benchmark must return at once.
 pub async fn run_native_task() -> bool {
     let mut arguments = env::args().skip(1);
     if arguments.next().as_deref() != Some(TASK_ARGUMENT) {
@@ -61,7 +61,7 @@ pub struct NativeProcess {
 }
 
 impl NativeProcess {
-    /// Starts a process for `task`.
+    /// Starts a process whose librdkafka clients carry out `task`.
     ///
     /// # Panics
     /// If it cannot be started.
@@ -83,7 +83,7 @@ impl NativeProcess {
         }
     }
 
-    /// Returns the process id.
+    /// Returns the id of the process that runs the librdkafka clients.
     ///
     /// # Panics
     /// If the process has ended.
@@ -91,7 +91,7 @@ impl NativeProcess {
         self.process.id().expect("the native side runs")
     }
 
-    /// Waits for the next result of the process.
+    /// Waits for the next result of the librdkafka clients.
     ///
     /// # Panics
     /// If the process ends without a result. Its output shows the reason.

@@ -47,8 +47,8 @@ impl SourceCommit {
         }
     }
 
-    /// Writes the sources of this commit to `folder/source`, and returns that path. If they are already
-    /// there, the files do not change, so cargo compiles nothing again.
+    /// Writes the sources of this commit to `folder/source`, and returns that path. If they are
+    /// already there, the files do not change, so cargo compiles nothing again.
     ///
     /// # Errors
     /// If git or tar fails, or if the folder cannot be written.
@@ -104,7 +104,8 @@ fn git(repository: &Path) -> Command {
 mod tests {
     use super::*;
 
-    /// Creates a repository in this folder. Each of its commits replaces the only file by the next one.
+    /// Creates a repository in this folder. Each of its commits replaces the only file by the next
+    /// one.
     fn create_repository(folder: &Path, files: &[&str]) {
         fs::create_dir(folder).unwrap();
         let run = |arguments: &[&str]| {

@@ -1,7 +1,7 @@
 //! Measures how long records take to reach clients that wait for them.
 //!
-//! The producer, the native consumers and the HTTP clients are all in this process, so they share one
-//! monotonic clock.
+//! The producer, the native consumers and the HTTP clients are all in this process, so they share
+//! one monotonic clock.
 
 use std::time::Duration;
 
@@ -42,8 +42,8 @@ pub struct TimedRecords<'a> {
 pub struct RecordDelays {
     /// For each record and each client, until the client had the record.
     pub delivered_ms: Vec<f64>,
-    /// For each record, until the producer saw Kafka's acknowledgement. This includes the wait for the
-    /// thread that the producer shares with the HTTP clients.
+    /// For each record, until the producer saw Kafka's acknowledgement. This includes the wait for
+    /// the thread that the producer shares with the HTTP clients.
     pub acknowledged_ms: Vec<f64>,
 }
 
@@ -145,8 +145,8 @@ impl TimedRecords<'_> {
         (delays.split_off(WARM_UP), polls)
     }
 
-    /// Writes the records. The value of each one is the time just before it was passed to librdkafka.
-    /// Returns how long Kafka took to acknowledge each one, in milliseconds.
+    /// Writes the records. The value of each one is the time just before it was passed to
+    /// librdkafka. Returns how long Kafka took to acknowledge each one, in milliseconds.
     async fn write(&self, topic: &str, start: Instant) -> Result<Vec<f64>, Error> {
         let failed = |source| Error::Kafka {
             what: format!("produce to {topic}"),
@@ -179,8 +179,8 @@ impl TimedRecords<'_> {
     }
 }
 
-/// Reads records with a native consumer until all have arrived, and returns their delays. Reports when
-/// the consumer has its partition.
+/// Reads records with a native consumer until all have arrived, and returns their delays. Reports
+/// when the consumer has its partition.
 fn consume_records(
     config: &ClientConfig,
     topic: &str,

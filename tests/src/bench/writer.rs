@@ -63,8 +63,8 @@ pub fn json_value(bytes: usize) -> String {
     format!("{{\"pad\":\"{}\"}}", &pad[..bytes.saturating_sub(10)])
 }
 
-/// Writes with a producer that has the settings of a node with few requests: idempotent, `acks=all`,
-/// no linger.
+/// Writes with a producer that has the settings of a node with few requests: idempotent,
+/// `acks=all`, no linger.
 pub(super) async fn write_natively(task: &WriteTask) -> ProduceResult {
     let load = &task.load;
     let producer: FutureProducer = ClientConfig::new()
@@ -97,8 +97,8 @@ pub(super) async fn write_natively(task: &WriteTask) -> ProduceResult {
     run_writers(load.seconds, load.records, pid, writers, request).await
 }
 
-/// Writes records through a node. Each writer has its own connection, and sends its own one of the API
-/// keys, if there are any.
+/// Writes records through a node. Each writer has its own connection, and sends its own one of the
+/// API keys, if there are any.
 ///
 /// # Panics
 /// If an answer has another status than 200, or if it has another number of offsets than the
@@ -153,8 +153,8 @@ pub async fn call_empty_handler(
     run_writers(seconds, 1, node.pid(), connections, request).await
 }
 
-/// Runs a writer for each connection. Each one sends one request after another. Measures the CPU time
-/// of the process `pid`.
+/// Runs a writer for each connection. Each one sends one request after another. Measures the CPU
+/// time of the process `pid`.
 async fn run_writers<C>(
     seconds: f64,
     records_per_request: usize,

@@ -113,7 +113,8 @@ struct Observations {
 }
 
 impl HistoryChecker {
-    /// Starts an empty history. All times are measured from `started_at`.
+    /// Starts an empty history of polls, commits and seeks. All times are measured from
+    /// `started_at`.
     pub fn new(started_at: Instant) -> Self {
         Self(Arc::new(CheckerState {
             started_at,
@@ -180,13 +181,13 @@ impl HistoryChecker {
         }
     }
 
-    /// Returns a copy of the history.
+    /// Returns a copy of the history of polls, commits and seeks.
     pub fn history(&self) -> History {
         self.observations().history.clone()
     }
 
-    /// Checks the history and returns a text with all violations and the events around them, or
-    /// `None` if there are no violations.
+    /// Checks the polls, commits and seeks of the history and returns a text with all violations
+    /// and the events around them, or `None` if there are no violations.
     pub fn report_violations(
         &self,
         contract: &Contract,

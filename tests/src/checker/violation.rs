@@ -1,4 +1,4 @@
-//! Lists the violations that the checker can find.
+//! Lists the violations of guarantees for records, commits and requests that the checker can find.
 
 use std::fmt;
 use std::time::Duration;

@@ -7,9 +7,9 @@ use tokio::sync::watch;
 
 use crate::ports::stop_listening;
 
-/// Calls `serve` with each new connection while `accepts` is true for the state, and otherwise refuses
-/// connections. `listens` shows which of the two is in effect. Ends when the sender of the state is
-/// dropped.
+/// Calls `serve` with each new connection while `accepts` is true for the state, and otherwise
+/// refuses connections. `listens` shows which of the two is in effect. Ends when the sender of the
+/// state is dropped.
 pub(crate) async fn accept_connections<T>(
     address: SocketAddr,
     mut state: watch::Receiver<T>,

@@ -98,9 +98,9 @@ async fn forward_until(mut client: TcpStream, mut state: watch::Receiver<LinkSta
     }
 }
 
-/// Copies the bytes of one direction until the stream ends, and calls `on_bytes` with them. One half
-/// reads the bytes and adds a time, the other half writes them at that time. So a delay does not
-/// reduce the throughput.
+/// Copies the bytes of one direction until the stream ends, and calls `on_bytes` with them. One
+/// half reads the bytes and adds a time, the other half writes them at that time. So a delay does
+/// not reduce the throughput.
 async fn copy_bytes(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,

@@ -1,4 +1,4 @@
-//! Describes the faults of a link between two processes.
+//! Describes the faults of the TCP connections between two processes.
 
 use std::time::Duration;
 

@@ -119,18 +119,19 @@ impl FaultProxy {
         self.wait_until_listening(false).await;
     }
 
-    /// Holds back all data in this direction. It is delivered after healing.
+    /// Holds back all data of the proxy's connections in this direction. It is delivered after
+    /// healing.
     pub fn stall(&self, direction: Direction) {
         self.set_fault(direction, StreamFault::Stall);
     }
 
-    /// Drops all data in this direction. A connection that has lost data is reset on healing,
-    /// because a real TCP stream never has a gap.
+    /// Drops all data of the proxy's connections in this direction. A connection that has lost data
+    /// is reset on healing, because a real TCP stream never has a gap.
     pub fn drop_traffic(&self, direction: Direction) {
         self.set_fault(direction, StreamFault::Drop);
     }
 
-    /// Delays all data in this direction by `by`.
+    /// Delays all data of the proxy's connections in this direction by `by`.
     pub fn delay(&self, direction: Direction, by: Duration) {
         self.set_fault(direction, StreamFault::Delay(by));
     }

@@ -59,8 +59,8 @@ impl TestKafka {
         self.wait_for_acls(what, &acls, true).await
     }
 
-    /// Removes permissions that [`allow`](Self::allow) has granted, and waits until all brokers know
-    /// this.
+    /// Removes permissions that [`allow`](Self::allow) has granted, and waits until all brokers
+    /// know this.
     ///
     /// # Errors
     /// If Kafka refuses.
@@ -78,8 +78,9 @@ impl TestKafka {
         self.wait_for_acls(what, &acls, false).await
     }
 
-    /// Waits until each broker has all of these ACLs, or none of them. The controller confirms a change
-    /// before the brokers have applied it. A broker answers `DescribeAcls` from the ACLs that it applies.
+    /// Waits until each broker has all of these ACLs, or none of them. The controller confirms a
+    /// change before the brokers have applied it. A broker answers `DescribeAcls` from the ACLs
+    /// that it applies.
     async fn wait_for_acls(
         &self,
         what: String,

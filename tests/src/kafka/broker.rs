@@ -27,8 +27,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// share a data folder.
 const CLUSTER_ID: &str = "c2x1aWNlLXRlc3Qta2Fma2";
 
-/// The folder of Kafka's Raft log, in the data folder, and its first snapshot, which has the features
-/// of the cluster.
+/// The folder of Kafka's Raft log, in the data folder, and its first snapshot, which has the
+/// features of the cluster.
 const METADATA_FOLDER: &str = "__cluster_metadata-0";
 const FIRST_SNAPSHOT: &str = "00000000000000000000-0000000000.checkpoint";
 
@@ -90,8 +90,8 @@ impl Broker {
         Ok(broker)
     }
 
-    /// Creates the data folder with the two files that Kafka's `StorageTool` creates. The tool needs
-    /// a second of processor time, so it runs only once in each process.
+    /// Creates the data folder with the two files that Kafka's `StorageTool` creates. The tool
+    /// needs a second of processor time, so it runs only once in each process.
     fn format_data(&self, properties: &Path) -> Result<(), Error> {
         static FEATURES: OnceLock<Vec<u8>> = OnceLock::new();
         let metadata_dir = self.data_dir().join(METADATA_FOLDER);

@@ -73,8 +73,8 @@ impl TestKafkaBuilder {
 
     /// Adds a listener that requires a user and a password (`SASL_PLAINTEXT`, mechanism `PLAIN`),
     /// and turns on ACLs. `admin` (password `admin-secret`) may do everything. `alice` (password
-    /// `alice-secret`) and `bob` (`bob-secret`) may do only what [`TestKafka::allow`] has granted. The
-    /// address is [`sasl_bootstrap`](TestKafka::sasl_bootstrap).
+    /// `alice-secret`) and `bob` (`bob-secret`) may do only what [`TestKafka::allow`] has granted.
+    /// The address is [`sasl_bootstrap`](TestKafka::sasl_bootstrap).
     pub fn sasl(mut self) -> Self {
         self.sasl = true;
         self

@@ -2,8 +2,8 @@
 //! needs about half of the processor time to start.
 //!
 //! The archive stays beside Kafka's jars, for later test processes. A broker writes it when it
-//! ends. This takes some seconds, once for each version of Kafka and of Java. Without an archive, or
-//! with an invalid one, everything works, but slower.
+//! ends. This takes some seconds, once for each version of Kafka and of Java. Without an archive,
+//! or with an invalid one, everything works, but slower.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

@@ -21,8 +21,8 @@ pub(crate) struct Jars {
 }
 
 impl Jars {
-    /// Finds Java and downloads the jars, unless an earlier run has done so. This blocks, for some
-    /// minutes when Maven runs for the first time.
+    /// Finds Java and downloads Kafka's jars, unless an earlier run has done so. This blocks, for
+    /// some minutes when Maven runs for the first time.
     pub(crate) fn find_or_fetch() -> Result<Self, Error> {
         static PROVIDED: OnceLock<Jars> = OnceLock::new();
         if let Some(jars) = PROVIDED.get() {
@@ -44,27 +44,28 @@ impl Jars {
         Ok(jars.clone())
     }
 
-    /// Returns the path of the Java program.
+    /// Returns the path of the `java` program that runs Kafka.
     pub(crate) fn java(&self) -> &OsStr {
         &self.java
     }
 
-    /// Returns the class path with all jars.
+    /// Returns the class path with all of Kafka's jars.
     pub(crate) fn class_path(&self) -> OsString {
         self.class_path.clone()
     }
 
-    /// Returns where the archive of the classes is, or has to be created.
+    /// Returns where the archive of Kafka's classes is, or has to be created.
     pub(super) fn class_archive(&self) -> &Path {
         &self.class_archive
     }
 
-    /// Lets JVMs use an archive of their classes. A JVM that does not accept it reads the jars.
+    /// Lets Kafka's JVMs use an archive of their classes. A JVM that does not accept it reads the
+    /// jars.
     pub(super) fn with_class_archive(self, archive: &Path) -> Self {
         self.with_archive_option("-XX:SharedArchiveFile=", archive)
     }
 
-    /// Lets each JVM write an archive of its classes when it ends.
+    /// Lets each of Kafka's JVMs write an archive of its classes when it ends.
     pub(super) fn archive_classes_to(self, archive: &Path) -> Self {
         self.with_archive_option("-XX:ArchiveClassesAtExit=", archive)
     }
@@ -76,8 +77,9 @@ impl Jars {
         self
     }
 
-    /// Returns the arguments that run the class `main` in a JVM that starts quickly. With one
-    /// compiler tier and the serial garbage collector, a broker starts in a third of the time.
+    /// Returns the arguments that run the class `main` with Kafka's jars, in a JVM that starts
+    /// quickly. With one compiler tier and the serial garbage collector, a broker starts in a third
+    /// of the time.
     pub(crate) fn arguments(&self, heap_mib: u32, main: &str) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = vec![
             format!("-Xmx{heap_mib}m").into(),

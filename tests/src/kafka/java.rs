@@ -21,7 +21,8 @@ pub struct JavaProgram {
 }
 
 impl JavaProgram {
-    /// Compiles the source of the class `main`, which must be one file without a package.
+    /// Compiles the source of the class `main` against Kafka's jars. The source must be one file
+    /// without a package.
     ///
     /// # Errors
     /// If there is no JDK, or if the program has an error.

@@ -28,9 +28,9 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Controls a running Apache Kafka cluster. Each broker is a JVM process.
 ///
 /// Methods that send a request to Kafka return an [`Error`] with a description of the request, so a
-/// test can use `unwrap()`. When this value is dropped, the next test that wants the same Kafka gets
-/// the brokers, unless one was killed or reconfigured. Their data is removed in the end. If the test
-/// fails, their logs are kept and the path is printed.
+/// test can use `unwrap()`. When this value is dropped, the next test that wants the same Kafka
+/// gets the brokers, unless one was killed or reconfigured. Their data is removed in the end. If
+/// the test fails, their logs are kept and the path is printed.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), sluice_tests::Error> {

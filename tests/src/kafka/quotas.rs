@@ -9,9 +9,9 @@ use super::raw_request::{send_raw, text};
 use crate::Error;
 
 impl TestKafka {
-    /// Sets a quota for all clients with this `client.id` together. `quota` is Kafka's name, for example
-    /// `producer_byte_rate`, which is a number of bytes per second. Each broker applies it a moment
-    /// later.
+    /// Sets a quota for all clients with this `client.id` together. `quota` is Kafka's name, for
+    /// example `producer_byte_rate`, which is a number of bytes per second. Each broker applies it
+    /// a moment later.
     ///
     /// # Errors
     /// If Kafka refuses.

@@ -72,7 +72,7 @@ impl TestRecord {
         self
     }
 
-    /// Sets the timestamp in milliseconds since 1970. The default is the current time.
+    /// Sets the record's timestamp in milliseconds since 1970. The default is the current time.
     #[must_use]
     pub fn timestamp(mut self, milliseconds: i64) -> Self {
         self.timestamp = Some(milliseconds);

@@ -22,8 +22,8 @@ impl TestKafka {
         Ok(())
     }
 
-    /// Runs the Java class `main` with the address of Kafka and these arguments. `what` is the method
-    /// that needs it.
+    /// Runs the Java class `main` with the address of Kafka and these arguments. `what` is the
+    /// method that needs it.
     pub(super) async fn run_tool(
         &self,
         what: &'static str,

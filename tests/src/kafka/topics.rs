@@ -199,8 +199,8 @@ impl TestKafka {
     }
 }
 
-/// Whether each of these brokers knows the topic. librdkafka cannot tell, because it chooses the broker
-/// for a metadata request itself. A broker answers `DescribeConfigs` from its own metadata.
+/// Whether each of these brokers knows the topic. librdkafka cannot tell, because it chooses the
+/// broker for a metadata request itself. A broker answers `DescribeConfigs` from its own metadata.
 async fn is_known_to_all(addresses: &[String], topic: &str) -> bool {
     let resource = DescribeConfigsResource::default()
         .with_resource_type(RESOURCE_TYPE_TOPIC)

@@ -5,7 +5,8 @@ use super::settings::{JAAS_CONFIG, USERS, jaas_config};
 use crate::Error;
 
 impl TestKafka {
-    /// Changes the password of a user. This takes effect at the next [`restart`](Self::restart).
+    /// Changes the password of a Kafka user. This takes effect at the next
+    /// [`restart`](Self::restart).
     ///
     /// # Errors
     /// If the settings of a broker cannot be written.
@@ -16,8 +17,8 @@ impl TestKafka {
         brokers.try_for_each(|broker| broker.set_property(JAAS_CONFIG, &login))
     }
 
-    /// Creates a user for the mechanism `SCRAM-SHA-512`. This runs Kafka's `ConfigCommand` and takes a
-    /// second or two.
+    /// Creates a Kafka user for the SASL mechanism `SCRAM-SHA-512`. This runs Kafka's
+    /// `ConfigCommand` and takes a second or two.
     ///
     /// # Errors
     /// If Kafka refuses.

@@ -7,23 +7,23 @@ use std::fs;
 use crate::TestNode;
 
 impl TestNode {
-    /// Returns the resident memory (RSS) of the process in bytes, or 0 if it has ended.
+    /// Returns the resident memory (RSS) of the node in bytes, or 0 if it has ended.
     pub fn rss_bytes(&self) -> u64 {
         self.proc_status("VmRSS:") * 1024
     }
 
-    /// Returns the peak of the resident memory of the process in bytes, or 0 if it has ended.
+    /// Returns the peak of the node's resident memory in bytes, or 0 if it has ended.
     pub fn peak_rss_bytes(&self) -> u64 {
         self.proc_status("VmHWM:") * 1024
     }
 
-    /// Returns the number of threads of the process, or 0 if it has ended.
+    /// Returns the number of the node's threads, or 0 if it has ended.
     pub fn threads(&self) -> u64 {
         self.proc_status("Threads:")
     }
 
-    /// Returns the number of threads for each thread name, the highest number first. It is empty if
-    /// the process has ended.
+    /// Returns the number of the node's threads for each thread name, the highest number first. It
+    /// is empty if the process has ended.
     pub fn threads_by_name(&self) -> Vec<(String, usize)> {
         let mut counts = BTreeMap::<String, usize>::new();
         let tasks = fs::read_dir(format!("/proc/{}/task", self.pid()));

@@ -15,8 +15,8 @@ use crate::queue::ReceiptOutcome;
 /// The prefix of the headers that Sluice adds to dead letters.
 const ADDED_HEADERS: &str = "sluice-";
 
-/// Returns the messages that are neither done nor dead letters. A message counts as done if a worker
-/// has acknowledged it and did not hear that this had no effect.
+/// Returns the messages that are neither done nor dead letters. A message counts as done if a
+/// worker has acknowledged it and did not hear that this had no effect.
 pub fn unfinished_messages(history: &QueueHistory, records: &QueueRecords) -> BTreeSet<MessageId> {
     let rejected = records.dead_letters.iter().filter_map(original);
     let rejected: BTreeSet<MessageId> = rejected.collect();
@@ -81,8 +81,8 @@ fn original(letter: &StoredRecord) -> Option<MessageId> {
     Some((i32::try_from(partition).ok()?, number("sluice-offset")?))
 }
 
-/// Returns whether a worker got the record as it was written. Keys, values and headers must be text,
-/// and each header must have another name.
+/// Returns whether a worker got the record as it was written. Keys, values and headers must be
+/// text, and each header must have another name.
 fn is_same(delivery: &ObservedDelivery, record: &StoredRecord) -> bool {
     let text = |bytes: &Option<Vec<u8>>| {
         let text = bytes.as_ref().map(|bytes| String::from_utf8_lossy(bytes));

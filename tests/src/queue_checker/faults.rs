@@ -15,8 +15,8 @@ pub struct QueueFaults {
 }
 
 impl QueueFaults {
-    /// Returns when a message that `node` holds from `from` to `to` may have been lost for the first
-    /// time.
+    /// Returns when a message that `node` holds from `from` to `to` may have been lost for the
+    /// first time.
     pub(super) fn first_loss(&self, node: usize, from: Duration, to: Duration) -> Option<Duration> {
         let of_node = self.real_disruptions().filter(|fault| fault.node == node);
         let of_node = of_node.map(|fault| (fault.from, fault.to));

@@ -8,9 +8,9 @@
 //! deliveries.rs   no message goes to two workers, or to anybody after it is done
 //! endings.rs      every message is done, or is a complete dead letter
 //! ```
-//! The checks have no side effects: they take a history and return violations. All times are measured
-//! by the clients, which cannot know when a node has handled a request. So only what is certain counts
-//! as a violation.
+//! The checks have no side effects: they take a history and return violations. All times are
+//! measured by the clients, which cannot know when a node has handled a request. So only what is
+//! certain counts as a violation.
 
 mod deliveries;
 mod endings;
@@ -38,8 +38,8 @@ pub struct QueueRecords {
     pub dead_letters: Vec<StoredRecord>,
 }
 
-/// Checks the history of a queue with one topic. `max_deliveries` is that of the queue. Workers must
-/// have had time to finish all messages.
+/// Checks the history of a queue with one topic. `max_deliveries` is that of the queue. Workers
+/// must have had time to finish all messages.
 pub fn check_queue(
     history: &QueueHistory,
     records: &QueueRecords,

@@ -44,8 +44,8 @@ pub enum QueueViolationKind {
     /// Key, value or headers of a delivery differ from those of the record, or there is no such
     /// record.
     WrongContent,
-    /// A dead letter differs from its message in more than the headers that Sluice adds, or does not
-    /// say which message it was.
+    /// A dead letter differs from its message in more than the headers that Sluice adds, or does
+    /// not say which message it was.
     WrongDeadLetter {
         /// The partition and the offset of the dead letter.
         letter: MessageId,

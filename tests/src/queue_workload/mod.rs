@@ -6,7 +6,8 @@
 //!                                                             ▼
 //!                                                         recorder ──▶ queue_checker
 //! ```
-//! [`QueueWorkload::finish`] waits until all messages are done or dead letters, and runs the checker.
+//! [`QueueWorkload::finish`] waits until all messages are done or dead letters, and runs the
+//! checker.
 
 mod recorder;
 mod worker;
@@ -30,8 +31,8 @@ use worker::{MAX_VISIBILITY, QueueWorker, WorkerMode};
 
 const PARTITIONS: i32 = 4;
 
-/// After how many deliveries a message becomes a dead letter if its worker fails. It is low, so that this
-/// happens to some messages.
+/// After how many deliveries a message becomes a dead letter if its worker fails. It is low, so
+/// that this happens to some messages.
 const MAX_DELIVERIES: u32 = 4;
 
 /// The interval at which a record is written to each partition.
@@ -109,7 +110,7 @@ impl QueueWorkload {
         workload
     }
 
-    /// Returns the time since the start of the history.
+    /// Returns the time since the start of the queue's history.
     pub fn now(&self) -> Duration {
         self.recorder.now()
     }
@@ -144,9 +145,9 @@ impl QueueWorkload {
         outages.push((began, ended));
     }
 
-    /// Ends the workload: waits until every message is done or a dead letter, deletes the queue, and
-    /// runs the checker. All nodes and brokers must be healthy again. `problems` are the errors that
-    /// nodes may have answered with, by status and code.
+    /// Ends the workload: waits until every message is done or a dead letter, deletes the queue,
+    /// and runs the checker. All nodes and brokers must be healthy again. `problems` are the errors
+    /// that nodes may have answered with, by status and code.
     ///
     /// # Panics
     /// If one of these steps fails, or if the checker finds a violation.

@@ -34,7 +34,7 @@ struct QueueObservations {
 }
 
 impl QueueRecorder {
-    /// Starts an empty history. All times are measured from `started_at`.
+    /// Starts an empty history of a queue. All times are measured from `started_at`.
     pub(super) fn new(started_at: Instant) -> Self {
         Self(Arc::new(QueueRecorderState {
             started_at,
@@ -42,7 +42,7 @@ impl QueueRecorder {
         }))
     }
 
-    /// Returns the time since the start of the history.
+    /// Returns the time since the start of the queue's history.
     pub(super) fn now(&self) -> Duration {
         self.0.started_at.elapsed()
     }
@@ -82,13 +82,13 @@ impl QueueRecorder {
         self.observations().history.acknowledged()
     }
 
-    /// Returns a copy of the history.
+    /// Returns a copy of the queue's history.
     pub(super) fn history(&self) -> QueueHistory {
         self.observations().history.clone()
     }
 
-    /// Checks the history and the requests. Returns a text with all violations and the deliveries of
-    /// their messages, or `None` if there are no violations.
+    /// Checks the history and the requests. Returns a text with all violations and the deliveries
+    /// of their messages, or `None` if there are no violations.
     pub(super) fn report_violations(
         &self,
         records: &QueueRecords,

@@ -219,8 +219,8 @@ impl QueueWorker {
     }
 }
 
-/// Returns the number of the node that holds a message. A receipt ends with the name of its node, for
-/// example `sluice-0`.
+/// Returns the number of the node that holds a message. A receipt ends with the name of its node,
+/// for example `sluice-0`.
 fn node_of(receipt: &str) -> usize {
     let number = receipt.rsplit_once('-');
     let number = number.and_then(|(_, number)| number.parse().ok());

@@ -103,7 +103,8 @@ impl TrafficMember {
         &self.id
     }
 
-    /// Subscribes with this id. The request is repeated until it succeeds.
+    /// Subscribes the session with this member's `consumer_id`. The request is repeated until it
+    /// succeeds.
     pub async fn subscribe(&mut self, spec: &Value) {
         let mut body = spec.clone();
         body["consumer_id"] = json!(self.id);

@@ -188,8 +188,8 @@ impl PrincipalClient {
     }
 }
 
-/// Returns the Kafka of this module. `alice` may use the topics and groups whose names begin with hers,
-/// and `bob` nothing.
+/// Returns the Kafka of this module. `alice` may use the topics and groups whose names begin with
+/// hers, and `bob` nothing.
 async fn kafka() -> &'static TestKafka {
     static IS_ALLOWED: SharedFixture<()> = SharedFixture::empty();
     let kafka = crate::access::kafka().await;
@@ -226,8 +226,8 @@ async fn member_client_id(kafka: &TestKafka, group: &str) -> String {
     members[0].client_id.clone()
 }
 
-/// Sluice itself is `admin`, who may do everything. So a refusal shows that Kafka was asked as the user
-/// of the role.
+/// Sluice itself is `admin`, who may do everything. So a refusal shows that Kafka was asked as the
+/// user of the role.
 // INV-32, INV-251, INV-253
 #[tokio::test]
 async fn kafka_sees_and_checks_the_user_of_the_role() {

@@ -1,4 +1,5 @@
-//! Tests Kafka clients that log in with tokens of an identity provider (SASL mechanism OAUTHBEARER).
+//! Tests Kafka clients that log in with tokens of an identity provider (SASL mechanism
+//! OAUTHBEARER).
 
 use std::time::Duration;
 

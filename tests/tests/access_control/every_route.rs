@@ -1,6 +1,7 @@
-//! Sends a request to every route of both ports: without a credential, with a wrong one, with that of
-//! another principal, and with the right one. The routes come from `/openapi.json`, which another
-//! test keeps equal to the route table. So a new route fails here until [`call_of`] knows it.
+//! Sends a request to every route of both ports: without a credential, with a wrong one, with that
+//! of another principal, and with the right one. The routes come from `/openapi.json`, which
+//! another test keeps equal to the route table. So a new route fails here until [`call_of`] knows
+//! it.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -140,7 +141,8 @@ fn assert_same_as_nothing(answer: &ApiAnswer, nothing: &ApiAnswer, paths: [&str;
     assert_eq!(names(answer), names(nothing));
 }
 
-/// Sends a request to every route of a port. `client` returns a client of this port for a principal.
+/// Sends a request to every route of a port. `client` returns a client of this port for a
+/// principal.
 async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiClient) {
     let node = NodeWithRules::shared().await;
     let topic = create_topic("billing", 2).await;

@@ -1,4 +1,5 @@
-//! Tests principals whose role has `own_kafka_clients`: Kafka sees their requests under their names.
+//! Tests principals whose role has `own_kafka_clients`: Kafka sees their requests under their
+//! names.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,8 +12,8 @@ use tempfile::TempDir;
 
 use super::DEADLINE;
 
-/// Creates an access file with principals that can read and write everything. Those with own clients
-/// have a role with `own_kafka_clients`.
+/// Creates an access file with principals that can read and write everything. Those with own
+/// clients have a role with `own_kafka_clients`.
 pub(super) fn access_file(with_own_clients: &[&str], others: &[&str]) -> AccessFile {
     let role = |name: &str, option: &str| {
         let rights = "read = ['*']\nwrite = ['*']\ngroups = ['*']";
@@ -75,8 +76,8 @@ async fn kafka_sees_the_requests_of_a_principal_under_its_name() {
     }
 }
 
-/// Creates an access file with the principal `collector`. Its role has `own_kafka_clients` and the Kafka
-/// user `admin`, who may do everything. The password is in the folder.
+/// Creates an access file with the principal `collector`. Its role has `own_kafka_clients` and the
+/// Kafka user `admin`, who may do everything. The password is in the folder.
 fn collector_file(folder: &TempDir) -> AccessFile {
     let password = folder.path().join("password");
     fs::write(&password, "admin-secret").unwrap();
@@ -89,8 +90,8 @@ fn collector_file(folder: &TempDir) -> AccessFile {
     AccessFile::create(&["collector"], &rules).unwrap()
 }
 
-/// The nodes themselves are `bob`, who may do nothing in Kafka. So they can read only as the user of the
-/// role.
+/// The nodes themselves are `bob`, who may do nothing in Kafka. So they can read only as the user
+/// of the role.
 // INV-250, INV-254
 #[tokio::test]
 async fn kafka_sees_the_same_principal_and_user_when_calls_go_on_at_another_node() {
@@ -145,7 +146,8 @@ async fn kafka_sees_the_same_principal_and_user_when_calls_go_on_at_another_node
     .await;
 }
 
-/// With so few descriptors, a node can have Kafka clients for one principal besides the shared ones.
+/// With so few descriptors, a node can have Kafka clients for one principal besides the shared
+/// ones.
 // INV-252
 #[tokio::test]
 async fn a_principal_is_refused_if_the_node_can_have_no_further_kafka_clients() {

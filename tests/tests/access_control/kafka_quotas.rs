@@ -17,7 +17,8 @@ use super::kafka_clients::access_file;
 /// The quota of the limited principal, in bytes per second.
 const QUOTA: u32 = 10_000;
 
-/// Principals without a quota: one with Kafka clients of its own, and one that uses the shared ones.
+/// Principals without a quota: one with Kafka clients of its own, and one that uses the shared
+/// ones.
 const OTHERS: [&str; 2] = ["other", "shop"];
 
 /// A node with a principal that has a quota in Kafka, and a topic.
@@ -96,8 +97,8 @@ async fn kafka_delays_the_writes_of_one_principal_and_not_those_of_others() {
     fixture.check_record_count(6).await;
 }
 
-/// The producer waits for a second, then connects again and sends the same request. After three seconds,
-/// Kafka also reads what was sent on the first connection.
+/// The producer waits for a second, then connects again and sends the same request. After three
+/// seconds, Kafka also reads what was sent on the first connection.
 #[tokio::test]
 async fn a_record_that_kafka_delays_beyond_the_timeout_is_written_once() {
     let timeout = "SLUICE_KAFKA__PRODUCER__SOCKET_TIMEOUT_MS";

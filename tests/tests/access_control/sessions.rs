@@ -1,5 +1,5 @@
-//! Tests what happens to the sessions of a running cluster when its access rules change, and that the
-//! limit of sessions is exact.
+//! Tests what happens to the sessions of a running cluster when its access rules change, and that
+//! the limit of sessions is exact.
 
 use std::fs;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use sluice_tests::{AccessFile, ApiClient, ApiResult, TestCluster, TestKafka, eve
 
 use super::DEADLINE;
 
-/// The longest time until a session that has ended has left its group. Kafka itself removes a silent
-/// member only after 30 s.
+/// The longest time until a session that has ended has left its group. Kafka itself removes a
+/// silent member only after 30 s.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(20);
 
 /// The access file in the folder of each node.
@@ -97,8 +97,8 @@ impl RulesFixture {
         self.client(node, principal).consume(id, body).await
     }
 
-    /// Reads without cursors until the session has returned this offset. Returns the offsets and the
-    /// generations of all answers.
+    /// Reads without cursors until the session has returned this offset. Returns the offsets and
+    /// the generations of all answers.
     async fn read_until(&self, principal: &str, id: &str, last: i64) -> (Vec<i64>, Vec<Value>) {
         let (mut offsets, mut generations) = (Vec::new(), Vec::new());
         eventually(DEADLINE, "all records arrive", async || {

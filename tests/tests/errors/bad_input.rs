@@ -40,7 +40,7 @@ async fn post(client: &ApiClient, path: &str, body: impl Into<Vec<u8>>) -> ApiRe
     client.send(request).await
 }
 
-/// Returns the fields that an `invalid_field` problem names, sorted by name.
+/// Returns the request fields that an `invalid_field` problem names, sorted by name.
 #[track_caller]
 pub(crate) fn invalid_fields(answer: &ApiAnswer) -> Vec<&str> {
     let errors = answer["errors"].as_array().expect("errors is a list");

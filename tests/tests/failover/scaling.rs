@@ -112,8 +112,8 @@ async fn sessions_go_on_from_one_fresh_node_to_three_and_to_five() {
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-/// The delay of the leader's requests to some nodes. A change of voters has two steps, and the delay
-/// makes each of them longer.
+/// The delay of the leader's requests to some nodes. A change of voters has two steps, and the
+/// delay makes each of them longer.
 const LEADER_DELAY: Duration = Duration::from_millis(120);
 
 /// Waits until a leader has started the change to four voters, and returns it.
@@ -129,8 +129,8 @@ async fn wait_for_change_to_four(cluster: &TestCluster) -> usize {
 }
 
 // INV-53
-/// The leader may be killed before, between or after the two steps of the change. Only a test in the
-/// `raft` crate can stop it between them every time.
+/// The leader may be killed before, between or after the two steps of the change. Only a test in
+/// the `raft` crate can stop it between them every time.
 #[tokio::test]
 async fn sessions_go_on_if_the_leader_is_killed_while_it_changes_the_voters() {
     let kafka = TestKafka::shared().await;

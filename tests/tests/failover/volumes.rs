@@ -1,4 +1,4 @@
-//! Tests volumes that are full or lost.
+//! Tests nodes whose data volume is full or lost.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Checks which crates depend on each other: `types ← {access, raft, actors, queues} ← node ← tests`.
+//! Checks which crates depend on each other: `types ← {access, raft, actors, queues} ← node ←
+//! tests`.
 
 use cargo_metadata::MetadataCommand;
 

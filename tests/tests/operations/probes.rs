@@ -1,4 +1,4 @@
-//! Tests `/livez` and `/readyz`.
+//! Tests a node's health endpoints `/livez` and `/readyz`.
 
 use reqwest::Method;
 use serde_json::json;

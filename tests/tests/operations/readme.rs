@@ -1,4 +1,4 @@
-//! Checks that the commands in the README work as they are printed.
+//! Checks that the commands and HTTP requests in the README work as they are printed.
 
 use reqwest::Method;
 use serde_json::json;

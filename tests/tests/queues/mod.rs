@@ -52,8 +52,8 @@ fn delivery_counts(messages: &[ReceivedMessage]) -> Vec<u32> {
     counts.collect()
 }
 
-/// Sends a receive request that waits for five minutes, and does something as soon as it waits. Returns
-/// the messages of its answer, which must come much earlier.
+/// Sends a receive request that waits for five minutes, and does something as soon as it waits.
+/// Returns the messages of its answer, which must come much earlier.
 async fn receive_during(
     queue: &TestQueue,
     event: impl Future<Output = ()>,

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::{DEADLINE, delivery_counts, offsets, wait_for_description};
 
-/// Starts three nodes, and creates a topic with this number of messages. Returns its queue, once for
-/// each node.
+/// Starts three nodes, and creates a topic with this number of messages. Returns its queue, once
+/// for each node.
 async fn start_with_queue(messages: u64) -> (TestCluster, Vec<TestQueue>) {
     start_configured(messages, |cluster| cluster).await
 }

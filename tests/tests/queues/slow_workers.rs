@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 use super::new_queue;
 
 // INV-301
-/// Otherwise, another worker would get the message before the first one has it, until it is a dead letter
-/// that no worker has seen.
+/// Otherwise, another worker would get the message before the first one has it, until it is a dead
+/// letter that no worker has seen.
 #[tokio::test]
 async fn the_time_of_a_worker_is_not_over_before_it_has_received_its_answer() {
     const VISIBILITY_MS: u64 = 4_000;

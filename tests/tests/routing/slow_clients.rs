@@ -1,5 +1,5 @@
-//! Tests clients that read a large answer slowly, or not at all, mostly through another node than the
-//! owner.
+//! Tests clients that read a large answer slowly, or not at all, mostly through another node than
+//! the owner.
 
 use std::time::Duration;
 
@@ -115,8 +115,8 @@ async fn read_steadily(topic: &TestTopic, has_small_buffer: bool) {
 }
 
 // INV-170
-/// With a receive buffer of the usual size, the client's system accepts nothing for about ten seconds at
-/// a time: until the client has read the whole buffer.
+/// With a receive buffer of the usual size, the client's system accepts nothing for about ten
+/// seconds at a time: until the client has read the whole buffer.
 #[tokio::test]
 async fn a_client_that_reads_steadily_is_not_disconnected() {
     let topics = TestTopic::create_without_and_with_tls(1, &[]).await;

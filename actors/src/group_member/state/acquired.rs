@@ -109,8 +109,8 @@ impl AcquiredRanges {
             .map(|range| range.from)
     }
 
-    /// Removes the ranges to which reading cannot go back from `position`, and merges acknowledged
-    /// ones.
+    /// Removes the offset ranges to which reading cannot go back from `position`, and merges
+    /// acknowledged ones.
     pub(super) fn compact(&mut self, position: Offset) {
         let first_needed = self
             .first_unacknowledged()

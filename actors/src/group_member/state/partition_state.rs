@@ -13,7 +13,7 @@ pub(crate) struct PartitionState {
     pub(crate) topic_partition: TopicPartition,
     /// The generation since which the session has held the partition without interruption.
     pub(super) since_generation: i32,
-    /// The last seek in this partition.
+    /// The number of the last seek in this partition.
     pub(super) last_seek: SeekSeq,
     /// The offset after the last delivered record, from which the next poll continues.
     pub(super) position: Offset,
@@ -25,16 +25,17 @@ pub(crate) struct PartitionState {
     pub(super) client_position: Offset,
     /// Where reading last started: at an assignment, a seek, or a reset.
     pub(super) read_start: Offset,
-    /// The offset after the last record that was fetched since then.
+    /// The offset after the last record that was fetched since `read_start` was set.
     pub(super) read_end: Offset,
     /// Whether reading started with a reset. Offsets of earlier cursors are then no longer in the
     /// log.
     pub(super) is_reset: bool,
     /// Delivered records before the position that callers have yet to acknowledge.
     pub(super) acquired: AcquiredRanges,
-    /// The offset after what this owner has delivered or sought; `None` before that.
+    /// The offset after the records that this owner has delivered, or the target of its seek;
+    /// `None` before either.
     pub(super) delivered: Option<Offset>,
-    /// The offset after what the client has acknowledged by asking for more.
+    /// The offset after the records that the client has acknowledged by polling again.
     pub(super) acknowledged: Option<Offset>,
     /// The offset that this owner has committed last.
     pub(super) committed: Option<Offset>,
@@ -42,7 +43,7 @@ pub(crate) struct PartitionState {
     pub(super) out_of_range: Option<OutOfRange>,
     /// Whether the Kafka consumer has paused the partition.
     pub(crate) is_paused: bool,
-    /// Whether the start must be committed before any record is delivered.
+    /// Whether the start offset must be committed before any record is delivered.
     pub(crate) start_uncommitted: bool,
     /// Whether the Kafka consumer has yet to seek to the right offset.
     pub(super) needs_seek: bool,

@@ -10,7 +10,7 @@ pub(super) fn error_code(error: RDKafkaRespErr) -> Option<RDKafkaErrorCode> {
     (error != RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| error.into())
 }
 
-/// Returns the bytes at `start`, or `None` if it is null.
+/// Borrows the bytes of a librdkafka buffer at `start`, or returns `None` if the pointer is null.
 ///
 /// # Safety
 /// `start` is null, or valid for `size` bytes during `'a`.

@@ -1,14 +1,15 @@
 //! Keeps the threads of librdkafka from busy-waiting for Kafka.
 //!
-//! An idempotent producer of librdkafka 2.16 sends nothing more to a partition while five or more of its
-//! records are unacknowledged. If further records have waited for `linger.ms`, the thread of the broker
-//! calls `poll` with a timeout of 0 in a loop until the acknowledgement comes
-//! (`rd_kafka_toppar_producer_serve`). That takes a whole processor for each broker, and no property
-//! prevents it.
+//! An idempotent producer of librdkafka 2.16 sends nothing more to a partition while five or more
+//! of its records are unacknowledged. If further records have waited for `linger.ms`, the thread of
+//! the broker calls `poll` with a timeout of 0 in a loop until the acknowledgement comes
+//! (`rd_kafka_toppar_producer_serve`). That takes a whole processor for each broker, and no
+//! property prevents it.
 //!
-//! So the linker replaces `poll` in the program (`node/build.rs`), for all threads. The replacement waits
-//! a millisecond if a thread has found nothing several times in a row. The acknowledgement, and records
-//! for other partitions, end this wait at once: both make one of the polled descriptors readable.
+//! So the linker replaces `poll` in the program (`node/build.rs`), for all threads. The replacement
+//! waits a millisecond if a thread has found nothing several times in a row. The acknowledgement,
+//! and records for other partitions, end this wait at once: both make one of the polled descriptors
+//! readable.
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -16,8 +17,9 @@ use std::ptr;
 
 use libc::{nfds_t, pollfd, timespec};
 
-/// After so many calls in a row that neither wait nor find anything, the next one waits. A thread that
-/// works through a queue makes such calls too, and is delayed only once for this number of them.
+/// After so many calls in a row that neither wait nor find anything, the next one waits. A thread
+/// that works through a queue makes such calls too, and is delayed only once for this number of
+/// them.
 const MAX_EMPTY_POLLS: u8 = 8;
 
 /// How long that call waits at most, in milliseconds.

@@ -1,6 +1,6 @@
-//! Calls functions of the C library that concern the whole process.
+//! Calls the C library to return a node's freed memory to the system, and to end its process.
 
-/// Returns freed memory to the system, if the C library supports it.
+/// Returns the node's freed memory to the system, if the C library supports it.
 pub(crate) fn trim_memory() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
@@ -12,8 +12,9 @@ pub(crate) fn trim_memory() {
     }
 }
 
-/// Ends the process at once, without the cleanup functions of its libraries. These free memory that
-/// threads of librdkafka still use, if Kafka is unavailable and its clients could not be closed.
+/// Ends the node's process at once, without the cleanup functions of its libraries. These free
+/// memory that threads of librdkafka still use, if Kafka is unavailable and its clients could not
+/// be closed.
 pub fn exit_without_cleanup(status: u8) -> ! {
     unsafe extern "C" {
         fn _exit(status: std::ffi::c_int) -> !;

@@ -11,10 +11,10 @@
 //!   sets each   for clients that are not librdkafka
 //!   new token
 //! ```
-//! librdkafka could get the tokens itself only with libcurl, with which it is not built. It asks for a
-//! new token with an event, but a client gets its events only when it is polled. Some clients are not
-//! polled between two requests, and would lose their connections. So every client gets each new token
-//! at once.
+//! librdkafka could get the tokens itself only with libcurl, with which it is not built. It asks
+//! for a new token with an event, but a client gets its events only when it is polled. Some clients
+//! are not polled between two requests, and would lose their connections. So every client gets each
+//! new token at once.
 
 mod request;
 mod settings;

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::settings::{TokenSettings, TrustedIssuers};
 use crate::http_client::{http_client_builder, root_cause};
 
-/// How long the identity provider has for an answer. A client that logs in waits for longer, so that
-/// its error says what has failed.
+/// How long the identity provider has for an answer. A client that logs in waits for longer, so
+/// that its error says what has failed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a token is taken to be valid if the identity provider does not say it.

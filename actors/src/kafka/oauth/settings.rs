@@ -15,8 +15,8 @@ const EXTENSIONS: &str = "sasl.oauthbearer.extensions";
 const CA_FILE: &str = "https.ca.location";
 const CA_PEM: &str = "https.ca.pem";
 
-/// The properties that Sluice uses in place of librdkafka, which refuses them if it is built without
-/// libcurl.
+/// The properties that Sluice uses in place of librdkafka, which refuses them if it is built
+/// without libcurl.
 const OWN_PROPERTIES: [&str; 9] = [
     METHOD,
     GRANT_TYPE,
@@ -49,7 +49,8 @@ pub(super) struct TokenSettings {
     pub(super) scope: Option<String>,
     /// Names and values that the broker gets with the token.
     pub(super) extensions: Vec<(String, String)>,
-    /// The issuers of the identity provider's certificate. `None` means those that the system trusts.
+    /// The issuers of the identity provider's certificate. `None` means those that the system
+    /// trusts.
     pub(super) trusted: Option<TrustedIssuers>,
 }
 

@@ -1,5 +1,5 @@
-//! Renews the token of a client at an identity provider, and gives it to the Kafka clients that log in
-//! with it.
+//! Renews the token of a client at an identity provider, and gives it to the Kafka clients that log
+//! in with it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -58,8 +58,8 @@ struct TokenState {
 }
 
 impl TokenState {
-    /// Returns the last token while it is valid, and then why there is no new one. Returns `None` if
-    /// the first request has not ended.
+    /// Returns the last token while it is valid, and then why there is no new one. Returns `None`
+    /// if the first request has not ended.
     fn current(&self) -> Option<Result<&OauthToken, &KafkaTokenError>> {
         match &self.token {
             Some(token) if token.is_valid() => Some(Ok(token)),

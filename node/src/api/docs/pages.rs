@@ -67,7 +67,7 @@ pub(super) async fn page(_: &RequestContext, _: NoParameters) -> Result<Reply, P
     Ok(unframed(&page_type(), page))
 }
 
-/// Returns a file that this page loads.
+/// Serves a file that the API documentation page loads.
 pub(super) async fn file(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let name = match request.path_param("file") {
         "" => "index.html",

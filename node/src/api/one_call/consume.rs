@@ -1,7 +1,7 @@
 //! Handles `POST /consume`, which reads messages with a single request.
 //!
-//! The messages come from an ordinary session, which all calls with the same Kafka user, group and topic
-//! share. At its owner, the calls wait in a queue.
+//! The messages come from an ordinary session, which all calls with the same Kafka user, group and
+//! topic share. At its owner, the calls wait in a queue.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;

@@ -43,7 +43,7 @@ pub(crate) struct ConsumeOnceRequest {
 /// Holds the fields of a request that acknowledges messages explicitly.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AckFields {
-    /// The `ack` of the last answer, or `none`.
+    /// The token from the field `ack` of the previous answer, or `none`.
     pub(crate) token: String,
     /// How long the messages of this answer can wait for their acknowledgement.
     pub(crate) ack_timeout: Duration,

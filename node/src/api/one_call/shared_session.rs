@@ -1,8 +1,8 @@
 //! Derives the id and the specification of the session from which `POST /consume` reads.
 //!
-//! The cluster has one for each Kafka user, group and topic, and its id is derived from these three. So
-//! every node finds the session or creates it. A principal with Kafka clients of its own has sessions of
-//! its own.
+//! The cluster has one for each Kafka user, group and topic, and its id is derived from these
+//! three. So every node finds the session or creates it. A principal with Kafka clients of its own
+//! has sessions of its own.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The shortest time between two commits. Delivered messages are committed within a second.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Returns the id and the specification of the session that the calls of this identity, group and topic
-/// share. Callers with another Kafka user must not get what only this one may read. The session of a
-/// principal with Kafka clients of its own has the name of the principal in Kafka.
+/// Returns the id and the specification of the session that the calls of this identity, group and
+/// topic share. Callers with another Kafka user must not get what only this one may read. The
+/// session of a principal with Kafka clients of its own has the name of the principal in Kafka.
 pub(super) fn shared_session(
     params: &ConsumeOnceRequest,
     identity: &KafkaIdentity,

@@ -42,8 +42,8 @@ impl Input for ConfigureQueue {
         })
     }
 
-    /// Includes the right to write to the chosen topic for dead letters. Otherwise a client could have
-    /// the node write messages to any topic. The default one must only not be denied.
+    /// Includes the right to write to the chosen topic for dead letters. Otherwise a client could
+    /// have the node write messages to any topic. The default one must only not be denied.
     fn required_rights(&self) -> RequiredRights<'_> {
         let letters = &self.spec.dead_letter_topic;
         let (write, dead_letters) = match self.has_own_letters {

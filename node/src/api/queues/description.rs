@@ -45,7 +45,8 @@ pub(super) async fn describe(
     describe_queue(request, name, &found.spec).await
 }
 
-/// Returns what a queue does on this node, for a node that describes it; `None` if the name is not valid.
+/// Returns what a queue does on this node, for a node that describes it; `None` if the name is not
+/// valid.
 pub(super) fn local_status(state: &AppState, name: &str) -> Option<Vec<u8>> {
     let queue = parse_queue_name(name).ok()?;
     Some(state.queues.local_status(&queue))

@@ -8,9 +8,9 @@
 //! ```
 //! The parts run at the same time. A forwarded part is not forwarded again.
 //!
-//! A node that was declared dead gets its part too. If its process was only frozen or cut off, it still
-//! has its messages, and Kafka gives them to nobody else. A client that read `expired` would stop
-//! sending its acknowledgement, and the message would come again or become a dead letter.
+//! A node that was declared dead gets its part too. If its process was only frozen or cut off, it
+//! still has its messages, and Kafka gives them to nobody else. A client that read `expired` would
+//! stop sending its acknowledgement, and the message would come again or become a dead letter.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -40,8 +40,8 @@ pub(super) struct FinishAnswer {
     pub(super) results: Vec<Outcome>,
 }
 
-/// Applies an action to messages, whichever nodes hold them. What is not known shortly after `deadline` is
-/// not confirmed.
+/// Applies an action to messages, whichever nodes hold them. What is not known shortly after
+/// `deadline` is not confirmed.
 pub(super) async fn finish_at_nodes(
     request: &RequestContext,
     queue: &GroupId,
@@ -65,8 +65,8 @@ pub(super) async fn finish_at_nodes(
     }
 }
 
-/// Returns each receipt once, and for each position in the request the index of its receipt. The action
-/// is applied once, and all positions get its result.
+/// Returns each receipt once, and for each position in the request the index of its receipt. The
+/// action is applied once, and all positions get its result.
 fn distinct_receipts(receipts: &[Receipt]) -> (Vec<&Receipt>, Vec<usize>) {
     let mut distinct = Vec::new();
     let mut known: HashMap<&Receipt, usize> = HashMap::new();
@@ -93,7 +93,8 @@ fn parts_by_node<'a>(receipts: &[&'a Receipt]) -> BTreeMap<&'a NodeName, Part<'a
     parts
 }
 
-/// Puts the results of all parts in the order of the receipts. Those that are missing are not confirmed.
+/// Puts the results of all parts in the order of the receipts. Those that are missing are not
+/// confirmed.
 fn in_order<'a>(
     count: usize,
     parts: impl Iterator<Item = (&'a Part<'a>, Vec<Outcome>)>,

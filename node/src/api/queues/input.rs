@@ -35,16 +35,16 @@ pub(crate) struct ReceiveParameters {
     pub(crate) max_messages: usize,
     /// How long to wait for the first message.
     pub(crate) wait: Duration,
-    /// How long the client has the messages for itself.
+    /// How long the received messages are hidden from other clients.
     pub(crate) visibility: Duration,
-    /// The messages that are done.
+    /// The receipts of earlier messages, which are acknowledged first.
     pub(crate) ack: Option<Vec<Receipt>>,
     /// The format of the messages.
     pub(crate) format: OutputFormat,
 }
 
-/// Parses the body of a receive request. Without a body, all fields have their defaults. `is_new` says
-/// whether the request would create the queue.
+/// Parses the body of a receive request. Without a body, all fields have their defaults. `is_new`
+/// says whether the request would create the queue.
 pub(crate) fn parse_receive(
     body: Option<Value>,
     queue: &GroupId,
@@ -91,13 +91,13 @@ pub(crate) fn parse_receive(
 /// Selects whether a route acknowledges, releases, rejects or extends the messages of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FinishAction {
-    /// `ack`.
+    /// `ack`: the messages were processed.
     Acknowledge,
-    /// `release`.
+    /// `release`: the messages go back to the queue.
     Release,
-    /// `reject`.
+    /// `reject`: the messages become dead letters.
     Reject,
-    /// `extend`.
+    /// `extend`: the client keeps the messages for longer.
     Extend,
 }
 

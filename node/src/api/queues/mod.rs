@@ -60,8 +60,8 @@ struct RequestedQueue {
 impl RequestedQueue {
     /// Reads the name of the queue from the path, and looks it up.
     ///
-    /// The right for the group is checked before that. Otherwise the error for a missing right would
-    /// show principals without it whether there is such a queue, and which topics it has.
+    /// The right for the group is checked before that. Otherwise the error for a missing right
+    /// would show principals without it whether there is such a queue, and which topics it has.
     fn of(request: &RequestContext) -> Result<Self, Problem> {
         let name = parse_queue_name(request.path_param("queue"));
         let name = name.map_err(|message| {
@@ -79,8 +79,8 @@ impl RequestedQueue {
         Ok(Self { name, known })
     }
 
-    /// Returns the rights for the group, for the topics of the queue, and for those that the request
-    /// names.
+    /// Returns the rights for the group, for the topics of the queue, and for those that the
+    /// request names.
     fn rights_with<'a>(
         &'a self,
         named: impl IntoIterator<Item = &'a TopicName>,

@@ -38,8 +38,8 @@ pub(super) async fn whoami(request: &RequestContext, _: NoParameters) -> Result<
     Reply::json(&answer)
 }
 
-/// Returns the answer for a caller to whom no rules apply: there are none, or they are only observed
-/// and the caller has no valid credential.
+/// Returns the answer for a caller to whom no rules apply: there are none, or they are only
+/// observed and the caller has no valid credential.
 fn unrestricted(mode: AccessMode) -> Value {
     json!({
         "access": mode.as_str(),

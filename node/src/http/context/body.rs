@@ -44,7 +44,8 @@ impl RequestContext {
     }
 
     /// Reads the body of a produce request. Its bytes count in the producers' budget until the
-    /// returned [`BufferedBytes`] are dropped. If the caller has used up its limit, nothing is read.
+    /// returned [`BufferedBytes`] are dropped. If the caller has used up its limit, nothing is
+    /// read.
     pub(crate) async fn read_records(&mut self) -> Result<(Bytes, BufferedBytes), Problem> {
         let counter = self.state.limits.begin_records(self.routed.caller())?;
         let payload = self.http.take_payload();
@@ -69,7 +70,8 @@ impl RequestContext {
         Ok((body, buffered_bytes))
     }
 
-    /// Reads the body until the deadline of the client. `reserve` is called with the size of each part.
+    /// Reads the body until the deadline of the client. `reserve` is called with the size of each
+    /// part.
     async fn receive_body(
         &self,
         mut payload: Payload,

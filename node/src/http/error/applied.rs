@@ -11,11 +11,11 @@ pub enum Applied {
     Refused,
     /// This attempt has not applied the request. An earlier one may have.
     No,
-    /// This attempt has not applied the request, because its node stops, is not the owner, or cannot
-    /// be reached. Another node may be able to.
+    /// This attempt has not applied the request, because its node stops, is not the owner, or
+    /// cannot be reached. Another node may be able to.
     NotHere,
-    /// This attempt has not applied the request, because its node is cut off. Another node may be
-    /// able to.
+    /// This attempt has not applied the request, because its node is cut off from the cluster.
+    /// Another node may be able to.
     CutOff,
     /// The request may have been applied. Another node may be able to find out.
     Unknown,
@@ -25,7 +25,8 @@ pub enum Applied {
 }
 
 impl Applied {
-    /// Returns whether this attempt has changed nothing, while an earlier or a later one may.
+    /// Returns whether this attempt has not applied the request, while an earlier or a later one
+    /// may.
     pub(in crate::http) fn is_temporary_refusal(self) -> bool {
         matches!(self, Self::No | Self::NotHere | Self::CutOff)
     }

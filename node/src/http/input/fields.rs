@@ -69,14 +69,14 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Takes a field of any type. A `null` counts as absent, because typed clients send it for
-    /// fields that are not set.
+    /// Takes a field of any type from the request body. A `null` counts as absent, because typed
+    /// clients send it for fields that are not set.
     pub(crate) fn take(&mut self, name: &'static str) -> Option<Value> {
         self.known_names.push(name);
         self.members.remove(name).filter(|value| !value.is_null())
     }
 
-    /// Returns whether the field is present.
+    /// Returns whether the field is present in the request body.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.members.get(name).is_some_and(|value| !value.is_null())
     }
@@ -106,7 +106,7 @@ impl<'a> Fields<'a> {
         self.errors
     }
 
-    /// Takes an integer within a range.
+    /// Takes an integer within a range from the request body.
     pub(crate) fn integer(
         &mut self,
         name: &'static str,
@@ -126,7 +126,7 @@ impl<'a> Fields<'a> {
         number
     }
 
-    /// Takes a boolean.
+    /// Takes a boolean from the request body.
     pub(crate) fn boolean(&mut self, name: &'static str) -> Option<bool> {
         let value = self.take(name)?;
         let flag = value.as_bool();
@@ -137,7 +137,8 @@ impl<'a> Fields<'a> {
         flag
     }
 
-    /// Takes a string and parses it. `parse` returns the error message if the string is not valid.
+    /// Takes a string from the request body and parses it. `parse` returns the error message if the
+    /// string is not valid.
     pub(crate) fn text<T>(
         &mut self,
         name: &'static str,
@@ -153,7 +154,7 @@ impl<'a> Fields<'a> {
             .ok()
     }
 
-    /// Takes a string field like [`text`](Self::text), but the field must be present.
+    /// Takes a string like [`text`](Self::text), but the request body must have the field.
     pub(crate) fn required_text<T>(
         &mut self,
         name: &'static str,
@@ -165,7 +166,8 @@ impl<'a> Fields<'a> {
         self.text(name, parse)
     }
 
-    /// Takes one of the given strings, and returns its value.
+    /// Takes a field of the request body that must be one of the given strings, and returns the
+    /// value for that string.
     pub(crate) fn choice<T: Copy>(
         &mut self,
         name: &'static str,
@@ -183,7 +185,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Refuses the fields that were not taken.
+    /// Refuses the fields of the request body that were not taken.
     pub(crate) fn refuse_unknown(self) {
         let known_names = self.known_names.join(", ");
         let message = format!("is not a field of this request, which has {known_names}");
@@ -211,7 +213,7 @@ pub(crate) fn same_meaning(name: &str) -> String {
     format!("means the same as {name}: send only one of them")
 }
 
-/// Parses an integer. `10.0` is an integer too.
+/// Parses a JSON value of a request as an integer. `10.0` is an integer too.
 pub(crate) fn parse_integer(value: &Value) -> Option<i64> {
     const EXACT: f64 = 9_007_199_254_740_992.0;
     value.as_i64().or_else(|| {
@@ -222,7 +224,7 @@ pub(crate) fn parse_integer(value: &Value) -> Option<i64> {
     })
 }
 
-/// Returns the duration of a field in milliseconds, which cannot be negative.
+/// Converts a request field in milliseconds, which cannot be negative, to a duration.
 pub(crate) fn millis(number: i64) -> Duration {
     Duration::from_millis(number.unsigned_abs())
 }

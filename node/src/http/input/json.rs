@@ -20,8 +20,8 @@ pub(crate) fn parse(body: &[u8]) -> Result<Value, Problem> {
     serde_json::from_slice(body).map_err(|error| unreadable_body(body, &error))
 }
 
-/// Parses a value where only a scalar is valid. An array or an object is returned empty: its
-/// content may need a hundred times the memory of its text.
+/// Parses a JSON value of a request where only a scalar is valid. An array or an object is returned
+/// empty: its content may need a hundred times the memory of its text.
 ///
 /// # Errors
 /// The value is a number that is too large for every type.

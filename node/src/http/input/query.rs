@@ -25,7 +25,7 @@ impl Query {
         }
     }
 
-    /// Takes a parameter and parses it. `parse` returns the error message if it is not valid.
+    /// Takes a query parameter and parses it. `parse` returns the error message if it is not valid.
     pub(crate) fn take<T>(
         &mut self,
         name: &'static str,
@@ -39,7 +39,8 @@ impl Query {
             .ok()
     }
 
-    /// Takes one of the given words, and returns its value.
+    /// Takes a query parameter that must be one of the given words, and returns the value for that
+    /// word.
     pub(crate) fn choice<T: Copy>(
         &mut self,
         name: &'static str,
@@ -68,7 +69,7 @@ impl Query {
         name
     }
 
-    /// Refuses the parameters that were not taken.
+    /// Refuses the query parameters that were not taken.
     pub(crate) fn refuse_unknown(self, errors: &mut FieldErrors) {
         for name in self.parameters.into_keys() {
             let message = match self.known_names.as_slice() {

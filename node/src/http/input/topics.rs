@@ -10,8 +10,8 @@ use super::fields::{Fields, display_value};
 /// Limits the number of topics in a request. Neither a session nor a queue can have more.
 pub(crate) const MAX_TOPICS: usize = 100;
 
-/// Takes the field `topics`: 1 to 100 distinct names, in the client's order. `None` if it is absent or
-/// not valid.
+/// Takes the field `topics`: 1 to 100 distinct names, in the client's order. `None` if it is absent
+/// or not valid.
 pub(crate) fn parse_topics(fields: &mut Fields<'_>) -> Option<Vec<TopicName>> {
     let value = fields.take("topics")?;
     let Value::Array(names) = value else {

@@ -11,7 +11,8 @@ use crate::http::route::{Route, RouteAccess};
 /// The names of the schemes in the document.
 const SCHEMES: [&str; 3] = ["bearer", "apiKey", "basic"];
 
-/// Adds the schemes, so that the page at `/docs` can send a credential.
+/// Adds the HTTP authentication schemes to the OpenAPI document, so that the page at `/docs` can
+/// send a credential.
 pub(super) fn add_schemes(api: &mut OpenApi) {
     let http = |scheme, description| {
         let builder = HttpBuilder::new().scheme(scheme);
@@ -30,7 +31,8 @@ pub(super) fn add_schemes(api: &mut OpenApi) {
     components.add_security_schemes_from_iter(SCHEMES.into_iter().zip(schemes));
 }
 
-/// Adds to an operation that it needs a credential, in any of the schemes.
+/// Marks the OpenAPI operation of a route as needing a credential, in any of the schemes, unless
+/// the route is public.
 pub(super) fn require_credential(operation: &mut Operation, route: &Route) {
     if route.access != RouteAccess::Public {
         let any = SCHEMES.map(|scheme| SecurityRequirement::new(scheme, Vec::<String>::new()));

@@ -264,8 +264,8 @@ impl Reply {
         self.body.len() as u64
     }
 
-    /// Lets the runtime check the connection, if the delivery of the answer matters. Returns whether
-    /// the answer can still be sent, like [`may_send`](Self::may_send).
+    /// Lets the runtime check the connection, if the delivery of the answer matters. Returns
+    /// whether the answer can still be sent, like [`may_send`](Self::may_send).
     pub(crate) async fn check_before_sending(&self) -> bool {
         if self.ack.is_some() {
             check_connections().await;

@@ -22,16 +22,16 @@ pub(crate) const PEER_CHUNK_BYTES: usize = 1024 * 1024;
 /// Lets the runtime ask the kernel about its connections. The client may have closed its connection
 /// without being noticed: just when the records came, or while this process was suspended.
 ///
-/// Await this directly before the response with a [`TrackedBody`] is returned to the HTTP server. If
-/// the body waited for it, the head of the answer would be sent alone, in a packet of its own.
+/// Await this directly before the response with a [`TrackedBody`] is returned to the HTTP server.
+/// If the body waited for it, the head of the answer would be sent alone, in a packet of its own.
 pub(crate) async fn check_connections() {
     yield_now().await;
 }
 
-/// Passes a body to the connection in chunks. Calls `on_delivered` when the kernel has taken the last
-/// chunk and the connection polls again. If the body is dropped before that, `on_delivered` is dropped
-/// and not called. This happens when the connection breaks, and when it is closed because the client
-/// has stalled.
+/// Passes a body to the connection in chunks. Calls `on_delivered` when the kernel has taken the
+/// last chunk and the connection polls again. If the body is dropped before that, `on_delivered` is
+/// dropped and not called. This happens when the connection breaks, and when it is closed because
+/// the client has stalled.
 ///
 /// ```text
 /// the connection polls:   first   again   again   again     when all is sent
@@ -41,15 +41,15 @@ pub(crate) async fn check_connections() {
 ///
 /// Await [`check_connections`] before the HTTP server gets the body. The end is returned only after
 /// actix has checked the connection once more. Actix drops the body of a connection that it finds
-/// closed, but first it polls as much of the body as it can get. The kernel is not asked again after
-/// the last chunk, because a client may close the connection as soon as it has its answer.
+/// closed, but first it polls as much of the body as it can get. The kernel is not asked again
+/// after the last chunk, because a client may close the connection as soon as it has its answer.
 pub(crate) struct TrackedBody<F> {
     /// `None` after the call.
     on_delivered: Option<F>,
     remaining: Body,
     chunk_bytes: usize,
-    /// The chunk that is being sent. Actix copies a large chunk into its own buffer if nothing else refers
-    /// to it, and the connection would keep that buffer after the answer.
+    /// The chunk that is being sent. Actix copies a large chunk into its own buffer if nothing else
+    /// refers to it, and the connection would keep that buffer after the answer.
     current_chunk: Bytes,
     /// `None` for another node, which reports the delivery itself.
     sending: Option<SendState>,

@@ -1,4 +1,4 @@
-//! Tests that exported files stay readable, and that incomplete files are refused.
+//! Tests that exports of the session registry stay readable, and that incomplete files are refused.
 
 use std::sync::Arc;
 use std::time::Duration;

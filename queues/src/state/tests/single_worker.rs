@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::state::broker::ANSWER_TIME;
 
-/// A broker with one partition. It answers as soon as it has a message, or when the time of the fetch is
-/// over.
+/// A broker with one partition. It answers as soon as it has a message, or when the time of the
+/// fetch is over.
 struct PunctualBroker {
     /// When the messages are written, in order.
     writes: Vec<Instant>,

@@ -21,8 +21,8 @@ pub(super) struct TestClock {
 }
 
 impl TestClock {
-    /// Moves only this clock forward. To its node, all others seem to have been silent for this
-    /// time.
+    /// Moves only this node's clock forward. To its node, all others seem to have been silent for
+    /// this time.
     pub(super) fn advance(&self, time: Duration) {
         let millis = time.as_millis() as u64;
         self.own_offset.fetch_add(millis, Ordering::SeqCst);
@@ -37,6 +37,7 @@ impl MonotonicClock for TestClock {
     }
 }
 
+/// Lets a test set what a node reports in its heartbeats.
 #[derive(Default)]
 pub(super) struct TestHeartbeatSource {
     pub(super) awaited_sessions: Mutex<Vec<ConsumerId>>,
@@ -61,6 +62,7 @@ impl HeartbeatSource for TestHeartbeatSource {
     }
 }
 
+/// Probes nodes over the simulated network. A firewalled address refuses the connection.
 pub(super) struct InMemoryProber {
     pub(super) network: InMemoryNetwork,
     pub(super) from: String,

@@ -17,8 +17,8 @@ fn metrics_of(nodes: &TestNodes, number: usize) -> Registry {
     registry
 }
 
-/// Returns the value of a counter or gauge, or the count of a histogram. Adds up all series, or
-/// only those with the given label value.
+/// Returns the value of a metric: that of a counter or gauge, or the count of a histogram. Adds up
+/// all series, or only those with the given label value.
 pub(super) fn value(metrics: &Registry, name: &str, label: Option<&str>) -> f64 {
     let families = metrics.gather();
     let family = families.iter().find(|family| family.name() == name);

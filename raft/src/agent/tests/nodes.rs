@@ -37,11 +37,13 @@ pub(super) struct TestProcess {
 }
 
 impl TestProcess {
+    /// Returns the name and the current incarnation of this node.
     pub(super) fn node(&self) -> NodeId {
         self.agent.status().node
     }
 }
 
+/// Runs a cluster of nodes in one process, each with its Raft member and its agent.
 pub(super) struct TestNodes {
     pub(super) network: InMemoryNetwork,
     processes: Vec<Option<TestProcess>>,
@@ -53,6 +55,7 @@ pub(super) struct TestNodes {
     timing: crate::ConsensusTiming,
 }
 
+/// Returns the address of the node with this number.
 pub(super) fn address(number: usize) -> String {
     format!("n{number}:7000")
 }
@@ -63,6 +66,7 @@ impl TestNodes {
         Self::with_timing(size, crate::ConsensusTiming::default()).await
     }
 
+    /// Starts a cluster like [`Self::of`], with these Raft timeouts.
     pub(super) async fn with_timing(size: usize, timing: crate::ConsensusTiming) -> Self {
         let mut nodes = Self {
             network: InMemoryNetwork::default(),
@@ -93,18 +97,22 @@ impl TestNodes {
         nodes
     }
 
+    /// Returns the process of a running node.
     pub(super) fn process(&self, number: usize) -> &TestProcess {
         self.processes[number].as_ref().unwrap()
     }
 
+    /// Returns the agent of a running node.
     pub(super) fn agent(&self, number: usize) -> &Arc<NodeAgent> {
         &self.process(number).agent
     }
 
+    /// Returns a handle to the registry on a running node.
     pub(super) fn registry(&self, number: usize) -> RegistryHandle {
         RegistryHandle::replicated(&self.process(number).consensus)
     }
 
+    /// Returns the numbers of the nodes that run.
     pub(super) fn running(&self) -> Vec<usize> {
         let numbers = 0..self.processes.len();
         numbers.filter(|n| self.processes[*n].is_some()).collect()
@@ -196,7 +204,7 @@ impl TestNodes {
         }
     }
 
-    /// Ends the process without notice, and returns its last state.
+    /// Ends a node's process without notice, and returns its last state.
     pub(super) async fn crash(&mut self, number: usize) -> TestProcess {
         let process = self.processes[number].take().unwrap();
         self.network.remove_member(&address(number));
@@ -230,7 +238,7 @@ impl TestNodes {
         self.firewalled.lock().unwrap().insert(address(number));
     }
 
-    /// Moves all clocks forward, as if all processes had been suspended for this time.
+    /// Moves the clocks of all nodes forward, as if they had been suspended for this time.
     pub(super) fn advance_all_clocks(&self, time: Duration) {
         let millis = time.as_millis() as u64;
         self.shared_offset.fetch_add(millis, Ordering::SeqCst);
@@ -261,6 +269,7 @@ impl TestNodes {
         .await
     }
 
+    /// Waits until all running nodes agree on a leader, and returns its number.
     pub(super) async fn leader(&self) -> usize {
         self.leader_among(&self.running()).await
     }
@@ -310,6 +319,7 @@ impl TestNodes {
         session.expect("it is there").owner.clone()
     }
 
+    /// Returns the state of `node` in the registry replica of node `number`.
     pub(super) fn state(&self, number: usize, node: &NodeId) -> NodeState {
         let consensus = &self.process(number).consensus;
         consensus.replica.read().node_state(node)
@@ -332,6 +342,8 @@ impl TestNodes {
         (to, start.elapsed())
     }
 
+    /// Waits until the registry on node `number` shows `node` as dead, and returns how long it
+    /// took.
     pub(super) async fn wait_until_dead(&self, number: usize, node: &NodeId) -> Duration {
         let start = Instant::now();
         eventually(&format!("the death of {node}"), || async {
@@ -341,6 +353,7 @@ impl TestNodes {
         start.elapsed()
     }
 
+    /// Waits until the incarnation of a node is in this phase.
     pub(super) async fn wait_for_phase(&self, number: usize, phase: NodePhase) {
         eventually(&format!("{phase:?}"), || async {
             (self.agent(number).status().phase == phase).then_some(())

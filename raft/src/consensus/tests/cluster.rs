@@ -17,6 +17,7 @@ use crate::{
     RaftServer, RegistryHandle,
 };
 
+/// Runs several Raft members in one process, over a simulated network.
 pub(super) struct InProcessCluster {
     pub(super) network: InMemoryNetwork,
     servers: Vec<Option<Arc<RaftServer>>>,
@@ -25,6 +26,7 @@ pub(super) struct InProcessCluster {
     membership_tasks: Vec<Option<AbortHandle>>,
 }
 
+/// Returns the address of the Raft member with this number.
 pub(super) fn address(member: usize) -> String {
     format!("n{member}:7000")
 }
@@ -35,6 +37,7 @@ impl InProcessCluster {
         Self::with_timing(size, ConsensusTiming::default()).await
     }
 
+    /// Starts a cluster like [`Self::of`], with these Raft timeouts.
     pub(super) async fn with_timing(size: usize, timing: ConsensusTiming) -> Self {
         let cluster = Self::without_bootstrap(size, timing).await;
         let others = (1..size).map(|number| cluster.member(number));
@@ -68,6 +71,7 @@ impl InProcessCluster {
         cluster
     }
 
+    /// Starts a Raft member on its data directory, and connects it to the network.
     pub(super) async fn start(&mut self, number: usize) {
         let address = address(number);
         let started = Consensus::start(Options {
@@ -88,6 +92,7 @@ impl InProcessCluster {
         self.servers[number] = Some(server);
     }
 
+    /// Disconnects a Raft member from the network and shuts it down. Its data directory stays.
     pub(super) async fn stop(&mut self, number: usize) {
         self.network.remove_member(&address(number));
         if let Some(task) = self.membership_tasks[number].take() {
@@ -147,18 +152,22 @@ impl InProcessCluster {
         .await;
     }
 
+    /// Returns the running Raft member with this number.
     pub(super) fn member(&self, number: usize) -> &Arc<Consensus> {
         &self.server(number).consensus
     }
 
+    /// Returns the server that answers the Raft requests to a running member.
     pub(super) fn server(&self, number: usize) -> &Arc<RaftServer> {
         self.servers[number].as_ref().unwrap()
     }
 
+    /// Returns a handle to the registry on a running member.
     pub(super) fn registry(&self, number: usize) -> RegistryHandle {
         RegistryHandle::replicated(self.member(number))
     }
 
+    /// Returns the numbers of the Raft members that run.
     pub(super) fn running(&self) -> Vec<usize> {
         let numbers = 0..self.servers.len();
         numbers
@@ -179,6 +188,7 @@ impl InProcessCluster {
         .await
     }
 
+    /// Waits until all running members agree on a leader, and returns its number.
     pub(super) async fn leader(&self) -> usize {
         self.leader_among(&self.running()).await
     }

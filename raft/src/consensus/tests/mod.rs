@@ -1,5 +1,5 @@
-//! Tests several Raft members in one process, over a network whose links can be cut. The tests in this
-//! file propose commands and read.
+//! Tests several Raft members in one process, over a network whose links can be cut. The tests in
+//! this file propose commands and read.
 
 mod cluster;
 mod export_import;

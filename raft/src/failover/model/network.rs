@@ -34,6 +34,8 @@ pub(super) enum ModelMessage {
 }
 
 impl ClusterModel {
+    /// Sends a message between nodes with a random delay. While faults are on, it may be lost or
+    /// arrive twice.
     pub(super) fn send(&mut self, message: ModelMessage) {
         let max_delay = match (self.is_fault_free, self.random_below(10)) {
             (true, _) => STEP,
@@ -52,6 +54,7 @@ impl ClusterModel {
         self.in_flight.push((due, message));
     }
 
+    /// Delivers the messages between nodes that are due.
     pub(super) fn deliver(&mut self) {
         let (due, later) = std::mem::take(&mut self.in_flight)
             .into_iter()

@@ -27,6 +27,7 @@ struct ModelContact {
     at: BootInstant,
 }
 
+/// Models the process of one node, with its registry replica, its lease and its Kafka consumers.
 #[derive(Clone)]
 pub(super) struct ProcessModel {
     pub(super) id: NodeId,
@@ -46,6 +47,7 @@ pub(super) struct ProcessModel {
 }
 
 impl ProcessModel {
+    /// Creates a node's process that has applied `applied` log entries and has no lease.
     pub(super) fn new(id: NodeId, clock_origin: u64, applied: usize, registry: Registry) -> Self {
         Self {
             id,
@@ -63,10 +65,12 @@ impl ProcessModel {
         }
     }
 
+    /// Returns what this node's clock shows at the model's time `now`.
     pub(super) fn clock(&self, now: u64) -> BootInstant {
         BootInstant::from_origin(Duration::from_millis(self.clock_origin + now))
     }
 
+    /// Applies the log entries before index `up_to` to this node's registry replica.
     pub(super) fn apply(&mut self, log: &[Command], up_to: usize) {
         while self.applied < up_to {
             self.registry.apply(log[self.applied].clone());
@@ -130,6 +134,7 @@ impl ProcessModel {
     }
 }
 
+/// Returns the first incarnation of the node with this index.
 pub(super) fn node(index: usize) -> NodeId {
     first_run(["a", "b", "c"][index])
 }

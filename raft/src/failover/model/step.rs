@@ -1,4 +1,4 @@
-//! Runs one step of the model: each process acts every 50 ms, and then the rules are checked.
+//! Runs one step of the cluster model: each node acts every 50 ms, and then the rules are checked.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +12,8 @@ use crate::registry::tests::id;
 use crate::{Command, NodeState};
 
 impl ClusterModel {
+    /// Advances the cluster by one step: delivers messages, holds an election if one is due, and
+    /// lets the nodes act.
     pub(super) fn step(&mut self) {
         self.now += STEP;
         self.deliver();
@@ -153,6 +155,7 @@ impl ClusterModel {
         assert!(servers.len() < 2, "{id:?} is served by {servers:?}");
     }
 
+    /// Gives a node a new incarnation, if its process runs.
     pub(super) fn renew_incarnation(&mut self, node: usize) {
         self.coverage.incarnations += 1;
         if let Some(process) = &mut self.processes[node] {

@@ -14,8 +14,11 @@ use crate::registry::tests::{
 };
 use crate::{Command, NodeState, Registry};
 
+/// Sets how many nodes the model has.
 pub(super) const NODES: usize = 3;
+/// Sets how many session ids the model uses.
 pub(super) const SESSIONS: usize = 4;
+/// Sets how many milliseconds pass in one step of the cluster model.
 pub(super) const STEP: u64 = 50;
 
 /// Counts how often the model has reached the cases that it tests, such as dead nodes and
@@ -30,6 +33,7 @@ pub(super) struct Coverage {
     pub(super) takeovers_of_assigned: usize,
 }
 
+/// Models a cluster: its nodes, their Raft log, and the faults of the network between them.
 pub(super) struct ClusterModel {
     pub(super) now: u64,
     pub(super) rng_state: u64,
@@ -57,6 +61,7 @@ pub(super) struct ClusterModel {
 }
 
 impl ClusterModel {
+    /// Creates a cluster in which node 0 is the leader and half of the sessions exist.
     pub(super) fn new(seed: u64) -> Self {
         let committed_registry = registry_of(&["a", "b", "c"]);
         let process = |index: usize| {
@@ -105,10 +110,12 @@ impl ClusterModel {
         model
     }
 
+    /// Returns how often elections, deaths of nodes and other events have occurred in this run.
     pub(super) fn coverage(&self) -> Coverage {
         self.coverage
     }
 
+    /// Performs one action on the cluster, such as the crash of a node.
     pub(super) fn perform(&mut self, action: &ModelAction) {
         match *action {
             ModelAction::Pass(steps) => (0..steps).for_each(|_| self.step()),
@@ -202,6 +209,8 @@ impl ClusterModel {
         }
     }
 
+    /// Asserts that every session in the registry is active and runs on its owner, in its current
+    /// epoch.
     #[track_caller]
     pub(super) fn assert_all_sessions_run(&self) {
         for session in self.committed_registry.sessions_after(None) {
@@ -249,6 +258,7 @@ impl ClusterModel {
 
     // Actions of nodes and people.
 
+    /// Starts a crashed node from its disk, with a new incarnation.
     pub(super) fn start(&mut self, node: usize) {
         if self.processes[node].is_some() {
             return;
@@ -261,12 +271,14 @@ impl ClusterModel {
         self.processes[node] = Some(ProcessModel::new(id, origin, applied, registry));
     }
 
+    /// Suspends or resumes the process of a node.
     pub(super) fn set_frozen(&mut self, node: usize, is_frozen: bool) {
         if let Some(process) = &mut self.processes[node] {
             process.is_frozen = is_frozen;
         }
     }
 
+    /// Makes a node the leader of a new term, if it is part of a connected majority.
     pub(super) fn elect(&mut self, node: usize) {
         if !self.takes_part(node) || !self.has_majority() {
             return;
@@ -301,6 +313,7 @@ impl ClusterModel {
         self.propose(command);
     }
 
+    /// Proposes a new state for a node, unless it is dead or already has that state.
     pub(super) fn change_node_state(&mut self, node: usize, to: NodeState) {
         let Some(known) = self.committed_registry.node(&node_name(node)) else {
             return;
@@ -310,6 +323,7 @@ impl ClusterModel {
         }
     }
 
+    /// Sends a command to the leader as a proposal.
     pub(super) fn propose(&mut self, command: Command) {
         self.send(ModelMessage::Proposal {
             command: command.into(),
@@ -317,6 +331,7 @@ impl ClusterModel {
         });
     }
 
+    /// Sends a command to the leader in one of four calls, at random.
     pub(super) fn propose_sometimes(&mut self, command: Command) {
         if self.random_below(4) == 0 {
             self.propose(command);
@@ -337,21 +352,25 @@ impl ClusterModel {
         Some((node, epoch))
     }
 
+    /// Returns the index of the node whose process runs as this incarnation, if there is one.
     pub(super) fn process_of(&self, id: &NodeId) -> Option<usize> {
         let is_it = |process: &Option<ProcessModel>| process.as_ref().is_some_and(|p| p.id == *id);
         self.processes.iter().position(is_it)
     }
 
+    /// Returns whether this incarnation of a node has no process or is isolated.
     pub(super) fn is_unreachable(&self, id: &NodeId) -> bool {
         self.process_of(id)
             .is_none_or(|node| self.is_isolated[node])
     }
 
+    /// Returns whether a node takes part in Raft: it runs, and is neither frozen nor isolated.
     pub(super) fn takes_part(&self, node: usize) -> bool {
         let is_isolated = self.is_isolated[node] || self.is_raft_isolated[node];
         !is_isolated && self.processes[node].as_ref().is_some_and(|p| !p.is_frozen)
     }
 
+    /// Returns whether a majority of the nodes takes part in Raft.
     pub(super) fn has_majority(&self) -> bool {
         (0..NODES).filter(|node| self.takes_part(*node)).count() > NODES / 2
     }
@@ -375,10 +394,12 @@ impl ClusterModel {
     }
 }
 
+/// Returns the name of the node with this index.
 pub(super) fn node_name(index: usize) -> NodeName {
     node(index).name
 }
 
+/// Returns the name of the session with this index.
 pub(super) fn session_name(index: usize) -> String {
     format!("s{index}")
 }

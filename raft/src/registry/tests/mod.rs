@@ -43,6 +43,7 @@ fn spec() -> SessionSpec {
     }
 }
 
+/// Returns the session id with this name.
 pub(crate) fn id(name: &str) -> ConsumerId {
     name.parse().unwrap()
 }
@@ -60,6 +61,7 @@ pub(crate) fn node_id(name: &str, incarnation: u64) -> NodeId {
     }
 }
 
+/// Returns the registration of a node, which replaces the incarnation `replaces` if there is one.
 pub(crate) fn registration(id: NodeId, replaces: Option<u64>) -> NodeRegistration {
     NodeRegistration {
         replaces: replaces.map(|number| node_id("any", number).incarnation),
@@ -79,6 +81,7 @@ pub(crate) fn register(name: &str, incarnation: u64) -> Command {
     Command::RegisterNode(registration(node_id(name, incarnation), replaces))
 }
 
+/// Returns the command that changes the state of a node.
 pub(crate) fn change_node(node: NodeId, revision: u32, to: NodeState) -> Command {
     Command::ChangeNode {
         node,
@@ -140,6 +143,7 @@ fn epoch(number: u64) -> Epoch {
     (1..number).fold(Epoch::FIRST, |epoch, _| epoch.next())
 }
 
+/// Returns the claim on a session in epoch `number`.
 pub(crate) fn claim(name: &str, number: u64) -> Claim {
     Claim {
         id: id(name),
@@ -151,6 +155,7 @@ fn time(seconds: i64) -> Timestamp {
     Timestamp::from_millis(seconds * 1000)
 }
 
+/// Returns the command that creates a session on node "a".
 pub(crate) fn create(name: &str, creation_stamp: u64) -> Command {
     create_at(name, creation_stamp, 0)
 }
@@ -184,6 +189,7 @@ pub(crate) fn of_principal(
     Command::Create(new_session)
 }
 
+/// Returns the command that moves the claimed sessions to the node `to`.
 pub(crate) fn move_to(to: NodeId, claims: &[Claim], handover: Option<&Handover>) -> Command {
     let entry = |claim: &Claim| {
         let to = Move {
@@ -235,6 +241,7 @@ fn partition_counts(number: u64, count: i32) -> Command {
     }
 }
 
+/// Returns the command that starts the deletion of session "c" in epoch `number`.
 pub(crate) fn delete(number: u64) -> Command {
     Command::Delete {
         claim: claim("c", number),
@@ -243,6 +250,7 @@ pub(crate) fn delete(number: u64) -> Command {
     }
 }
 
+/// Returns the command that removes session "c" in epoch `number`.
 pub(crate) fn remove(number: u64) -> Command {
     remove_at(number, 2)
 }
@@ -254,6 +262,7 @@ fn remove_at(number: u64, seconds: i64) -> Command {
     }
 }
 
+/// Returns the name of a queue as the id of its share group.
 pub(crate) fn queue_name(name: &str) -> GroupId {
     name.parse().unwrap()
 }
@@ -269,6 +278,7 @@ pub(crate) fn queue_spec(max_deliveries: u8) -> QueueSpec {
     }
 }
 
+/// Returns the command that creates or changes a queue.
 pub(crate) fn put_queue(name: &str, revision: QueueRevision, max_deliveries: u8) -> Command {
     Command::PutQueue {
         name: queue_name(name),
@@ -277,6 +287,7 @@ pub(crate) fn put_queue(name: &str, revision: QueueRevision, max_deliveries: u8)
     }
 }
 
+/// Returns the command that starts the deletion of a queue.
 pub(crate) fn delete_queue(name: &str, revision: QueueRevision) -> Command {
     Command::DeleteQueue {
         name: queue_name(name),
@@ -284,6 +295,7 @@ pub(crate) fn delete_queue(name: &str, revision: QueueRevision) -> Command {
     }
 }
 
+/// Returns the command that removes a queue that is being deleted.
 pub(crate) fn remove_queue(name: &str, revision: QueueRevision) -> Command {
     Command::RemoveQueue {
         name: queue_name(name),
@@ -352,6 +364,7 @@ pub(crate) fn make_assigned(name: &str, number: u64) -> Command {
     }
 }
 
+/// Returns the command that starts the deletion of the named session in epoch `number`.
 pub(crate) fn delete_of(name: &str, number: u64) -> Command {
     Command::Delete {
         claim: claim(name, number),

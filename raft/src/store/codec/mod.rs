@@ -120,7 +120,7 @@ pub(crate) fn decode<S: BinaryFormat>(bytes: &[u8]) -> Result<S, CodecError> {
     require_all_read(kind, body, bincode::serde::decode_from_slice(body, CONFIG))
 }
 
-/// Encodes a value like [`encode`], but without a size limit. For snapshots.
+/// Encodes a value like [`encode`], but without a size limit, as a snapshot needs.
 pub(crate) fn encode_unlimited<S: BinaryFormat>(value: &S) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![FORMAT_VERSION, S::KIND as u8];
     bincode::serde::encode_into_std_write(value, &mut bytes, SNAPSHOT_CONFIG)
@@ -128,7 +128,7 @@ pub(crate) fn encode_unlimited<S: BinaryFormat>(value: &S) -> Result<Vec<u8>, Co
     Ok(bytes)
 }
 
-/// Decodes a value like [`decode`], but without a size limit. For bytes whose checksum was
+/// Decodes a snapshot like [`decode`], but without a size limit. For bytes whose checksum was
 /// verified.
 pub(crate) fn decode_unlimited<S: BinaryFormat>(bytes: &[u8]) -> Result<S, CodecError> {
     let body = strip_envelope(S::KIND, bytes)?;
@@ -136,7 +136,8 @@ pub(crate) fn decode_unlimited<S: BinaryFormat>(bytes: &[u8]) -> Result<S, Codec
     require_all_read(S::KIND, body, read)
 }
 
-/// Returns how many bytes a value takes within another one, or `None` if it cannot be encoded.
+/// Returns how many bytes a value takes within a log entry or a request, or `None` if it cannot be
+/// encoded.
 pub(crate) fn encoded_length(value: &impl Serialize) -> Option<usize> {
     let mut bytes = SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut bytes, CONFIG).ok()?;

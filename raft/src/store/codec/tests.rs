@@ -25,10 +25,12 @@ use crate::registry::tests::{
 use crate::types::*;
 use crate::{Command, NodeState, ProtocolVersion, QueueRevision, RaftId};
 
+/// Returns the id of the log entry with this term and index.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term, RaftId::from(7)), index)
 }
 
+/// Returns a log entry of term 3 with one command.
 pub(crate) fn entry(index: u64, command: Command) -> LogEntry {
     LogEntry {
         log_id: log_id(3, index),
@@ -163,6 +165,7 @@ fn golden_name(command: &Command) -> &'static str {
     }
 }
 
+/// Returns a Raft membership in a joint configuration, with one learner.
 pub(crate) fn membership() -> Membership {
     let set = |ids: &[u64]| ids.iter().copied().map(RaftId::from).collect();
     let member = |name: &str| RaftMember {
@@ -218,6 +221,8 @@ pub(crate) fn assert_golden(name: &str, bytes: &[u8]) {
     }
 }
 
+/// Asserts that a value of the Raft store or protocol encodes to its golden bytes, and decodes
+/// again.
 #[track_caller]
 pub(crate) fn assert_format<S: BinaryFormat + PartialEq + std::fmt::Debug>(name: &str, value: &S) {
     let bytes = encode(value).unwrap();

@@ -1,5 +1,5 @@
-//! Tests a power loss at each write to the disk. Afterwards everything that was acknowledged is
-//! there, and nothing is there only in part.
+//! Tests a power loss at each write of the Raft log to the disk. Afterwards everything that was
+//! acknowledged is there, and nothing is there only in part.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Simulates a disk that can lose power.
+//! Simulates a Raft member's disk that can lose power.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

@@ -1,4 +1,4 @@
-//! Runs openraft's own tests for stores.
+//! Runs openraft's own tests on the Raft log and the state machine.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Tests that only one process can use a data directory, and only if its files are valid.
+//! Tests that only one process can use a Raft member's data directory, and only if its files are
+//! valid.
 
 use crate::store::{Volume, VolumeError};
 

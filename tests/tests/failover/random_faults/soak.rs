@@ -112,8 +112,8 @@ async fn inject_fault(fault: SoakFault, node: usize, cluster: &TestCluster, grou
     wait_for_polls(groups).await;
 }
 
-/// The clients run on other threads than the test itself. Otherwise, the time that the test needs to
-/// check hundreds of groups would count as time that the nodes take to answer.
+/// The clients run on other threads than the test itself. Otherwise, the time that the test needs
+/// to check hundreds of groups would count as time that the nodes take to answer.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes ten minutes: make soak"]
 async fn three_hundred_sessions_go_on_while_nodes_are_killed_drained_and_scaled_away() {

@@ -1,5 +1,5 @@
-//! Tests what a node with the embedded broker refuses. Some requests would abort the process if they
-//! reached this broker.
+//! Tests what a node with the embedded broker refuses. Some requests would abort the process if
+//! they reached this broker.
 
 use std::time::Duration;
 

@@ -99,6 +99,13 @@ impl<T> PartitionMap<T> {
         })
     }
 
+    /// Moves all entries of `other` into this map. They replace those of the same partitions.
+    pub fn append(&mut self, other: Self) {
+        for (topic, partitions) in other.topics {
+            self.topics.entry(topic).or_default().extend(partitions);
+        }
+    }
+
     /// Returns the partitions that have a value.
     pub fn partitions(&self) -> Partitions {
         self.iter()
@@ -259,6 +266,14 @@ mod tests {
         let mut set: Partitions = [at("a", 0)].into_iter().collect();
         assert!(set.remove(&at("a", 0)));
         assert_eq!(set, Partitions::new());
+    }
+
+    #[test]
+    fn appended_entries_replace_only_those_of_the_same_partitions() {
+        let mut map = PartitionMap::from_iter([(at("a", 0), 1), (at("a", 1), 2)]);
+        map.append(PartitionMap::from_iter([(at("a", 1), 3), (at("b", 0), 4)]));
+        let all = [(at("a", 0), 1), (at("a", 1), 3), (at("b", 0), 4)];
+        assert_eq!(map, PartitionMap::from_iter(all));
     }
 
     #[test]

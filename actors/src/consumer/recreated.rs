@@ -95,10 +95,7 @@ impl Worker {
         // Those of an earlier reconnect are used up in the partitions that were assigned since.
         let state = &self.member.state;
         start_overrides.retain(|topic_partition, _| !state.has_partition(topic_partition));
-        start_overrides.extend(
-            kept.iter()
-                .map(|(topic_partition, start)| (topic_partition, start.clone())),
-        );
+        start_overrides.append(kept);
     }
 
     /// Uses the new `KafkaConsumer` from now on, and waits for partitions as at the start.

@@ -53,11 +53,7 @@ pub(super) async fn save_recreated(
         let starts = found.recreated_starts(&id_changes.recreated);
         let start_overrides = start_overrides_at(&starts, OverrideSource::Seek(seq));
         metadata.seek_seq = seq;
-        metadata.start_overrides.extend(
-            start_overrides
-                .iter()
-                .map(|(topic_partition, start_override)| (topic_partition, start_override.clone())),
-        );
+        metadata.start_overrides.append(start_overrides);
     }
     if !id_changes.new_ids.is_empty() {
         let mut counts = metadata.latest_partition_counts.clone();

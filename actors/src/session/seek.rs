@@ -90,11 +90,7 @@ impl SessionActor {
             .map(|(topic_partition, start_override)| (topic_partition, start_override.offset))
             .collect();
         self.member.metadata.seek_seq = seq;
-        self.member.metadata.start_overrides.extend(
-            start_overrides
-                .iter()
-                .map(|(topic_partition, start_override)| (topic_partition, start_override.clone())),
-        );
+        self.member.metadata.start_overrides.append(start_overrides);
         let assigned = self.member.state.partitions();
         self.discard_gathered();
         let was_revoked = offsets

@@ -1,4 +1,4 @@
-//! Runs operations that must not overlap, one at a time. Those for Kafka come first. Those for the
+//! Runs the commits, seeks and assignments of a consumer one at a time, as they must not overlap. Those for Kafka come first. Those for the
 //! program wait until the consumer has partitions.
 
 use std::collections::BTreeMap;
@@ -108,7 +108,7 @@ impl QueuedRequest for QueuedOp {
 }
 
 impl Worker {
-    /// Starts the next operations, until one is running or none is left.
+    /// Starts the next operations of the consumer, until one is running or none is left.
     pub(super) fn start_next_ops(&mut self) {
         while self.running_op.is_none() && self.close_result.is_none() {
             // The worker always wakes up for a delivery acknowledgement.
@@ -179,9 +179,9 @@ impl Worker {
                 if let Some(changes) = effects.recreated {
                     self.restart_recreated(changes);
                 }
-                // The member repeats the op, so later polls fail too, until Kafka allows it.
-                if let Some(refusal) = effects.refusal {
-                    self.fail_poll(refusal);
+                let is_start_commit = matches!(effects.commit, Some((CommitKind::Start, _)));
+                if effects.refusal.is_some() || is_start_commit {
+                    self.start_refusal = effects.refusal;
                 }
             }
             OpOutcome::StartsFound { partitions, found } => {
@@ -203,7 +203,7 @@ impl Worker {
         }
     }
 
-    /// Fails operations that have waited too long.
+    /// Fails the commits, seeks and position requests that have waited too long.
     pub(super) fn fail_overdue_ops(&mut self) {
         for QueuedOp { op, .. } in self.caller_ops.take_overdue() {
             let why = self

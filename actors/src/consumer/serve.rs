@@ -27,7 +27,7 @@ impl Worker {
         }
         self.polls.retain(|poll| !poll.reply.is_closed());
         while self.in_flight.is_none() && !self.polls.is_empty() {
-            if let Some(error) = self.poll_error() {
+            if let Some(error) = self.poll_error().or_else(|| self.take_start_refusal()) {
                 self.fail_poll(error);
             } else if !self.member.is_assigned() || !self.answer_poll() {
                 break;
@@ -38,7 +38,7 @@ impl Worker {
     }
 
     /// Answers the first waiting poll with an error.
-    pub(super) fn fail_poll(&mut self, error: Error) {
+    fn fail_poll(&mut self, error: Error) {
         if let Some(poll) = self.polls.pop_front() {
             let _ = poll.reply.send(Err(error));
         }
@@ -58,6 +58,12 @@ impl Worker {
         }
         let (topic_partition, out_of_range) = self.member.state.out_of_range()?;
         Some(out_of_range.error(topic_partition))
+    }
+
+    /// Takes Kafka's refusal of a start, unless all partitions have started since.
+    fn take_start_refusal(&mut self) -> Option<Error> {
+        let refusal = self.start_refusal.take();
+        refusal.filter(|_| self.member.state.has_uncommitted_start())
     }
 
     /// Returns the error after which the `KafkaConsumer` cannot continue, if there is one.

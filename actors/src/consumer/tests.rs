@@ -60,8 +60,16 @@ async fn a_poll_fails_if_kafka_denies_the_commit_of_a_start() {
         .group_id("group")
         .auto_offset_reset(OffsetReset::Latest);
     let consumer = builder.build().await.unwrap();
-    let error = consumer.poll(Duration::from_secs(30)).await.err();
-    assert!(matches!(error, Some(Error::AccessDenied(_))), "{error:?}");
+    // A poll gets the error even if it does not wait while Kafka refuses.
+    let first_error = async {
+        loop {
+            if let Err(error) = consumer.poll(Duration::ZERO).await {
+                return error;
+            }
+        }
+    };
+    let error = timeout(Duration::from_secs(30), first_error).await.unwrap();
+    assert!(matches!(error, Error::AccessDenied(_)), "{error:?}");
     broker.clear_request_errors(RDKafkaApiKey::OffsetCommit);
     consumer.close().await.unwrap();
 }

@@ -68,6 +68,9 @@ pub(super) struct Worker {
     pub(super) connect: ConnectFn,
     /// The latest ids of topics that were created again, for the next `KafkaConsumer`.
     pub(super) new_topic_ids: BTreeMap<TopicName, TopicId>,
+    /// Kafka's latest refusal of what a partition needs to start, until a poll has returned it. The
+    /// member repeats the op, so later polls fail too, until Kafka allows it.
+    pub(super) start_refusal: Option<Error>,
     ready_reply: Option<ConsumerReply<()>>,
     is_closing: bool,
     /// Set when the task must end.
@@ -124,6 +127,7 @@ impl Worker {
             last_partition_check: Instant::now(),
             connect,
             new_topic_ids: BTreeMap::new(),
+            start_refusal: None,
             ready_reply: None,
             is_closing: false,
             close_result: None,

@@ -103,14 +103,7 @@ impl SessionActor {
             DeniedAccess::FetchRetried(since) if since.elapsed() >= MAX_DENIAL_DELAY => {
                 self.on_access_restored()
             }
-            DeniedAccess::StartCommit
-                if !self
-                    .member
-                    .state
-                    .partition_states()
-                    .iter()
-                    .any(|partition| partition.start_uncommitted) =>
-            {
+            DeniedAccess::StartCommit if !self.member.state.has_uncommitted_start() => {
                 self.on_access_restored();
             }
             DeniedAccess::Credentials => self.probe_credentials(ctx),

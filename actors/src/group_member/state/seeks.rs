@@ -57,6 +57,12 @@ impl SubscriptionState {
         Some(partition)
     }
 
+    /// Returns whether a partition still waits until its start offset is found or committed.
+    pub(crate) fn has_uncommitted_start(&self) -> bool {
+        let mut partitions = self.partition_states.iter();
+        partitions.any(|partition| partition.start_uncommitted)
+    }
+
     /// Returns whether a partition still waits to start at this offset.
     pub(crate) fn awaits_start_at(&self, topic_partition: &TopicPartition, offset: Offset) -> bool {
         let starts = |partition: &PartitionState| {

@@ -12,6 +12,7 @@ use super::connection::GroupConnection;
 use super::member::{AssignmentStatus, GroupMember};
 use super::ops::{MemberOp, MemberOpResult};
 use super::start_finder::FoundStarts;
+use super::topic_ids::was_recreated;
 use crate::Error;
 
 /// How long the final commit before a revocation may take.
@@ -73,8 +74,11 @@ impl<U> GroupMember<U> {
             AssignmentSource::Client { revision } => self.state.assign_manually(&starts, revision),
         }
         self.state.apply_handover(&handed_over, &client_positions);
+        let metadata = &self.metadata;
         self.state
-            .restore_seeks(&self.metadata.start_overrides, self.metadata.seek_seq);
+            .restore_seeks(&metadata.start_overrides, metadata.seek_seq, |topic| {
+                was_recreated(topic, &metadata.latest_partition_counts)
+            });
         if replaces {
             self.fetch_buffer.clear();
         }

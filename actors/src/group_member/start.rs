@@ -47,6 +47,7 @@ pub(crate) fn decide_start(
     creation_stamp: CreationStamp,
     offset_reset: OffsetReset,
 ) -> StartPosition {
+    let starts_at_beginning = inputs.is_new && offset_reset != OffsetReset::None;
     if let Some(start_override) = inputs.handed_over
         && is_valid(start_override, inputs.committed, creation_stamp)
     {
@@ -55,13 +56,18 @@ pub(crate) fn decide_start(
     if let Some(start_override) = inputs.start_override
         && is_valid(start_override, inputs.committed, creation_stamp)
     {
-        return StartPosition::Offset(start_override.offset);
+        // The offset 0 also stands for a start in a recreated topic that was not known. If Kafka
+        // has deleted the first records since, the policy `latest` would skip all others.
+        return match start_override.offset == Offset::ZERO && starts_at_beginning {
+            true => StartPosition::Earliest,
+            false => StartPosition::Offset(start_override.offset),
+        };
     }
     if let Some(committed) = inputs.committed {
         return StartPosition::Offset(committed.offset);
     }
     match offset_reset {
-        _ if inputs.is_new && offset_reset != OffsetReset::None => StartPosition::Earliest,
+        _ if starts_at_beginning => StartPosition::Earliest,
         OffsetReset::Earliest => StartPosition::Earliest,
         OffsetReset::Latest => StartPosition::Latest,
         OffsetReset::None => StartPosition::NoOffset,

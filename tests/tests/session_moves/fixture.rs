@@ -76,8 +76,7 @@ impl SessionRegistry for InMemoryRegistry {
     ) -> Result<(), SessionRegistryError> {
         let record = &mut self.session().record;
         record.seek_seq = seq;
-        let points = points.iter().map(|(at, point)| (at, point.clone()));
-        record.start_overrides.extend(points);
+        record.start_overrides.append(points);
         Ok(())
     }
 

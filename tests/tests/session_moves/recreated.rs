@@ -1,6 +1,6 @@
 //! Tests a topic that is deleted and created again while the session has no owner.
 
-use sluice_actors::{Commit, GroupMembershipOperation, Seek, SeekTarget};
+use sluice_actors::{Commit, Error, GroupMembershipOperation, Seek, SeekTarget};
 use sluice_types::OffsetReset;
 
 use super::fixture::{MoveFixture, deadline, offset, offsets_from, poll_after, poll_records};
@@ -58,4 +58,37 @@ async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
         assert_eq!(positions.offsets, fixture.offsets([(0, 8)]));
         one.stop().await;
     }
+}
+
+// INV-130
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cursor_of_the_old_topic_does_not_start_a_partition_that_waits_for_a_seek() {
+    let mut fixture = MoveFixture::start(1).await;
+    let (one, other) = (fixture.start_node(), fixture.start_node());
+    fixture.record_partition_counts(&one).await;
+    fixture.fill(5).await;
+    let session = fixture.open_ready(&one).await;
+    // A manual assignment keeps its revision under the next owner, and so do its cursors.
+    let wanted = [fixture.topic_partition(0)].into_iter().collect();
+    session.assign(wanted, deadline()).await.unwrap();
+    let old = poll_records(&session, 5).await;
+    let remain = GroupMembershipOperation::RemainInGroup;
+    assert!(session.close(remain, deadline()).await);
+    fixture.start_next_epoch(None);
+    fixture.recreate_topic().await;
+    fixture.fill(8).await;
+
+    // The policy is set only now, because the first owner had no committed offset to start at.
+    fixture.spec.auto_offset_reset = OffsetReset::None;
+    let session = fixture.open(&other);
+    let refused = poll_after(&session, 8, Some(&old.cursor)).await;
+    assert!(
+        matches!(refused, Err(Error::OffsetOutOfRange { .. })),
+        "{refused:?}"
+    );
+    let to_start = Seek::Partitions(vec![(fixture.topic_partition(0), SeekTarget::Earliest)]);
+    session.seek(to_start, deadline()).await.unwrap();
+    let new = poll_records(&session, 8).await;
+    assert_eq!(new.partition_offsets, offsets_from(0, 8));
+    other.stop().await;
 }

@@ -109,6 +109,23 @@ fn a_partition_newer_than_the_session_starts_at_its_beginning() {
     );
 }
 
+// INV-130
+#[test]
+fn an_override_at_offset_zero_starts_a_new_partition_at_its_oldest_record() {
+    let start_override = seek_override(0, 1, None);
+    let start = |is_new, offset_reset| {
+        let inputs = StartInputs {
+            is_new,
+            ..inputs(Some(&start_override), None)
+        };
+        decide_start(inputs, creation_stamp(), offset_reset)
+    };
+    let at_zero = StartPosition::Offset(offset(0));
+    assert_eq!(start(true, OffsetReset::Latest), StartPosition::Earliest);
+    assert_eq!(start(true, OffsetReset::None), at_zero);
+    assert_eq!(start(false, OffsetReset::Latest), at_zero);
+}
+
 // INV-10
 #[test]
 fn an_override_is_valid_until_the_next_commit() {

@@ -1,6 +1,6 @@
 //! Passes the positions of a session and of its client from one owner to the next.
 
-use sluice_types::{Offsets, OverrideSource, PartitionMap, SeekSeq, StartOverride};
+use sluice_types::{Offsets, OverrideSource, PartitionMap, SeekSeq, StartOverride, TopicName};
 
 use super::SubscriptionState;
 
@@ -44,18 +44,26 @@ impl SubscriptionState {
 
     /// Restores the seeks from before these partitions were assigned. Cursors from before a seek
     /// are not valid, even if the session has held the partition all the time under another owner.
+    ///
+    /// The registry records a recreated topic as a seek, but has no start override for a partition
+    /// whose new start was not known. For such a partition, the `last` seek counts.
     pub(crate) fn restore_seeks(
         &mut self,
         start_overrides: &PartitionMap<StartOverride>,
         last: SeekSeq,
+        was_recreated: impl Fn(&TopicName) -> bool,
     ) {
         self.seek_seq = self.seek_seq.max(last);
         for partition in &mut self.partition_states {
-            partition.last_seek = match start_overrides
-                .get(&partition.topic_partition)
-                .map(|start_override| start_override.source)
-            {
+            let topic_partition = &partition.topic_partition;
+            let start_override = start_overrides.get(topic_partition);
+            partition.last_seek = match start_override.map(|start| start.source) {
                 Some(OverrideSource::Seek(seq)) => seq,
+                None if was_recreated(&topic_partition.topic) => match partition.last_seek {
+                    SeekSeq::NONE => last,
+                    // The member has kept the partition, so later seeks were in other ones.
+                    restored => restored,
+                },
                 Some(OverrideSource::Assign(_) | OverrideSource::Handover(_)) | None => {
                     SeekSeq::NONE
                 }

@@ -135,6 +135,19 @@ fn a_cursor_of_before_a_seek_does_not_count_under_the_next_owner() {
         topic_partition(0),
         start_override(sluice_types::OverrideSource::Seek(seq)),
     )];
-    state.restore_seeks(&sought.into_iter().collect(), SeekSeq::NONE);
+    state.restore_seeks(&sought.into_iter().collect(), SeekSeq::NONE, |_| false);
     assert_eq!(state.valid_positions(&cursor), offsets(&[(1, 10)]));
+}
+
+// INV-130
+#[test]
+fn a_cursor_of_a_deleted_topic_does_not_count_even_without_a_start_override() {
+    let mut state = state();
+    let old = state.next_cursor();
+    state.restore_seeks(&Default::default(), SeekSeq::NONE.next(), |_| true);
+    assert_eq!(state.valid_positions(&old), offsets(&[]));
+    let new = state.next_cursor();
+    // A seek in another topic, and then an assignment that keeps these partitions.
+    state.restore_seeks(&Default::default(), SeekSeq::from_number(2), |_| true);
+    assert_eq!(state.valid_positions(&new), state.positions());
 }

@@ -1,4 +1,4 @@
-//! Defines the URLs from which keys can be fetched.
+//! Defines the URLs from which the signing keys of a token issuer can be fetched.
 
 use std::fmt;
 use std::str::FromStr;

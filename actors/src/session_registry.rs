@@ -8,8 +8,8 @@ use sluice_types::{
     AssignmentMode, Claim, Handover, PartitionMap, Partitions, SeekSeq, StartOverride, TopicName,
 };
 
-/// Holds the start overrides, assignment mode and partition counts that the registry stores for the
-/// owner of a session.
+/// Holds what the owner of a session needs from the registry to find the start offset of each
+/// partition: the start overrides, the assignment mode and the partition counts.
 #[derive(Clone, Debug)]
 pub struct SessionMetadata {
     /// The number of the last seek.

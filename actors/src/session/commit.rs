@@ -1,4 +1,4 @@
-//! These ops commit offsets to the session's group, for the client or by auto-commit.
+//! Commits offsets to the session's group, for the client or by auto-commit.
 
 use sluice_types::{Offsets, Partitions};
 

@@ -46,9 +46,9 @@ impl DeliveryAck {
         }
     }
 
-    /// Returns whether the first byte of the answer may be sent. Check this directly before
-    /// sending. If it is false, another node may already serve the session, and the request must be
-    /// sent there.
+    /// Returns whether this node still has its lease, so that it may send the answer. Check this
+    /// directly before the first byte. If it is false, another node may already serve the session,
+    /// and the request must be sent there.
     pub fn may_send(&self) -> bool {
         self.lease.is_valid()
     }

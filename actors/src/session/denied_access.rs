@@ -1,4 +1,4 @@
-//! If Kafka denies a session access, the session checks regularly whether it still does.
+//! If Kafka denies a session access, the session checks regularly whether Kafka still denies it.
 //!
 //! librdkafka reports once that a topic must not be read. It does not report when the topic may be
 //! read again, and without new records nothing else shows it. So the session fetches again from the

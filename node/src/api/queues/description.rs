@@ -1,4 +1,4 @@
-//! Describes queues.
+//! Answers the request that reads the configuration and the depth of a queue.
 
 use std::sync::Arc;
 

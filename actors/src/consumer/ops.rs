@@ -1,5 +1,5 @@
-//! Runs the commits, seeks and assignments of a consumer one at a time, as they must not overlap. Those for Kafka come first. Those for the
-//! program wait until the consumer has partitions.
+//! Runs the commits, seeks and assignments of a consumer one at a time, as they must not overlap.
+//! Those for Kafka come first. Those for the program wait until the consumer has partitions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

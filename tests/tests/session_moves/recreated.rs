@@ -1,6 +1,6 @@
 //! Tests a topic that is deleted and created again while the session has no owner.
 
-use sluice_actors::{Commit, Error, GroupMembershipOperation, Seek, SeekTarget};
+use sluice_actors::{Commit, Error, GroupMembershipOperation, ResumeFrom, Seek, SeekTarget};
 use sluice_types::OffsetReset;
 
 use super::fixture::{MoveFixture, deadline, offset, offsets_from, poll_after, poll_records};
@@ -81,6 +81,8 @@ async fn a_cursor_of_the_old_topic_does_not_start_a_partition_that_waits_for_a_s
     // The policy is set only now, because the first owner had no committed offset to start at.
     fixture.spec.auto_offset_reset = OffsetReset::None;
     let session = fixture.open(&other);
+    let ready = session.wait_until_ready(ResumeFrom::Position, deadline());
+    assert!(matches!(ready.await, Err(Error::NoCommittedOffset(_))));
     let refused = poll_after(&session, 8, Some(&old.cursor)).await;
     assert!(
         matches!(refused, Err(Error::OffsetOutOfRange { .. })),

@@ -80,7 +80,7 @@ impl Rules {
         roles.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns whether the file defines a role.
+    /// Returns whether the access file defines a role for the callers of requests.
     pub fn has_role(&self, role: &RoleName) -> bool {
         self.roles.contains_key(role)
     }
@@ -92,7 +92,7 @@ impl RoleEntry {
         Self { role, key, value }
     }
 
-    /// Returns the line of the entry in the text of the access file. The first line is 1.
+    /// Returns the line of the entry in the text of a node's access file. The first line is 1.
     pub fn line_in(&self, text: &str) -> Option<usize> {
         let file = DeTable::parse(text).ok()?;
         let role = file.get_ref().get("role")?.get_ref();
@@ -115,7 +115,7 @@ impl fmt::Display for RoleEntry {
     }
 }
 
-/// Returns how a section begins in the access file, such as `[role.billing]`.
+/// Returns how a section begins in a node's access file, such as `[role.billing]`.
 pub fn section_header(kind: &str, name: &str) -> String {
     let is_bare = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     match name.bytes().all(is_bare) {

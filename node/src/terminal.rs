@@ -1,5 +1,5 @@
-//! Prints the output of commands. Unlike `println!`, it ignores a closed pipe, as in `sluice status
-//! | head -1`, so that the exit status does not change.
+//! Prints the output of the node's commands. Unlike `println!`, it ignores a closed pipe, as in
+//! `sluice status | head -1`, so that the exit status does not change.
 
 use std::fmt::Display;
 use std::io::{Write, stderr, stdout};

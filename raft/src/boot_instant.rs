@@ -12,12 +12,13 @@ use std::time::Duration;
 pub struct BootInstant(Duration);
 
 impl BootInstant {
-    /// Creates the instant that is `since` after the clock's origin.
+    /// Creates the instant that is `since` after the origin of the node's clock.
     pub fn from_origin(since: Duration) -> Self {
         Self(since)
     }
 
-    /// Returns how long ago `earlier` was, or zero if `earlier` is the later instant.
+    /// Returns how long ago `earlier` was on the node's clock, or zero if `earlier` is the later
+    /// instant.
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }

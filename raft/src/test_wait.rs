@@ -1,4 +1,4 @@
-//! Lets tests wait for a condition.
+//! Lets the tests of Raft nodes wait for a condition.
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Measures how busy the processors of the machine are.
+//! Measures how busy the processors are that the nodes and brokers of all tests share.
 
 use std::sync::LazyLock;
 use std::time::Duration;

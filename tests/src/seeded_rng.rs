@@ -1,4 +1,5 @@
-//! Generates random numbers from a seed, so that a random test can be repeated.
+//! Generates random numbers from a seed, so that a test with random faults of nodes can be
+//! repeated.
 
 use std::{env, thread};
 
@@ -6,13 +7,14 @@ use uuid::Uuid;
 
 use crate::workspace;
 
-/// Generates the same numbers for the same seed. Not for secrets.
+/// Generates the same numbers for the same seed, for example to choose the faults of nodes. Not for
+/// secrets.
 #[derive(Debug, Clone)]
 pub struct SeededRng(u64);
 
 impl SeededRng {
-    /// Uses the seed in the environment variable `SLUICE_TEST_SEED`, or a new one. It prints a
-    /// command that repeats the run with this seed.
+    /// Uses the seed in the environment variable `SLUICE_TEST_SEED`, or a new one, for a random
+    /// test of nodes. It prints a command that repeats the run with this seed.
     ///
     /// # Panics
     /// If the variable is not a number.
@@ -29,14 +31,14 @@ impl SeededRng {
         Self(seed)
     }
 
-    /// Creates a generator for one of several concurrent tasks. So each task gets the same numbers
-    /// in a repeated run, whatever the order of the tasks is.
+    /// Creates a generator for one of several concurrent tasks, such as a client. So each task gets
+    /// the same numbers in a repeated run, whatever the order of the tasks is.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self(self.below(u64::MAX))
     }
 
-    /// Returns a random element.
+    /// Returns a random element, for example one of the nodes.
     ///
     /// # Panics
     /// If the slice is empty.
@@ -44,7 +46,7 @@ impl SeededRng {
         &all[self.index(all.len())]
     }
 
-    /// Returns all elements in random order.
+    /// Returns all elements, for example nodes, in random order.
     pub fn shuffled<T: Clone>(&mut self, all: &[T]) -> Vec<T> {
         let mut order = all.to_vec();
         for last in (1..order.len()).rev() {
@@ -58,7 +60,7 @@ impl SeededRng {
         usize::try_from(self.below(length)).expect("it is below the length")
     }
 
-    /// Returns a number from 0 to `bound - 1`.
+    /// Returns a number from 0 to `bound - 1`, for example that of a node.
     pub fn below(&mut self, bound: u64) -> u64 {
         // The algorithm is SplitMix64, for which every seed is good.
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -14,8 +14,8 @@ impl<T> SharedFixture<T> {
         Self(OnceCell::const_new())
     }
 
-    /// Waits until the calling test may run beside the others. Then returns the value, and creates
-    /// it if necessary.
+    /// Waits until the calling test may run beside the others, whose nodes use the same processors.
+    /// Then returns the value, and creates it if necessary.
     pub async fn get_or_init(&self, create: impl AsyncFnOnce() -> T) -> &T {
         // In the other order, running tests could wait for the value, while the test that creates
         // it waits for them to end.

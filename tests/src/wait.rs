@@ -17,7 +17,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// How long a test waits for a line in a log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Says after one check whether a test's condition is met and has a value, or is not met yet.
+/// Says after one check whether a test's condition, such as the state of a node, is met and has a
+/// value, or is not met yet.
 pub trait ConditionResult {
     /// The value that is returned when the condition is met.
     type Value;
@@ -54,8 +55,8 @@ impl<T, E: Debug> ConditionResult for Result<T, E> {
     }
 }
 
-/// Waits until `condition` is met and returns its value: `()` for a `bool`, the content of an
-/// `Option` or a `Result`.
+/// Waits until `condition`, such as the state of a node, is met and returns its value: `()` for a
+/// `bool`, the content of an `Option` or a `Result`.
 ///
 /// A check that still runs at the deadline is cancelled, so a hanging request cannot block a test.
 ///

@@ -1,4 +1,5 @@
-//! Finds the folders and the profile of the current cargo build.
+//! Finds the folders and the profile of the current cargo build, in which the tests find the node's
+//! program.
 
 use std::env;
 use std::path::{Path, PathBuf};

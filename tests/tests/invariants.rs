@@ -1,5 +1,5 @@
-//! Checks that a test guards each promise in docs/invariants.md. A comment directly above the test
-//! names its promises.
+//! Checks that a test guards each promise to clients and operators in docs/invariants.md. A comment
+//! directly above the test names its promises.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Reads the source files of the workspace.
+//! Reads the source files of the node and of all other crates in the workspace.
 
 use std::fs;
 use std::path::{Path, PathBuf};

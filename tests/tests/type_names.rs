@@ -1,4 +1,4 @@
-//! Checks that a name stands for one type in the whole workspace.
+//! Checks that a name stands for one type in the node and all other crates of the workspace.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -13,18 +13,18 @@ const LAST_SECOND: u64 = 253_402_300_799;
 pub struct Timestamp(i64);
 
 impl Timestamp {
-    /// Makes a timestamp from milliseconds since 1970-01-01 UTC.
+    /// Makes a timestamp, such as that of a record, from milliseconds since 1970-01-01 UTC.
     pub fn from_millis(millis: i64) -> Self {
         Self(millis)
     }
 
-    /// Returns the milliseconds since 1970-01-01 UTC.
+    /// Returns the timestamp as Kafka counts it: in milliseconds since 1970-01-01 UTC.
     pub fn as_millis(self) -> i64 {
         self.0
     }
 
-    /// Formats the time as in RFC 3339, in UTC with microseconds: `2024-01-06T10:40:00.123000Z`.
-    /// Returns `None` for times before 1970 and after 9999.
+    /// Formats the time for an HTTP answer or a log line, as in RFC 3339, in UTC with microseconds:
+    /// `2024-01-06T10:40:00.123000Z`. Returns `None` for times before 1970 and after 9999.
     pub fn rfc3339(self) -> Option<impl fmt::Display> {
         let since = Duration::from_millis(u64::try_from(self.0).ok()?);
         let has_one = since.as_secs() <= LAST_SECOND;
@@ -38,14 +38,14 @@ impl fmt::Debug for Timestamp {
     }
 }
 
-/// A clock returns the wall-clock time. Code that needs the time takes a `Clock`, so that tests can
-/// set it.
+/// A clock returns the wall-clock time of a node. Code that needs the time takes a `Clock`, so that
+/// tests can set it.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the current time.
     fn now(&self) -> Timestamp;
 }
 
-/// Reads the wall-clock time of the machine.
+/// Reads the wall-clock time of the node's machine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 

@@ -61,10 +61,10 @@ macro_rules! text_id {
         pub struct $name(std::sync::Arc<str>);
 
         impl $name {
-            /// Limits the number of characters of the id or name.
+            /// Limits the number of characters of the id or name, such as that of a topic.
             pub const MAX_LEN: usize = $max;
 
-            /// Returns the id or name as text.
+            /// Returns the id or name, such as that of a topic, as text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }

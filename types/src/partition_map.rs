@@ -99,7 +99,8 @@ impl<T> PartitionMap<T> {
         })
     }
 
-    /// Moves all entries of `other` into this map. They replace those of the same partitions.
+    /// Moves the entries of all partitions in `other` into this map. They replace those of the same
+    /// partitions.
     pub fn append(&mut self, other: Self) {
         for (topic, partitions) in other.topics {
             self.topics.entry(topic).or_default().extend(partitions);
@@ -118,7 +119,7 @@ impl<T> PartitionMap<T> {
         &self.topics
     }
 
-    /// Keeps the entries for which `keep` returns true.
+    /// Keeps the partitions for which `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&TopicPartition, &mut T) -> bool) {
         self.topics.retain(|topic, partitions| {
             partitions.retain(|partition, value| {

@@ -37,7 +37,7 @@ use reader::{MistakeLog, TableReader};
 /// How many bytes of the file's hash its fingerprint has.
 const FINGERPRINT_BYTES: usize = 6;
 
-/// Describes one mistake in an access file. It shows no API key, because nodes log it.
+/// Describes one mistake in a node's access file. It shows no API key, because nodes log it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mistake {
     pub(crate) key: String,
@@ -55,7 +55,7 @@ impl Mistake {
     }
 }
 
-/// Lists all mistakes in an access file; never empty.
+/// Lists all mistakes in a node's access file; never empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Mistakes(pub Vec<Mistake>);
 

@@ -1,4 +1,4 @@
-//! Tests how the access file is read, and which mistakes are reported.
+//! Tests how a node's access file is read, and which mistakes are reported.
 
 use sluice_types::{Principal, Right, RoleName, Timestamp};
 

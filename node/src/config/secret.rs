@@ -12,12 +12,12 @@ use super::value::{TRAILING_LINE_BREAK, ends_with_line_break, text};
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps a secret text.
+    /// Wraps a secret text of the node's configuration.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// Returns the secret text.
+    /// Returns the secret text as it is in the node's configuration.
     pub fn reveal(&self) -> &str {
         &self.0
     }

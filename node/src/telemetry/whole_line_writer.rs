@@ -1,4 +1,4 @@
-//! Writes lines to an output that may fail in the middle of a line.
+//! Writes a node's log lines to an output that may fail in the middle of a line.
 
 use std::io::{self, ErrorKind, Write};
 use std::thread;

@@ -24,7 +24,7 @@ impl Figure {
         }
     }
 
-    /// Creates a figure such as `p50 ms`: the less, the better.
+    /// Creates a figure such as the `p50 ms` of requests: the less, the better.
     pub fn cost(name: &'static str, value: f64) -> Self {
         Self {
             name,
@@ -49,13 +49,13 @@ impl Figure {
     }
 }
 
-/// Compares the measurements of two sides in a table, with a row for each figure. Ratios are
-/// calculated for each round, because the load on the machine was similar then.
+/// Compares the measurements of two builds of the node in a table, with a row for each figure.
+/// Ratios are calculated for each round, because the load on the machine was similar then.
 #[derive(Debug)]
 pub struct ComparisonTable(Table);
 
 impl ComparisonTable {
-    /// Creates a table that compares this tree with another side, for example `base`.
+    /// Creates a table that compares the node of this tree with another side, for example `base`.
     pub fn new(other: &str) -> Self {
         let ratio = format!("this tree / {other}");
         Self(Table::new([
@@ -68,8 +68,8 @@ impl ComparisonTable {
         ]))
     }
 
-    /// Adds the figures of a workload. Both sides have a list of figures for each round. Figures
-    /// that the other side does not have are left out.
+    /// Adds the figures that the nodes have reached under a workload. Both sides have a list of
+    /// figures for each round. Figures that the other side does not have are left out.
     pub fn add(&mut self, workload: &str, other: &[Vec<Figure>], this_tree: &[Vec<Figure>]) {
         for figure in this_tree.first().into_iter().flatten() {
             let values = |side: &[Vec<Figure>]| -> Vec<f64> {

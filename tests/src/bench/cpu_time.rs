@@ -20,7 +20,7 @@ pub struct CpuTime {
 }
 
 impl CpuTime {
-    /// Reads the CPU time of a process. The resolution is 10 ms.
+    /// Reads the CPU time of a process, such as a node. The resolution is 10 ms.
     ///
     /// # Panics
     /// If the process does not exist.
@@ -30,8 +30,8 @@ impl CpuTime {
         Self::parse(&stat).expect("the kernel reports CPU times")
     }
 
-    /// Waits for this duration and returns how much CPU time the process has used meanwhile, in
-    /// milliseconds per second.
+    /// Waits for this duration and returns how much CPU time a process such as a node has used
+    /// meanwhile, in milliseconds per second.
     ///
     /// # Panics
     /// If the process ends.
@@ -42,7 +42,8 @@ impl CpuTime {
         1000.0 * used / began.elapsed().as_secs_f64()
     }
 
-    /// Returns the sum of the CPU time in user mode and in kernel mode, in seconds.
+    /// Returns the CPU time of a process such as a node, in user mode and kernel mode together, in
+    /// seconds.
     pub fn seconds(self) -> f64 {
         self.user + self.system
     }
@@ -70,7 +71,8 @@ impl Sub for CpuTime {
     }
 }
 
-/// Returns the number of threads of a process and its resident memory (RSS) in bytes.
+/// Returns the number of threads of a process such as a node, and its resident memory (RSS) in
+/// bytes.
 ///
 /// # Panics
 /// If the process does not exist.

@@ -1,9 +1,10 @@
-//! Summarises the figures of several rounds.
+//! Summarises the figures of several rounds, such as request rates.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Holds the median, the minimum and the maximum of the figures of several rounds.
+/// Holds the median, the minimum and the maximum of the figures of several rounds, such as request
+/// rates.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Summary {
     /// The median. For an even number of figures, it is the mean of the two in the middle.
@@ -15,8 +16,8 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Calculates the median, the minimum and the maximum of measured figures. Without any figures,
-    /// all values are zero.
+    /// Calculates the median, the minimum and the maximum of measured figures, such as request
+    /// rates. Without any figures, all values are zero.
     pub fn of(figures: impl IntoIterator<Item = f64>) -> Self {
         let mut sorted: Vec<f64> = figures.into_iter().collect();
         sorted.sort_by(f64::total_cmp);
@@ -48,8 +49,8 @@ impl fmt::Display for Summary {
     }
 }
 
-/// Returns the percentile at `fraction` (0 to 1) of the sorted figures. It is always one of the
-/// figures (nearest-rank method), or zero if there are none.
+/// Returns the percentile at `fraction` (0 to 1) of sorted figures, such as request latencies. It
+/// is always one of the figures (nearest-rank method), or zero if there are none.
 pub fn percentile(sorted: &[f64], fraction: f64) -> f64 {
     #[allow(
         clippy::cast_possible_truncation,
@@ -64,7 +65,7 @@ pub fn percentile(sorted: &[f64], fraction: f64) -> f64 {
         .unwrap_or_default()
 }
 
-/// Returns a duration in milliseconds.
+/// Returns a duration, such as a request's latency, in milliseconds.
 pub fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }

@@ -2,22 +2,22 @@
 
 use std::fmt;
 
-/// Formats the results of a benchmark as a Markdown table. The first column is aligned to the left,
-/// all others to the right.
+/// Formats the results of a benchmark of nodes as a Markdown table. The first column is aligned to
+/// the left, all others to the right.
 #[derive(Debug, Clone)]
 pub struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// Creates a table with these headings.
+    /// Creates a table for a benchmark of nodes, with these headings.
     pub fn new<'a>(headings: impl IntoIterator<Item = &'a str>) -> Self {
         Self {
             rows: vec![headings.into_iter().map(str::to_owned).collect()],
         }
     }
 
-    /// Adds a row to the table.
+    /// Adds a row of results to the table, such as a request rate.
     ///
     /// # Panics
     /// If the number of cells differs from the number of headings.

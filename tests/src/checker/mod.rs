@@ -127,7 +127,7 @@ impl HistoryChecker {
         self.observations().history.start = start;
     }
 
-    /// Returns the time since the start of the history.
+    /// Returns the time since the start of the history of the clients' requests.
     pub fn now(&self) -> Duration {
         self.0.started_at.elapsed()
     }

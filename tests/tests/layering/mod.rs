@@ -1,4 +1,4 @@
-//! Checks that crates, and the modules in them, form layers.
+//! Checks that the crates of a node, and the modules in them, form layers.
 
 mod apis;
 mod crates;

@@ -1,6 +1,6 @@
-//! Checks that the modules of a crate form layers: if one uses another, that one does not use the
-//! first, neither directly nor through others. Also checks that the shared HTTP code of `node` does
-//! not use queues.
+//! Checks that the modules of a crate such as `raft` form layers: if one uses another, that one
+//! does not use the first, neither directly nor through others. Also checks that the shared HTTP
+//! code of `node` does not use queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

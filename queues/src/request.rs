@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
-use sluice_types::{GroupId, KafkaUserName, QueueSpec, TopicName};
+use sluice_types::{GroupId, KafkaUserName, PrincipalName, QueueSpec, TopicName};
 use tokio::time::Instant;
 
 use crate::{AnswerLimit, ClientMemory};
@@ -100,4 +100,10 @@ pub trait QueueRegistry: Send + Sync + 'static {
 
     /// Returns the configuration of a queue as this node knows it; `None` if there is no such queue.
     fn spec(&self, queue: &GroupId) -> Option<Arc<QueueSpec>>;
+
+    /// Returns the principal that has created a queue. The delivery logs of its queues share its part
+    /// of the memory.
+    fn creator(&self, _queue: &GroupId) -> Option<PrincipalName> {
+        None
+    }
 }

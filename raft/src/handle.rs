@@ -156,6 +156,11 @@ impl RegistryHandle {
         self.inner.replica.read().queue(name)
     }
 
+    /// Returns the principal that has created a queue, from this node's replica.
+    pub fn queue_creator(&self, name: &GroupId) -> Option<PrincipalName> {
+        self.inner.replica.read().queue_creator(name).cloned()
+    }
+
     /// Returns whether this node's replica has room for a further queue, of this principal if there
     /// is one.
     pub fn has_room_for_queue(&self, creator: Option<&PrincipalName>) -> bool {

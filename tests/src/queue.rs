@@ -155,6 +155,8 @@ pub struct ReceivedMessage {
     pub headers: Value,
     /// How often the message has been delivered, including this delivery.
     pub delivery_count: u32,
+    #[serde(default)]
+    pub unreadable: bool,
 }
 
 impl ReceivedMessage {

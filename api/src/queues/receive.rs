@@ -105,6 +105,9 @@ struct QueueMessage {
     /// How often workers have received the message, this time included.
     #[schema(minimum = 1)]
     delivery_count: i32,
+    /// Present if the record is too large or damaged. Then the message has no content: reject it.
+    #[schema(required = false)]
+    unreadable: bool,
     #[serde(flatten)]
     record: Record,
 }
@@ -298,6 +301,9 @@ async fn write_reply(
             .write_members(&mut body, record, format, deadline)
             .await
             .map_err(sluice_kafka::Error::from)?;
+        if message.is_unreadable {
+            body.extend_from_slice(b",\"unreadable\":true");
+        }
         let _ = write!(body, ",\"delivery_count\":{}}}", message.delivery_count);
         if body.len() > turn_end {
             yield_now().await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use sluice_queues::{Queue, QueueRegistry};
 use sluice_raft::{QueueStatus, RegistryHandle};
-use sluice_types::{GroupId, QueueSpec};
+use sluice_types::{GroupId, PrincipalName, QueueSpec};
 use tokio::time::timeout;
 
 /// How long a new member waits for the latest changes. Without a majority, it then uses what this
@@ -30,6 +30,10 @@ impl QueueRegistry for ClusterQueueRegistry {
             QueueStatus::Active(spec) => Some(spec),
             QueueStatus::Deleting(_) | QueueStatus::Missing => None,
         }
+    }
+
+    fn creator(&self, queue: &GroupId) -> Option<PrincipalName> {
+        self.0.queue_creator(queue)
     }
 }
 

@@ -33,9 +33,14 @@ pub(crate) enum Content {
 }
 
 impl Entry {
-    /// Returns the message for the next worker.
-    pub(crate) fn message(&self, key: RecordKey, record: RecordContent) -> Message {
+    /// Returns the message for the next worker. `record` is `None` if it is unreadable.
+    pub(crate) fn message(&self, key: RecordKey, record: Option<RecordContent>) -> Message {
         let (partition, offset) = position(key, self);
+        let is_unreadable = record.is_none();
+        let record = record.unwrap_or(RecordContent {
+            timestamp: -1,
+            ..RecordContent::default()
+        });
         Message {
             topic: self.source().clone(),
             partition,
@@ -45,6 +50,7 @@ impl Entry {
             value: record.value,
             headers: record.headers,
             delivery_count: self.deliveries.saturating_add(1),
+            is_unreadable,
         }
     }
 }

@@ -70,18 +70,15 @@ pub(crate) struct Letter {
 pub(crate) enum LetterReason {
     Rejected,
     MaxDeliveries,
-    /// It is too large, or its batch is damaged or has a format from before Kafka 0.11.
-    Unreadable,
 }
 
 impl LetterReason {
-    pub(crate) const ALL: [Self; 3] = [Self::Rejected, Self::MaxDeliveries, Self::Unreadable];
+    pub(crate) const ALL: [Self; 2] = [Self::Rejected, Self::MaxDeliveries];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Rejected => "rejected",
             Self::MaxDeliveries => "max_deliveries",
-            Self::Unreadable => "unreadable",
         }
     }
 }

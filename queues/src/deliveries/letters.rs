@@ -465,8 +465,7 @@ impl LetterHeaders {
 
     /// Returns where the message was, if this is a letter of this queue that has its content.
     pub(super) fn origin_in(&self, queue: &str) -> Option<LetterOrigin> {
-        let has_content = self.get::<String>(OMITTED).is_none()
-            && self.get::<String>(REASON)? != LetterReason::Unreadable.name();
+        let has_content = self.get::<String>(OMITTED).is_none();
         (self.get::<String>(QUEUE)? == queue && has_content).then_some(LetterOrigin {
             topic: self.get(TOPIC)?,
             partition: self.get::<i32>(PARTITION)?.try_into().ok()?,

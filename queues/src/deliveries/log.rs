@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
-use sluice_types::{Clock, GroupId, QueueSpec, SystemClock, Timestamp, TopicId, TopicName};
+use sluice_types::{
+    Clock, GroupId, PrincipalName, QueueSpec, SystemClock, Timestamp, TopicId, TopicName,
+};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
@@ -54,6 +56,28 @@ pub(crate) struct LogResources {
     pub(crate) memory: MessageMemory,
 }
 
+/// Counts the entries of the logs whose queues have the same creator. A queue without a creator has
+/// a share of its own.
+#[derive(Clone)]
+pub(super) struct Share {
+    creator: Option<PrincipalName>,
+    pub(super) memory: MessageMemory,
+}
+
+impl Share {
+    /// Returns the creator's share among those in use, or a new one.
+    pub(super) fn of<'a>(
+        creator: Option<PrincipalName>,
+        mut in_use: impl Iterator<Item = &'a Self>,
+    ) -> Self {
+        let known = in_use.find(|share| creator.is_some() && share.creator == creator);
+        known.cloned().unwrap_or_else(|| Self {
+            creator,
+            memory: MessageMemory::new(u64::MAX),
+        })
+    }
+}
+
 /// Is this node's copy of the delivery log of a queue, and writes to the log.
 pub(crate) struct DeliveryLog {
     pub(super) queue: GroupId,
@@ -61,7 +85,9 @@ pub(crate) struct DeliveryLog {
     /// Sends requests as the node's own Kafka user.
     pub(super) client: Arc<KafkaClient>,
     view: Mutex<View>,
-    memory: Mutex<HeldMemory>,
+    pub(super) share: Share,
+    /// The part of this log in the memory of all logs, and in its share.
+    memory: Mutex<[HeldMemory; 2]>,
     reader: tokio::sync::Mutex<Reader>,
     changes: Mutex<VecDeque<Change>>,
     has_changes: Notify,
@@ -104,11 +130,17 @@ struct Change {
 }
 
 impl DeliveryLog {
-    pub(super) fn new(queue: GroupId, spec: Arc<QueueSpec>, resources: Arc<LogResources>) -> Self {
+    pub(super) fn new(
+        queue: GroupId,
+        spec: Arc<QueueSpec>,
+        share: Share,
+        resources: Arc<LogResources>,
+    ) -> Self {
         Self {
             queue,
             client: resources.clients.of_user(None),
-            memory: Mutex::new(resources.memory.hold()),
+            memory: Mutex::new([resources.memory.hold(), share.memory.hold()]),
+            share,
             resources,
             view: Mutex::new(View::new(spec, WINDOW, 0)),
             reader: tokio::sync::Mutex::default(),
@@ -160,7 +192,8 @@ impl DeliveryLog {
         let view = self.view();
         // No worker can finish the entries of topics that were taken out. They have their own limit.
         let parked = (view.unfinished() - view.active()) as u64;
-        parked > 2 * MAX_ENTRIES || is_full(view.active() as u64, self.resources.memory.free())
+        let (share, free) = (self.share.memory.used(), self.resources.memory.free());
+        parked > 2 * MAX_ENTRIES || is_full(view.active() as u64, share, free)
     }
 
     /// Counts the open messages that this node has delivered, and the unwritten letters.
@@ -217,7 +250,9 @@ impl DeliveryLog {
             }
             reader.synced_at = Some(started_at);
             let entries = self.view().len() as u64;
-            self.memory.lock().set(entries * ENTRY_BYTES);
+            for memory in self.memory.lock().iter_mut() {
+                memory.set(entries * ENTRY_BYTES);
+            }
         }
         Ok(reader.partition.zip(reader.leader.clone()))
     }
@@ -570,10 +605,10 @@ impl DeliveryLog {
     }
 }
 
-/// Beyond its minimum, a log can use only as much memory as is still free. So some queues cannot
-/// take the room of the others.
-pub(super) fn is_full(entries: u64, free_bytes: u64) -> bool {
-    entries >= (free_bytes / ENTRY_BYTES).clamp(MIN_ENTRIES, MAX_ENTRIES)
+/// Beyond their minimum, the logs of a [`Share`] can use only as much memory as is still free. So
+/// one principal cannot take the room of the others.
+pub(super) fn is_full(entries: u64, share_bytes: u64, free_bytes: u64) -> bool {
+    entries >= MAX_ENTRIES || (entries >= MIN_ENTRIES && share_bytes >= free_bytes)
 }
 
 /// Returns the wall-clock time. Clocks that differ make messages due early or late on some nodes,

@@ -129,19 +129,23 @@ impl DeliveryLogs {
         keep: Duration,
     ) -> Arc<RunningLog> {
         let mut by_queue = self.lock();
-        let (log, keep_until) = by_queue.entry(queue.clone()).or_insert_with(|| {
-            let log = DeliveryLog::new(queue.clone(), spec.clone(), self.resources.clone());
-            let (log, mut task) = (Arc::new(log), JoinSet::new());
-            let running = log.clone();
-            let span = tracing::info_span!(parent: None, "queue", %queue);
-            task.spawn_on(
-                async move { running.run().await }.instrument(span),
-                &self.runtime,
-            );
-            (Arc::new(RunningLog { log, _task: task }), Instant::now())
-        });
-        *keep_until = (Instant::now() + keep).max(*keep_until);
-        log.clone()
+        if let Some((log, keep_until)) = by_queue.get_mut(queue) {
+            *keep_until = (Instant::now() + keep).max(*keep_until);
+            return log.clone();
+        }
+        let shares = by_queue.values().map(|(log, _)| &log.share);
+        let share = log::Share::of(self.resources.registry.creator(queue), shares);
+        let log = DeliveryLog::new(queue.clone(), spec.clone(), share, self.resources.clone());
+        let (log, mut task) = (Arc::new(log), JoinSet::new());
+        let running = log.clone();
+        let span = tracing::info_span!(parent: None, "queue", %queue);
+        task.spawn_on(
+            async move { running.run().await }.instrument(span),
+            &self.runtime,
+        );
+        let log = Arc::new(RunningLog { log, _task: task });
+        by_queue.insert(queue.clone(), (log.clone(), Instant::now() + keep));
+        log
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<RunningLog>> {

@@ -19,6 +19,7 @@ use crate::message::HEADER_OVERHEAD;
 const LENGTH_OF_START: usize = 12;
 
 /// These constants give the byte positions of the record batch fields that are read out of order.
+const LEADER_EPOCH: usize = 12;
 const MAGIC: usize = 16;
 const CHECKSUM: usize = 17;
 const ATTRIBUTES: usize = 21;
@@ -37,6 +38,11 @@ const APPEND_TIME_ATTRIBUTE: i16 = 0x08;
 const CONTROL_ATTRIBUTE: i16 = 0x20;
 
 type BatchRecords = Vec<(i64, Option<RecordContent>)>;
+
+/// Returns the leader epoch in which the first of these batches was written (KIP-101).
+pub(super) fn first_leader_epoch(batches: &[u8]) -> Option<i32> {
+    batches.get(LEADER_EPOCH..)?.try_get_i32().ok()
+}
 
 /// Holds a record batch that has arrived completely.
 pub(super) struct ReceivedBatch {

@@ -147,7 +147,7 @@ mod tests {
     use kacrab_protocol::record::{Record, RecordBatch, RecordHeader};
 
     use super::*;
-    use crate::kafka::record_batch::MAX_HEADERS;
+    use crate::kafka::record_batch::{MAX_HEADERS, first_leader_epoch};
 
     const TOO_MANY_HEADERS: &str = "too many headers";
 
@@ -170,7 +170,7 @@ mod tests {
         });
         let batch = RecordBatch {
             base_offset,
-            partition_leader_epoch: 0,
+            partition_leader_epoch: 7,
             magic: 2,
             attributes,
             last_offset_delta: values.last().map_or(0, |(delta, _)| *delta),
@@ -233,6 +233,7 @@ mod tests {
         ];
         let ranges = [acquired(11, 11, 1), acquired(13, 13, 3)];
         check(&batches, &ranges, &["11: b at 1005, 1", "13: d at 1005, 3"]);
+        assert_eq!(first_leader_epoch(&batches.concat()), Some(7));
     }
 
     #[test]

@@ -17,6 +17,7 @@ use sluice_types::{GroupId, Partition, TopicId};
 use super::client::KafkaClient;
 use super::connection::BrokerConnection;
 use super::error::Error;
+use super::record_batch::first_leader_epoch;
 use super::records::{AcquiredOffset, MAX_FETCH_BYTES, acquired_offsets};
 use super::requests::kafka_text;
 use super::{BrokerId, PartitionKey, kafka_uuid, topic_id};
@@ -56,6 +57,8 @@ pub(crate) struct FetchResponse {
 pub(crate) struct FetchedPartition {
     pub(crate) key: PartitionKey,
     pub(crate) offsets: Vec<AcquiredOffset>,
+    /// The leader epoch in which the first batch of the answer was written.
+    pub(crate) first_epoch: Option<i32>,
     pub(crate) fault: Option<PartitionFault>,
 }
 
@@ -177,6 +180,7 @@ impl ShareSession {
                 let checked = Error::check(partition.error_code, partition.error_message.as_ref());
                 response.partitions.push(FetchedPartition {
                     key,
+                    first_epoch: first_leader_epoch(&records),
                     offsets: acquired_offsets(records, &partition.acquired_records, &mut budget),
                     fault: checked.err().map(PartitionFault::from),
                 });

@@ -13,8 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::context::ShareMemberContext;
 use crate::Outcome;
 use crate::deliveries::{
-    Content, Decision, Entry, EntryRules, EntryState, LetterReason, Schedule, Target, between,
-    later, now,
+    Content, Decision, Entry, EntryRules, EntryState, Schedule, Target, between, later, now,
 };
 use crate::kafka::PartitionKey;
 use crate::retry::FailureCount;
@@ -142,9 +141,6 @@ impl Claimer<'_> {
                     entry.receipts.clear();
                     entry.with(EntryState::Closed, now)
                 },
-                Content::Unreadable => {
-                    |entry, _, now| entry.dead(LetterReason::Unreadable, None, now)
-                }
                 _ => |entry, claim, now| {
                     entry.with(EntryState::Claimed(claim), later(now, CLAIM_TIME))
                 },
@@ -174,9 +170,10 @@ impl Claimer<'_> {
             };
             context.resources.metrics.timed_out.inc_by(is_late.into());
             match content {
-                Content::Record(record) => messages.push((key, entry.message(key, record))),
+                Content::Record(record) => messages.push((key, entry.message(key, Some(record)))),
+                Content::Unreadable => messages.push((key, entry.message(key, None))),
                 Content::Gone => gone += 1,
-                Content::Unreadable | Content::Failed(_) => {}
+                Content::Failed(_) => {}
             }
         }
         if gone > 0 {

@@ -10,12 +10,17 @@ use super::held::{HeldMessage, MessageLock};
 use super::outbox::AckGroup;
 use super::{OutgoingAck, QueuePhase, QueueState, RecordKey, Source, Stage};
 use crate::kafka::{
-    AckKind, AcquiredContent, AcquiredOffset, BrokerId, FetchLimits, FetchResponse, PartitionFault,
+    AckKind, AcquiredContent, BrokerId, FetchLimits, FetchResponse, FetchedPartition,
+    PartitionFault,
 };
 use crate::{Error, Message};
 
 /// The most messages of a fetch. Kafka does not lock more in a partition.
 const MAX_FETCH_MESSAGES: usize = 2_000;
+
+/// The most offsets of a partition that a broker can have in flight: the largest value of
+/// `group.share.partition.max.record.locks`.
+const MAX_IN_FLIGHT: i64 = 10_000;
 
 /// Tells a client why a node without free memory returns no messages.
 pub(crate) const TOO_MANY_MESSAGES: &str = "too many messages are open on this node";
@@ -222,12 +227,14 @@ impl<W, S> QueueState<W, S> {
         let lock = MessageLock::new(sent_at, response.lock, self.epoch);
         let mut problems = Vec::new();
         for partition in response.partitions {
+            let first_new = self.first_new_offset(&partition);
             for acquired in partition.offsets {
                 let key = RecordKey {
                     partition: partition.key,
                     offset: acquired.offset,
                 };
-                self.acquire(broker, key, acquired, lock, now);
+                let is_new = acquired.delivery_count == 1 && key.offset >= first_new;
+                self.acquire(broker, key, acquired.content, is_new, lock, now);
             }
             match partition.fault {
                 None => {}
@@ -250,11 +257,36 @@ impl<W, S> QueueState<W, S> {
         self.end_extended(now);
     }
 
+    /// Returns the offset from which no earlier leader can have delivered the fetched messages.
+    ///
+    /// Kafka does not store locks (KIP-932). So a new leader delivers a message as if for the first
+    /// time, while the member that had it from the old one can still write an entry for it.
+    fn first_new_offset(&mut self, fetched: &FetchedPartition) -> i64 {
+        let (Some(leader), Some(first)) = (self.leaders.get(&fetched.key), fetched.offsets.first())
+        else {
+            return 0;
+        };
+        let current = (leader.epoch, first.offset);
+        let known = self.first_offsets.entry(fetched.key).or_insert(current);
+        if known.0 != leader.epoch {
+            *known = current;
+        }
+        match fetched
+            .first_epoch
+            .is_some_and(|epoch| epoch < leader.epoch)
+        {
+            true => known.1.saturating_add(MAX_IN_FLIGHT),
+            false => 0,
+        }
+    }
+
+    /// Holds a message for the clients if it `is_new`: if no member can have had it before.
     fn acquire(
         &mut self,
         broker: BrokerId,
         key: RecordKey,
-        acquired: AcquiredOffset,
+        content: AcquiredContent,
+        is_new: bool,
         lock: MessageLock,
         now: Instant,
     ) {
@@ -272,12 +304,12 @@ impl<W, S> QueueState<W, S> {
             // The queue does not read this partition any more, or another broker leads it now.
             return self.acknowledge(broker, key, AckKind::Release, None, None, lock.until);
         };
-        let content = match acquired.content {
+        let content = match content {
             AcquiredContent::Gap => {
                 return self.acknowledge(broker, key, AckKind::Gap, None, None, lock.until);
             }
             // Kafka drops a message after some deliveries, and the delivery log may have it already.
-            AcquiredContent::Record(content) if acquired.delivery_count == 1 => Some(content),
+            AcquiredContent::Record(content) if is_new => Some(content),
             AcquiredContent::Record(_) | AcquiredContent::Unreadable | AcquiredContent::Skipped => {
                 None
             }
@@ -293,6 +325,7 @@ impl<W, S> QueueState<W, S> {
             value: content.value,
             headers: content.headers,
             delivery_count: 1,
+            is_unreadable: false,
         };
         let stage = Stage::Spare(now + SPARE_TIME);
         self.hold(

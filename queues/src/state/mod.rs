@@ -74,6 +74,8 @@ pub(crate) struct QueueState<W, S> {
     /// Until when messages are expected from the delivery log. They come before new ones.
     claims_until: Option<Instant>,
     leaders: HashMap<PartitionKey, PartitionLeader>,
+    /// For each partition, a leader epoch and the first offset that this member has got in it.
+    first_offsets: HashMap<PartitionKey, (i32, i64)>,
     brokers: BTreeMap<BrokerId, BrokerState<S>>,
     /// Why messages cannot be fetched at the moment, if that is known, and since when.
     problem: Option<(Error, Instant)>,
@@ -136,6 +138,7 @@ impl<W, S> QueueState<W, S> {
             finished: FinishedReceipts::default(),
             claims_until: None,
             leaders: HashMap::new(),
+            first_offsets: HashMap::new(),
             brokers: BTreeMap::new(),
             problem: None,
             partition_error: None,

@@ -267,6 +267,11 @@ impl Registry {
         self.queues.iter()
     }
 
+    /// Returns the principal that has created a queue, if there is one.
+    pub fn queue_creator(&self, name: &GroupId) -> Option<&PrincipalName> {
+        self.queues.creator(name)
+    }
+
     /// Returns whether a further queue can be created, by this principal if there is one.
     pub fn has_room_for_queue(&self, creator: Option<&PrincipalName>) -> bool {
         self.queues.has_room(creator)

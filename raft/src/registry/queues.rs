@@ -114,6 +114,10 @@ impl QueueTable {
             .map(|(name, queue)| (name, queue.entry()))
     }
 
+    pub(super) fn creator(&self, name: &GroupId) -> Option<&PrincipalName> {
+        self.by_name.get(name)?.creator()
+    }
+
     /// Returns whether a further queue can be created. A principal can have only as many as then
     /// remain free, but always one. So it leaves room for others.
     pub(super) fn has_room(&self, creator: Option<&PrincipalName>) -> bool {

@@ -198,3 +198,35 @@ async fn the_error_of_a_partition_is_named_while_other_partitions_deliver() {
     let again = receive_during(&queue, repair).await;
     assert_eq!(again[0].delivery_count, 2);
 }
+
+#[tokio::test]
+async fn a_record_that_cannot_be_read_goes_to_a_worker_without_its_content() {
+    const VALUE: &[u8] = b"damaged on its way";
+    fn damage(batches: &mut Option<bytes::Bytes>) {
+        let mut bytes = batches.as_deref().unwrap_or_default().to_vec();
+        if let Some(at) = bytes.windows(VALUE.len()).position(|part| part == VALUE) {
+            bytes[at] ^= 1;
+            *batches = Some(bytes.into());
+        }
+    }
+    let (topic, proxy) = topic_behind_proxy().await;
+    proxy.rewrite(|answer: &mut ShareFetchResponseData| {
+        let topics = answer.responses.iter_mut();
+        let partitions = topics.flat_map(|topic| &mut topic.partitions);
+        partitions.for_each(|partition| damage(&mut partition.records));
+    });
+    proxy.rewrite(|answer: &mut FetchResponseData| {
+        let topics = answer.responses.iter_mut();
+        let partitions = topics.flat_map(|topic| &mut topic.partitions);
+        partitions.for_each(|partition| damage(&mut partition.records));
+    });
+    let node = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let node = node.start().await;
+    let queue = TestQueue::new(&node.client(), &[topic.name()]);
+    topic.produce([TestRecord::value(VALUE)]).await;
+    let messages = queue.receive_count(1, json!({})).await;
+    let message = &messages[0];
+    assert!(message.unreadable && message.value.is_none(), "{message:?}");
+    assert_eq!(message.delivery_count, 1);
+    queue.ack(&messages).await;
+}

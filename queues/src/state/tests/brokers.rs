@@ -68,6 +68,7 @@ fn a_broker_that_has_lost_a_partition_is_not_asked_for_it() {
     let partition = FetchedPartition {
         key: partition(0),
         offsets: Vec::new(),
+        first_epoch: None,
         fault: Some(PartitionFault::Moved),
     };
     let response = FetchResponse {

@@ -113,11 +113,13 @@ fn a_problem_of_one_partition_does_not_hold_back_others() {
     let forbidden = FetchedPartition {
         key: partition(1),
         offsets: Vec::new(),
+        first_epoch: None,
         fault: Some(PartitionFault::Failed(denied.clone())),
     };
     let readable = FetchedPartition {
         key: partition(0),
         offsets: vec![acquired(3, 1)],
+        first_epoch: None,
         fault: None,
     };
     let response = FetchResponse {

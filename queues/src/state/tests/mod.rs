@@ -49,6 +49,7 @@ struct QueueFixture {
     state: QueueState<u32, u32>,
     now: Instant,
     log: BTreeMap<RecordKey, Entry>,
+    written_in_epoch: i32,
 }
 
 fn partition(number: i32) -> PartitionKey {
@@ -101,6 +102,7 @@ impl QueueFixture {
             state,
             now,
             log: BTreeMap::new(),
+            written_in_epoch: 1,
         }
     }
 
@@ -145,6 +147,7 @@ impl QueueFixture {
         let partition = FetchedPartition {
             key: partition(broker),
             offsets,
+            first_epoch: Some(self.written_in_epoch),
             fault: None,
         };
         let response = FetchResponse {
@@ -262,7 +265,7 @@ impl QueueFixture {
             if entry.is_deliverable(MAX_DELIVERIES) && entry.due <= rules.now {
                 entry.state = EntryState::Claimed(claim);
                 entry.due = later(rules.now, CLAIM_TIME);
-                messages.push((*key, entry.message(*key, RecordContent::default())));
+                messages.push((*key, entry.message(*key, Some(RecordContent::default()))));
             }
         }
         self.state.claimed(claim, messages, self.now, self.now);

@@ -109,3 +109,23 @@ fn due_messages_come_before_new_ones_but_do_not_stop_them() {
     queue.advance(SECOND);
     queue.expect_fetch(0);
 }
+
+// INV-300
+#[test]
+fn the_log_decides_about_messages_that_an_earlier_leader_may_have_delivered() {
+    let mut queue = QueueFixture::new(1);
+    queue.written_in_epoch = 0;
+    queue.receive(1, 3);
+    queue.expect_fetch(0);
+    queue.fetched(0, [3, 4, 10_003].map(|offset| acquired(offset, 1)).into());
+    assert_eq!(queue.answers(), [(1, vec![10_003])]);
+
+    // The member that had a message from the earlier leader was faster.
+    let now = queue.rules().now;
+    let done = Entry::new("jobs".parse().unwrap(), now).with(EntryState::Acknowledged, now);
+    queue.log.insert(key(3), done);
+    queue.complete_storing();
+    queue.receive(2, 3);
+    queue.claim(1);
+    assert_eq!(queue.answers(), [(2, vec![4])]);
+}

@@ -5,7 +5,7 @@ CARGO ?= cargo
 TOOLS := .cache/tools
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help verify fix config-page test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-failover bench-forward bench-subscribe bench-queue bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-failover bench-forward bench-subscribe bench-queue bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -16,8 +16,8 @@ fix: ## format the code, and apply the fixes that clippy suggests
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-config-page: ## generate docs/reference/configuration.md from the code
-	UPDATE_EXPECT=1 $(CARGO) test --workspace --locked --lib tests::docs_page
+reference: ## generate the pages on requests, commands and configuration in docs/reference
+	UPDATE_EXPECT=1 $(CARGO) test --workspace --locked --lib docs_page
 
 test: ## run all tests; they start their own Kafka (Java 17 and Maven)
 	$(CARGO) test --workspace --locked

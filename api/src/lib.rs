@@ -24,6 +24,8 @@
 
 pub mod admin;
 mod docs;
+#[cfg(test)]
+mod docs_page;
 mod health;
 mod one_call;
 mod prelude;

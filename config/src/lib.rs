@@ -11,7 +11,7 @@
 //! reference.rs        generates a file with all keys
 //! ```
 //!
-//! To add a key, add a field to its section and run `make config-page`.
+//! To add a key, add a field to its section and run `make reference`.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
 //! Keeps docs/reference/configuration.md up to date: its example file and its tables are generated from the
-//! code, between markers. After a change of the code, run `make config-page`.
+//! code, between markers. After a change of the code, run `make reference`.
 
 use std::fmt::Write as _;
 

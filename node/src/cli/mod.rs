@@ -2,6 +2,8 @@
 
 mod access;
 mod dev;
+#[cfg(test)]
+mod docs_page;
 pub(crate) mod exit_status;
 mod recover;
 mod registry;

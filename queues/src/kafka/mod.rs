@@ -46,17 +46,15 @@ pub(crate) use kacrab_protocol::crc::crc32c as checksum;
 pub(crate) use metadata::PartitionLeader;
 pub(crate) use partition::Fetched;
 pub(crate) use permissions::TopicOperation;
-pub(crate) use records::{
-    AcquiredContent, AcquiredOffset, MAX_FETCH_BYTES, RecordContent, Records,
-};
+pub(crate) use records::{AcquiredContent, MAX_FETCH_BYTES, RecordContent, Records};
 pub(crate) use share_session::{
-    AckKind, AckResponse, AckResult, FetchLimits, FetchResponse, PartitionAcks, PartitionFault,
-    ShareSession,
+    AckKind, AckResponse, AckResult, FetchLimits, FetchResponse, FetchedPartition, PartitionAcks,
+    PartitionFault, ShareSession,
 };
 pub(crate) use topic_admin::{EARLIEST, LATEST};
 
 #[cfg(test)]
-pub(crate) use share_session::FetchedPartition;
+pub(crate) use records::AcquiredOffset;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct BrokerId(pub(crate) i32);

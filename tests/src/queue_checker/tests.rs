@@ -46,6 +46,7 @@ impl QueueHistoryBuilder {
         self.last_receipt = format!("{began}-{ended}");
         self.deliveries += 1;
         let mut message = ReceivedMessage {
+            unreadable: false,
             receipt: self.last_receipt.clone(),
             topic: "jobs".to_owned(),
             partition: 0,

@@ -53,7 +53,6 @@ struct SharedPartition {
     finished: Vec<(i64, Action)>,
     /// The messages whose acknowledgement or rejection was confirmed.
     done: HashSet<i64>,
-    claims: u64,
 }
 
 impl SharedPartition {
@@ -67,7 +66,6 @@ impl SharedPartition {
             deliveries: Vec::new(),
             finished: Vec::new(),
             done: HashSet::new(),
-            claims: 0,
         }
     }
 
@@ -134,8 +132,9 @@ impl SharedPartition {
                 }
             }
             QueueOp::Claim => {
-                self.claims += 1;
-                self.queue.claim(self.claims);
+                // Receipts serve as claims too, and no two claims may be equal.
+                let claim = (self.queue.state.random)();
+                self.queue.claim(claim);
             }
             QueueOp::Wait(time) => self.queue.advance(time),
             QueueOp::Freeze(time) => self.queue.now += time,

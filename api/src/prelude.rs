@@ -9,6 +9,7 @@ pub(crate) use sluice_http::dispatch::{
     Input, NoParameters, RoutedInput, serve_at_owner, serve_here,
 };
 pub(crate) use sluice_http::error::Problem;
+pub(crate) use sluice_http::event_stream::{Events, Framing, STREAM_ERRORS, serve_stream};
 pub(crate) use sluice_http::handler_error::HandlerError;
 pub(crate) use sluice_http::input::{FieldErrors, Fields};
 pub(crate) use sluice_http::reply::Reply;

@@ -16,6 +16,20 @@ section! {
         /// not allow the process that many threads or open files, the limit is lowered at start,
         /// and the log says so. When all nodes are full, new sessions get 429 `too_many_sessions`.
         pub sessions_per_node: NonZeroUsize = number(1..=100_000).default(500),
+        /// The maximum number of open streams. Each needs one open file. By default 50,000, or a
+        /// quarter of the open files that sessions leave, if that is less. A number that is set
+        /// here can take up to three quarters of all open files, and leaves less room for sessions.
+        /// Further streams get 429 `too_many_streams`. With access control, a principal can have
+        /// only as many as are still free, which leaves room for others.
+        pub streams_per_node: Option<usize> = number(1..=10_000_000).optional(20_000),
+        /// The maximum number of topics that streams read. A topic counts once for each Kafka user,
+        /// and needs one Kafka consumer, however many clients follow it. Further ones get 429
+        /// `too_many_streams`. With access control, a principal can be the first to read only as
+        /// many as are still free.
+        pub stream_topics: usize = number(1..=10_000).default(100),
+        /// The memory for the records of streams. One half holds the newest records of all topics
+        /// that clients follow, the other half the records of clients that are behind.
+        pub stream_buffer_bytes: u64 = size("1MiB"..="1TiB").default("128MiB"),
         /// The maximum size of the body of a produce request. Other requests may have at most 1
         /// MiB. A larger body gets 413 `body_too_large`.
         pub body_bytes: usize = size("1KiB"..="1GiB").default("16MiB"),

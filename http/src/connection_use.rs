@@ -7,7 +7,7 @@
 //! ```
 //! A request without a place is refused, unless it is a probe or an acknowledgement. A full port
 //! closes some of the other connections (`node/src/app/connections.rs`), so it always accepts new
-//! ones.
+//! ones. The client port has further connections for streams.
 
 use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
@@ -88,7 +88,7 @@ impl ConnectionUse {
 pub struct RequestPlace {
     connection: Option<ConnectionUse>,
     is_identified: Cell<bool>,
-    held: OnceCell<BufferedBytes>,
+    held: OnceCell<Cell<Option<BufferedBytes>>>,
 }
 
 impl RequestPlace {
@@ -112,9 +112,15 @@ impl RequestPlace {
             state.client = Client::Principal(name.clone());
         }
         let mut place = state.places.begin_buffering(principal);
-        let has_place = place.grow(1).is_ok() && self.held.set(place).is_ok();
+        let has_place = place.grow(1).is_ok() && self.held.set(Cell::new(Some(place))).is_ok();
         state.held_places += usize::from(has_place);
         has_place
+    }
+
+    /// Frees the place, because streams have a limit of their own. A full port still does not close
+    /// the connection.
+    pub(crate) fn release_for_stream(&self) {
+        drop(self.held.get().map(Cell::take));
     }
 
     /// Returns whether the connection can stay open with the buffer that a large body has left.

@@ -434,6 +434,10 @@ impl RequestContext {
         Ok(body)
     }
 
+    pub(crate) fn headers(&self) -> &HeaderMap {
+        self.http.headers()
+    }
+
     pub fn method(&self) -> Method {
         self.http.method().clone()
     }

@@ -13,6 +13,7 @@
 //!                 forwarded_part.rs    has a part of the request served by another node
 //!                 a handler in api/    serves it
 //!            -> reply/               compress.rs -> tracked_body.rs, which reports the delivery
+//!            or event_stream/        an answer that stays open
 //! ```
 //! `context.rs` is the request as parsers and handlers see it, `request_times.rs` has its time
 //! limits, and `error/` has all error codes that a client can get. `guarded.rs` has what handlers
@@ -38,6 +39,7 @@ pub mod connection_use;
 pub mod context;
 pub mod dispatch;
 pub mod error;
+pub mod event_stream;
 pub mod expect_continue;
 pub mod forwarded_part;
 mod forwarding;

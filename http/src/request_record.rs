@@ -109,6 +109,29 @@ impl RequestContext {
     }
 }
 
+impl Operation {
+    /// Describes the end of the stream that this request opens.
+    pub(crate) fn end_of_stream(request: &RequestContext) -> Self {
+        let (caller, mut topics, mut group) = (request.caller(), RequestedTopics::default(), None);
+        let copy = |known: &mut KnownDetails| {
+            (topics, group) = (known.topics.clone(), known.group.clone())
+        };
+        request.details().add(copy);
+        Self {
+            principal: caller.principal().map(|principal| principal.name.clone()),
+            credential: caller.credential(),
+            action: AuditedAction::EndStream,
+            topics,
+            group,
+            outcome: AuditedOutcome::Ok,
+            status: None,
+            code: None,
+            missing: Vec::new(),
+            exceeded: Vec::new(),
+        }
+    }
+}
+
 /// Tracks a request that is being served, to record it when it ends. It is recorded when this is
 /// dropped. If there was no answer until then, the client has disconnected, and the request may
 /// have been applied all the same.
@@ -174,7 +197,8 @@ impl<'a> RequestRecord<'a> {
     /// Records the request with its answer.
     pub(crate) fn finish(mut self, reply: &Reply) {
         self.answer = Some(AnswerSummary {
-            status: reply.status(),
+            // A stream can have an error, although its status is 200.
+            status: reply.code.map_or(reply.status(), |code| code.info().status),
             code: reply.code,
             records: reply.record_count,
             body_bytes: reply.body_bytes(),

@@ -22,6 +22,8 @@ pub enum PortKind {
 pub enum ResponseType {
     /// JSON. If the client does not accept it, the answer is 406.
     Json,
+    /// Server-Sent Events or NDJSON. If the client accepts neither, the answer is 406.
+    Stream,
     /// Another type, or no body.
     Other,
 }
@@ -115,7 +117,7 @@ impl Route {
 ///
 /// - The doc comment is the description in the document.
 /// - `serve_here` is for requests that every node can serve, `serve_at_owner` for those that only
-///   one node can.
+///   one node can, and `serve_stream` for those whose answer is a stream of events.
 /// - `response_type` is `Json` unless it is given.
 /// - `query` is the struct that declares the query parameters.
 /// - `body_rules` are keywords of JSON Schema for the whole body, which single fields cannot

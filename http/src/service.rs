@@ -26,6 +26,7 @@ use super::connection::{
 use super::connection_use::{ConnectionUse, RequestPlace};
 use super::context::{REQUEST_ID, RequestContext};
 use super::error::{Applied, Code, Origin, Problem};
+use super::event_stream::{Framing, StreamStart};
 use super::peer_endpoints;
 use super::reply::content_negotiation::{ContentEncoding, accepts};
 use super::reply::{Reply, streamed_body};
@@ -137,6 +138,7 @@ impl PortService {
         let state = &self.state;
         let (http, path) = (&received.http, received.path);
         let (request_id, started_at) = (received.request_id, received.started_at);
+        let place = received.place;
         let rules = state.browser_rules.of(port);
         let encoding = match *http.method() {
             // A HEAD answer has no body to compress, and its length is that of the uncompressed
@@ -156,12 +158,16 @@ impl PortService {
         let reply = reply.unwrap_or_else(|refused| *refused);
         measured.finish(reply.status(), reply.code.map(|code| code.info().code));
         record.finish(&reply);
+        let is_stream = reply.is_stream();
+        if is_stream {
+            place.release_for_stream();
+        }
         let mut response = reply
             .into_client_response(path.dialect, encoding, sending)
             .await;
         rules.add_cors_headers(page_origin, response.headers_mut());
         let mut access = path.routes.iter().map(|route| route.access);
-        if access.any(|access| access != RouteAccess::Public) {
+        if !is_stream && access.any(|access| access != RouteAccess::Public) {
             // A cache must not return the answer for one principal to another.
             let no_store = HeaderValue::from_static("no-store");
             response.headers_mut().insert(CACHE_CONTROL, no_store);
@@ -185,8 +191,18 @@ impl PortService {
             return Ok(preflight_answer);
         }
         let route = find_route(received.path, &http)?;
+        let is_stream = route.response_type == ResponseType::Stream;
+        let start = is_stream.then(|| StreamStart::new(http.headers()));
+        let problem_reply = |problem: Problem| {
+            log_problem(&problem);
+            let retry = start.and_then(|start| start.retry_reply(&problem));
+            Box::new(retry.unwrap_or_else(|| Reply::problem(&problem, dialect)))
+        };
         let caller = admit_caller(state, route, &http, received.started_at, record).await;
-        let caller = caller.map_err(problem_reply)?;
+        let caller = match caller {
+            Ok(caller) => caller,
+            Err(problem) => return Err(problem_reply(problem)),
+        };
         let has_place =
             route.access == RouteAccess::Public || received.place.take(caller.sharing_principal());
         let mut request = RequestContext::new(
@@ -300,6 +316,10 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
         );
         return Err(Box::new(refusal(Code::NotAcceptable, &detail)));
     }
+    if route.response_type == ResponseType::Stream && Framing::negotiate(http.headers()).is_none() {
+        let detail = "The answer is text/event-stream or application/x-ndjson, and the Accept header of the request excludes both.";
+        return Err(Box::new(refusal(Code::NotAcceptable, detail)));
+    }
     Ok(route)
 }
 
@@ -360,7 +380,7 @@ fn allowed_methods(routes: &[&'static Route]) -> String {
 }
 
 /// Logs an error. The level depends on where the cause is. Each error is logged only here.
-fn log_problem(problem: &Problem) {
+pub(crate) fn log_problem(problem: &Problem) {
     let info = problem.code.info();
     let cause = problem.cause.as_deref().unwrap_or(&problem.detail);
     match (problem.code, info.origin) {

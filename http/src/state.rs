@@ -19,6 +19,7 @@ use super::memory::RequestMemory;
 use super::request_record::RequestRecorder;
 use crate::access::{AccessControl, RequestLimits};
 use crate::async_produce::RequestLog;
+use crate::event_stream::OpenStreams;
 use crate::metrics::HttpMetrics;
 use crate::peer::{PeerAuth, PeerClient, PendingAcks, RejectedPeers};
 use crate::readiness::ReadinessLog;
@@ -42,6 +43,8 @@ pub struct AppState {
     pub record_encoder: RecordEncoder,
     /// Reads the newest records of topics.
     pub topic_tail: Guarded<TopicTail>,
+    /// The open streams of topics and of sessions.
+    pub streams: OpenStreams,
     /// Write records to Kafka.
     pub producers: Guarded<Producers>,
     /// The results of asynchronous produce requests.
@@ -184,6 +187,7 @@ impl AppState {
             queues,
             record_encoder: RecordEncoder::new(kafka.schemas.clone()),
             topic_tail: Guarded::new(TopicTail::new(&kafka, &answer_budget)),
+            streams: OpenStreams::register(10, &metrics).unwrap(),
             sessions,
             kafka,
             answer_budget,

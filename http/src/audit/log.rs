@@ -109,6 +109,13 @@ impl AuditLog {
         }
     }
 
+    /// Adds something that is not a request to the summary of the interval.
+    pub(crate) fn summarize(&self, operation: Operation, counts: Counts) {
+        if let Some(log) = &self.0 {
+            log.summaries().add(operation, counts);
+        }
+    }
+
     /// Records that a session has ended because of new access rules: its principal has lost these
     /// rights, or if there are none, its Kafka user was removed.
     pub fn record_ended_session(&self, session: &Session, lost: Vec<Right>) {

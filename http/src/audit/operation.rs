@@ -190,6 +190,10 @@ pub enum AuditedAction {
     Produce,
     /// Reads the newest records of a topic.
     Messages,
+    /// Opens a stream.
+    Stream,
+    /// Not a request: a stream has ended.
+    EndStream,
     /// Moves the sessions away from a node.
     Drain,
     /// Ends a drain.
@@ -233,6 +237,8 @@ impl AuditedAction {
             | Self::Reject
             | Self::Extend
             | Self::Produce
+            | Self::Stream
+            | Self::EndStream
             | Self::Messages => ActionKind::Records,
             Self::View => ActionKind::View,
         }

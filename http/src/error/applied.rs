@@ -54,6 +54,7 @@ impl Code {
             Self::PartitionNotAssigned
             | Self::Superseded
             | Self::TooManySessions
+            | Self::TooManyStreams
             | Self::TooManyKafkaClients
             | Self::QueueFull
             | Self::RateLimited

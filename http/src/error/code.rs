@@ -84,6 +84,8 @@ pub enum Code {
     InvalidBase64,
     /// The node has reached its limit of sessions.
     TooManySessions,
+    /// The node has reached a limit of streams, in all or for the principal.
+    TooManyStreams,
     /// The node has Kafka clients for as many Kafka users and principals as it can.
     TooManyKafkaClients,
     /// The node has reached a limit of pending work.
@@ -149,7 +151,7 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 59] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,
@@ -188,6 +190,7 @@ impl Code {
         Self::InvalidRecord,
         Self::InvalidBase64,
         Self::TooManySessions,
+        Self::TooManyStreams,
         Self::TooManyKafkaClients,
         Self::QueueFull,
         Self::RateLimited,
@@ -314,6 +317,7 @@ impl Code {
             Self::InvalidRecord => ("invalid_record", 422, "A record is invalid", 0, Client),
             Self::InvalidBase64 => ("invalid_base64", 422, "Not base64", 0, Client),
             Self::TooManySessions => ("too_many_sessions", 429, "Too many sessions", 5, Node),
+            Self::TooManyStreams => ("too_many_streams", 429, "Too many streams", 5, Node),
             Self::TooManyKafkaClients => (
                 "too_many_kafka_clients",
                 429,

@@ -45,13 +45,24 @@ impl ContentEncoding {
     }
 }
 
-/// Returns whether the client accepts a media type `application/…`. Without an `Accept` header it accepts everything.
+/// Returns whether the client accepts a media type.
 pub(crate) fn accepts(media_type: &str, headers: &HeaderMap) -> bool {
+    media_type_weight(media_type, headers).0 > 0
+}
+
+/// Returns the weight of a media type in thousandths, and whether the client has named it. Without
+/// an `Accept` header, it accepts everything.
+pub(crate) fn media_type_weight(media_type: &str, headers: &HeaderMap) -> (u16, bool) {
     let ranges = parse_weighted_list(headers, &ACCEPT);
-    let weight = [media_type, "application/*", "*/*"]
-        .into_iter()
-        .find_map(|range| weight_of(range, &ranges));
-    weight.map_or(ranges.is_empty(), |weight| weight > 0)
+    if let Some(weight) = weight_of(media_type, &ranges) {
+        return (weight, true);
+    }
+    let family = match media_type.starts_with("text/") {
+        true => "text/*",
+        false => "application/*",
+    };
+    let weight = weight_of(family, &ranges).or_else(|| weight_of("*/*", &ranges));
+    (weight.unwrap_or(u16::from(ranges.is_empty())), false)
 }
 
 /// Returns the weight of a value in a parsed list; `None` if the list does not have the value.

@@ -13,8 +13,8 @@ use actix_web::HttpResponse;
 use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{
-    ALLOW, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER, VARY,
-    WWW_AUTHENTICATE,
+    ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue,
+    RETRY_AFTER, VARY, WWW_AUTHENTICATE,
 };
 use bytes::Bytes;
 use serde::Serialize;
@@ -29,6 +29,7 @@ use uuid::Uuid;
 use super::api_definition::Dialect;
 use super::connection::SendState;
 use super::error::{Code, Problem};
+use crate::event_stream::EventBody;
 use crate::peer::{
     ANSWER_ID, Body, ERROR_CODE, OWNER_EPOCH, PendingAcks, RECORD_COUNT, RemoteDeliveryAck,
 };
@@ -41,6 +42,9 @@ use tracked_body::{CLIENT_CHUNK_BYTES, PEER_CHUNK_BYTES, TrackedBody, check_conn
 
 /// The headers of another node's answer that the client gets.
 const CLIENT_HEADERS: [HeaderName; 4] = [CONTENT_TYPE, RETRY_AFTER, ALLOW, WWW_AUTHENTICATE];
+
+/// Names the header with which nginx is told not to hold the parts of an answer back.
+const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// How a client can show who it is (RFC 9110, section 11.6.1).
 const AUTHENTICATION_SCHEMES: &str = "Bearer realm=\"sluice\", Basic realm=\"sluice\"";
@@ -55,6 +59,8 @@ pub struct Reply {
     headers: Vec<(HeaderName, HeaderValue)>,
     body: Body,
     ack: Option<ReplyAck>,
+    /// The events of a stream, instead of the body.
+    events: Option<Box<EventBody>>,
     is_encoded: bool,
     /// How many bytes of the body were already sent to the entry node.
     streamed_bytes: usize,
@@ -113,6 +119,7 @@ impl Reply {
             headers: vec![(CONTENT_TYPE, content_type)],
             body: Body::from(body.into()),
             ack: None,
+            events: None,
             is_encoded: false,
             streamed_bytes: 0,
             code: None,
@@ -131,6 +138,18 @@ impl Reply {
     pub fn with_ack(mut self, ack: impl AckOnDelivery + 'static) -> Self {
         self.ack = Some(ReplyAck::Custom(Box::new(ack)));
         self
+    }
+
+    /// Makes the answer a stream that proxies pass on as it comes.
+    pub(crate) fn with_events(mut self, events: EventBody) -> Self {
+        self.events = Some(Box::new(events));
+        let no_transform = HeaderValue::from_static("no-store, no-transform");
+        self.header(CACHE_CONTROL, no_transform)
+            .header(ACCEL_BUFFERING, HeaderValue::from_static("no"))
+    }
+
+    pub(crate) fn is_stream(&self) -> bool {
+        self.events.is_some()
     }
 
     /// Creates an answer with status 200 and a JSON document.
@@ -193,6 +212,7 @@ impl Reply {
             headers: for_client.collect(),
             body,
             ack: ack.map(ReplyAck::Remote),
+            events: None,
             is_encoded: false,
             streamed_bytes: 0,
             code: sent(ERROR_CODE).and_then(Code::from_name),
@@ -207,6 +227,7 @@ impl Reply {
             headers: Vec::new(),
             body: Body::default(),
             ack: None,
+            events: None,
             is_encoded: false,
             streamed_bytes: 0,
             code: None,
@@ -381,6 +402,10 @@ impl Reply {
         for (name, value) in self.headers {
             response.append_header((name, value));
         }
+        if let Some(mut events) = self.events {
+            events.sending = sending;
+            return response.body(*events);
+        }
         match self.ack {
             Some(ack) => {
                 let on_delivered = move || ack.ack();
@@ -401,7 +426,7 @@ impl Reply {
         let is_json = |(name, value): &(HeaderName, HeaderValue)| {
             *name == CONTENT_TYPE && value.as_bytes().ends_with(b"json")
         };
-        if !self.is_encoded && self.headers.iter().any(is_json) {
+        if !self.is_encoded && !self.is_stream() && self.headers.iter().any(is_json) {
             self.body.push(Bytes::from_static(b"\n"));
         }
     }

@@ -68,13 +68,24 @@ impl ConnectionMetrics {
 
     /// Returns the counter of a port that accepts `max` connections.
     pub(super) fn port(&self, name: &'static str, max: usize) -> PortConnections {
+        self.port_with_streams(name, max, 0)
+    }
+
+    /// Returns the counter of a port that accepts `streams` connections more, for streams.
+    pub(super) fn port_with_streams(
+        &self,
+        name: &'static str,
+        others: usize,
+        streams: usize,
+    ) -> PortConnections {
+        let max = others + streams;
         let max_value = i64::try_from(max).unwrap_or(i64::MAX);
         self.max.with_label_values(&[name]).set(max_value);
         PortConnections(Arc::new(PortState {
             name,
             open: self.open.with_label_values(&[name]),
             max,
-            places: BufferBudget::new((max * 3 / 4).max(1) as u64, 1, None),
+            places: BufferBudget::new((others * 3 / 4).max(1) as u64, 1, None),
             table: Mutex::default(),
         }))
     }

@@ -30,6 +30,7 @@ use sluice_http::access::{
 use sluice_http::async_produce::RequestLog;
 use sluice_http::audit::{self, AuditLog};
 use sluice_http::browser_rules::PortRules;
+use sluice_http::event_stream::OpenStreams;
 use sluice_http::guarded::Guarded;
 use sluice_http::memory::RequestMemory;
 use sluice_http::metrics::HttpMetrics;
@@ -238,6 +239,8 @@ impl App {
 
         let open_requests = http_metrics.in_flight();
         let shutdown_flag = ShutdownFlag::default();
+        let streams = OpenStreams::register(capacity.max_streams, &metrics);
+        let streams = streams.map_err(StartError::Metrics)?;
         let pending_acks = PendingAcks::new();
         let state = Arc::new(AppState {
             access: access.clone(),
@@ -250,6 +253,7 @@ impl App {
             queues: queues.clone(),
             record_encoder: RecordEncoder::new(kafka.schemas.clone()),
             topic_tail: Guarded::new(TopicTail::new(&kafka, &answer_budget)),
+            streams: streams.clone(),
             producers: Guarded::new(producers.clone()),
             request_log,
             peers: peers.clone(),
@@ -274,7 +278,8 @@ impl App {
             shutdown_flag: shutdown_flag.clone(),
             readiness: ReadinessLog::default(),
         });
-        let client_connections = ports.port("client", capacity.client_connections);
+        let client_connections =
+            ports.port_with_streams("client", capacity.client_connections, capacity.max_streams);
         let admin_connections = ports.port("admin", capacity.admin_connections);
         let port_handler = |port: PortKind| {
             let state = Arc::clone(&state);
@@ -368,6 +373,7 @@ impl App {
             death_watcher,
             open_requests,
             shutdown_flag,
+            streams,
             servers,
             audit,
             drain: config.drain,

@@ -12,6 +12,7 @@ use sluice_cluster::queues::ClusterQueues;
 use sluice_cluster::{ClusterMember, FatalError, RaftMembership};
 use sluice_config::DrainSettings;
 use sluice_http::audit::AuditLog;
+use sluice_http::event_stream::OpenStreams;
 use sluice_http::peer::PeerClient;
 use sluice_http::state::ShutdownFlag;
 use sluice_kafka::Producers;
@@ -68,6 +69,7 @@ pub struct RunningNode {
     /// The number of requests that clients wait for.
     pub(super) open_requests: IntGauge,
     pub(super) shutdown_flag: ShutdownFlag,
+    pub(super) streams: OpenStreams,
     /// The servers for clients and operators, and the server for other nodes.
     pub(super) servers: (Vec<RunningServer>, Vec<RunningServer>),
     pub(crate) audit: AuditLog,
@@ -80,6 +82,7 @@ impl RunningNode {
     /// ```text
     ///   sessions are handed over -> vote and leadership are given up -+
     ///   open messages of queues are finished or stored ---------------+
+    ///   streams end, one after another -------------------------------+
     ///   |<--- drain.linger: requests are accepted and forwarded ----->|
     ///                        remaining sessions end, or stay on the volume with their positions
     ///                        client and admin port close -> internal port closes
@@ -111,12 +114,14 @@ impl RunningNode {
             let handing_over = self.hand_over_all(&agent, handover_deadline);
             let lingering = async {
                 if self.ownership.has_handover_target() {
+                    self.streams.end_within(linger_until - Instant::now());
                     sleep_until(linger_until).await;
                 }
             };
             futures::join!(handing_over, lingering);
         };
         futures::join!(leaving_cluster, self.queues.shutdown(handover_deadline));
+        self.streams.end_within(Duration::ZERO);
         let session_time = deadline.remaining().saturating_sub(CONNECTION_CLOSE_TIME);
         let sessions_end = Deadline::after(session_time.max(deadline.remaining() / 2));
         let ended = self.ownership.shutdown(sessions_end);

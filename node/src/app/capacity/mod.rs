@@ -72,6 +72,9 @@ const OWN_MEMORY: usize = 2 << 30;
 /// The maximum number of connections to the admin port, for probes, Prometheus and operators.
 const MAX_ADMIN_CONNECTIONS: usize = 1_024;
 
+/// The number of streams without `limits.streams_per_node`, if there are enough descriptors.
+const DEFAULT_STREAMS: usize = 50_000;
+
 /// The minimum number of connections that a port accepts.
 const MIN_CONNECTIONS: usize = 16;
 
@@ -89,7 +92,10 @@ pub(crate) struct Capacity {
     pub(crate) max_kafka_accounts: usize,
     /// The maximum number of members of share groups: one for each queue and Kafka user.
     pub(crate) max_queue_members: usize,
-    /// The maximum numbers of connections from clients, from other nodes, and to the admin port.
+    /// The maximum number of open streams.
+    pub(crate) max_streams: usize,
+    /// The maximum numbers of other connections from clients, from other nodes, and to the admin
+    /// port.
     pub(crate) client_connections: usize,
     pub(crate) peer_connections: usize,
     pub(crate) admin_connections: usize,
@@ -105,7 +111,16 @@ impl Capacity {
         let brokers = config.kafka.bootstrap_servers.len();
         let asked = config.limits.sessions_per_node;
         let has_access_file = config.access.file.is_some();
-        let capacity = Self::compute(&limits, brokers, cores, asked, has_access_file);
+        let streams = config.limits.streams_per_node;
+        let capacity = Self::compute(&limits, brokers, cores, asked, streams, has_access_file);
+        if let Some(asked) = streams.filter(|asked| capacity.max_streams < *asked) {
+            tracing::warn!(
+                descriptors = finite(limits.descriptors),
+                asked,
+                allowed = capacity.max_streams,
+                "the system allows fewer streams than limits.streams_per_node"
+            );
+        }
         if capacity.max_sessions < asked {
             tracing::warn!(
                 descriptors = finite(limits.descriptors),
@@ -121,6 +136,7 @@ impl Capacity {
         tracing::info!(
             sessions = capacity.max_sessions,
             connections,
+            streams = capacity.max_streams,
             queues,
             "capacity"
         );
@@ -132,6 +148,7 @@ impl Capacity {
         brokers: usize,
         cores: usize,
         asked: NonZeroUsize,
+        asked_streams: Option<usize>,
         has_access_file: bool,
     ) -> Self {
         let brokers = brokers.max(MIN_BROKERS);
@@ -155,6 +172,8 @@ impl Capacity {
             + cores * DESCRIPTORS_PER_CORE
             + (OTHER_HANDLES + account_handles) * descriptors_per_handle;
         let descriptors = limits.descriptors.saturating_sub(reserved);
+        let reserved_streams = asked_streams.map(|asked| asked.min(descriptors / 4 * 3));
+        let descriptors = descriptors - reserved_streams.unwrap_or(0);
         let fitting_sessions = [
             // The remaining third is for connections.
             max_sessions_within(descriptors / 3 * 2, descriptors_per_handle),
@@ -172,14 +191,21 @@ impl Capacity {
         let fitting_sessions = fitting_sessions.into_iter().fold(asked.get(), usize::min);
         let sessions = NonZeroUsize::new(fitting_sessions).unwrap_or(NonZeroUsize::MIN);
         let used = sessions.get().saturating_mul(3) / 2 * descriptors_per_handle;
+        let rest = descriptors.saturating_sub(used);
+        let default_streams = (rest / 4).min(DEFAULT_STREAMS);
+        let (max_streams, rest) = match reserved_streams {
+            Some(streams) => (streams, rest),
+            None => (default_streams, rest - default_streams),
+        };
         // Of nine parts, two are for clients, two for requests that are forwarded for them to other
         // nodes, three for requests from other nodes, one for the admin port, and one for queues.
-        let share = descriptors.saturating_sub(used) / 9;
+        let share = rest / 9;
         let queue_members = share / (brokers * QUEUE_CONNECTIONS_PER_BROKER);
         let max = cores * MAX_CONNECTIONS_PER_THREAD;
         Self {
             max_sessions: sessions,
             max_kafka_accounts,
+            max_streams: max_streams.max(1),
             max_queue_members: queue_members.clamp(MIN_QUEUE_MEMBERS, MAX_QUEUE_MEMBERS),
             client_connections: (share * 2).clamp(MIN_CONNECTIONS, max),
             peer_connections: (share * 3).clamp(MIN_CONNECTIONS, max),
@@ -213,13 +239,14 @@ mod tests {
     #[track_caller]
     fn capacity(limits: SystemLimits, brokers: usize) -> Capacity {
         let asked = NonZeroUsize::new(500).unwrap();
-        let capacity = Capacity::compute(&limits, brokers, 2, asked, false);
+        let capacity = Capacity::compute(&limits, brokers, 2, asked, None, false);
         // Whatever the limits are, everything fits into them.
         let (sessions, brokers) = (
             capacity.max_sessions.get() * 3 / 2,
             brokers.max(MIN_BROKERS),
         );
         let connections = capacity.client_connections * 2
+            + capacity.max_streams
             + capacity.peer_connections
             + capacity.admin_connections
             + capacity.max_queue_members * brokers * QUEUE_CONNECTIONS_PER_BROKER;
@@ -265,11 +292,28 @@ mod tests {
         };
         let most = (500, 2 * MAX_CONNECTIONS_PER_THREAD, MAX_QUEUE_MEMBERS);
         assert_eq!(limits_with(524_288), most);
-        assert_eq!(limits_with(20_000), (500, 2056, 171));
-        assert_eq!(limits_with(4096), (122, 286, 23));
-        assert_eq!(limits_with(1024), (24, 62, 5));
+        assert_eq!(limits_with(20_000), (500, 1542, 128));
+        assert_eq!(limits_with(4096), (122, 214, 17));
+        assert_eq!(limits_with(1024), (24, 46, 4));
         // The part that is reserved for the node itself is larger than an idle node needs.
         assert_eq!(limits_with(256), (1, MIN_CONNECTIONS, MIN_QUEUE_MEMBERS));
+    }
+
+    #[test]
+    fn configured_streams_get_their_descriptors_before_sessions() {
+        let capacity = |descriptors, streams| {
+            let limits = SystemLimits {
+                descriptors,
+                ..UNLIMITED
+            };
+            let asked = NonZeroUsize::new(500).unwrap();
+            let capacity = Capacity::compute(&limits, 3, 2, asked, streams, false);
+            (capacity.max_streams, capacity.max_sessions.get())
+        };
+        assert_eq!(capacity(524_288, None), (DEFAULT_STREAMS, 500));
+        assert_eq!(capacity(20_000, None), (2_315, 500));
+        assert_eq!(capacity(20_000, Some(10_000)), (10_000, 309));
+        assert_eq!(capacity(20_000, Some(100_000)), (14_820, 156));
     }
 
     // INV-252
@@ -281,7 +325,7 @@ mod tests {
                 ..UNLIMITED
             };
             let asked = NonZeroUsize::new(500).unwrap();
-            let capacity = Capacity::compute(&limits, 3, 2, asked, true);
+            let capacity = Capacity::compute(&limits, 3, 2, asked, None, true);
             (capacity.max_kafka_accounts, capacity.max_sessions.get())
         };
         assert_eq!(capacity(524_288), (MAX_KAFKA_ACCOUNTS, 500));

@@ -1,0 +1,189 @@
+//! Passes the events of a stream to its connection.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use actix_web::body::{BodySize, MessageBody};
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use futures::stream::LocalBoxStream;
+use futures::{FutureExt, StreamExt};
+use sluice_runtime::BufferedBytes;
+use tokio::time::{Instant, Sleep, sleep};
+use tracing::Span;
+
+use super::events::{Events, Framing};
+use crate::audit::{Counts, Operation};
+use crate::connection::SendState;
+use crate::error::{Code, Problem};
+use crate::service::log_problem;
+use crate::state::AppState;
+
+/// Proxies close connections that are idle for 30 to 60 s.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Why a stream has ended if its connection was closed.
+pub(super) const CLOSED: &str = "closed";
+
+/// Counts a stream while it is open, and records its end.
+pub(super) struct OpenStream {
+    state: Arc<AppState>,
+    _place: BufferedBytes,
+    /// For the audit log, if there is one.
+    operation: Option<Box<Operation>>,
+    span: Span,
+    records: u64,
+    bytes: u64,
+    end_reason: &'static str,
+}
+
+impl OpenStream {
+    pub(super) fn new(
+        state: Arc<AppState>,
+        place: BufferedBytes,
+        operation: Option<Box<Operation>>,
+    ) -> Self {
+        Self {
+            state,
+            _place: place,
+            operation,
+            span: Span::current(),
+            records: 0,
+            bytes: 0,
+            end_reason: CLOSED,
+        }
+    }
+
+    fn count(&mut self, events: &Events) {
+        self.records += events.records;
+        self.bytes += events.size() as u64;
+        self.state.streams.metrics.records.inc_by(events.records);
+    }
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        let ended = &self.state.streams.metrics.ended;
+        ended.with_label_values(&[self.end_reason]).inc();
+        if let Some(operation) = self.operation.take() {
+            let counts = Counts {
+                requests: 1,
+                records: Some(self.records),
+                bytes: Some(self.bytes),
+            };
+            self.state.recorder.audit.summarize(*operation, counts);
+        }
+    }
+}
+
+/// The body of a stream. The HTTP server polls it only while its buffer has room, so a slow client
+/// slows its source down.
+pub(crate) struct EventBody {
+    framing: Framing,
+    /// The events that are being sent.
+    current: Events,
+    /// `None` after the last event.
+    source: Option<LocalBoxStream<'static, Result<Events, Problem>>>,
+    /// Ends the stream, whatever its source does.
+    end: LocalBoxFuture<'static, Problem>,
+    keep_alive: Pin<Box<Sleep>>,
+    pub(crate) sending: Option<SendState>,
+    stream: OpenStream,
+}
+
+impl EventBody {
+    pub(super) fn new(
+        framing: Framing,
+        first: Events,
+        source: LocalBoxStream<'static, Result<Events, Problem>>,
+        end: LocalBoxFuture<'static, Problem>,
+        stream: OpenStream,
+    ) -> Self {
+        Self {
+            framing,
+            current: first,
+            source: Some(source),
+            end,
+            keep_alive: Box::pin(sleep(KEEP_ALIVE_INTERVAL)),
+            sending: None,
+            stream,
+        }
+    }
+
+    fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Option<Events>> {
+        if let (Some(_), Some(sending)) = (&self.current.on_sent, &self.sending) {
+            ready!(sending.poll_sent());
+        }
+        if let Some(on_sent) = self.current.on_sent.take() {
+            on_sent();
+        }
+        let Some(source) = &mut self.source else {
+            return Poll::Ready(None);
+        };
+        let next = match self.end.poll_unpin(cx) {
+            Poll::Ready(problem) => Some(Err(problem)),
+            Poll::Pending => ready!(source.poll_next_unpin(cx)),
+        };
+        let mut last = Events::new(self.framing);
+        self.stream.end_reason = match next {
+            Some(Ok(events)) => return Poll::Ready(Some(events)),
+            None => "complete",
+            Some(Err(problem)) => {
+                let code = problem.code.info().code;
+                if problem.code == Code::ShuttingDown {
+                    last.push_end(code, None);
+                } else {
+                    self.stream.span.in_scope(|| log_problem(&problem));
+                    last.push_problem(&problem);
+                }
+                code
+            }
+        };
+        self.source = None;
+        Poll::Ready(Some(last))
+    }
+}
+
+impl MessageBody for EventBody {
+    type Error = Infallible;
+
+    fn size(&self) -> BodySize {
+        BodySize::Stream
+    }
+
+    fn poll_next(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Infallible>>> {
+        let this = self.get_mut();
+        loop {
+            if let Some(chunk) = this.current.take_chunk() {
+                if let Some(sending) = &this.sending {
+                    sending.add_unsent();
+                }
+                return Poll::Ready(Some(Ok(chunk)));
+            }
+            match this.poll_events(cx) {
+                Poll::Ready(Some(events)) => this.current = events,
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending => break,
+            }
+            this.stream.count(&this.current);
+        }
+        // Also sent between events: that costs less than to set the timer for each of them.
+        ready!(this.keep_alive.poll_unpin(cx));
+        let next = Instant::now() + KEEP_ALIVE_INTERVAL;
+        this.keep_alive.as_mut().reset(next);
+        Poll::Ready(Some(Ok(Bytes::from_static(this.framing.keep_alive()))))
+    }
+}
+
+impl fmt::Debug for EventBody {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("EventBody").field(&self.framing).finish()
+    }
+}

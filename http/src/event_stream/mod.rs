@@ -1,0 +1,200 @@
+//! Serves answers that stay open and consist of events.
+//!
+//! ```text
+//!   events.rs  the bytes of events
+//!   body.rs    sends them, keeps an idle connection alive, and ends behind a whole event
+//! ```
+//! `EventSource` gives up for good on any status but 200. So an error that is worth a retry is sent
+//! as a stream with the one event `problem`.
+
+mod body;
+mod events;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::http::header::{HeaderMap, HeaderName};
+use futures::{FutureExt, Stream, StreamExt};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
+use prometheus_metric_storage::MetricStorage;
+use sluice_runtime::{BufferBudget, BufferedBytes};
+use sluice_types::PrincipalName;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout_at};
+
+pub(crate) use body::EventBody;
+use body::OpenStream;
+pub use events::{Events, Framing};
+
+use crate::audit::Operation;
+use crate::context::RequestContext;
+use crate::dispatch::{Input, parse};
+use crate::error::{Code, Problem, shutting_down};
+use crate::reply::Reply;
+
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+
+/// The shortest time after which `EventSource` reconnects, in milliseconds.
+const RETRY_MILLIS: u32 = 1_000;
+
+/// Lists the errors of all streams.
+pub const STREAM_ERRORS: &[Code] = &[Code::TooManyStreams, Code::ShuttingDown];
+
+#[derive(Clone, Debug, MetricStorage)]
+struct Metrics {
+    /// Open streams of topics and of sessions
+    #[metric(name = "sluice_streams_open")]
+    open: IntGauge,
+    /// Maximum number of open streams
+    #[metric(name = "sluice_streams_max")]
+    max: IntGauge,
+    /// Records that were sent in streams
+    #[metric(name = "sluice_streams_records_total")]
+    records: IntCounter,
+    /// Streams that have ended, by reason: closed, complete, shutting_down, or an error code
+    #[metric(name = "sluice_streams_ended_total", labels("reason"))]
+    ended: IntCounterVec,
+}
+
+/// Limits the open streams of a node, and ends them when it stops. Clones share everything.
+#[derive(Clone)]
+pub struct OpenStreams {
+    limit: usize,
+    /// Each stream counts as one byte.
+    places: BufferBudget,
+    /// The time within which all streams must end.
+    ending: watch::Sender<Option<Duration>>,
+    metrics: Metrics,
+}
+
+impl OpenStreams {
+    pub fn register(limit: usize, registry: &Registry) -> Result<Self, prometheus::Error> {
+        let metrics = Metrics::new(registry)?;
+        metrics.max.set(i64::try_from(limit).unwrap_or(i64::MAX));
+        metrics.ended.with_label_values(&[body::CLOSED]);
+        Ok(Self {
+            limit,
+            places: BufferBudget::new(limit as u64, 1, metrics.open.clone()),
+            ending: watch::Sender::new(None),
+            metrics,
+        })
+    }
+
+    /// Ends each stream at a random moment within `time`, so that the clients do not all reconnect
+    /// at once. A later call replaces the time.
+    pub fn end_within(&self, time: Duration) {
+        self.ending.send_replace(Some(time));
+    }
+
+    fn take_place(&self, principal: Option<&PrincipalName>) -> Result<BufferedBytes, Problem> {
+        if self.ending.borrow().is_some() {
+            return Err(shutting_down());
+        }
+        let mut place = self.places.begin_buffering(principal);
+        place.grow(1).map_err(|_| {
+            Problem::new(
+                Code::TooManyStreams,
+                "This node has too many open streams, in all or of this principal: close those that are not needed, or try again later.",
+            )
+            .with("limit", self.limit)
+        })?;
+        Ok(place)
+    }
+
+    /// Waits until a stream must end because the node stops.
+    fn wait_for_end(&self) -> impl Future<Output = ()> + use<> {
+        let (mut ending, part) = (self.ending.subscribe(), fastrand::f64());
+        async move {
+            loop {
+                let time = *ending.borrow_and_update();
+                let waiting = || Box::pin(sleep(time.unwrap_or_default().mul_f64(part)));
+                tokio::select! {
+                    () = async { waiting().await }, if time.is_some() => return,
+                    changed = ending.changed() => if changed.is_err() { return },
+                }
+            }
+        }
+    }
+}
+
+impl RequestContext {
+    /// Returns how the client of a stream wants its events.
+    pub fn framing(&self) -> Framing {
+        // A request that accepts none was refused.
+        Framing::negotiate(self.headers()).unwrap_or(Framing::Sse)
+    }
+
+    /// Returns the id of the last event that a reconnecting client has received.
+    pub fn last_event_id(&self) -> Option<&str> {
+        last_event_id(self.headers())
+    }
+}
+
+fn last_event_id(headers: &HeaderMap) -> Option<&str> {
+    let id = headers.get(LAST_EVENT_ID)?.to_str().unwrap_or("?");
+    Some(id).filter(|id| !id.is_empty())
+}
+
+/// Holds what a stream begins with, whatever its handler does.
+pub(crate) struct StreamStart(Events, Framing);
+
+impl StreamStart {
+    pub(crate) fn new(headers: &HeaderMap) -> Self {
+        let framing = Framing::negotiate(headers).unwrap_or(Framing::Sse);
+        let mut events = Events::new(framing);
+        if framing == Framing::Sse {
+            events.push_retry(RETRY_MILLIS);
+            // By the standard, a parser begins each connection with an empty id. Without this, a
+            // first event that has none would erase the client's position.
+            if let Some(id) = last_event_id(headers) {
+                events.bytes.extend(format!("id: {id}\n").bytes());
+            }
+        }
+        Self(events, framing)
+    }
+
+    /// Returns a stream that has only this error, if it is worth a retry.
+    pub(crate) fn retry_reply(self, problem: &Problem) -> Option<Reply> {
+        let (Self(mut events, framing), status) = (self, problem.code.info().status);
+        let is_temporary = status.is_server_error() && status != 501
+            || status == 429 && problem.code != Code::TooManyStreams;
+        (is_temporary && framing == Framing::Sse).then(|| {
+            events.push_problem(problem);
+            let mut reply = Reply::new(framing.media_type(), events.bytes);
+            reply.code = Some(problem.code);
+            reply
+        })
+    }
+}
+
+/// Serves a request whose answer is a stream. `open` must return within the request's deadline; the
+/// stream that it returns has no time limit. An error in it is sent as the last event.
+pub async fn serve_stream<I: Input, S>(
+    mut request: RequestContext,
+    open: impl AsyncFnOnce(RequestContext, I) -> Result<S, Problem>,
+) -> Result<Reply, Problem>
+where
+    S: Stream<Item = Result<Events, Problem>> + 'static,
+{
+    let input: I = parse(&mut request).await?;
+    let state = Arc::clone(request.state());
+    let place = state
+        .streams
+        .take_place(request.caller().sharing_principal())?;
+    let StreamStart(first, framing) = StreamStart::new(request.headers());
+    let is_head = request.method() == "HEAD";
+    let audited = state.recorder.audit.is_on();
+    let operation = audited.then(|| Box::new(Operation::end_of_stream(&request)));
+    let (deadline, timeout) = (request.times().client_deadline, request.timeout_problem());
+    let end = state.streams.wait_for_end().map(|()| shutting_down());
+    let opening = pin!(open(request, input));
+    let source = timeout_at(deadline, opening).await.map_err(|_| timeout)??;
+    let reply = Reply::new(framing.media_type(), "");
+    if is_head {
+        return Ok(reply);
+    }
+    let stream = OpenStream::new(state, place, operation);
+    let (source, end) = (source.boxed_local(), end.boxed_local());
+    Ok(reply.with_events(EventBody::new(framing, first, source, end, stream)))
+}

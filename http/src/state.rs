@@ -10,6 +10,7 @@ use sluice_cluster::{NodeAdmin, NodeHealth, NodeIdentity, RaftMembership};
 use sluice_formats::RecordEncoder;
 use sluice_kafka::{Kafka, Producers, TopicTail};
 use sluice_runtime::AnswerBudget;
+use sluice_streams::TopicStreams;
 use sluice_types::{AssignmentStrategy, Clock, NodeName};
 use tokio::sync::watch;
 
@@ -43,6 +44,8 @@ pub struct AppState {
     pub record_encoder: RecordEncoder,
     /// Reads the newest records of topics.
     pub topic_tail: Guarded<TopicTail>,
+    /// Reads topics for streams.
+    pub topic_streams: Guarded<TopicStreams>,
     /// The open streams of topics and of sessions.
     pub streams: OpenStreams,
     /// Write records to Kafka.
@@ -169,6 +172,12 @@ impl AppState {
         .unwrap();
         let credentials = PeerCredentials::new(config.cluster.id, node.name.clone(), Vec::new());
         let peer_auth = PeerAuth::new(credentials, identity.clone());
+        let topic_tail = TopicTail::new(&kafka, &answer_budget);
+        let limits = sluice_streams::StreamsConfig {
+            max_topics: config.limits.stream_topics,
+            buffer_bytes: config.limits.stream_buffer_bytes,
+        };
+        let topic_streams = TopicStreams::new(limits, &kafka, topic_tail.clone(), &metrics);
         Arc::new(Self {
             access: AccessControl::new(watch::channel(None).1, Arc::clone(&clock)),
             recorder: RequestRecorder::new(
@@ -186,7 +195,8 @@ impl AppState {
             .unwrap(),
             queues,
             record_encoder: RecordEncoder::new(kafka.schemas.clone()),
-            topic_tail: Guarded::new(TopicTail::new(&kafka, &answer_budget)),
+            topic_tail: Guarded::new(topic_tail),
+            topic_streams: Guarded::new(topic_streams.unwrap()),
             streams: OpenStreams::register(10, &metrics).unwrap(),
             sessions,
             kafka,

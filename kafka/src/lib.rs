@@ -3,7 +3,7 @@
 //! ```text
 //!   member/    reads partitions in a group and commits: the core of a session
 //!   producer/  writes records
-//!   reader/    reads the newest records of a topic, without a group
+//!   reader/    reads a topic, or its newest records, without a group
 //!       │
 //!   kafka.rs   what they share, and questions about the cluster
 //!   accounts/  the clients of each Kafka user
@@ -40,4 +40,4 @@ pub use producer::{
     Compression, Delivery, ProduceRequest, ProducerConfig, ProducerHeaders, ProducerRecord,
     Producers, RecordError, RecordMetadata, RecordOutcome,
 };
-pub use reader::{TailRecords, TailWriter, TopicTail};
+pub use reader::{LogEvent, LogReader, TopicLog, TailRecords, TailWriter, TopicTail};

@@ -107,6 +107,24 @@ impl From<ownership::Error> for Problem {
     }
 }
 
+impl From<sluice_streams::Error> for Problem {
+    fn from(error: sluice_streams::Error) -> Self {
+        use sluice_streams::Error;
+        match error {
+            Error::Kafka(error) => error.into(),
+            Error::TooManyTopics { limit } => Self::new(
+                Code::TooManyStreams,
+                "This node reads too many different topics for streams, in all or for this principal: try again later, or raise limits.stream_topics.",
+            )
+            .with("limit", limit),
+            Error::TooManyPartitions => invalid_fields(FieldError::new(
+                "partitions",
+                "must select fewer partitions: the cursor would not fit into the header of a request",
+            )),
+        }
+    }
+}
+
 impl From<NodeAdminError> for Problem {
     fn from(error: NodeAdminError) -> Self {
         match error {

@@ -30,7 +30,7 @@ pub use client_config::{
 pub use closer::Closer;
 pub use cluster::KafkaCluster;
 pub use context::KafkaEvent;
-pub(crate) use context::{CallbackContext, CommitEvent, RawTopicPartition};
+pub(crate) use context::{CallbackContext, CommitEvent, QueueEvent, RawTopicPartition};
 pub(crate) use errors::{code_to_error, to_error};
 pub(crate) use fetch_failures::FetchFailures;
 pub use ffi::exit_without_cleanup;

@@ -85,13 +85,15 @@ impl Drop for PartitionReader {
 }
 
 impl PartitionReader {
+    /// `properties` replace the usual ones.
     pub(crate) fn create(
         config: &Config,
         login: &AccountLogin,
         closer: Closer,
+        properties: &[(&str, &str)],
     ) -> Result<Self, Error> {
         let mut client = base_config(config);
-        for (key, value) in READER_PROPERTIES {
+        for (key, value) in READER_PROPERTIES.iter().chain(properties) {
             client.set(*key, *value);
         }
         login.apply(&mut client)?;
@@ -103,6 +105,35 @@ impl PartitionReader {
             parts: Some(ReaderParts { records, consumer }),
             closer,
         })
+    }
+
+    fn parts(&self) -> &ReaderParts {
+        self.parts.as_ref().expect("taken only by drop")
+    }
+
+    /// Reads these partitions from these offsets, and no others.
+    pub(crate) fn assign(
+        &self,
+        topic: &TopicName,
+        positions: impl Iterator<Item = (i32, i64)>,
+    ) -> Result<(), Error> {
+        let mut list = TopicPartitionList::new();
+        for (partition, offset) in positions {
+            list.add_partition_offset(topic.as_str(), partition, RawOffset::Offset(offset))
+                .map_err(|error| Error::Internal(error.to_string()))?;
+        }
+        let assigned = self.parts().consumer.assign(&list);
+        assigned.map_err(|error| to_error(&error))
+    }
+
+    pub(crate) fn poll(&self, wait: Duration) -> Option<QueueEvent<'_>> {
+        self.parts().records.poll(wait)
+    }
+
+    /// Notes an error from which librdkafka recovers by itself.
+    pub(crate) fn note_error(&self, error: Code, reason: &str) {
+        let context = self.parts().consumer.context();
+        context.error(KafkaError::Global(error), reason.trim());
     }
 
     /// Reads these offset ranges and calls `each` for every record, with the index of its range.
@@ -120,14 +151,8 @@ impl PartitionReader {
         is_wanted: impl Fn() -> bool,
         mut each: impl FnMut(usize, &NativeRecord<'_>),
     ) -> Result<(), Error> {
-        let mut list = TopicPartitionList::with_capacity(ranges.len());
-        for range in ranges {
-            let from = RawOffset::Offset(range.from);
-            list.add_partition_offset(topic.as_str(), range.partition.get(), from)
-                .map_err(|error| Error::Internal(error.to_string()))?;
-        }
-        let ReaderParts { records, consumer } = self.parts.as_ref().expect("taken only by drop");
-        consumer.assign(&list).map_err(|error| to_error(&error))?;
+        let starts = ranges.iter();
+        self.assign(topic, starts.map(|range| (range.partition.get(), range.from)))?;
         let places = ranges.iter().enumerate();
         let mut unread: HashMap<i32, usize> = places
             .map(|(index, range)| (range.partition.get(), index))
@@ -140,7 +165,7 @@ impl PartitionReader {
             if let Some(error) = failures.lasting_error() {
                 return Err(error);
             }
-            match records.poll(POLL_TIMEOUT) {
+            match self.poll(POLL_TIMEOUT) {
                 Some(QueueEvent::Record(message)) => {
                     let (partition, offset) = (message.partition(), message.offset());
                     failures.note_record(topic.as_str(), partition);
@@ -172,9 +197,7 @@ impl PartitionReader {
                             failures.note_error(failed, error);
                         }
                         // librdkafka recovers from other errors by itself, or the deadline passes.
-                        _ => consumer
-                            .context()
-                            .error(KafkaError::Global(error), reason.trim()),
+                        _ => self.note_error(error, &reason),
                     }
                 }
                 Some(QueueEvent::Log {
@@ -186,6 +209,6 @@ impl PartitionReader {
             }
         }
         // Records that are already fetched are dropped.
-        consumer.unassign().map_err(|error| to_error(&error))
+        self.assign(topic, std::iter::empty())
     }
 }

@@ -1,6 +1,7 @@
-//! Reads the newest records of a topic, without a consumer group.
+//! Reads topics without a consumer group: forwards, or their newest records.
 //!
 //! ```text
+//! topic_log.rs       describes the log of a topic, and reads it forwards
 //! topic_tail.rs      asks Kafka where the logs end, and reads their ends
 //! partition_tail.rs  the records that were read from the end of one log
 //! selection.rs       selects the newest records (pure)
@@ -11,7 +12,9 @@
 
 mod partition_tail;
 mod selection;
+mod topic_log;
 #[allow(clippy::module_inception, reason = "the file has the name of its type")]
 mod topic_tail;
 
+pub use topic_log::{LogEvent, LogReader, TopicLog};
 pub use topic_tail::{TailRecords, TailWriter, TopicTail};

@@ -343,6 +343,7 @@ impl TailRead {
             &self.inner.config,
             &self.account.login,
             self.inner.closer.clone(),
+            &[],
         )
     }
 

@@ -46,6 +46,7 @@ use sluice_kafka::{Kafka, Producers, TopicTail};
 use sluice_raft::NodeAddress;
 use sluice_raft::agent::Gauges;
 use sluice_runtime::{AnswerBudget, Deadline, telemetry};
+use sluice_streams::{StreamsConfig, TopicStreams};
 use sluice_types::{Clock, SystemClock};
 
 use capacity::Capacity;
@@ -241,6 +242,13 @@ impl App {
         let shutdown_flag = ShutdownFlag::default();
         let streams = OpenStreams::register(capacity.max_streams, &metrics);
         let streams = streams.map_err(StartError::Metrics)?;
+        let topic_tail = TopicTail::new(&kafka, &answer_budget);
+        let stream_limits = StreamsConfig {
+            max_topics: config.limits.stream_topics,
+            buffer_bytes: config.limits.stream_buffer_bytes,
+        };
+        let topic_streams = TopicStreams::new(stream_limits, &kafka, topic_tail.clone(), &metrics);
+        let topic_streams = topic_streams.map_err(StartError::Metrics)?;
         let pending_acks = PendingAcks::new();
         let state = Arc::new(AppState {
             access: access.clone(),
@@ -252,7 +260,8 @@ impl App {
             answer_budget: answer_budget.clone(),
             queues: queues.clone(),
             record_encoder: RecordEncoder::new(kafka.schemas.clone()),
-            topic_tail: Guarded::new(TopicTail::new(&kafka, &answer_budget)),
+            topic_tail: Guarded::new(topic_tail),
+            topic_streams: Guarded::new(topic_streams),
             streams: streams.clone(),
             producers: Guarded::new(producers.clone()),
             request_log,

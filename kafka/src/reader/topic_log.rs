@@ -1,0 +1,226 @@
+//! Describes the log of a topic, and reads it forwards from given offsets.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use sluice_runtime::Deadline;
+use sluice_types::{
+    KafkaIdentity, Offset, Partition, PartitionMap, Partitions, RecordRef, Timestamp, TopicId,
+    TopicName, TopicPartition,
+};
+
+use crate::accounts::KafkaAccount;
+use crate::client::{
+    FetchFailures, PartitionReader, QueueEvent, SeekTarget, code_to_error, forward_log, require_all,
+};
+use crate::{Error, Kafka};
+
+/// Describes a topic at one moment, as one Kafka user sees it.
+pub struct TopicLog {
+    pub topic: TopicName,
+    /// `None` if Kafka does not tell it (KIP-516).
+    pub id: Option<TopicId>,
+    /// For each partition, the offsets from the first record to the last stable offset.
+    pub offsets: Vec<Range<i64>>,
+    kafka: Arc<Kafka>,
+    account: Arc<KafkaAccount>,
+}
+
+impl TopicLog {
+    /// Asks Kafka, as `identity`.
+    ///
+    /// # Errors
+    /// [`Error::TopicNotFound`], and those of [`Kafka::describe_topics`].
+    /// [`Error::KafkaUnavailable`] also if a partition has no leader.
+    pub async fn describe(
+        kafka: &Arc<Kafka>,
+        topic: &TopicName,
+        identity: &KafkaIdentity,
+        deadline: Deadline,
+    ) -> Result<Self, Error> {
+        let topics = vec![topic.clone()];
+        let counts = kafka.describe_topics(&topics, identity, deadline).await?;
+        let Some(count) = counts.get(topic) else {
+            return Err(Error::TopicNotFound(topics));
+        };
+        let id = kafka.topic_ids(topics, identity).await?.remove(topic);
+        let account = kafka.accounts.get(identity).await?;
+        let (cluster, partitions) = (Arc::clone(&account.cluster), all_of(topic, *count));
+        let bounds = account.blocking.run(move || {
+            let lookup = cluster.offset_lookup();
+            require_all(lookup.bounds(&partitions, deadline.remaining())?, &partitions)
+        });
+        let bounds = bounds.await??;
+        Ok(Self {
+            topic: topic.clone(),
+            id,
+            offsets: (bounds.iter())
+                .map(|(_, bounds)| bounds.first.get()..bounds.end.get())
+                .collect(),
+            kafka: Arc::clone(kafka),
+            account,
+        })
+    }
+
+    /// Returns whether both were described with the same credentials.
+    pub fn has_same_login(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.account, &other.account)
+    }
+
+    /// Returns for each partition the offset of the first record at or after `time`, or its end.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] with the embedded broker, and those of [`describe`](Self::describe).
+    pub async fn offsets_at(&self, time: Timestamp, deadline: Deadline) -> Result<Vec<i64>, Error> {
+        if self.kafka.config.has_embedded_broker {
+            return Err(Error::Unsupported("seek to a timestamp"));
+        }
+        let partitions = all_of(&self.topic, self.offsets.len() as i32);
+        let cluster = Arc::clone(&self.account.cluster);
+        let found = self.account.blocking.run(move || {
+            let targets = partitions.iter();
+            let targets: PartitionMap<_> = targets
+                .map(|partition| (partition, SeekTarget::Timestamp(time)))
+                .collect();
+            let found = cluster.offset_lookup().resolve(&targets, deadline.remaining());
+            require_all(found?, &partitions)
+        });
+        let found = found.await??;
+        Ok(found.iter().map(|(_, offset)| offset.get()).collect())
+    }
+
+    /// Creates a Kafka consumer for this topic, which reads only committed records. A broker holds
+    /// its fetches back for `fetch_wait` if there are none. *Blocks.*
+    ///
+    /// # Errors
+    /// [`Error::KafkaUserUnavailable`], [`Error::Internal`].
+    pub fn open_reader(&self, fetch_wait: Duration) -> Result<LogReader, Error> {
+        let Kafka { config, closer, .. } = &*self.kafka;
+        // The embedded broker answers only after the whole time, also if records arrive.
+        let fetch_wait = match config.has_embedded_broker {
+            true => fetch_wait.min(Duration::from_millis(20)),
+            false => fetch_wait,
+        };
+        let fetch_wait = fetch_wait.as_millis().to_string();
+        let properties = [
+            ("client.id", "sluice-stream"),
+            ("auto.offset.reset", "error"),
+            ("fetch.wait.max.ms", &fetch_wait),
+        ];
+        let login = &self.account.login;
+        Ok(LogReader {
+            reader: PartitionReader::create(config, login, closer.clone(), &properties)?,
+            topic: self.topic.clone(),
+            failures: FetchFailures::default(),
+        })
+    }
+}
+
+fn all_of(topic: &TopicName, count: i32) -> Partitions {
+    let numbers = (0..count).filter_map(|number| Partition::new(number).ok());
+    let partitions = numbers.map(|partition| TopicPartition {
+        topic: topic.clone(),
+        partition,
+    });
+    partitions.collect()
+}
+
+/// Reads partitions of one topic forwards. All methods *block*.
+pub struct LogReader {
+    reader: PartitionReader,
+    topic: TopicName,
+    failures: FetchFailures,
+}
+
+/// Tells what a [`LogReader`] has found.
+pub enum LogEvent<R> {
+    Record(R),
+    /// The partition has no more records before this offset, which is its end for now.
+    End { partition: usize, offset: i64 },
+    /// The log does not have a position any more. The partition is not read further.
+    OutOfRange,
+}
+
+impl LogReader {
+    /// Reads these partitions from these offsets, and no others. Fetched records are dropped.
+    ///
+    /// # Errors
+    /// [`Error::Internal`].
+    pub fn assign(&mut self, positions: &[(usize, i64)]) -> Result<(), Error> {
+        self.failures = FetchFailures::default();
+        let positions = positions.iter();
+        let positions = positions.map(|(partition, offset)| (*partition as i32, *offset));
+        self.reader.assign(&self.topic, positions)
+    }
+
+    /// Returns the next event, if one comes within `wait`; `None` can also come earlier. A record
+    /// is passed to `copy`, with its headers.
+    ///
+    /// # Errors
+    /// [`Error::TopicNotFound`], [`Error::AccessDenied`], [`Error::PartitionUnavailable`].
+    pub fn poll<R>(
+        &mut self,
+        wait: Duration,
+        copy: impl FnOnce(&RecordRef<'_>) -> R,
+    ) -> Result<Option<LogEvent<R>>, Error> {
+        if let Some(error) = self.failures.lasting_error() {
+            return Err(error);
+        }
+        let topic = self.topic.as_str();
+        Ok(match self.reader.poll(wait) {
+            Some(QueueEvent::Record(message)) => {
+                self.failures.note_record(topic, message.partition());
+                Offset::new(message.offset()).ok().map(|offset| {
+                    LogEvent::Record(copy(&RecordRef {
+                        topic,
+                        partition: message.partition(),
+                        offset,
+                        timestamp: message.timestamp(),
+                        key: message.key(),
+                        value: message.value(),
+                        headers: &message.headers().collect(),
+                    }))
+                })
+            }
+            Some(QueueEvent::Failed {
+                error,
+                reason,
+                partition,
+            }) => match (error, partition) {
+                (Code::PartitionEOF, Some(ended)) => Some(LogEvent::End {
+                    partition: ended.partition as usize,
+                    offset: ended.offset,
+                }),
+                (Code::AutoOffsetReset | Code::OffsetOutOfRange | Code::LogTruncation, _) => {
+                    Some(LogEvent::OutOfRange)
+                }
+                (Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition, _) => {
+                    return Err(Error::TopicNotFound(vec![self.topic.clone()]));
+                }
+                (Code::TopicAuthorizationFailed, _) => return Err(code_to_error(error)),
+                (_, failed) => {
+                    match failed.and_then(|failed| Partition::new(failed.partition).ok()) {
+                        Some(partition) => {
+                            let topic = self.topic.clone();
+                            let failed = TopicPartition { topic, partition };
+                            self.failures.note_error(failed, error);
+                        }
+                        None => self.reader.note_error(error, &reason),
+                    }
+                    None
+                }
+            },
+            Some(QueueEvent::Log {
+                level,
+                facility,
+                line,
+            }) => {
+                forward_log(level, facility.trim(), line.trim());
+                None
+            }
+            Some(QueueEvent::Rebalance { .. } | QueueEvent::Other) | None => None,
+        })
+    }
+}

@@ -1,0 +1,42 @@
+//! Lets many clients follow a topic through one Kafka consumer.
+//!
+//! ```text
+//!           feed.rs            buffer.rs                 stream.rs
+//!   Kafka ─▶ shared reader ──▶ the newest records ──┬──▶ one client: filter, cursor ──▶ events
+//!     │                            ▲ what fits      │
+//!     └────▶ catch-up readers ─────┴────────────────┘
+//!           catch_up.rs        for clients that are behind the buffer
+//!
+//!   record.rs  a record, and its JSON in each format     cursor.rs  the text of a position
+//! ```
+//! A client's whole state is its cursor. It pulls what follows that cursor when its connection has
+//! room, so nothing is queued for it, and nobody waits for it.
+
+#![forbid(unsafe_code)]
+
+mod buffer;
+mod catch_up;
+mod cursor;
+mod feed;
+mod metrics;
+mod record;
+mod start;
+mod stream;
+
+pub use cursor::{Cursor, Selection};
+pub use feed::{StreamsConfig, TopicStreams};
+pub use start::{Start, StreamSpec};
+pub use stream::{EventWriter, Notice, TopicStream};
+
+/// Tells why a stream cannot begin or go on.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Kafka(#[from] sluice_kafka::Error),
+    /// The node reads as many topics as it can, in all or for this principal.
+    #[error("this node reads too many topics for streams; the limit is {limit}")]
+    TooManyTopics { limit: usize },
+    /// The cursor would not fit into the header of a request.
+    #[error("the stream has too many partitions")]
+    TooManyPartitions,
+}

@@ -1,0 +1,165 @@
+//! Opens a stream: finds its feeds, and the position at which it begins.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use sluice_formats::{HeadersFormat, MessageFormat, PayloadWriter};
+use sluice_kafka::{Error as KafkaError, TailWriter, TopicLog};
+use sluice_runtime::Deadline;
+use sluice_types::{
+    KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, RecordRef, Timestamp,
+    TopicPartition,
+};
+
+use crate::cursor::{Cursor, Position, Selection};
+use crate::{Error, TopicStream, TopicStreams};
+
+/// Selects where a stream begins in each of its topics.
+#[derive(Clone, Debug)]
+pub enum Start {
+    End,
+    Beginning,
+    /// At the first record of each partition with this timestamp or a later one.
+    Time(Timestamp),
+    /// With the newest records that match, as [`sluice_kafka::TopicTail`] selects them.
+    Last(NonZeroUsize),
+    After(Cursor),
+}
+
+/// Says what a client wants to read, and as whom.
+pub struct StreamSpec {
+    pub selection: Selection,
+    pub start: Start,
+    /// Partitions that begin at these offsets instead.
+    pub offsets: BTreeMap<usize, Offset>,
+    /// Whether the stream ends where the log ends when it is opened.
+    pub stops_at_end: bool,
+    pub filter: Arc<ReadFilter>,
+    pub format: MessageFormat,
+    pub headers: HeadersFormat,
+    pub identity: KafkaIdentity,
+    /// Whose share of the node's limits the stream uses.
+    pub principal: Option<PrincipalName>,
+}
+
+impl TopicStreams {
+    /// Opens a stream. It has all records that are written after this returns.
+    ///
+    /// # Errors
+    /// [`Error::TooManyTopics`], [`Error::TooManyPartitions`], and Kafka's: for example a topic, a
+    /// partition or an offset that does not exist.
+    pub async fn open(&self, spec: StreamSpec, deadline: Deadline) -> Result<TopicStream, Error> {
+        if spec.format.needs_schemas() && !self.0.kafka.has_schema_registry() {
+            return Err(KafkaError::SchemaRegistryNotConfigured.into());
+        }
+        let (mut feeds, mut positions) = (Vec::new(), Vec::new());
+        for (index, topic) in spec.selection.topics.iter().enumerate() {
+            let feed = self.feed(topic, &spec.identity, spec.principal.as_ref())?;
+            let description = feed.describe().await?;
+            positions.push(self.position(&spec, index, &description.log, deadline).await?);
+            feeds.push((feed, description));
+        }
+        let mut cursor = Cursor::new(&spec.selection, positions);
+        if cursor.text().len() > Cursor::MAX_START_BYTES && !matches!(spec.start, Start::After(_)) {
+            return Err(Error::TooManyPartitions);
+        }
+        Ok(TopicStream::new(spec, cursor, feeds))
+    }
+
+    async fn position(
+        &self,
+        spec: &StreamSpec,
+        index: usize,
+        log: &TopicLog,
+        deadline: Deadline,
+    ) -> Result<Position, KafkaError> {
+        let ends = || log.offsets.iter().map(|offsets| offsets.end).collect();
+        let mut offsets: Vec<i64> = match &spec.start {
+            Start::After(cursor) => return Ok(cursor.position(index).clone()),
+            Start::End => ends(),
+            Start::Beginning => log.offsets.iter().map(|offsets| offsets.start).collect(),
+            Start::Time(time) => log.offsets_at(*time, deadline).await?,
+            Start::Last(count) => {
+                let starts = Arc::new(Mutex::new(ends()));
+                let finder = StartFinder(spec.format, Arc::clone(&spec.filter), starts.clone());
+                let (topic, principal) = (log.topic.clone(), spec.principal.as_ref());
+                let tail = &self.0.tail;
+                (tail.read_newest(topic, &spec.identity, principal, *count, finder, deadline))
+                    .await?;
+                starts.lock().clone()
+            }
+        };
+        let named = spec.selection.partitions.iter().flatten();
+        let unknown = named.chain(spec.offsets.keys());
+        let unknown = unknown.filter(|number| **number >= offsets.len());
+        let unknown: Partitions = unknown.filter_map(|number| name(log, *number)).collect();
+        if !unknown.is_empty() {
+            return Err(KafkaError::PartitionNotFound(unknown));
+        }
+        for (number, offset) in offsets.iter_mut().enumerate() {
+            let range = &log.offsets[number];
+            // What was written since the log was described comes anyway.
+            *offset = range.end.min(*offset);
+            if let Some(given) = spec.offsets.get(&number) {
+                *offset = given.get();
+            }
+            if let (true, Some(partition), Ok(first), Ok(end)) = (
+                *offset > range.end,
+                name(log, number),
+                Offset::new(range.start),
+                Offset::new(range.end),
+            ) {
+                let position = Offset::new(*offset).ok();
+                return Err(KafkaError::OffsetOutOfRange {
+                    partition,
+                    position,
+                    first,
+                    end,
+                });
+            }
+            if !spec.selection.has(number) {
+                *offset = 0;
+            }
+        }
+        let topic_id = topic_id(log);
+        Ok(Position { topic_id, offsets })
+    }
+}
+
+/// Returns what a cursor keeps of the topic's id.
+pub(crate) fn topic_id(log: &TopicLog) -> u32 {
+    let hash = |id: u128| (crc32fast::hash(&id.to_le_bytes()) >> 2).max(1);
+    log.id.map_or(0, |id| hash(id.get()))
+}
+
+fn name(log: &TopicLog, partition: usize) -> Option<TopicPartition> {
+    Some(TopicPartition {
+        topic: log.topic.clone(),
+        partition: Partition::new(partition.try_into().ok()?).ok()?,
+    })
+}
+
+/// Moves the offset of each partition back to the oldest of the newest records.
+struct StartFinder(MessageFormat, Arc<ReadFilter>, Arc<Mutex<Vec<i64>>>);
+
+impl TailWriter for StartFinder {
+    fn format(&self) -> MessageFormat {
+        self.0
+    }
+
+    fn filter(&self) -> ReadFilter {
+        (*self.1).clone()
+    }
+
+    fn write(&self, records: &[RecordRef<'_>], _: PayloadWriter<'_>, _: u64) -> Vec<u8> {
+        let mut starts = self.2.lock();
+        for record in records {
+            if let Some(start) = starts.get_mut(record.partition as usize) {
+                *start = record.offset.get().min(*start);
+            }
+        }
+        Vec::new()
+    }
+}

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use sluice_types::{
-    AssignmentMode, ConsumerId, KafkaIdentity, KafkaUserName, Principal, PrincipalName, Right,
-    SessionSpec, TopicName,
+    AssignmentMode, ConsumerId, Filter, KafkaIdentity, KafkaUserName, Principal, PrincipalName,
+    ReadFilter, Right, SessionSpec, TokenClaims, TopicName,
 };
 
 use super::decisions::{DecisionSubject, Decisions};
-use crate::{CredentialKind, Identity, Mode, RequiredRights};
+use crate::{CredentialKind, Grant, Identity, Mode, RequiredRights, Validity};
 
 /// Represents the sender of an HTTP request in access checks. Clones are cheap, and share the
 /// decisions about the request.
@@ -29,6 +29,7 @@ pub struct Caller {
 struct Restricted {
     identity: Identity,
     credential: CredentialKind,
+    validity: Validity,
     mode: Mode,
 }
 
@@ -41,6 +42,8 @@ pub struct IdentifiedSender {
     pub principal: Principal,
     /// The kind of credential with which the principal has authenticated.
     pub credential: CredentialKind,
+    #[serde(default, skip_serializing_if = "TokenClaims::is_empty")]
+    pub claims: TokenClaims,
 }
 
 /// Reports that the access rules do not allow a request.
@@ -75,10 +78,27 @@ impl Caller {
             restricted: Some(Restricted {
                 identity,
                 credential,
+                validity: Validity::default(),
                 mode,
             }),
             decisions: Some(Decisions::about_credential(true)),
         }
+    }
+
+    /// Sets how long the credential of the caller is valid.
+    pub fn with_validity(mut self, validity: Validity) -> Self {
+        if let Some(restricted) = &mut self.restricted {
+            restricted.validity = validity;
+        }
+        self
+    }
+
+    /// Returns what is needed to check the caller again later; `None` if no rules apply to it.
+    pub fn grant(&self) -> Option<Grant> {
+        Some(Grant {
+            sender: self.sender()?,
+            validity: self.restricted.as_ref()?.validity,
+        })
     }
 
     /// Creates a caller without a valid credential. While rules are only observed, it is served as
@@ -127,6 +147,7 @@ impl Caller {
         Some(IdentifiedSender {
             principal: restricted.identity.principal().clone(),
             credential: restricted.credential,
+            claims: restricted.identity.claims().clone(),
         })
     }
 
@@ -160,12 +181,39 @@ impl Caller {
     /// Returns the kind of credential with which the request was authenticated; `None` without
     /// access rules.
     pub fn credential(&self) -> Option<CredentialKind> {
-        self.restricted
-            .as_ref()
-            .map(|restricted| restricted.credential)
+        let restricted = self.restricted.as_ref()?;
+        Some(match restricted.validity.is_ticket {
+            true => CredentialKind::Ticket,
+            false => restricted.credential,
+        })
     }
 
-    /// Returns whether the caller may read a topic. Unlike [`check`](Self::check), this reports
+    /// Returns the filter for reading these topics: what the client asks for, and what the rules
+    /// require of it. While rules are only observed, they require nothing.
+    pub fn read_filter(&self, requested: Filter, topics: &[TopicName]) -> ReadFilter {
+        let mut filter = ReadFilter::from(requested);
+        let Some(identity) = self.identity() else {
+            return filter;
+        };
+        for topic in topics.iter().filter(|topic| !self.can_read(topic)) {
+            for required in identity.rights().filters(topic) {
+                let of_topic = filter.required.entry(topic.clone()).or_default();
+                of_topic.insert(required.clone());
+            }
+        }
+        if !filter.required.is_empty() {
+            filter.claims = identity.claims().clone();
+        }
+        filter
+    }
+
+    /// Returns whether the caller may read at least some records of a topic.
+    pub fn can_read_some(&self, topic: &TopicName) -> bool {
+        self.can_read(topic)
+            || self.is_allowed(|identity| identity.rights().filters(topic).next().is_some())
+    }
+
+    /// Returns whether the caller may read all records of a topic. Unlike [`check`](Self::check), this reports
     /// nothing.
     pub fn can_read(&self, topic: &TopicName) -> bool {
         self.is_allowed(|identity| identity.rights().can_read(topic))

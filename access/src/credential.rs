@@ -15,4 +15,6 @@ pub enum CredentialKind {
     MeshHeader,
     /// No credential. The principal of the request is `anonymous`.
     Anonymous,
+    /// A ticket, which stands in for one of the others. Other nodes are told that other one.
+    Ticket,
 }

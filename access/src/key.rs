@@ -81,7 +81,7 @@ fn encoded_len(text: &str) -> usize {
 ///
 /// A key has 256 random bits, so it cannot be guessed from its hash. A slow hash, as for passwords,
 /// would add nothing and would be computed for every request.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, serde::Serialize, serde::Deserialize)]
 pub struct KeyHash([u8; SHA256_OUTPUT_LEN]);
 
 /// Reports that a text is not the hash of an API key.

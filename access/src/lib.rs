@@ -19,6 +19,8 @@ mod credential;
 mod decisions;
 mod explain;
 mod file;
+mod filter_rule;
+mod grant;
 mod key;
 mod pattern;
 mod pattern_list;
@@ -28,6 +30,7 @@ mod rate;
 mod rights;
 mod rules;
 mod secure_url;
+mod ticket;
 mod token;
 
 pub use bucket::{Bucket, NodeShare};
@@ -37,12 +40,14 @@ pub use credential::CredentialKind;
 pub use decisions::{DecisionSubject, Decisions};
 pub use explain::{Explanation, RoleEntry, section_header};
 pub use file::{KafkaUser, Mistake, Mistakes};
+pub use grant::{Grant, Validity};
 pub use key::{ApiKey, KeyHash};
 pub use pattern::{InvalidPattern, Pattern};
 pub use rate::{InvalidRate, Rate};
 pub use rights::{RequiredRights, Rights};
 pub use rules::{Identity, Mode, Rules};
 pub use secure_url::{InvalidUrl, SecureUrl};
+pub use ticket::TicketKeys;
 pub use token::{
     CLOCK_LEEWAY, InvalidKeySet, InvalidToken, InvalidTokenClaimPath, Issuer, KeySet,
     TokenClaimPath,

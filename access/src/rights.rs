@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
-use sluice_types::{AdminRight, GroupId, KafkaUserName, Right, TopicName};
+use sluice_types::{
+    AdminRight, Filter, GroupId, KafkaUserName, PrincipalName, ReadFilter, Right, TokenClaims,
+    TopicName,
+};
 
+use crate::filter_rule::FilterRule;
 use crate::pattern_list::PatternList;
 use crate::{Pattern, Rate};
 
@@ -12,6 +16,9 @@ use crate::{Pattern, Rate};
 #[derive(Clone, Debug, Default)]
 pub struct RequiredRights<'a> {
     pub read: Vec<&'a TopicName>,
+    /// The filter that the request applies to every record that it returns. Without one, it needs
+    /// the right to read all records of its topics.
+    pub filter: Option<&'a ReadFilter>,
     /// The topics to which records are written.
     pub write: Vec<&'a TopicName>,
     /// The group in which records are consumed.
@@ -52,6 +59,7 @@ impl<'a> FromIterator<&'a Right> for RequiredRights<'a> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct RoleRights {
     pub(crate) read: PatternList,
+    pub(crate) read_where: Vec<FilterRule>,
     pub(crate) write: PatternList,
     pub(crate) groups: PatternList,
     pub(crate) view_queues: PatternList,
@@ -70,9 +78,43 @@ pub(crate) struct RoleRights {
 
 /// Combines the rights of all roles of a principal. A principal without a role has no rights.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Rights(Vec<Arc<RoleRights>>);
+pub struct Rights {
+    roles: Vec<Arc<RoleRights>>,
+    /// The `read_where` of all roles, filled in for the principal.
+    filters: Vec<(Arc<PatternList>, Filter)>,
+}
 
 impl Rights {
+    pub(crate) fn with_filters_of(mut self, name: &PrincipalName, claims: &TokenClaims) -> Self {
+        let rules = self.roles.iter().flat_map(|role| &role.read_where);
+        let filters =
+            rules.filter_map(|rule| Some((Arc::clone(&rule.topics), rule.fill_in(name, claims)?)));
+        self.filters = filters.collect();
+        self
+    }
+
+    /// Returns the topics that can be read under a filter, unless they are denied.
+    pub fn read_where(&self) -> impl Iterator<Item = (impl Iterator<Item = &Pattern>, &Filter)> {
+        let filters = self.filters.iter();
+        filters.map(|(topics, filter)| (topics.iter(), filter))
+    }
+
+    /// Returns the filters under which a topic can be read. A record must match one of them.
+    pub fn filters(&self, topic: &TopicName) -> impl Iterator<Item = &Filter> {
+        let filters = self.filters.iter();
+        filters
+            .filter(|(topics, _)| topics.includes(topic.as_str()) && !self.denies(topic))
+            .map(|(_, filter)| filter)
+    }
+
+    /// Returns whether `applied` selects only records of the topic that can be read.
+    fn can_read_under(&self, topic: &TopicName, applied: Option<&ReadFilter>) -> bool {
+        let is_allowed = |filter: &Filter| self.filters(topic).any(|own| filter.is_within(own));
+        let applied = applied.and_then(|applied| applied.required.get(topic));
+        self.can_read(topic) || applied.is_some_and(|filters| filters.iter().all(is_allowed))
+    }
+
+    /// Returns whether all records of a topic can be read.
     pub fn can_read(&self, topic: &TopicName) -> bool {
         self.allows_topic(|role| &role.read, topic)
     }
@@ -102,7 +144,7 @@ impl Rights {
             required.read.iter().copied(),
             required.write.iter().copied(),
         );
-        let read = read.filter(|topic| !self.can_read(topic));
+        let read = read.filter(|topic| !self.can_read_under(topic, required.filter));
         let write = write.filter(|topic| !self.can_write(topic));
         let viewed = required
             .view_queue
@@ -153,7 +195,7 @@ impl Rights {
     }
 
     pub fn admin(&self) -> Option<AdminRight> {
-        self.0.iter().filter_map(|role| role.admin).max()
+        self.roles.iter().filter_map(|role| role.admin).max()
     }
 
     /// Returns the maximum number of sessions in the whole cluster.
@@ -175,14 +217,17 @@ impl Rights {
     /// roles have different ones, the one whose name comes first counts: the order of the roles in
     /// a token has no meaning.
     pub fn kafka_user(&self) -> Option<&KafkaUserName> {
-        let users = self.0.iter().filter_map(|role| role.kafka_user.as_ref());
+        let users = self
+            .roles
+            .iter()
+            .filter_map(|role| role.kafka_user.as_ref());
         users.min()
     }
 
     /// Returns whether the principal has Kafka clients of its own. One role with this option is
     /// enough.
     pub fn has_own_kafka_clients(&self) -> bool {
-        self.0.iter().any(|role| role.has_own_kafka_clients)
+        self.roles.iter().any(|role| role.has_own_kafka_clients)
     }
 
     /// Returns whether a topic is in one of these lists, and no role denies it.
@@ -195,16 +240,16 @@ impl Rights {
     }
 
     fn includes(&self, list: fn(&RoleRights) -> &PatternList, name: &str) -> bool {
-        self.0.iter().any(|role| list(role).includes(name))
+        self.roles.iter().any(|role| list(role).includes(name))
     }
 
     fn patterns(&self, list: fn(&RoleRights) -> &PatternList) -> impl Iterator<Item = &Pattern> {
-        self.0.iter().flat_map(move |role| list(role).iter())
+        self.roles.iter().flat_map(move |role| list(role).iter())
     }
 
     /// Returns the largest limit of all roles. A role without a limit means that there is none.
     fn most_generous<T: Ord>(&self, limit: impl Fn(&RoleRights) -> Option<T>) -> Option<T> {
-        let limits = self.0.iter().map(|role| limit(role));
+        let limits = self.roles.iter().map(|role| limit(role));
         let larger = |one: Option<T>, other: Option<T>| Some(one?.max(other?));
         limits.reduce(larger).flatten()
     }
@@ -212,7 +257,10 @@ impl Rights {
 
 impl FromIterator<Arc<RoleRights>> for Rights {
     fn from_iter<I: IntoIterator<Item = Arc<RoleRights>>>(roles: I) -> Self {
-        Self(roles.into_iter().collect())
+        Self {
+            roles: roles.into_iter().collect(),
+            filters: Vec::new(),
+        }
     }
 }
 

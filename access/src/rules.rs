@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use sluice_types::{KafkaUserName, Principal, PrincipalName, RoleName, Timestamp};
+use sluice_types::{KafkaUserName, Principal, PrincipalName, RoleName, Timestamp, TokenClaims};
 
 use crate::certificate::{CertificateRule, MeshHeader, find_principal};
+use crate::filter_rule::FilterRule;
 use crate::rights::RoleRights;
 use crate::token::{self, VerifiedToken};
 use crate::{
@@ -50,6 +51,7 @@ pub(crate) struct KeyEntry {
 pub struct Identity {
     principal: Arc<Principal>,
     rights: Arc<Rights>,
+    claims: Arc<TokenClaims>,
 }
 
 impl Identity {
@@ -59,6 +61,11 @@ impl Identity {
 
     pub fn rights(&self) -> &Rights {
         &self.rights
+    }
+
+    /// Returns the claims of the principal's token that the filters of its roles use.
+    pub fn claims(&self) -> &TokenClaims {
+        &self.claims
     }
 }
 
@@ -124,9 +131,16 @@ impl Rules {
         keys: &KeySet,
         now: Timestamp,
     ) -> Result<(Identity, Timestamp), InvalidToken> {
-        let VerifiedToken { mut principal, end } = token::verify(token, issuer, keys, now)?;
+        let verified: VerifiedToken = token::verify(token, issuer, keys, now)?;
+        let mut principal = verified.principal;
         principal.roles.retain(|role| self.roles.contains_key(role));
-        Ok((self.identify(principal), end))
+        let rules = self
+            .roles_of(&principal)
+            .flat_map(|(_, role)| &role.read_where);
+        let claims = rules.flat_map(FilterRule::claims);
+        let claims = claims.map(|path| (path.as_str().to_owned(), path.texts(&verified.claims)));
+        let claims = claims.collect();
+        Ok((self.identify_with_claims(principal, claims), verified.end))
     }
 
     /// Returns the principal of a connection's client certificate. `None` if none of its names
@@ -200,11 +214,17 @@ impl Rules {
     /// Returns a principal with its rights: those of the roles that its credential names, and of
     /// those that the file has for its name. Roles that the file does not define are ignored.
     pub fn identify(&self, principal: Principal) -> Identity {
+        self.identify_with_claims(principal, TokenClaims::new())
+    }
+
+    /// Like [`identify`](Self::identify), with the claims that fill in the filters of its roles.
+    pub fn identify_with_claims(&self, principal: Principal, claims: TokenClaims) -> Identity {
         let roles = self.roles_of(&principal);
         let rights: Rights = roles.map(|(_, rights)| Arc::clone(rights)).collect();
         Identity {
+            rights: Arc::new(rights.with_filters_of(&principal.name, &claims)),
             principal: Arc::new(principal),
-            rights: Arc::new(rights),
+            claims: Arc::new(claims),
         }
     }
 

@@ -7,6 +7,7 @@
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
 //! whoami.rs    who the client is, and what it may do
+//! tickets.rs   credentials for the URLs of streams
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI
 //! ```
@@ -32,6 +33,7 @@ mod queues;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod tickets;
 mod whoami;
 
 use std::rc::Rc;
@@ -50,6 +52,7 @@ static APIS: &[&ApiDefinition] = &[
     &queues::API,
     &produce::API,
     &whoami::API,
+    &tickets::API,
     &one_call::API,
     &admin::API,
     &health::API,

@@ -10,7 +10,7 @@ pub(crate) use sluice_http::dispatch::{
 };
 pub(crate) use sluice_http::error::Problem;
 pub(crate) use sluice_http::handler_error::HandlerError;
-pub(crate) use sluice_http::input::{FieldErrors, Fields};
+pub(crate) use sluice_http::input::{ApiFilter, FieldErrors, Fields, FilterParameters};
 pub(crate) use sluice_http::reply::Reply;
 pub(crate) use sluice_http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 pub(crate) use sluice_http::{choice, inline_schema, operation};

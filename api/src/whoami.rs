@@ -39,7 +39,7 @@ operation! {
 #[derive(Serialize, ToSchema)]
 #[schema(example = json!({
     "access": "enforce", "principal": "billing", "credential": "api_key", "roles": ["billing"],
-    "read": ["orders", "payments.*"], "write": ["billing.*"], "groups": ["billing-*"],
+    "read": ["orders", "payments.*"], "read_where": [], "write": ["billing.*"], "groups": ["billing-*"],
     "view_queues": ["billing-*"], "manage_queues": [], "deny": ["payments.cards"], "admin": null,
     "limits": {"sessions": 20, "requests_per_second": 200, "produce_bytes_per_second": 20971520}
 }))]
@@ -68,6 +68,8 @@ struct WhoamiAnswer {
     /// The topics that it may read.
     #[schema(value_type = Vec<String>)]
     read: BTreeSet<String>,
+    /// The topics of which it may read only some records.
+    read_where: Vec<FilteredTopics>,
     /// The roles of the principal that the access file defines.
     roles: Vec<String>,
     /// The queues that it may describe, besides those that it may manage.
@@ -76,6 +78,15 @@ struct WhoamiAnswer {
     /// The topics to which it may write.
     #[schema(value_type = Vec<String>)]
     write: BTreeSet<String>,
+}
+
+/// Topics of which a principal may read the records that match a filter.
+#[derive(Serialize, ToSchema)]
+struct FilteredTopics {
+    /// The filter of its role, filled in with its name and claims.
+    filter: ApiFilter,
+    #[schema(value_type = Vec<String>)]
+    topics: BTreeSet<String>,
 }
 
 /// The limits of a principal; `null` for what is not limited.
@@ -95,10 +106,10 @@ struct PrincipalLimits {
 choice! {
     /// How the sender of a request has shown who it is: with an API key, with a token of an OIDC issuer,
     /// with the client certificate of its connection, with a certificate that the sidecar of a service
-    /// mesh has checked, or not at all.
+    /// mesh has checked, not at all, or with a ticket.
     ApiCredentialKind(CredentialKind) as "CredentialKind" {
         ApiKey = "api_key", Token = "token", Certificate = "certificate",
-        MeshHeader = "mesh_header", Anonymous = "anonymous",
+        MeshHeader = "mesh_header", Anonymous = "anonymous", Ticket = "ticket",
     }
 }
 
@@ -129,6 +140,13 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
         manage_queues: sorted_texts(rights.manage_queues()),
         principal: Some(principal.name.to_string()),
         read: sorted_texts(rights.read()),
+        read_where: rights
+            .read_where()
+            .map(|(topics, filter)| FilteredTopics {
+                filter: ApiFilter(filter.clone()),
+                topics: sorted_texts(topics),
+            })
+            .collect(),
         roles: access
             .role_names(principal)
             .iter()
@@ -153,6 +171,7 @@ fn unrestricted(mode: AccessMode) -> WhoamiAnswer {
         manage_queues: all(),
         principal: None,
         read: all(),
+        read_where: Vec::new(),
         roles: Vec::new(),
         view_queues: all(),
         write: all(),

@@ -22,8 +22,8 @@ mod schema_registry;
 pub use error::Error;
 pub use input::{HeadersError, MissingSchema, SerializeError, Serializer, read_headers};
 pub use json::{
-    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordParts, write_integer,
-    write_position, write_record, write_string,
+    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordFields, RecordParts,
+    write_integer, write_position, write_record, write_string,
 };
 pub use output_format::{HeadersFormat, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema};

@@ -71,6 +71,8 @@ pub enum RouteAccess {
     /// Everybody, even without a credential.
     Public,
     Principals,
+    /// Like `Principals`, and a ticket in the query can stand in for the credential.
+    PrincipalsOrTicket,
     Admin(AdminRight),
 }
 

@@ -35,6 +35,7 @@ use super::request_times::{RequestTimes, received_at_entry};
 use super::route::{PortKind, ResponseType, Route, RouteAccess};
 use super::route_table::{PathRoutes, RouteTable, decoded_path};
 use super::state::AppState;
+use crate::access::take_ticket;
 use crate::peer::{PeerCredentials, SERVED_MICROS, forwarded_sender};
 
 /// Answers the requests of a port. Each worker thread has its own.
@@ -177,7 +178,7 @@ impl PortService {
         record: &RequestRecord<'_>,
     ) -> Result<Reply, Box<Reply>> {
         let state = &self.state;
-        let (http, dialect) = (received.http, received.path.dialect);
+        let (mut http, dialect) = (received.http, received.path.dialect);
         let problem_reply = |problem| problem_reply(problem, dialect);
         let rules = state.browser_rules.of(port);
         let checked = rules.check(http.method(), http.headers());
@@ -185,7 +186,7 @@ impl PortService {
             return Ok(preflight_answer);
         }
         let route = find_route(received.path, &http)?;
-        let caller = admit_caller(state, route, &http, received.started_at, record).await;
+        let caller = admit_caller(state, route, &mut http, received.started_at, record).await;
         let caller = caller.map_err(problem_reply)?;
         let has_place =
             route.access == RouteAccess::Public || received.place.take(caller.sharing_principal());
@@ -307,17 +308,21 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
 async fn admit_caller(
     state: &AppState,
     route: &Route,
-    http: &Request,
+    http: &mut Request,
     started_at: Instant,
     record: &RequestRecord<'_>,
 ) -> Result<Caller, Problem> {
-    let admin = match route.access {
+    let (admin, ticket) = match route.access {
         RouteAccess::Public => return Ok(Caller::UNRESTRICTED),
-        RouteAccess::Principals => None,
-        RouteAccess::Admin(right) => Some(right),
+        RouteAccess::Principals => (None, None),
+        RouteAccess::PrincipalsOrTicket => (None, take_ticket(http)),
+        RouteAccess::Admin(right) => (Some(right), None),
     };
     let deadline = || RequestTimes::before_parsing(started_at, http.headers()).work_deadline;
-    let caller = state.access.identify(http, deadline).await?;
+    let caller = state
+        .access
+        .identify(http, ticket.as_deref(), deadline)
+        .await?;
     record.set_caller(&caller);
     // Before the right is checked: otherwise, refused requests would have no limit, and each of them
     // can be a line in the audit log.

@@ -9,6 +9,7 @@
 
 mod claim;
 mod clock;
+mod filter;
 mod handover;
 mod id;
 mod kafka_identity;
@@ -25,6 +26,7 @@ mod topic;
 
 pub use claim::{AssignmentMode, Claim, CreationStamp, Epoch, SeekSeq};
 pub use clock::{Clock, SystemClock, Timestamp};
+pub use filter::{Filter, FilterField, InvalidJsonPointer, JsonPointer, ReadFilter, TokenClaims};
 pub use handover::Handover;
 pub use id::{ConsumerId, GroupId, InvalidId};
 pub use kafka_identity::{KafkaIdentity, KafkaTokenError, KafkaUserName};

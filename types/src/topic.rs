@@ -48,6 +48,12 @@ impl TopicName {
     }
 }
 
+impl std::borrow::Borrow<str> for TopicName {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
 impl FromStr for TopicName {
     type Err = InvalidTopic;
 

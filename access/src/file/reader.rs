@@ -132,6 +132,50 @@ impl<'a> TableReader<'a> {
         }
     }
 
+    /// Reads one text, or a list with at least one.
+    pub(super) fn texts<T: FromStr<Err: Display>>(&mut self, key: &'static str) -> Option<Vec<T>> {
+        let value = self.take(key)?;
+        Some(self.parse_texts(key, &value))
+    }
+
+    /// Reads keys of the form `key.NAME`, each like [`texts`](Self::texts).
+    pub(super) fn texts_by_name<N: FromStr<Err: Display>, T: FromStr<Err: Display>>(
+        &mut self,
+        key: &'static str,
+    ) -> Vec<(N, Vec<T>)> {
+        let allowed = format!("written with a name, such as {key}.\"…\" = \"…\"");
+        let table = self.value(key, &allowed, |value| value.as_table().cloned());
+        let named = table.into_iter().flatten().filter_map(|(name, value)| {
+            let texts = self.parse_texts(&format!("{key}.{name}"), &value);
+            Some((self.parse_text(key, &name.into())?, texts))
+        });
+        named.collect()
+    }
+
+    fn parse_texts<T: FromStr<Err: Display>>(&self, key: &str, value: &Value) -> Vec<T> {
+        let values = match value {
+            Value::Array(values) if !values.is_empty() => values,
+            other => std::slice::from_ref(other),
+        };
+        let parsed = values.iter().map(|value| self.parse_text(key, value));
+        parsed.flatten().collect()
+    }
+
+    /// Reads the tables of a key that is written as `[[….key]]`.
+    pub(super) fn tables(&mut self, key: &'static str) -> Vec<TableReader<'a>> {
+        let path = self.full_key(key);
+        let tables = self.value(key, &format!("written as [[{path}]]"), |value| {
+            let tables = value.as_array()?.iter();
+            tables
+                .map(|table| table.as_table().cloned())
+                .collect::<Option<Vec<_>>>()
+        });
+        let tables = tables.into_iter().flatten();
+        tables
+            .map(|table| Self::new(path.clone(), table, self.log))
+            .collect()
+    }
+
     fn parse_text<T: FromStr<Err: Display>>(&self, key: &str, value: &Value) -> Option<T> {
         let end = || not_value(key, value);
         let Value::String(text) = value else {

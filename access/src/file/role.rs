@@ -1,10 +1,13 @@
 //! Reads a role, which grants rights to topics and groups: `[role.billing]`.
 
-use sluice_types::AdminRight;
+use std::sync::Arc;
+
+use sluice_types::{AdminRight, FilterField};
 use toml::Value;
 
 use super::reader::TableReader;
 use crate::Pattern;
+use crate::filter_rule::{FilterRule, Template};
 use crate::pattern_list::PatternList;
 use crate::rights::RoleRights;
 
@@ -12,6 +15,11 @@ use crate::rights::RoleRights;
 pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
     let rights = RoleRights {
         read: patterns(&mut role, "read"),
+        read_where: role
+            .tables("read_where")
+            .into_iter()
+            .map(filter_rule)
+            .collect(),
         write: patterns(&mut role, "write"),
         groups: patterns(&mut role, "groups"),
         view_queues: patterns(&mut role, "view_queues"),
@@ -30,6 +38,38 @@ pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
     };
     role.finish();
     rights
+}
+
+/// Reads one `[[role.NAME.read_where]]`.
+fn filter_rule(mut rule: TableReader<'_>) -> FilterRule {
+    if !rule.has("topics") {
+        rule.report(
+            "topics",
+            "is missing, for example topics = [\"notifications\"]",
+        );
+    }
+    let topics = Arc::new(patterns(&mut rule, "topics"));
+    let mut fields = Vec::new();
+    if let Some(keys) = rule.texts("key") {
+        fields.push((FilterField::Key, keys));
+    }
+    if let Some(prefixes) = rule.texts::<Template>("key_prefix") {
+        if prefixes.iter().any(Template::ends_with_placeholder) {
+            let message = "must have a separator after its placeholder, such as \"{claim.sub}:\". \
+                Otherwise the user al could read the records of alice";
+            rule.report("key_prefix", message);
+        }
+        fields.push((FilterField::KeyPrefix, prefixes));
+    }
+    let headers = rule.texts_by_name("header").into_iter();
+    fields.extend(headers.map(|(name, texts)| (FilterField::Header(name), texts)));
+    let values = rule.texts_by_name("value").into_iter();
+    fields.extend(values.map(|(pointer, texts)| (FilterField::Value(pointer), texts)));
+    if fields.is_empty() {
+        rule.report_table("needs a key, key_prefix, header or value, such as key = \"{name}\"");
+    }
+    rule.finish();
+    FilterRule { topics, fields }
 }
 
 fn patterns(role: &mut TableReader<'_>, key: &'static str) -> PatternList {

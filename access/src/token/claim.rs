@@ -1,5 +1,6 @@
 //! Finds a claim in a token.
 
+use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use serde_json::Value;
@@ -24,7 +25,22 @@ impl TokenClaimPath {
         find(claims, &self.0)
     }
 
-    pub(super) fn as_str(&self) -> &str {
+    /// Returns the texts for a filter: the claim if it is a string or an integer, or such items of
+    /// it.
+    pub(crate) fn texts(&self, claims: &Value) -> BTreeSet<String> {
+        let items = match self.find(claims) {
+            Some(Value::Array(items)) => items.iter().collect(),
+            other => Vec::from_iter(other),
+        };
+        let texts = items.into_iter().filter_map(|item| match item {
+            Value::String(text) if !text.is_empty() => Some(text.clone()),
+            Value::Number(number) if !number.is_f64() => Some(number.to_string()),
+            _ => None,
+        });
+        texts.collect()
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 }

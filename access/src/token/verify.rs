@@ -48,6 +48,7 @@ pub(crate) struct VerifiedToken {
     pub(crate) principal: Principal,
     /// When the token stops being valid.
     pub(crate) end: Timestamp,
+    pub(crate) claims: Value,
 }
 
 /// Returns the issuer that a token names. This is not checked yet.
@@ -83,6 +84,7 @@ pub(crate) fn verify(
     Ok(VerifiedToken {
         end: check_times(&claims, now)?,
         principal: principal(&claims, issuer)?,
+        claims,
     })
 }
 

@@ -6,11 +6,13 @@
 //!     readable.rs       which JSON common parsers accept; everything else is written as base64
 //!     known_schemas.rs  the schemas that the records need
 //!   encoder.rs        writes records that come from no session, and fetches their schemas
+//!   fields.rs         compares records with filters
 //! ```
 
 mod encode;
 mod encoder;
 mod escape;
+mod fields;
 mod headers;
 mod known_schemas;
 mod readable;
@@ -18,5 +20,6 @@ mod readable;
 pub use encode::{PayloadWriter, write_integer, write_position, write_record};
 pub use encoder::{OutputFormat, RecordEncoder, RecordParts};
 pub use escape::write_string;
+pub use fields::RecordFields;
 pub use known_schemas::KnownSchemas;
 pub(crate) use readable::{MAX_DEPTH, is_readable_name};

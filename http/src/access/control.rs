@@ -1,15 +1,17 @@
 //! Finds out who sends a request, with the rules that are in force.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_http::{HttpMessage, Request};
 use actix_web::http::header::HeaderValue;
 use sluice_access::{
     Caller, CertificateNames, CredentialKind, IdentifiedSender, Identity, InvalidMeshHeader,
-    InvalidToken, KeyHash, Mode, Rules,
+    InvalidToken, KeyHash, Mode, Rules, TicketKeys, Validity,
 };
+use sluice_config::ClusterSettings;
 use sluice_runtime::Deadline;
-use sluice_types::{Clock, IssuerName, Principal, RoleName};
+use sluice_types::{Clock, IssuerName, Principal, RoleName, Timestamp};
 use tokio::sync::watch;
 
 use super::credential::{InvalidCredential, find_secret};
@@ -21,8 +23,9 @@ use crate::tls::ClientCertificate;
 #[derive(Clone)]
 pub struct AccessControl {
     /// `None` without an access file: everybody can do everything.
-    rules: watch::Receiver<Option<Arc<Rules>>>,
+    pub(super) rules: watch::Receiver<Option<Arc<Rules>>>,
     tokens: TokenVerifier,
+    ticket_keys: Arc<TicketKeys>,
     clock: Arc<dyn Clock>,
 }
 
@@ -43,9 +46,42 @@ impl AccessControl {
     pub fn new(rules: watch::Receiver<Option<Arc<Rules>>>, clock: Arc<dyn Clock>) -> Self {
         Self {
             tokens: TokenVerifier::new(rules.clone()),
+            ticket_keys: Arc::new(TicketKeys::random()),
             rules,
             clock,
         }
+    }
+
+    /// Makes tickets valid at all nodes of the cluster. A node that no other can join keeps its
+    /// random key, unless it has a secret.
+    pub fn with_tickets_of(mut self, cluster: &ClusterSettings) -> Self {
+        if cluster.bind.is_some() || !cluster.secret.is_empty() {
+            let secrets = cluster.secret.iter();
+            let secrets = secrets.map(|secret| secret.reveal().as_bytes());
+            self.ticket_keys = Arc::new(TicketKeys::from_secrets(&cluster.id, secrets));
+        }
+        self
+    }
+
+    /// Returns a ticket for the caller, and when it expires: after `lifetime`, or with the
+    /// credential. `None` if the cluster has no secret for tickets.
+    pub fn create_ticket(
+        &self,
+        caller: &Caller,
+        lifetime: Duration,
+    ) -> Option<(String, Timestamp)> {
+        let lifetime = i64::try_from(lifetime.as_millis()).ok()?;
+        let end = Timestamp::from_millis(self.clock.now().as_millis() + lifetime);
+        let Some((rules, mut grant)) = self.rules().zip(caller.grant()) else {
+            // Nothing checks this ticket. It lets a page run unchanged without access rules.
+            return Some((TicketKeys::random().seal(None)?, end));
+        };
+        let end = rules
+            .end_of(&grant.validity)
+            .map_or(end, |own| own.min(end));
+        grant.validity.end = Some(end);
+        grant.validity.is_ticket = true;
+        Some((self.ticket_keys.seal(Some(&grant))?, end))
     }
 
     /// Returns the access rules that apply to requests now.
@@ -64,22 +100,35 @@ impl AccessControl {
     pub(crate) async fn identify(
         &self,
         http: &Request,
+        ticket: Option<&str>,
         deadline: impl FnOnce() -> Deadline,
     ) -> Result<Caller, NotIdentified> {
         let Some(rules) = self.rules() else {
             return Ok(Caller::UNRESTRICTED);
         };
-        caller(&rules, self.find_sender(&rules, http, deadline).await)
+        caller(
+            &rules,
+            self.find_sender(&rules, http, ticket, deadline).await,
+        )
     }
 
-    /// A key or token in the request counts first: whoever forwards requests of others, such as an
+    /// A key, token or ticket in the request counts first: whoever forwards requests of others, such as an
     /// ingress, has a certificate of its own. An invalid one is never ignored.
     async fn find_sender(
         &self,
         rules: &Arc<Rules>,
         http: &Request,
+        ticket: Option<&str>,
         deadline: impl FnOnce() -> Deadline,
-    ) -> Result<(Identity, CredentialKind), NotIdentified> {
+    ) -> Result<Caller, NotIdentified> {
+        let found = |identity: Identity, credential, end, key| {
+            let validity = Validity {
+                end,
+                key,
+                is_ticket: false,
+            };
+            Ok(Caller::restricted(identity, credential, rules.mode()).with_validity(validity))
+        };
         let mesh_client = rules.identify_mesh_client(
             || remote_end(http),
             |header| {
@@ -87,27 +136,37 @@ impl AccessControl {
                 values.map(HeaderValue::as_bytes).collect()
             },
         )?;
-        if let Some(secret) = find_secret(http.headers())? {
+        let secret = find_secret(http.headers())?;
+        if let Some(ticket) = ticket {
+            if secret.is_some() {
+                return Err(InvalidCredential::Contradictory.into());
+            }
+            let grant = self.ticket_keys.open(ticket);
+            let renewed = rules.renew(&grant.ok_or(InvalidCredential::Ticket)?, self.clock.now());
+            return Ok(renewed.ok_or(InvalidCredential::Ended)?);
+        }
+        if let Some(secret) = secret {
             let (hash, now) = (KeyHash::of(&secret), self.clock.now());
             if let Some(identity) = rules.identify_key_hash(&hash, now) {
-                return Ok((identity, CredentialKind::ApiKey));
+                return found(identity, CredentialKind::ApiKey, None, Some(hash));
             }
             // Boxed, because the future would enlarge that of every request.
             let tokens = &self.tokens;
             let identifying = tokens.identify(rules, &secret, hash, now, deadline());
-            let identity = Box::pin(identifying).await?;
-            return Ok((identity, CredentialKind::Token));
+            let (identity, end) = Box::pin(identifying).await?;
+            return found(identity, CredentialKind::Token, Some(end), None);
         }
         if let Some(identity) = mesh_client {
-            return Ok((identity, CredentialKind::MeshHeader));
+            return found(identity, CredentialKind::MeshHeader, None, None);
         }
         let certificate = http.conn_data::<ClientCertificate>();
         let names = certificate.map(|shown| CertificateNames::from_der(&shown.der));
         if let Some(identity) = names.and_then(|names| rules.identify_certificate(&names)) {
-            return Ok((identity, CredentialKind::Certificate));
+            let end = certificate.and_then(|shown| shown.expires_at);
+            return found(identity, CredentialKind::Certificate, end, None);
         }
         let anonymous = rules.anonymous().ok_or(NotIdentified::NoCredential)?;
-        Ok((anonymous, CredentialKind::Anonymous))
+        found(anonymous, CredentialKind::Anonymous, None, None)
     }
 
     /// Returns the caller of a request that another node has forwarded. That node has checked the
@@ -120,7 +179,10 @@ impl AccessControl {
             return Ok(Caller::UNRESTRICTED);
         };
         let sender = sender.ok_or(NotIdentified::NoCredential);
-        let sender = sender.map(|sender| (rules.identify(sender.principal), sender.credential));
+        let sender = sender.map(|sender| {
+            let identity = rules.identify_with_claims(sender.principal, sender.claims);
+            Caller::restricted(identity, sender.credential, rules.mode())
+        });
         caller(&rules, sender)
     }
 
@@ -133,14 +195,13 @@ impl AccessControl {
 
 /// Returns the caller of a request. While rules are only observed, it need not be known who that
 /// is.
-fn caller(
+pub(super) fn caller(
     rules: &Rules,
-    sender: Result<(Identity, CredentialKind), NotIdentified>,
+    sender: Result<Caller, NotIdentified>,
 ) -> Result<Caller, NotIdentified> {
     match sender {
-        Ok((identity, credential)) => Ok(Caller::restricted(identity, credential, rules.mode())),
         Err(_) if rules.mode() == Mode::Observe => Ok(Caller::unidentified()),
-        Err(error) => Err(error),
+        other => other,
     }
 }
 

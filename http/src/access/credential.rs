@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use actix_http::{Request, Uri};
 use actix_web::http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,6 +26,10 @@ pub enum InvalidCredential {
     /// The request has several different credentials.
     #[error("the request has several different credentials")]
     Contradictory,
+    #[error("the ticket is damaged, or was made with another cluster.secret")]
+    Ticket,
+    #[error("the credential has expired, or the access file no longer accepts it")]
+    Ended,
     /// The credential is neither a known API key nor a valid token.
     #[error(transparent)]
     Token(#[from] InvalidToken),
@@ -50,6 +55,21 @@ pub(super) fn find_secret(headers: &HeaderMap) -> Result<Option<Cow<'_, str>>, I
         found = Some(secret);
     }
     Ok(found)
+}
+
+/// Removes the parameter `ticket` from the query, so that nothing later can log or forward it.
+pub(crate) fn take_ticket(http: &mut Request) -> Option<String> {
+    let (mut ticket, mut others) = (None, Vec::new());
+    for parameter in http.uri().query()?.split('&') {
+        match form_urlencoded::parse(parameter.as_bytes()).next() {
+            Some((name, value)) if name == "ticket" => ticket = Some(value.into_owned()),
+            _ => others.push(parameter),
+        }
+    }
+    let ticket = ticket?;
+    let target = format!("{}?{}", http.uri().path(), others.join("&"));
+    http.head_mut().uri = target.parse::<Uri>().unwrap_or_default();
+    Some(ticket)
 }
 
 /// Reads `Bearer KEY`, `Basic base64(user:KEY)`, or only `KEY`. The user of Basic has no meaning.

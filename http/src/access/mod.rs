@@ -11,18 +11,19 @@
 //! The credential never leaves the entry node. There, `control.rs` finds out who has sent it:
 //!
 //! ```text
-//!   credential.rs       finds the key or token in the headers
+//!   credential.rs       finds the key or token in the headers, or the ticket in the query
 //!   tokens.rs           checks a token, once: verified_tokens.rs remembers it
 //!     issuer_keys.rs    fetches the keys of an issuer, and renews them in the background
 //!   remote_end.rs       says whether a sidecar on this machine has sent the request
 //! ```
 //! `rules_file.rs` reads the access file again when it changes, and has `kafka_users.rs` read the
 //! credentials of its Kafka users. `limits.rs` limits what a principal sends in a second, with the
-//! buckets in `bucket_table.rs`.
+//! buckets in `bucket_table.rs`. `ending.rs` tells a stream when its credential or its right ends.
 
 mod bucket_table;
 mod control;
 mod credential;
+mod ending;
 mod issuer_keys;
 mod issuer_metric;
 mod kafka_users;
@@ -36,6 +37,7 @@ mod verified_tokens;
 
 pub(crate) use control::NotIdentified;
 pub use control::{AccessControl, AccessMode};
+pub(crate) use credential::take_ticket;
 pub use issuer_metric::register_issuers;
 pub use kafka_users::KafkaUserFiles;
 pub use limits::RequestLimits;

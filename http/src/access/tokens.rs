@@ -33,7 +33,7 @@ impl TokenVerifier {
         }
     }
 
-    /// Returns who sends a token. `hash` is the hash of this token. If the keys of the issuer must
+    /// Returns who sends a token, and when it expires. `hash` is the hash of this token. If the keys of the issuer must
     /// be fetched first, waits for them until `deadline`.
     pub(super) async fn identify(
         &self,
@@ -42,9 +42,9 @@ impl TokenVerifier {
         hash: KeyHash,
         now: Timestamp,
         deadline: Deadline,
-    ) -> Result<Identity, NotIdentified> {
-        if let Some(identity) = self.verified.get(&hash, rules, now) {
-            return Ok(identity);
+    ) -> Result<(Identity, Timestamp), NotIdentified> {
+        if let Some(known) = self.verified.get(&hash, rules, now) {
+            return Ok(known);
         }
         let issuer = rules.issuer_of(token)?;
         let unavailable = || NotIdentified::IssuerUnavailable(issuer.name.clone());
@@ -68,7 +68,7 @@ impl TokenVerifier {
             keys: Arc::downgrade(&keys),
         };
         self.verified.insert(hash, verified);
-        Ok(identity)
+        Ok((identity, end))
     }
 
     /// Returns the issuers, each with whether its keys could not be fetched at the last attempt.

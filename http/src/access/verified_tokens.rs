@@ -34,13 +34,13 @@ impl VerifiedTokens {
         hash: &KeyHash,
         rules: &Arc<Rules>,
         now: Timestamp,
-    ) -> Option<Identity> {
+    ) -> Option<(Identity, Timestamp)> {
         let mut tokens = self.0.lock();
         let token = tokens.get(hash)?;
         let has_same_rules = token.rules.as_ptr() == Arc::as_ptr(rules);
         let has_same_keys = token.keys.strong_count() > 0;
         let is_valid = has_same_rules && has_same_keys && now < token.end;
-        is_valid.then(|| token.identity.clone())
+        is_valid.then(|| (token.identity.clone(), token.end))
     }
 
     /// Remembers a valid token.

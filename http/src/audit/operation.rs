@@ -190,6 +190,7 @@ pub enum AuditedAction {
     Produce,
     /// Reads the newest records of a topic.
     Messages,
+    CreateTicket,
     /// Moves the sessions away from a node.
     Drain,
     /// Ends a drain.
@@ -232,6 +233,7 @@ impl AuditedAction {
             | Self::Release
             | Self::Reject
             | Self::Extend
+            | Self::CreateTicket
             | Self::Produce
             | Self::Messages => ActionKind::Records,
             Self::View => ActionKind::View,

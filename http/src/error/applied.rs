@@ -98,6 +98,7 @@ impl Code {
             | Self::InvalidField
             | Self::NoCommittedOffset
             | Self::SchemaRegistryNotConfigured
+            | Self::TicketsNotConfigured
             | Self::SchemaNotFound
             | Self::SchemaMismatch
             | Self::InvalidRecord

@@ -73,6 +73,8 @@ pub enum Code {
     NoCommittedOffset,
     /// The request needs Avro, and the node has no schema registry.
     SchemaRegistryNotConfigured,
+    /// The cluster has no secret from which the key for tickets can be derived.
+    TicketsNotConfigured,
     /// The schema registry does not have the schema, or it is not an Avro schema.
     SchemaNotFound,
     /// A key or a value does not match its schema.
@@ -183,6 +185,7 @@ impl Code {
         Self::InvalidField,
         Self::NoCommittedOffset,
         Self::SchemaRegistryNotConfigured,
+        Self::TicketsNotConfigured,
         Self::SchemaNotFound,
         Self::SchemaMismatch,
         Self::InvalidRecord,
@@ -293,6 +296,13 @@ impl Code {
                 "no_committed_offset",
                 422,
                 "Nothing is committed",
+                0,
+                Client,
+            ),
+            Self::TicketsNotConfigured => (
+                "tickets_not_configured",
+                422,
+                "No secret for tickets",
                 0,
                 Client,
             ),

@@ -23,9 +23,11 @@ use std::rc::Rc;
 
 use deserr::Deserr;
 use serde_json::{Map, Value, json};
+use sluice_types::Filter;
 use utoipa::ToSchema;
 
 use super::errors::{FieldErrors, MAX_FIELD_ERRORS, json_type};
+use super::filter::{FILTER_NAMES, add_parameter, check_size};
 use crate::error::{FieldError, Problem};
 use crate::openapi::Schemas;
 
@@ -74,6 +76,8 @@ pub(crate) fn declared_fields<T: RequestType>() -> Rc<[DeclaredField]> {
 /// are reported together with all others.
 pub struct Fields<T> {
     declared: Rc<[DeclaredField]>,
+    /// Further names that are known, and parsed elsewhere.
+    undeclared: &'static [&'static str],
     sent: Map<String, Value>,
     source: Source,
     /// The fields that were sent under their alias, with that alias.
@@ -124,9 +128,28 @@ impl<T: RequestType> Fields<T> {
         Self::new(parameters.collect(), Source::Query, errors)
     }
 
+    /// Like [`from_query`](Self::from_query), for a request that also has the parameters of a
+    /// filter, which can be repeated. `T` does not declare them.
+    pub fn from_query_with_filter(query: &str, mut errors: FieldErrors) -> (Self, Filter) {
+        let mut filter = Filter::default();
+        let parameters = form_urlencoded::parse(query.as_bytes());
+        for (name, given) in parameters.filter(|(name, _)| FILTER_NAMES.contains(&&**name)) {
+            if let Err(message) = add_parameter(&mut filter, &name, &given) {
+                errors.add(name, message);
+            }
+        }
+        if let Err(message) = check_size(&filter) {
+            errors.add("filter", message);
+        }
+        let mut fields = Self::from_query(query, errors);
+        fields.undeclared = &FILTER_NAMES;
+        (fields, filter)
+    }
+
     fn new(sent: Map<String, Value>, source: Source, earlier_errors: FieldErrors) -> Self {
         Self {
             declared: declared_fields::<T>(),
+            undeclared: &[],
             sent,
             source,
             aliases: Vec::new(),
@@ -255,7 +278,8 @@ impl<T: RequestType> Fields<T> {
     }
 
     fn unknown_fields(&self) -> Vec<FieldError> {
-        let names = || self.declared.iter().map(|field| field.name.as_str());
+        let declared = || self.declared.iter().map(|field| field.name.as_str());
+        let names = || declared().chain(self.undeclared.iter().copied());
         let unknown = self.sent.keys();
         let unknown = unknown.filter(|sent| names().all(|name| name != *sent));
         let errors = unknown.take(MAX_FIELD_ERRORS + 1).map(|unknown| {

@@ -5,6 +5,7 @@
 pub mod body;
 mod errors;
 mod fields;
+mod filter;
 pub mod json;
 #[cfg(any(test, feature = "test-util"))]
 #[allow(clippy::unwrap_used, reason = "only tests use it")]
@@ -13,3 +14,4 @@ pub mod test_inputs;
 pub use errors::{FieldErrors, must_be};
 pub(crate) use fields::declared_fields;
 pub use fields::{Fields, NoFields, RequestType};
+pub use filter::{ApiFilter, FilterParameters};

@@ -185,6 +185,7 @@ fn common_headers() -> [Parameter; 3] {
 }
 
 const SCHEMES: [&str; 3] = ["bearer", "apiKey", "basic"];
+const TICKET: &str = "ticket";
 
 /// Adds the HTTP authentication schemes to the OpenAPI document, so that the page at `/docs` can
 /// send a credential.
@@ -203,6 +204,9 @@ fn add_schemes(components: &mut Components) {
         ),
     ];
     components.add_security_schemes_from_iter(SCHEMES.into_iter().zip(schemes));
+    let ticket =
+        ApiKeyValue::with_description(TICKET, "A ticket from POST /api/tickets, for streams");
+    components.add_security_scheme(TICKET, SecurityScheme::ApiKey(ApiKey::Query(ticket)));
 }
 
 /// Marks the OpenAPI operation of a route as needing a credential, in any of the schemes, unless
@@ -210,6 +214,8 @@ fn add_schemes(components: &mut Components) {
 fn require_credential(operation: &mut Operation, route: &Route) {
     if route.access != RouteAccess::Public {
         let any = SCHEMES.map(|scheme| SecurityRequirement::new(scheme, Vec::<String>::new()));
-        operation.security = Some(any.into());
+        let ticket = (route.access == RouteAccess::PrincipalsOrTicket)
+            .then(|| SecurityRequirement::new(TICKET, Vec::<String>::new()));
+        operation.security = Some(any.into_iter().chain(ticket).collect());
     }
 }

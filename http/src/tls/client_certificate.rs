@@ -20,7 +20,7 @@ pub struct ClientCertificate {
     /// The certificate itself, without those of its issuers.
     pub der: CertificateDer<'static>,
     /// `None` if this cannot be read.
-    expires_at: Option<Timestamp>,
+    pub(crate) expires_at: Option<Timestamp>,
     checked_at: Instant,
 }
 

@@ -120,7 +120,8 @@ impl App {
         let tls_metrics = TlsMetrics::register(&metrics).map_err(StartError::Metrics)?;
         let security = PortSecurity::start(&config.tls, &config.http, &tls_metrics, &options.clock)
             .map_err(StartError::Tls)?;
-        let access = AccessControl::new(rules.clone(), Arc::clone(&options.clock));
+        let access = AccessControl::new(rules.clone(), Arc::clone(&options.clock))
+            .with_tickets_of(&config.cluster);
         register_mode(&access, &metrics).map_err(StartError::Metrics)?;
         register_issuers(&access, &metrics).map_err(StartError::Metrics)?;
         let http_metrics = HttpMetrics::register(&metrics).map_err(StartError::Metrics)?;

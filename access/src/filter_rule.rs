@@ -1,0 +1,117 @@
+//! Defines the filters under which a role may read topics, and fills them in for a principal.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use sluice_types::{Filter, FilterField, PrincipalName, TokenClaims};
+
+use crate::TokenClaimPath;
+use crate::pattern_list::PatternList;
+
+/// Allows some records of some topics: one `[[role.NAME.read_where]]` of the access file.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct FilterRule {
+    pub(crate) topics: Arc<PatternList>,
+    /// Never empty.
+    pub(crate) fields: Vec<(FilterField, Vec<Template>)>,
+}
+
+/// Holds a text with at most one placeholder, such as `user/{claim.sub}/`.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Template {
+    before: String,
+    placeholder: Option<Placeholder>,
+    after: String,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum Placeholder {
+    Name,
+    Claim(TokenClaimPath),
+}
+
+impl FilterRule {
+    /// Returns the claims that the rule uses.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = &TokenClaimPath> {
+        let templates = self.fields.iter().flat_map(|(_, templates)| templates);
+        templates.filter_map(|template| match &template.placeholder {
+            Some(Placeholder::Claim(path)) => Some(path),
+            Some(Placeholder::Name) | None => None,
+        })
+    }
+
+    /// Returns the filter of a principal; `None` if a field would have no text, so that the rule
+    /// allows nothing.
+    pub(crate) fn fill_in(&self, name: &PrincipalName, claims: &TokenClaims) -> Option<Filter> {
+        let mut filter = Filter::default();
+        for (field, templates) in &self.fields {
+            let is_prefix = *field == FilterField::KeyPrefix;
+            let texts = templates.iter();
+            let texts = texts.flat_map(|template| template.fill_in(name, claims, is_prefix));
+            let texts: BTreeSet<String> = texts.collect();
+            if texts.is_empty() {
+                return None;
+            }
+            for text in texts {
+                filter.add(field.clone(), text);
+            }
+        }
+        Some(filter)
+    }
+}
+
+impl Template {
+    /// As a prefix, such a text would give `al` the records of `alice`.
+    pub(crate) fn ends_with_placeholder(&self) -> bool {
+        self.placeholder.is_some() && self.after.is_empty()
+    }
+
+    fn fill_in(&self, name: &PrincipalName, claims: &TokenClaims, is_prefix: bool) -> Vec<String> {
+        let Self { before, after, .. } = self;
+        let values: Vec<&str> = match &self.placeholder {
+            None => return vec![before.clone()],
+            Some(Placeholder::Name) => vec![name.as_str()],
+            Some(Placeholder::Claim(path)) => {
+                let values = claims.get(path.as_str()).into_iter().flatten();
+                values.map(String::as_str).collect()
+            }
+        };
+        // Otherwise, with `{name}:`, somebody named `alice:orders` would get records of `alice`.
+        let separator = after.chars().next().filter(|_| is_prefix);
+        let values = values.into_iter();
+        values
+            .filter(|value| separator.is_none_or(|separator| !value.contains(separator)))
+            .map(|value| format!("{before}{value}{after}"))
+            .collect()
+    }
+}
+
+impl FromStr for Template {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const ALLOWED: &str =
+            "a text with at most one {name} or {claim.PATH}, and without other braces";
+        let (before, placeholder, after) = match text.split_once('{') {
+            None => (text, None, ""),
+            Some((before, rest)) => {
+                let (inner, after) = rest.split_once('}').ok_or(ALLOWED)?;
+                let placeholder = match inner.strip_prefix("claim.") {
+                    Some(path) => Placeholder::Claim(path.parse().map_err(|_| ALLOWED)?),
+                    None if inner == "name" => Placeholder::Name,
+                    None => return Err(ALLOWED),
+                };
+                (before, Some(placeholder), after)
+            }
+        };
+        if text.is_empty() || before.contains('}') || after.contains(['{', '}']) {
+            return Err(ALLOWED);
+        }
+        Ok(Self {
+            before: before.to_owned(),
+            placeholder,
+            after: after.to_owned(),
+        })
+    }
+}

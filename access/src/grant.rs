@@ -1,0 +1,67 @@
+//! Describes an authenticated sender without its credential, so that it can be checked again later:
+//! while a stream runs, and when it shows a ticket.
+
+use serde::{Deserialize, Serialize};
+use sluice_types::Timestamp;
+
+use crate::certificate::find_principal;
+use crate::{Caller, CertificateNames, CredentialKind, IdentifiedSender, KeyHash, Rules};
+
+/// Holds who has authenticated, and what can end that.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Grant {
+    pub sender: IdentifiedSender,
+    pub validity: Validity,
+}
+
+/// Says how long a credential is valid.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Validity {
+    /// When the token, certificate or ticket expires.
+    pub end: Option<Timestamp>,
+    /// The API key. The rules say whether and how long it is valid.
+    pub key: Option<KeyHash>,
+    /// Whether a ticket stands in for the credential.
+    pub is_ticket: bool,
+}
+
+impl Rules {
+    /// Returns when a grant ends under these rules, if ever.
+    pub fn end_of(&self, validity: &Validity) -> Option<Timestamp> {
+        let of_key = validity.key.and_then(|key| self.keys.get(&key)?.end);
+        validity.end.into_iter().chain(of_key).min()
+    }
+
+    /// Returns the caller with the rights that it has now. `None` if its credential has expired, or
+    /// if the rules no longer have its key, issuer or certificate rule.
+    pub fn renew(&self, grant: &Grant, now: Timestamp) -> Option<Caller> {
+        let Grant { sender, validity } = grant;
+        let name = &sender.principal.name;
+        let is_known = match sender.credential {
+            CredentialKind::ApiKey => {
+                let identity = self.identify_key_hash(&validity.key?, now)?;
+                identity.principal().name == *name
+            }
+            CredentialKind::Token => {
+                let (issuer, _) = name.as_str().split_once('/')?;
+                self.issuers
+                    .iter()
+                    .any(|known| known.name.as_str() == issuer)
+            }
+            CredentialKind::Certificate | CredentialKind::MeshHeader => {
+                let names = CertificateNames {
+                    uris: vec![name.to_string()],
+                    dns: vec![name.to_string()],
+                };
+                find_principal(self.certificates.iter(), &names).is_some()
+            }
+            CredentialKind::Anonymous => self.anonymous().is_some(),
+            CredentialKind::Ticket => false,
+        };
+        (is_known && validity.end.is_none_or(|end| now < end)).then(|| {
+            let identity =
+                self.identify_with_claims(sender.principal.clone(), sender.claims.clone());
+            Caller::restricted(identity, sender.credential, self.mode).with_validity(*validity)
+        })
+    }
+}

@@ -1,0 +1,85 @@
+//! Creates tickets, which stand in for a credential in the URL of a stream.
+
+use std::time::Duration;
+
+use sluice_access::TicketKeys;
+use sluice_http::api_definition::{ApiDefinition, Dialect};
+use sluice_http::error::Code;
+use sluice_http::route::PortKind;
+
+use crate::prelude::*;
+
+pub(crate) static API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Client],
+    tag: "access",
+    dialect: &Dialect::SLUICE,
+    routes: &[&CREATE_TICKET],
+    peer_queries: &[],
+};
+
+operation! {
+    /// Returns a ticket, which stands in for your credential in the URL of a stream.
+    ///
+    /// `EventSource` cannot send headers, so it sends `?ticket=…`. A ticket has your rights, and is
+    /// valid at every node, any number of times, but only for streams. It ends no later than your
+    /// credential, and its streams end with it.
+    CREATE_TICKET: POST "/api/tickets" => serve_here(create_ticket),
+    access: Principals,
+    effect: Read,
+    audit: CreateTicket,
+    errors: &[BODY_ERRORS, &[TicketsNotConfigured]],
+    openapi: {
+        operation_id = "create_ticket",
+        request_body = Option<TicketRequest>,
+        responses((status = 200, description = "The ticket", body = TicketAnswer)),
+    }
+}
+
+/// The options of a ticket.
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"lifetime_ms": 900000}))]
+struct TicketRequest {
+    /// How long the ticket is valid at most, in milliseconds: {min} to {max}, by default {default}.
+    #[schema(default = 900_000)]
+    lifetime_ms: Integer<1_000, 3_600_000>,
+}
+
+/// A ticket.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"ticket": "ticket_…", "expires_at": 1704538500000i64}))]
+struct TicketAnswer {
+    /// When the ticket ends, in milliseconds since 1970-01-01 UTC.
+    expires_at: i64,
+    /// Send it as the query parameter `ticket`. It needs no percent-encoding.
+    ticket: String,
+}
+
+struct Lifetime(Duration);
+
+impl Input for Lifetime {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let body = request.read_json().await?;
+        let body: TicketRequest = Fields::from_body(body, request.query_errors()).parse()?;
+        Ok(Self(body.lifetime_ms.millis()))
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+async fn create_ticket(request: &RequestContext, lifetime: Lifetime) -> Result<Reply, Problem> {
+    let access = &request.state().access;
+    let Some((ticket, end)) = access.create_ticket(request.caller(), lifetime.0) else {
+        let detail = format!(
+            "Tickets need a cluster.secret of at least {} bytes, which the operator must configure.",
+            TicketKeys::MIN_SECRET_BYTES
+        );
+        return Err(Problem::new(Code::TicketsNotConfigured, detail));
+    };
+    Reply::json(&TicketAnswer {
+        expires_at: end.as_millis(),
+        ticket,
+    })
+}

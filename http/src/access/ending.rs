@@ -1,0 +1,85 @@
+//! Tells a stream when its credential or its right ends.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use sluice_access::{Grant, RequiredRights, Rules};
+use sluice_types::{KafkaUserName, ReadFilter, Timestamp, TopicName};
+use tokio::time::timeout;
+
+use super::NotIdentified;
+use super::control::caller;
+use super::credential::InvalidCredential;
+use crate::context::RequestContext;
+use crate::error::{Code, Problem};
+
+/// What a stream was allowed when it began.
+struct StreamAccess {
+    grant: Option<Grant>,
+    kafka_user: Option<KafkaUserName>,
+    topics: Vec<TopicName>,
+    filter: Arc<ReadFilter>,
+}
+
+impl StreamAccess {
+    /// Returns how long these rules allow the stream at most.
+    fn check(&self, rules: &Rules, now: Timestamp) -> Result<Duration, Problem> {
+        let grant = self.grant.as_ref();
+        let renewed = grant.ok_or(NotIdentified::NoCredential).and_then(|grant| {
+            let renewed = rules.renew(grant, now);
+            renewed.ok_or(InvalidCredential::Ended.into())
+        });
+        let caller = caller(rules, renewed)?;
+        caller.check(&RequiredRights {
+            read: self.topics.iter().collect(),
+            filter: Some(&self.filter),
+            ..RequiredRights::default()
+        })?;
+        if !self.topics.is_empty() && caller.kafka_user() != self.kafka_user.as_ref() {
+            let detail = "The access rules now give you another Kafka user: connect again.";
+            return Err(Problem::new(Code::KafkaUserUnavailable, detail));
+        }
+        let grant = grant.filter(|_| caller.has_enforced_rules());
+        let end = grant.and_then(|grant| rules.end_of(&grant.validity));
+        Ok(end.map_or(Duration::MAX, |end| {
+            Duration::from_millis(end.as_millis().abs_diff(now.as_millis()))
+        }))
+    }
+}
+
+impl RequestContext {
+    /// Returns a future that ends when the caller may no longer read these topics under this
+    /// filter: its credential has expired or was removed, or the rules have changed. The problem is
+    /// for the client.
+    pub fn access_end(
+        &self,
+        topics: Vec<TopicName>,
+        filter: Arc<ReadFilter>,
+    ) -> impl Future<Output = Problem> + Send + use<> {
+        let access = StreamAccess {
+            grant: self.caller().grant(),
+            kafka_user: self.caller().kafka_user().cloned(),
+            topics,
+            filter,
+        };
+        let mut in_force = self.state().access.rules.clone();
+        let clock = Arc::clone(&self.state().clock);
+        async move {
+            loop {
+                let rules = in_force.borrow_and_update().clone();
+                let checked = rules.map(|rules| access.check(&rules, clock.now()));
+                let time_left = match checked.unwrap_or(Ok(Duration::MAX)) {
+                    Ok(time_left) => time_left,
+                    Err(problem) => return problem,
+                };
+                let changed = async {
+                    if in_force.changed().await.is_err() {
+                        pending::<()>().await;
+                    }
+                };
+                let _ = timeout(time_left, changed).await;
+            }
+        }
+    }
+}

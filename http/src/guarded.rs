@@ -1,7 +1,8 @@
 //! Keeps handlers from reading and writing topics without a check of the caller's rights.
 
+use sluice_access::RequiredRights;
 use sluice_kafka::{Producers, TopicTail};
-use sluice_types::TopicName;
+use sluice_types::{ReadFilter, TopicName};
 
 use super::context::RequestContext;
 use super::error::Problem;
@@ -40,12 +41,17 @@ impl RequestContext {
         }
     }
 
-    /// Returns the reader of the newest records, to read this topic.
+    /// Returns the reader of the newest records, to read this topic under this filter.
     ///
     /// # Errors
     /// Like [`producers`](Self::producers), if the caller may not read it.
-    pub fn topic_tail(&self, topic: &TopicName) -> Result<&TopicTail, Problem> {
-        match self.caller().can_read(topic) {
+    pub fn topic_tail(&self, topic: &TopicName, filter: &ReadFilter) -> Result<&TopicTail, Problem> {
+        let required = RequiredRights {
+            read: vec![topic],
+            filter: Some(filter),
+            ..RequiredRights::default()
+        };
+        match self.caller().has_rights(&required) {
             true => Ok(self.state().topic_tail.unchecked()),
             false => Err(topic_left_out()),
         }
@@ -101,9 +107,10 @@ mod tests {
     #[actix_web::test]
     async fn a_handler_reaches_only_topics_that_the_caller_may_use() {
         let request = request_of("read = [\"orders\"]\nwrite = [\"invoices\"]");
+        let all = ReadFilter::default();
         let [orders, invoices] = ["orders", "invoices"].map(|topic| topic.parse().unwrap());
-        assert!(request.topic_tail(&orders).is_ok() && request.producers(&invoices).is_ok());
-        assert!(request.topic_tail(&invoices).is_err() && request.producers(&orders).is_err());
+        assert!(request.topic_tail(&orders, &all).is_ok() && request.producers(&invoices).is_ok());
+        assert!(request.topic_tail(&invoices, &all).is_err() && request.producers(&orders).is_err());
     }
 
     #[actix_web::test]

@@ -64,7 +64,23 @@ impl std::str::FromStr for JsonPointer {
 
 /// Selects the records in which every field has one of its texts. The default selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "StoredFilter", into = "StoredFilter")]
 pub struct Filter(BTreeMap<FilterField, BTreeSet<String>>);
+
+/// A list, because the registry is also exported as JSON, whose keys are strings.
+type StoredFilter = Vec<(FilterField, BTreeSet<String>)>;
+
+impl From<StoredFilter> for Filter {
+    fn from(fields: StoredFilter) -> Self {
+        Self(fields.into_iter().collect())
+    }
+}
+
+impl From<Filter> for StoredFilter {
+    fn from(filter: Filter) -> Self {
+        filter.0.into_iter().collect()
+    }
+}
 
 impl Filter {
     /// Accepts one more text for a field.

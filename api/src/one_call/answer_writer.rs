@@ -5,7 +5,7 @@ use std::io::Write;
 use sluice_actors::{AnswerSummary, AnswerWriter};
 use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
 use sluice_kafka::TailWriter;
-use sluice_types::{RecordRef, SessionSpec, Timestamp};
+use sluice_types::{ReadFilter, RecordRef, SessionSpec, Timestamp};
 
 /// Defines the `ack` value that acknowledges no records. Answers without messages have it; clients
 /// may send it.
@@ -60,11 +60,15 @@ impl AnswerWriter for ConsumeWriter {
 }
 
 /// Writes a JSON array of messages.
-pub(super) struct MessagesWriter(pub(super) MessageFormat);
+pub(super) struct MessagesWriter(pub(super) MessageFormat, pub(super) ReadFilter);
 
 impl TailWriter for MessagesWriter {
     fn format(&self) -> MessageFormat {
         self.0
+    }
+
+    fn filter(&self) -> ReadFilter {
+        self.1.clone()
     }
 
     fn write(

@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 
 use sluice_formats::MessageFormat;
-use sluice_types::TopicName;
+use sluice_types::{Filter, ReadFilter, TopicName};
 
 use super::ApiMessage;
 use super::answer_writer::MessagesWriter;
@@ -16,6 +16,9 @@ operation! {
     /// partitions backwards, at each step the one with the latest timestamp. Messages of open or
     /// aborted transactions are left out. If the answer would have more than 16 MiB, it has fewer
     /// messages, but at least one.
+    ///
+    /// With a filter, the answer has the newest messages that match. The search ends after 5 s. If it
+    /// has not reached the beginning of the topic then, the answer has `x-partial-search: true`.
     MESSAGES: GET "/messages/{topic}" => serve_here(messages),
     access: Principals,
     effect: Read,
@@ -27,7 +30,7 @@ operation! {
     query: MessagesQuery,
     openapi: {
         operation_id = "messages",
-        params(("topic" = ApiTopicName, Path, description = "The topic")),
+        params(("topic" = ApiTopicName, Path, description = "The topic"), FilterParameters),
         responses((status = 200, description = "The messages", body = Vec<ApiMessage>)),
     }
 }
@@ -49,30 +52,32 @@ struct MessagesQuery {
 #[schema(default = 10)]
 struct MessageLimit(Limit<1_000>);
 
-/// Returns the most messages in the answer, and their format.
+/// Returns the most messages in the answer, their format, and the filter.
 pub(super) fn parse(
     query: &str,
     errors: FieldErrors,
-) -> Result<(NonZeroUsize, MessageFormat), Problem> {
-    let mut fields = Fields::<MessagesQuery>::from_query(query, errors);
+) -> Result<(NonZeroUsize, MessageFormat, Filter), Problem> {
+    let (mut fields, filter) = Fields::<MessagesQuery>::from_query_with_filter(query, errors);
     fields.alias("max_records", "limit");
     let query = fields.parse()?;
     let [key, value] = [query.key_format, query.value_format].map(|format| Some(format?.0));
-    Ok((query.max_records.0.0, MessageFormat::new(key, value)))
+    Ok((query.max_records.0.0, MessageFormat::new(key, value), filter))
 }
 
 struct NewestMessages {
     topic: TopicName,
     max_records: NonZeroUsize,
     format: MessageFormat,
+    filter: ReadFilter,
 }
 
 impl Input for NewestMessages {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topic = request.path_topic()?;
         let (query, errors) = request.query();
-        let (max_records, format) = parse(query, errors)?;
+        let (max_records, format, filter) = parse(query, errors)?;
         Ok(Self {
+filter: request.caller().read_filter(filter, std::slice::from_ref(&topic)),
             topic,
             max_records,
             format,
@@ -82,6 +87,7 @@ impl Input for NewestMessages {
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
             read: vec![&self.topic],
+filter: Some(&self.filter),
             ..RequiredRights::default()
         }
     }
@@ -90,7 +96,7 @@ impl Input for NewestMessages {
 async fn messages(request: &RequestContext, input: NewestMessages) -> Result<Reply, Problem> {
     let (deadline, topic_tail) = (
         request.times().work_deadline,
-        request.topic_tail(&input.topic)?,
+        request.topic_tail(&input.topic, &input.filter)?,
     );
     let identity = request.caller().kafka_identity();
     let principal = request.caller().sharing_principal();
@@ -99,7 +105,7 @@ async fn messages(request: &RequestContext, input: NewestMessages) -> Result<Rep
         &identity,
         principal,
         input.max_records,
-        MessagesWriter(input.format),
+        MessagesWriter(input.format, input.filter),
         deadline,
     );
     Ok(Reply::from_tail_records(reading.await?))

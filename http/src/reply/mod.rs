@@ -45,6 +45,9 @@ const CLIENT_HEADERS: [HeaderName; 4] = [CONTENT_TYPE, RETRY_AFTER, ALLOW, WWW_A
 /// How a client can show who it is (RFC 9110, section 11.6.1).
 const AUTHENTICATION_SCHEMES: &str = "Bearer realm=\"sluice\", Basic realm=\"sluice\"";
 
+/// Names the header that says that older records were not compared with the filter.
+const PARTIAL_SEARCH: HeaderName = HeaderName::from_static("x-partial-search");
+
 /// Names the media type of JSON answers.
 pub const JSON: &str = "application/json";
 
@@ -170,9 +173,13 @@ impl Reply {
 
     /// Creates the answer with the newest records of a topic.
     pub fn from_tail_records(listing: TailRecords) -> Self {
-        Self {
+        let reply = Self {
             ack: Some(ReplyAck::NoAck(listing.held)),
             ..Self::new(JSON, listing.body)
+        };
+        match listing.is_partial {
+            true => reply.header(PARTIAL_SEARCH, HeaderValue::from_static("true")),
+            false => reply,
         }
     }
 

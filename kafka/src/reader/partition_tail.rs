@@ -106,6 +106,14 @@ impl PartitionTail {
         self.records.extend(newer);
     }
 
+    /// Gives up the current read, and treats the log as if it had no older records.
+    pub(super) fn end_search(&mut self) {
+        while !self.being_read.is_empty() {
+            self.drop_oldest();
+        }
+        self.log_start = self.read_from;
+    }
+
     /// Returns the number of records, including those of the current read.
     pub(super) fn record_count(&self) -> usize {
         self.records.len() + self.being_read.len()

@@ -1,5 +1,6 @@
 //! Finds the ends of a topic's logs, and reads them.
 
+use std::cell::OnceCell;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,12 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sluice_formats::{CachedSchemaRegistry, KnownSchemas, MessageFormat, PayloadWriter};
+use sluice_formats::{CachedSchemaRegistry, KnownSchemas, MessageFormat, PayloadWriter, RecordFields};
 use sluice_runtime::{AnswerBudget, BlockingPool, Deadline, HeldBytes};
 use sluice_types::{
-    KafkaIdentity, Offset, Partition, Partitions, PrincipalName, RecordHeaders, RecordRef,
+    KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, RecordHeaders, RecordRef,
     TopicName, TopicPartition,
 };
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
@@ -34,6 +36,8 @@ const IDLE_READER_TTL: Duration = Duration::from_secs(10);
 const MAX_ANSWER_BYTES: u64 = 16 * 1024 * 1024;
 /// How many offsets of a partition are read first, at least.
 const MIN_SPAN: usize = 8;
+/// How long a read with a filter searches backwards, at most. It also leaves half of its time.
+const MAX_SEARCH_TIME: Duration = Duration::from_secs(5);
 
 /// Reads the newest records of topics. Clones share everything.
 #[derive(Clone)]
@@ -65,6 +69,11 @@ struct IdleReader {
 pub trait TailWriter: Send + 'static {
     fn format(&self) -> MessageFormat;
 
+    /// Returns which records count; by default all.
+    fn filter(&self) -> ReadFilter {
+        ReadFilter::default()
+    }
+
     /// Returns a body with the last of these records: as many as fit into `max_bytes`, and at least
     /// one. It runs on the blocking pool.
     fn write(
@@ -82,6 +91,9 @@ pub struct TailRecords {
     /// The memory that the answer uses in the node's budget. Drop it when the client has received
     /// the answer.
     pub held: [HeldBytes; 2],
+    /// Whether the search for matching records has ended before the beginning of the log, because
+    /// its time was over.
+    pub is_partial: bool,
 }
 
 /// Holds the records that were selected from the ends of the partitions' logs.
@@ -90,6 +102,7 @@ struct NewestRecords {
     /// The selected records, the oldest first. Each is given by the index of its partition and its
     /// index there.
     selected: Vec<(usize, usize)>,
+    is_partial: bool,
 }
 
 impl NewestRecords {
@@ -106,16 +119,27 @@ impl NewestRecords {
     ) -> Result<KnownSchemas, Error> {
         let mut schemas = KnownSchemas::default();
         for record in self.iter() {
-            let missing = |schemas: &_| PayloadWriter { format, schemas }.missing_schema(&record);
-            while let Some(id) = missing(&schemas) {
-                let registry = registry.ok_or(Error::SchemaRegistryNotConfigured)?;
-                let found = registry.by_id(id, deadline).await;
-                let stored = schemas.store(id, found);
-                stored.map_err(Error::SchemaRegistryUnavailable)?;
-            }
+            fetch_missing(&mut schemas, &record, registry, format, deadline).await?;
         }
         Ok(schemas)
     }
+}
+
+async fn fetch_missing(
+    schemas: &mut KnownSchemas,
+    record: &RecordRef<'_>,
+    registry: Option<&CachedSchemaRegistry>,
+    format: MessageFormat,
+    deadline: Deadline,
+) -> Result<(), Error> {
+    let missing = |schemas: &_| PayloadWriter { format, schemas }.missing_schema(record);
+    while let Some(id) = missing(schemas) {
+        let registry = registry.ok_or(Error::SchemaRegistryNotConfigured)?;
+        let found = registry.by_id(id, deadline).await;
+        let stored = schemas.store(id, found);
+        stored.map_err(Error::SchemaRegistryUnavailable)?;
+    }
+    Ok(())
 }
 
 impl TopicTail {
@@ -194,6 +218,9 @@ impl TopicTail {
             account: Arc::clone(&account),
             topic,
             limit: limit.get(),
+            filter: writer.filter(),
+            format,
+            runtime: Handle::current(),
             max_bytes,
             deadline,
             is_wanted: Arc::clone(&wanted.0),
@@ -205,6 +232,7 @@ impl TopicTail {
             self.keep_reader(account, reader);
         }
         let schemas = newest.fetch_schemas(registry, format, deadline).await?;
+        let is_partial = newest.is_partial;
         let encoding = self.0.blocking.run(move || {
             let (records, schemas): (Vec<_>, _) = (newest.iter().collect(), &schemas);
             writer.write(&records, PayloadWriter { format, schemas }, max_bytes)
@@ -216,6 +244,7 @@ impl TopicTail {
         Ok(TailRecords {
             body: body.into(),
             held,
+            is_partial,
         })
     }
 
@@ -265,6 +294,10 @@ struct TailRead {
     account: Arc<KafkaAccount>,
     topic: TopicName,
     limit: usize,
+    filter: ReadFilter,
+    format: MessageFormat,
+    /// Fetches the schemas that the filter needs.
+    runtime: Handle,
     max_bytes: u64,
     deadline: Deadline,
     is_wanted: Arc<AtomicBool>,
@@ -276,18 +309,32 @@ impl TailRead {
     /// Returns a Kafka consumer that can be used again, and the newest records.
     fn run(self) -> Result<(Option<PartitionReader>, NewestRecords), Error> {
         let mut tails = self.open_tails()?;
-        let mut reader = None;
+        let (mut reader, mut schemas) = (None, KnownSchemas::default());
+        let search_time = MAX_SEARCH_TIME.min(self.deadline.remaining() / 2);
+        let search_end = (!self.filter.is_empty()).then(|| Deadline::after(search_time));
+        let mut is_partial = false;
         loop {
             match select_newest(&tails, self.limit, self.max_bytes) {
                 TailSelection::Complete(selected) => {
-                    return Ok((reader, NewestRecords { tails, selected }));
+                    return Ok((reader, NewestRecords { tails, selected, is_partial }));
                 }
                 TailSelection::NeedsMore(unread) => {
+                    // The first read must succeed, or an outage would look like a topic without
+                    // matches.
+                    let search_end = search_end.filter(|_| reader.is_some());
                     let reader = match &mut reader {
                         Some(reader) => reader,
                         none => none.insert(self.take_reader()?),
                     };
-                    self.read_further(reader, &mut tails, &unread)?;
+                    self.read_further(reader, &mut tails, &unread, &mut schemas, search_end)?;
+                    if is_over(search_end) {
+                        is_partial = true;
+                        tails.iter_mut().for_each(PartitionTail::end_search);
+                    } else {
+                        for tail in unread {
+                            tails[tail].finish_read(self.limit);
+                        }
+                    }
                 }
             }
             if !self.is_wanted.load(Ordering::Relaxed) {
@@ -352,6 +399,8 @@ impl TailRead {
         reader: &PartitionReader,
         tails: &mut [PartitionTail],
         unread: &[usize],
+        schemas: &mut KnownSchemas,
+        search_end: Option<Deadline>,
     ) -> Result<(), Error> {
         let ranges: Vec<OffsetRange> = unread
             .iter()
@@ -366,7 +415,10 @@ impl TailRead {
             })
             .collect();
         let mut held: u64 = tails.iter().map(PartitionTail::bytes).sum();
-        let is_wanted = || self.is_wanted.load(Ordering::Relaxed);
+        let failure = OnceCell::new();
+        let is_wanted = || {
+            self.is_wanted.load(Ordering::Relaxed) && failure.get().is_none() && !is_over(search_end)
+        };
         reader.read(
             &self.topic,
             &ranges,
@@ -376,7 +428,11 @@ impl TailRead {
                 let tail = &mut tails[unread[place]];
                 held -= tail.bytes();
                 if let Some(record) = to_record_ref(message) {
-                    tail.add_record(&record, self.limit);
+                    match self.matches(record, message, schemas) {
+                        Ok(true) => tail.add_record(&record, self.limit),
+                        Ok(false) => {}
+                        Err(error) => drop(failure.set(error)),
+                    }
                 }
                 held += tail.bytes();
                 // There are so many newer records that the oldest one is not among the newest.
@@ -387,11 +443,31 @@ impl TailRead {
                 }
             },
         )?;
-        for tail in unread {
-            tails[*tail].finish_read(self.limit);
-        }
-        Ok(())
+        failure.into_inner().map_or(Ok(()), Err)
     }
+
+    fn matches(
+        &self,
+        record: RecordRef<'_>,
+        message: &NativeRecord<'_>,
+        schemas: &mut KnownSchemas,
+    ) -> Result<bool, Error> {
+        if self.filter.is_empty() {
+            return Ok(true);
+        }
+        let headers = &message.headers().collect();
+        let (record, format) = (RecordRef { headers, ..record }, self.format);
+        if format.needs_schemas() {
+            let registry = self.inner.schemas.as_ref();
+            let fetching = fetch_missing(schemas, &record, registry, format, self.deadline);
+            self.runtime.block_on(fetching)?;
+        }
+        Ok(RecordFields::new(&record, PayloadWriter { format, schemas }).matches(&self.filter))
+    }
+}
+
+fn is_over(end: Option<Deadline>) -> bool {
+    end.is_some_and(|end| end.remaining().is_zero())
 }
 
 /// Drops the oldest record of all partitions, and returns its bytes.

@@ -130,7 +130,10 @@ impl ClusterMember {
             AgentOptions {
                 name: node_info.name,
                 address: node_info.address,
-                version: ProtocolVersion::LATEST,
+                version: cluster
+                    .max_protocol_version
+                    .map_or(ProtocolVersion::LATEST, ProtocolVersion::from_number)
+                    .min(ProtocolVersion::LATEST),
                 release: env!("CARGO_PKG_VERSION").to_owned(),
                 capacity: node_info.capacity,
                 heartbeat_source: node_health,

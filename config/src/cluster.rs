@@ -82,6 +82,10 @@ section! {
         /// larger value makes the log longer and a start slower, a smaller one writes snapshots
         /// more often.
         pub snapshot_every: u64 = number(50..=1_000_000).default(5000),
+        /// The highest protocol version that this node offers to its cluster. The cluster activates
+        /// a version when all nodes offer it, and cannot go back. Set it before an upgrade to keep a
+        /// rollback possible. The features of later versions answer 503 `upgrade_in_progress`.
+        pub max_protocol_version: Option<u32> = number(1..=1_000).optional(2),
     }
 }
 

@@ -17,7 +17,7 @@ use sluice_formats::{HeadersFormat, SchemaRef};
 use sluice_kafka::RecordOutcome;
 use sluice_types::{
     AssignmentMode, AssignmentStrategy, ConsumerId, Format, GroupId, IsolationLevel, Offset,
-    OffsetReset, Offsets, Partition, Partitions, TopicName,
+    OffsetReset, Offsets, Partition, Partitions, ProtobufJson, ProtobufNames, TopicName,
 };
 use utoipa::ToSchema;
 
@@ -389,6 +389,21 @@ choice! {
     /// value in Avro, after the id of its schema.
     pub ProduceFormat(Format) as "ProduceFormat" default "json" {
         String = "string", Json = "json", Binary = "binary", Avro = "avro",
+    }
+}
+
+choice! {
+    /// The names of the fields of Protobuf messages. `json`: `orderId`, or the `json_name` of the
+    /// field; `original`: `order_id`, as in the schema.
+    pub ApiProtobufNames(ProtobufNames) as "ProtobufNames" default "json" {
+        Json = "json", Original = "original",
+    }
+}
+
+impl ApiProtobufNames {
+    pub fn with_defaults(self, defaults: bool) -> ProtobufJson {
+        let names = self.0;
+        ProtobufJson { names, defaults }
     }
 }
 

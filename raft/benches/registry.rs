@@ -118,6 +118,7 @@ fn new_session(number: usize, owner: NodeId) -> Result<NewSession, BoxError> {
         value_format: Format::String,
         assignment_strategy: AssignmentStrategy::CooperativeSticky,
         client_id: "sluice".to_owned(),
+        options: Default::default(),
     };
     Ok(NewSession {
         id: ConsumerId::random(),

@@ -253,8 +253,12 @@ impl ProtocolVersion {
     /// Names the version from which the registry stores who has created a queue.
     pub const QUEUE_CREATORS: Self = Self(2);
 
+    /// Names the version from which a session can have the options for which
+    /// [`SessionSpec::has_new_options`] is true.
+    pub const SESSION_OPTIONS: Self = Self(3);
+
     /// Names the highest version that this build supports.
-    pub const LATEST: Self = Self::QUEUE_CREATORS;
+    pub const LATEST: Self = Self::SESSION_OPTIONS;
 
     /// Creates the version of the protocol between nodes from its number. 0 is treated as 1.
     pub fn from_number(number: u32) -> Self {

@@ -167,6 +167,11 @@ impl RegistryHandle {
         self.inner.replica.read().active_version()
     }
 
+    /// Returns the version to which the active one can be raised, from this node's replica.
+    pub fn next_version(&self) -> Option<ProtocolVersion> {
+        self.inner.replica.read().next_version()
+    }
+
     /// Returns the queues that exist for clients, sorted by name, from this node's replica.
     pub fn queues(&self) -> Vec<(GroupId, Arc<QueueSpec>)> {
         let registry = self.inner.replica.read();

@@ -35,6 +35,9 @@ pub use principal::{IssuerName, Principal, PrincipalName, RoleName};
 pub use queue::{QueueSpec, QueueStart};
 pub use record::{HeaderRef, RecordHeaders, RecordRef};
 pub use right::{AdminRight, Right};
-pub use spec::{AssignmentStrategy, Format, IsolationLevel, OffsetReset, SessionSpec};
+pub use spec::{
+    AssignmentStrategy, Format, IsolationLevel, OffsetReset, ProtobufJson, ProtobufNames,
+    SessionOptions, SessionSpec,
+};
 pub use start_override::{OffsetAndMetadata, OverrideSource, StartOverride};
 pub use topic::{InvalidTopic, Partition, TopicId, TopicName, TopicPartition};

@@ -44,6 +44,37 @@ pub enum Format {
     Avro,
 }
 
+/// Selects how Protobuf messages are returned. The default is the canonical JSON of proto3.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct ProtobufJson {
+    pub names: ProtobufNames,
+    /// Whether fields that have their default value are returned too.
+    pub defaults: bool,
+}
+
+/// Selects the names of the fields of Protobuf messages in JSON.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ProtobufNames {
+    /// `orderId`, or the `json_name` of the field.
+    #[default]
+    Json,
+    /// `order_id`, as in the schema.
+    Original,
+}
+
+/// Holds the options of a session that the first protocol versions between nodes do not have.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SessionOptions {
+    pub protobuf: ProtobufJson,
+}
+
+impl SessionOptions {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// Selects how a group distributes partitions among its members (`partition.assignment.strategy`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -80,6 +111,7 @@ impl AssignmentStrategy {
 /// Topics are compared as a set, principals by their names. The Kafka user is not compared, so that
 /// a client finds its session again after its role got another one.
 #[derive(Clone, Debug, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredSpec", into = "StoredSpec")]
 pub struct SessionSpec {
     /// The principal that created the session, and against whose session limit it counts. `None`
     /// without access control. See also [`owning_principal`](Self::owning_principal).
@@ -106,9 +138,15 @@ pub struct SessionSpec {
     pub assignment_strategy: AssignmentStrategy,
     /// Kafka's `client.id`.
     pub client_id: String,
+    pub options: SessionOptions,
 }
 
 impl SessionSpec {
+    /// Returns whether nodes of the first protocol versions could not read this specification.
+    pub fn has_new_options(&self) -> bool {
+        !self.options.is_default()
+    }
+
     /// Returns the principal to which the session with this id belongs. `None` if it belongs to
     /// nobody: it was created without access control, or several clients share it.
     pub fn owning_principal(&self, id: &ConsumerId) -> Option<&Principal> {
@@ -142,8 +180,93 @@ impl PartialEq for SessionSpec {
         self.group_id == other.group_id
             && name(self) == name(other)
             && self.client_id == other.client_id
+            && self.options == other.options
             && fields(self) == fields(other)
             && self.topic_set() == other.topic_set()
+    }
+}
+
+/// Holds a specification as the Raft log and snapshots have it. The encoding is positional, so the
+/// fields never change. With the default options, its bytes are those of the first version.
+#[derive(Serialize, Deserialize)]
+struct StoredSpec {
+    principal: Option<Principal>,
+    kafka_user: Option<KafkaUserName>,
+    group_id: GroupId,
+    topics: Vec<TopicName>,
+    auto_offset_reset: OffsetReset,
+    session_timeout: Duration,
+    auto_commit: bool,
+    auto_commit_interval: Duration,
+    isolation_level: IsolationLevel,
+    key_format: Format,
+    value_format: Format,
+    strategy: StoredStrategy,
+    client_id: String,
+}
+
+/// Append-only.
+#[derive(Serialize, Deserialize)]
+enum StoredStrategy {
+    Range,
+    RoundRobin,
+    CooperativeSticky,
+    WithOptions(AssignmentStrategy, SessionOptions),
+}
+
+impl From<SessionSpec> for StoredSpec {
+    fn from(spec: SessionSpec) -> Self {
+        let strategy = match spec.assignment_strategy {
+            strategy if !spec.options.is_default() => {
+                StoredStrategy::WithOptions(strategy, spec.options)
+            }
+            AssignmentStrategy::Range => StoredStrategy::Range,
+            AssignmentStrategy::RoundRobin => StoredStrategy::RoundRobin,
+            AssignmentStrategy::CooperativeSticky => StoredStrategy::CooperativeSticky,
+        };
+        Self {
+            principal: spec.principal,
+            kafka_user: spec.kafka_user,
+            group_id: spec.group_id,
+            topics: spec.topics,
+            auto_offset_reset: spec.auto_offset_reset,
+            session_timeout: spec.session_timeout,
+            auto_commit: spec.auto_commit,
+            auto_commit_interval: spec.auto_commit_interval,
+            isolation_level: spec.isolation_level,
+            key_format: spec.key_format,
+            value_format: spec.value_format,
+            strategy,
+            client_id: spec.client_id,
+        }
+    }
+}
+
+impl From<StoredSpec> for SessionSpec {
+    fn from(spec: StoredSpec) -> Self {
+        let plain = |strategy| (strategy, SessionOptions::default());
+        let (assignment_strategy, options) = match spec.strategy {
+            StoredStrategy::Range => plain(AssignmentStrategy::Range),
+            StoredStrategy::RoundRobin => plain(AssignmentStrategy::RoundRobin),
+            StoredStrategy::CooperativeSticky => plain(AssignmentStrategy::CooperativeSticky),
+            StoredStrategy::WithOptions(strategy, options) => (strategy, options),
+        };
+        Self {
+            principal: spec.principal,
+            kafka_user: spec.kafka_user,
+            group_id: spec.group_id,
+            topics: spec.topics,
+            auto_offset_reset: spec.auto_offset_reset,
+            session_timeout: spec.session_timeout,
+            auto_commit: spec.auto_commit,
+            auto_commit_interval: spec.auto_commit_interval,
+            isolation_level: spec.isolation_level,
+            key_format: spec.key_format,
+            value_format: spec.value_format,
+            assignment_strategy,
+            client_id: spec.client_id,
+            options,
+        }
     }
 }
 
@@ -166,6 +289,7 @@ mod tests {
             value_format: Format::String,
             assignment_strategy: AssignmentStrategy::CooperativeSticky,
             client_id: "sluice".to_owned(),
+            options: Default::default(),
         }
     }
 

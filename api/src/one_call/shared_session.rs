@@ -49,6 +49,7 @@ pub(super) fn shared_session(
         value_format: Format::Json,
         assignment_strategy: strategy,
         client_id: identity.session_client_id().to_owned(),
+        options: Default::default(),
     };
     (id, spec)
 }

@@ -75,6 +75,7 @@ mod tests {
             value_format: Format::String,
             assignment_strategy: AssignmentStrategy::Range,
             client_id: String::new(),
+            options: Default::default(),
         };
         let answer = |record_count, has_partitions| {
             let summary = AnswerSummary {

@@ -5,7 +5,7 @@ use sluice_actors::ResumeFrom;
 use sluice_cluster::ownership::{Error, SubscribeResult};
 use sluice_http::error::schema_registry_not_configured;
 use sluice_kafka::Cursor;
-use sluice_types::{AssignmentStrategy, ConsumerId, SessionSpec, TopicName};
+use sluice_types::{AssignmentStrategy, ConsumerId, SessionOptions, SessionSpec, TopicName};
 use tracing::Span;
 
 use super::CursorText;
@@ -28,7 +28,7 @@ operation! {
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, NoCommittedOffset,
         SchemaRegistryNotConfigured, TooManySessions, UnsupportedByDevBroker,
-        RebalanceInProgress, PartitionUnavailable, SessionFailed,
+        RebalanceInProgress, PartitionUnavailable, SessionFailed, UpgradeInProgress,
     ]],
     openapi: {
         operation_id = "subscribe",
@@ -73,6 +73,12 @@ struct SubscribeRequest {
     /// `key_format`.
     #[schema(default = "string")]
     value_format: ApiFormat,
+    /// The names of the fields of Protobuf messages, by default `json`.
+    protobuf_names: ApiProtobufNames,
+    /// Whether fields of Protobuf messages that have their default value are returned too, by
+    /// default `{default}`.
+    #[schema(default = false)]
+    protobuf_defaults: bool,
     /// All members of a group must use the same strategy, otherwise the answer is 409
     /// `inconsistent_group_protocol`. The default is set in the node's configuration; without it,
     /// `cooperative-sticky`.
@@ -219,6 +225,9 @@ pub(super) fn parse(
                 .assignment_strategy
                 .map_or(default_strategy, |chosen| chosen.0),
             client_id: body.client_id.0,
+            options: SessionOptions {
+                protobuf: body.protobuf_names.with_defaults(body.protobuf_defaults),
+            },
         },
         resume_from: body
             .after

@@ -7,7 +7,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use sluice_access::SessionAccessError;
 use sluice_actors::{ReadySession, ResumeFrom};
-use sluice_raft::{Command, CommandOutcome, NewSession, SessionView};
+use sluice_raft::{
+    Command, CommandOutcome, NewSession, ProtocolVersion, RegistryHandle, SessionView,
+};
 use sluice_runtime::Deadline;
 use sluice_types::{Claim, ConsumerId, CreationStamp, SessionSpec, TopicName};
 use tokio::sync::{oneshot, watch};
@@ -70,6 +72,22 @@ pub(super) async fn subscribe<H: SessionHost>(
         ))),
         Err(_) => Err(Error::OwnerUnavailable),
     }
+}
+
+/// Checks that all nodes support [`ProtocolVersion::SESSION_OPTIONS`].
+pub(super) async fn require_session_options(registry: &RegistryHandle) -> Result<(), Error> {
+    let to = ProtocolVersion::SESSION_OPTIONS;
+    if registry.active_version() >= to {
+        return Ok(());
+    }
+    // The leader raises the version too, but possibly after the first request to a new cluster.
+    if registry.next_version() >= Some(to) {
+        let raised = registry.propose(Command::RaiseVersion { to }).await;
+        if raised.map_err(|_| Error::NoQuorum)? != CommandOutcome::Stale {
+            return Ok(());
+        }
+    }
+    Err(Error::UpgradeInProgress)
 }
 
 enum SubscribeStep {
@@ -165,6 +183,9 @@ impl<H: SessionHost> SubscribeCall<H> {
                     // too old.
                     let caught_up = self.core.registry.catch_up().await;
                     caught_up.map_err(|_| Error::NoQuorum)?;
+                }
+                if self.spec.has_new_options() {
+                    require_session_options(&self.core.registry).await?;
                 }
                 self.check_placement()?;
                 let counts = match counts {

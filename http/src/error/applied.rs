@@ -67,6 +67,7 @@ impl Code {
             | Self::RebalanceInProgress
             | Self::VolumeNearlyFull
             | Self::NodeNameTaken
+            | Self::UpgradeInProgress
             | Self::KafkaTimeout => Applied::No,
             Self::MalformedJson
             | Self::Unauthorized

@@ -99,6 +99,8 @@ pub enum Code {
     QueuesUnsupported,
     /// The registry cannot change, because no majority of the nodes can be reached.
     NoQuorum,
+    /// The request has an option that not all nodes support yet.
+    UpgradeInProgress,
     /// No broker can be reached.
     KafkaUnavailable,
     /// A broker answers with an error when a partition is read.
@@ -149,7 +151,7 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 59] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,
@@ -196,6 +198,7 @@ impl Code {
         Self::UnsupportedByDevBroker,
         Self::QueuesUnsupported,
         Self::NoQuorum,
+        Self::UpgradeInProgress,
         Self::KafkaUnavailable,
         Self::PartitionUnavailable,
         Self::KafkaUserUnavailable,
@@ -340,6 +343,13 @@ impl Code {
                 Kafka,
             ),
             Self::NoQuorum => ("no_quorum", 503, "The cluster has no quorum", 1, Node),
+            Self::UpgradeInProgress => (
+                "upgrade_in_progress",
+                503,
+                "Not all nodes are upgraded",
+                5,
+                Node,
+            ),
             Self::KafkaUnavailable => ("kafka_unavailable", 503, "Kafka is unavailable", 2, Kafka),
             Self::PartitionUnavailable => (
                 "partition_unavailable",

@@ -102,6 +102,10 @@ impl From<ownership::Error> for Problem {
                 )
             }
             Error::NoQuorum => no_quorum(),
+            Error::UpgradeInProgress => Self::new(
+                Code::UpgradeInProgress,
+                "The request has a format or an option that not all nodes of the cluster support yet: try again when all nodes are upgraded.",
+            ),
             Error::ShuttingDown => shutting_down(),
         }
     }

@@ -214,6 +214,7 @@ fn spec(group: &str, topic: &TopicName) -> SessionSpec {
         value_format: Format::String,
         assignment_strategy: AssignmentStrategy::CooperativeSticky,
         client_id: "sluice".to_owned(),
+        options: Default::default(),
     }
 }
 

@@ -251,6 +251,7 @@ fn spec(auto_commit: bool) -> SessionSpec {
         value_format: Format::String,
         assignment_strategy: AssignmentStrategy::CooperativeSticky,
         client_id: "sluice".to_owned(),
+        options: Default::default(),
     }
 }
 

@@ -111,6 +111,7 @@ pub(super) fn spec(topics: &[&str]) -> SessionSpec {
         value_format: Format::String,
         assignment_strategy: AssignmentStrategy::CooperativeSticky,
         client_id: "sluice".to_owned(),
+        options: Default::default(),
     }
 }
 

@@ -12,7 +12,8 @@ use sluice_types::{
     AssignmentMode, AssignmentStrategy, ConsumerId, CreationStamp, Epoch, Format, GroupId,
     Handover, Incarnation, IsolationLevel, KafkaUserName, NodeId, NodeName, Offset,
     OffsetAndMetadata, OffsetReset, Offsets, OverrideSource, PartitionMap, Partitions, Principal,
-    QueueSpec, QueueStart, SeekSeq, SessionSpec, StartOverride, Timestamp, TopicName,
+    QueueSpec, QueueStart, SeekSeq, SessionOptions, SessionSpec, StartOverride, Timestamp,
+    TopicName,
 };
 
 /// Describes the first line of an exported registry. It also has all queues, because there are only
@@ -85,6 +86,8 @@ struct SessionSpecV1 {
     value_format: Format,
     assignment_strategy: AssignmentStrategy,
     client_id: String,
+    #[serde(default, skip_serializing_if = "SessionOptions::is_default")]
+    options: SessionOptions,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -256,6 +259,7 @@ impl From<&SessionSpec> for SessionSpecV1 {
             value_format: spec.value_format,
             assignment_strategy: spec.assignment_strategy,
             client_id: spec.client_id.clone(),
+            options: spec.options.clone(),
         }
     }
 }
@@ -286,6 +290,7 @@ impl SessionSpecV1 {
             value_format: self.value_format,
             assignment_strategy: self.assignment_strategy,
             client_id: self.client_id,
+            options: self.options,
         })
     }
 }

@@ -40,6 +40,7 @@ fn spec() -> SessionSpec {
         value_format: Format::String,
         assignment_strategy: AssignmentStrategy::CooperativeSticky,
         client_id: "sluice".to_owned(),
+        options: Default::default(),
     }
 }
 

@@ -13,7 +13,8 @@ use openraft::{CommittedLeaderId, EntryPayload};
 use proptest::prelude::*;
 use sluice_types::{
     Claim, Handover, Offset, OffsetAndMetadata, OverrideSource, Partition, PartitionMap,
-    Partitions, Right, SeekSeq, StartOverride, Timestamp, TopicPartition,
+    Partitions, ProtobufJson, ProtobufNames, Right, SeekSeq, StartOverride, Timestamp,
+    TopicPartition,
 };
 
 use super::records::*;
@@ -237,6 +238,19 @@ fn every_command_is_written_as_it_was_recorded() {
         let name = format!("entry-{}", golden_name(&command));
         assert_format(&name, &LogEntryV1::from(entry(12, command)));
     }
+}
+
+#[test]
+fn a_session_with_options_is_written_as_it_was_recorded() {
+    let Command::Create(mut session) = create("c", 1) else {
+        unreachable!()
+    };
+    session.spec.options.protobuf = ProtobufJson {
+        names: ProtobufNames::Original,
+        defaults: true,
+    };
+    let create = entry(12, Command::Create(session));
+    assert_format("entry-create-options", &LogEntryV1::from(create));
 }
 
 #[test]

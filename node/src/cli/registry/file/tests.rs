@@ -52,6 +52,7 @@ fn subscribed() -> Session {
             value_format: Format::Json,
             assignment_strategy: AssignmentStrategy::CooperativeSticky,
             client_id: "sluice".to_owned(),
+            options: Default::default(),
         },
         owner: NodeId {
             name: "sluice-0".parse().unwrap(),

@@ -1,0 +1,22 @@
+//! Tests a cluster in which the nodes offer only an earlier protocol version.
+
+use serde_json::json;
+use sluice_tests::{TestCluster, TestKafka, unique};
+
+// INV-380
+#[tokio::test]
+async fn new_options_wait_until_all_nodes_support_them() {
+    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let cluster = TestCluster::builder(kafka.bootstrap())
+        .env("SLUICE_CLUSTER__MAX_PROTOCOL_VERSION", 2)
+        .start()
+        .await;
+    let client = cluster.client(0);
+    let mut body = json!({"group_id": unique("group"), "topics": [topic]});
+    client.subscribe(&body).await.expect(200);
+    body["protobuf_names"] = "original".into();
+    let refused = client.subscribe(&body).await;
+    let refused = refused.expect_problem(503, "upgrade_in_progress");
+    assert_eq!(refused.header("retry-after"), Some("5"));
+}

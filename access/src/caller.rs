@@ -383,6 +383,7 @@ pub fn needed_rights<'a>(spec: &'a SessionSpec, mode: &'a AssignmentMode) -> Req
         AssignmentMode::Subscribed => subscribe_rights(spec),
         AssignmentMode::Assigned { partitions, .. } => RequiredRights {
             read: partitions.topics().keys().collect(),
+            filter: Some(&spec.options.filter),
             group: Some(&spec.group_id),
             ..RequiredRights::default()
         },
@@ -392,6 +393,7 @@ pub fn needed_rights<'a>(spec: &'a SessionSpec, mode: &'a AssignmentMode) -> Req
 fn subscribe_rights(spec: &SessionSpec) -> RequiredRights<'_> {
     RequiredRights {
         read: spec.topics.iter().collect(),
+        filter: Some(&spec.options.filter),
         group: Some(&spec.group_id),
         ..RequiredRights::default()
     }

@@ -31,6 +31,9 @@ pub(crate) struct Metrics {
     /// Records in answers
     #[metric(name = "sluice_session_records_total")]
     pub(crate) records: IntCounter,
+    /// Records that the filters of sessions have left out
+    #[metric(name = "sluice_session_filtered_records_total")]
+    pub(crate) filtered_records: IntCounter,
     /// Bytes of keys, values and headers in answers
     #[metric(name = "sluice_session_record_bytes_total")]
     pub(crate) record_bytes: IntCounter,

@@ -45,7 +45,11 @@ impl RequestContext {
     ///
     /// # Errors
     /// Like [`producers`](Self::producers), if the caller may not read it.
-    pub fn topic_tail(&self, topic: &TopicName, filter: &ReadFilter) -> Result<&TopicTail, Problem> {
+    pub fn topic_tail(
+        &self,
+        topic: &TopicName,
+        filter: &ReadFilter,
+    ) -> Result<&TopicTail, Problem> {
         let required = RequiredRights {
             read: vec![topic],
             filter: Some(filter),
@@ -110,7 +114,9 @@ mod tests {
         let all = ReadFilter::default();
         let [orders, invoices] = ["orders", "invoices"].map(|topic| topic.parse().unwrap());
         assert!(request.topic_tail(&orders, &all).is_ok() && request.producers(&invoices).is_ok());
-        assert!(request.topic_tail(&invoices, &all).is_err() && request.producers(&orders).is_err());
+        assert!(
+            request.topic_tail(&invoices, &all).is_err() && request.producers(&orders).is_err()
+        );
     }
 
     #[actix_web::test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ConsumerId, GroupId, KafkaUserName, Principal, TopicName};
+use crate::{ConsumerId, GroupId, KafkaUserName, Principal, ReadFilter, TopicName};
 
 /// Selects where a session starts to read if the group has no committed offset
 /// (`auto.offset.reset`).
@@ -67,6 +67,7 @@ pub enum ProtobufNames {
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SessionOptions {
     pub protobuf: ProtobufJson,
+    pub filter: ReadFilter,
 }
 
 impl SessionOptions {

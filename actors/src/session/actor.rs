@@ -60,6 +60,8 @@ pub(crate) struct SessionActor {
     /// When the session last tried to serve a poll.
     pub(super) last_poll_served: Option<Instant>,
     pub(super) schemas: SessionSchemas,
+    /// Whether a timer will continue to compare records with the filter.
+    pub(super) has_next_turn: bool,
     pub(super) answer_size: AnswerSizeLimit,
     pub(super) latest_delivery: Arc<LatestDelivery>,
     /// Whether the delivery of the latest answer acknowledges its records. If not, the client's
@@ -133,6 +135,7 @@ impl SessionActor {
             polls: PollQueue::default(),
             last_poll_served: None,
             schemas: SessionSchemas::default(),
+            has_next_turn: false,
             answer_size: AnswerSizeLimit::default(),
             is_acknowledged_by_delivery: false,
             was_ready: false,

@@ -19,6 +19,10 @@
 //! # Schemas
 //! The session fetches the schemas of its records in the background, while the records wait.
 //!
+//! # Filters
+//! Records that do not match the session's filter count as offsets without a record, like
+//! transaction markers. So cursors and commits move past them, also in an answer without records.
+//!
 //! # Pausing
 //! The session pauses partitions, so that records which no client reads do not fill the memory.
 //!
@@ -26,11 +30,14 @@
 //! the size of an answer. If no poll has been served for a while, the session moves the prefetched
 //! records to its own buffer and fetches no more than one answer needs.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use sluice_formats::{KnownSchemas, PayloadWriter, RegisteredSchema, SchemaError, SchemaId};
+use sluice_formats::{
+    KnownSchemas, PayloadWriter, RecordFields, RegisteredSchema, SchemaError, SchemaId,
+};
 use sluice_kafka::client::trim_memory_soon;
 use sluice_kafka::member::{
     AssignmentStatus, DrainControl, FetchSummary, GroupConnection, no_broker_error,
@@ -58,6 +65,10 @@ const MAX_QUEUED_POLLS: usize = 256;
 const MAX_UNACKNOWLEDGED: usize = 1_000;
 /// How long the last commit before a revocation or a delete waits for a delivery acknowledgement.
 const DELIVERY_ACK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Most bytes of memory of the records that a filter discards in one turn. Timers and the other
+/// sessions of the thread run between two turns.
+const MAX_DISCARDED_BYTES: u64 = 2 * 1024 * 1024;
 
 /// How long the session waits after a failed request to the schema registry.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -243,6 +254,7 @@ impl SessionActor {
             .min(self.answer_size.max_bytes());
         let max_records = waiting.request.max_records.get() as usize;
         let (mut is_full, mut missing) = (false, None);
+        let (filter, mut discarded, mut discarded_bytes) = (&spec.options.filter, 0, 0);
         let mut summary = self.member.fetch_buffer.drain(
             &connection.consumer,
             &mut self.member.state,
@@ -255,8 +267,13 @@ impl SessionActor {
                     return DrainControl::Stop;
                 }
                 missing = payloads.missing_schema(record);
-                if missing.is_some() {
+                if missing.is_some() || discarded_bytes >= MAX_DISCARDED_BYTES {
                     return DrainControl::Stop;
+                }
+                if !filter.is_empty() && !RecordFields::new(record, payloads).matches(filter) {
+                    discarded += 1;
+                    discarded_bytes += record.memory_size();
+                    return DrainControl::Discard;
                 }
                 answer.add(record, payloads, &self.env.chunk_pool);
                 is_full = answer.count >= max_records
@@ -269,6 +286,16 @@ impl SessionActor {
                 }
             },
         );
+        if discarded > 0 {
+            self.env.metrics.filtered_records.inc_by(discarded);
+            self.member.skip_gaps();
+        }
+        if discarded_bytes >= MAX_DISCARDED_BYTES && !mem::replace(&mut self.has_next_turn, true) {
+            ctx.run_later(Duration::from_millis(1), |actor, ctx| {
+                actor.has_next_turn = false;
+                actor.poll_kafka(ctx);
+            });
+        }
         if let Some(id) = missing {
             self.schemas.is_awaited = answer.count == 0;
             self.fetch_schema(id, ctx);

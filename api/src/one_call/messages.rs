@@ -61,7 +61,11 @@ pub(super) fn parse(
     fields.alias("max_records", "limit");
     let query = fields.parse()?;
     let [key, value] = [query.key_format, query.value_format].map(|format| Some(format?.0));
-    Ok((query.max_records.0.0, MessageFormat::new(key, value), filter))
+    Ok((
+        query.max_records.0.0,
+        MessageFormat::new(key, value),
+        filter,
+    ))
 }
 
 struct NewestMessages {
@@ -77,7 +81,9 @@ impl Input for NewestMessages {
         let (query, errors) = request.query();
         let (max_records, format, filter) = parse(query, errors)?;
         Ok(Self {
-filter: request.caller().read_filter(filter, std::slice::from_ref(&topic)),
+            filter: request
+                .caller()
+                .read_filter(filter, std::slice::from_ref(&topic)),
             topic,
             max_records,
             format,
@@ -87,7 +93,7 @@ filter: request.caller().read_filter(filter, std::slice::from_ref(&topic)),
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
             read: vec![&self.topic],
-filter: Some(&self.filter),
+            filter: Some(&self.filter),
             ..RequiredRights::default()
         }
     }

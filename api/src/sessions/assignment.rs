@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use sluice_actors::{Assignment, SessionHandle};
+use sluice_types::{Filter, Partitions, ReadFilter};
 
 use super::by_partition::ListedPartitions;
 use super::{READ_ERRORS, SESSION_ERRORS, serve_session};
@@ -88,16 +89,28 @@ pub(super) struct AssignRequest {
 #[schema(min_items = 1)]
 struct PartitionList(Vec<ApiPartition>);
 
-impl Input for AssignRequest {
+struct Assign {
+    partitions: Partitions,
+    /// What the rules require for the topics of the partitions.
+    filter: ReadFilter,
+}
+
+impl Input for Assign {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let body = request.read_required_json().await?;
-        Fields::from_body(body, request.query_errors()).parse()
+        let body: AssignRequest = Fields::from_body(body, request.query_errors()).parse()?;
+        let topics: Vec<_> = body.topics.0.topics().keys().cloned().collect();
+        Ok(Self {
+            partitions: body.topics.0,
+            filter: request.caller().read_filter(Filter::default(), &topics),
+        })
     }
 
     /// The session can read other topics than those that it subscribed.
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
-            read: self.topics.0.topics().keys().collect(),
+            read: self.partitions.topics().keys().collect(),
+            filter: Some(&self.filter),
             ..RequiredRights::default()
         }
     }
@@ -105,9 +118,15 @@ impl Input for AssignRequest {
 
 async fn assign(
     request: &RequestContext,
-    input: &AssignRequest,
+    input: &Assign,
     session: &SessionHandle,
 ) -> Result<Reply, HandlerError> {
+    // The session keeps the filter that it got for the topics of its subscribe.
+    let applied = RequiredRights {
+        filter: Some(&session.spec().options.filter),
+        ..input.required_rights()
+    };
+    request.caller().check(&applied).map_err(Problem::from)?;
     let deadline = request.times().work_deadline;
-    answer(session.assign(input.topics.0.clone(), deadline).await?)
+    answer(session.assign(input.partitions.clone(), deadline).await?)
 }

@@ -176,6 +176,10 @@ struct ConsumerOptions {
     auto_offset_reset: ApiOffsetReset,
     client_id: String,
     isolation_level: ApiIsolationLevel,
+    /// The filter of the subscribe request, if it had one. The access rules can add to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    filter: Option<ApiFilter>,
     key_format: ApiFormat,
     #[schema(value_type = i64)]
     session_timeout_ms: u128,
@@ -204,6 +208,8 @@ impl From<SessionDescription> for ApiConsumer {
                 auto_offset_reset: ApiOffsetReset(spec.auto_offset_reset),
                 client_id: spec.client_id.clone(),
                 isolation_level: ApiIsolationLevel(spec.isolation_level),
+                filter: Some(ApiFilter(spec.options.filter.requested.clone()))
+                    .filter(|filter| !filter.0.is_empty()),
                 key_format: ApiFormat(spec.key_format),
                 session_timeout_ms: spec.session_timeout.as_millis(),
                 value_format: ApiFormat(spec.value_format),

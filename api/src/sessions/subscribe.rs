@@ -79,6 +79,9 @@ struct SubscribeRequest {
     /// default `{default}`.
     #[schema(default = false)]
     protobuf_defaults: bool,
+    /// The records that the session returns; by default all. The others move its position and its
+    /// commits forward like offsets without a record.
+    filter: Option<ApiFilter>,
     /// All members of a group must use the same strategy, otherwise the answer is 409
     /// `inconsistent_group_protocol`. The default is set in the node's configuration; without it,
     /// `cooperative-sticky`.
@@ -227,6 +230,11 @@ pub(super) fn parse(
             client_id: body.client_id.0,
             options: SessionOptions {
                 protobuf: body.protobuf_names.with_defaults(body.protobuf_defaults),
+                filter: body
+                    .filter
+                    .map(|filter| filter.0)
+                    .unwrap_or_default()
+                    .into(),
             },
         },
         resume_from: body
@@ -262,7 +270,7 @@ impl Input for Subscribe {
             None => request.choose_consumer_id(),
         };
         let caller = request.caller();
-        let spec = SessionSpec {
+        let mut spec = SessionSpec {
             principal: caller.principal().cloned(),
             kafka_user: caller.kafka_user().cloned(),
             // Otherwise a client could escape the quota of its principal, or use up that of another.
@@ -272,6 +280,7 @@ impl Input for Subscribe {
             },
             ..subscribe.spec
         };
+        spec.options.filter = caller.read_filter(spec.options.filter.requested, &spec.topics);
         Ok(Self {
             id,
             spec,
@@ -282,6 +291,7 @@ impl Input for Subscribe {
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
             read: self.spec.topics.iter().collect(),
+            filter: Some(&self.spec.options.filter),
             group: Some(&self.spec.group_id),
             ..RequiredRights::default()
         }

@@ -116,7 +116,8 @@ fn missing_rights(rules: &Rules, session: &Session) -> Vec<Right> {
     let Some(principal) = session.spec.owning_principal(&session.id) else {
         return Vec::new();
     };
-    let identity = rules.identify(principal.clone());
+    let claims = session.spec.options.filter.claims.clone();
+    let identity = rules.identify_with_claims(principal.clone(), claims);
     identity
         .rights()
         .missing(&needed_rights(&session.spec, &session.mode))

@@ -17,6 +17,9 @@ pub enum DrainControl {
     Take,
     /// The visitor takes the record, and wants no more.
     TakeLast,
+    /// Nobody ever wants the record, and the visitor wants more. Its offset counts as one without
+    /// a record.
+    Discard,
     /// The visitor does not take the record, and wants no more.
     Stop,
     /// The visitor does not take the record, but wants records of other partitions. In this pass,
@@ -193,7 +196,7 @@ impl FetchBuffer {
         let mut summary = FetchSummary::default();
         for _ in 0..self.partitions.len() {
             match self.drain_partition(state, &mut visit) {
-                DrainControl::Take => {}
+                DrainControl::Take | DrainControl::Discard => {}
                 DrainControl::SkipPartition => self.partitions.rotate_left(1),
                 DrainControl::TakeLast | DrainControl::Stop => return summary,
             }
@@ -208,12 +211,13 @@ impl FetchBuffer {
                     DrainControl::Take | DrainControl::TakeLast => {
                         state.add_to_answer(index, record.offset)
                     }
+                    DrainControl::Discard => {}
                     DrainControl::Stop | DrainControl::SkipPartition => {
                         fetch_buffer.push(&state.partition_states()[index].topic_partition, record)
                     }
                 }
                 match control {
-                    DrainControl::Take => true,
+                    DrainControl::Take | DrainControl::Discard => true,
                     DrainControl::SkipPartition => {
                         fetch_buffer.record_count < limit.0 && fetch_buffer.memory_size < limit.1
                     }
@@ -224,8 +228,8 @@ impl FetchBuffer {
         summary
     }
 
-    /// Passes the records of the first buffered partition to `visit`. Returns `Take` if it took all
-    /// and wants more.
+    /// Passes the records of the first buffered partition to `visit`. Returns `Take` or `Discard` if
+    /// none is left and it wants more.
     fn drain_partition(
         &mut self,
         state: &mut SubscriptionState,
@@ -235,7 +239,7 @@ impl FetchBuffer {
             return DrainControl::Take;
         };
         let mut control = DrainControl::Take;
-        while control == DrainControl::Take
+        while matches!(control, DrainControl::Take | DrainControl::Discard)
             && let Some(buffered) = buffer.records.front()
         {
             let record = buffered.as_record_ref(&buffer.topic_partition);
@@ -243,7 +247,9 @@ impl FetchBuffer {
             if matches!(control, DrainControl::Stop | DrainControl::SkipPartition) {
                 return control;
             }
-            if let Some(index) = state.partition_index(record.topic, record.partition) {
+            if control != DrainControl::Discard
+                && let Some(index) = state.partition_index(record.topic, record.partition)
+            {
                 state.add_to_answer(index, record.offset);
             }
             let size = record.memory_size();

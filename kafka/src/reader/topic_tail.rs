@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sluice_formats::{CachedSchemaRegistry, KnownSchemas, MessageFormat, PayloadWriter, RecordFields};
+use sluice_formats::{
+    CachedSchemaRegistry, KnownSchemas, MessageFormat, PayloadWriter, RecordFields,
+};
 use sluice_runtime::{AnswerBudget, BlockingPool, Deadline, HeldBytes};
 use sluice_types::{
-    KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, RecordHeaders, RecordRef,
-    TopicName, TopicPartition,
+    KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, RecordHeaders,
+    RecordRef, TopicName, TopicPartition,
 };
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -316,7 +318,14 @@ impl TailRead {
         loop {
             match select_newest(&tails, self.limit, self.max_bytes) {
                 TailSelection::Complete(selected) => {
-                    return Ok((reader, NewestRecords { tails, selected, is_partial }));
+                    return Ok((
+                        reader,
+                        NewestRecords {
+                            tails,
+                            selected,
+                            is_partial,
+                        },
+                    ));
                 }
                 TailSelection::NeedsMore(unread) => {
                     // The first read must succeed, or an outage would look like a topic without
@@ -417,7 +426,9 @@ impl TailRead {
         let mut held: u64 = tails.iter().map(PartitionTail::bytes).sum();
         let failure = OnceCell::new();
         let is_wanted = || {
-            self.is_wanted.load(Ordering::Relaxed) && failure.get().is_none() && !is_over(search_end)
+            self.is_wanted.load(Ordering::Relaxed)
+                && failure.get().is_none()
+                && !is_over(search_end)
         };
         reader.read(
             &self.topic,

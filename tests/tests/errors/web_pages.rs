@@ -173,7 +173,10 @@ async fn a_configured_origin_has_the_whole_api() {
             Some("true")
         );
         let exposed = answer.header("access-control-expose-headers");
-        assert_eq!(exposed, Some("allow, retry-after, x-request-id"));
+        assert_eq!(
+            exposed,
+            Some("allow, retry-after, x-partial-search, x-request-id")
+        );
         assert_eq!(answer.header("vary"), Some("origin"));
     }
     let record = json!({"topic": topic, "message": "from a page"});

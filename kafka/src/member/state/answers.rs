@@ -1,8 +1,8 @@
 //! The positions of a member change when an answer is built, delivered or lost.
 //!
 //! # Gaps
-//! The member skips offsets without records: transaction markers, aborted records, and records
-//! that compaction has removed.
+//! The member skips offsets without records: transaction markers, aborted records, records that
+//! compaction has removed, and records that the filter of a session leaves out.
 //!
 //! The position before such a gap and the one after it are equivalent, as long as the log still has
 //! the gap. The member always continues after the gap, and commits the offset after it. Otherwise

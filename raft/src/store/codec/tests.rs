@@ -12,9 +12,9 @@ use std::time::Duration;
 use openraft::{CommittedLeaderId, EntryPayload};
 use proptest::prelude::*;
 use sluice_types::{
-    Claim, Handover, Offset, OffsetAndMetadata, OverrideSource, Partition, PartitionMap,
-    Partitions, ProtobufJson, ProtobufNames, Right, SeekSeq, StartOverride, Timestamp,
-    TopicPartition,
+    Claim, FilterField, Handover, Offset, OffsetAndMetadata, OverrideSource, Partition,
+    PartitionMap, Partitions, ProtobufJson, ProtobufNames, Right, SeekSeq, StartOverride,
+    Timestamp, TopicPartition,
 };
 
 use super::records::*;
@@ -249,6 +249,22 @@ fn a_session_with_options_is_written_as_it_was_recorded() {
         names: ProtobufNames::Original,
         defaults: true,
     };
+    let filter = &mut session.spec.options.filter;
+    for field in [
+        FilterField::Key,
+        FilterField::KeyPrefix,
+        FilterField::Header("h".to_owned()),
+        FilterField::Value("/v".parse().unwrap()),
+    ] {
+        filter.requested.add(field, "a");
+    }
+    filter.required = [("t".parse().unwrap(), [filter.requested.clone()].into())].into();
+    filter.claims = [("sub".to_owned(), ["a".to_owned()].into())].into();
+    let exported = serde_json::to_string(filter).unwrap();
+    assert_eq!(
+        serde_json::from_str(&exported).ok().as_ref(),
+        Some(&*filter)
+    );
     let create = entry(12, Command::Create(session));
     assert_format("entry-create-options", &LogEntryV1::from(create));
 }

@@ -52,7 +52,7 @@ pub struct RequestContext {
     http: Request,
     /// The path without percent-encoding, if it has any.
     decoded_path: Option<String>,
-    request_id: HeaderValue,
+    pub(crate) request_id: HeaderValue,
     /// The time that the client allows; `Err` if its header is not valid.
     allowed_time: Result<Option<Duration>, ()>,
     times: RequestTimes,
@@ -432,6 +432,10 @@ impl RequestContext {
         self.details
             .add(|details| details.body_bytes = body.len() as u64);
         Ok(body)
+    }
+
+    pub(crate) fn headers(&self) -> &HeaderMap {
+        self.http.headers()
     }
 
     pub fn method(&self) -> Method {

@@ -19,7 +19,7 @@ struct StreamAccess {
     grant: Option<Grant>,
     kafka_user: Option<KafkaUserName>,
     topics: Vec<TopicName>,
-    filter: Arc<ReadFilter>,
+    filter: Option<ReadFilter>,
 }
 
 impl StreamAccess {
@@ -33,7 +33,7 @@ impl StreamAccess {
         let caller = caller(rules, renewed)?;
         caller.check(&RequiredRights {
             read: self.topics.iter().collect(),
-            filter: Some(&self.filter),
+            filter: self.filter.as_ref(),
             ..RequiredRights::default()
         })?;
         if !self.topics.is_empty() && caller.kafka_user() != self.kafka_user.as_ref() {
@@ -52,17 +52,19 @@ impl RequestContext {
     /// Returns a future that ends when the caller may no longer read these topics under this
     /// filter: its credential has expired or was removed, or the rules have changed. The problem is
     /// for the client.
-    pub fn access_end(
+    pub(crate) fn access_end(
         &self,
-        topics: Vec<TopicName>,
-        filter: Arc<ReadFilter>,
-    ) -> impl Future<Output = Problem> + Send + use<> {
-        let access = StreamAccess {
+        required: &RequiredRights<'_>,
+    ) -> impl Future<Output = Problem> + use<> {
+        let access = Box::new(StreamAccess {
             grant: self.caller().grant(),
             kafka_user: self.caller().kafka_user().cloned(),
-            topics,
-            filter,
-        };
+            topics: required.read.iter().copied().cloned().collect(),
+            filter: required
+                .filter
+                .filter(|filter| !filter.required.is_empty())
+                .cloned(),
+        });
         let mut in_force = self.state().access.rules.clone();
         let clock = Arc::clone(&self.state().clock);
         async move {

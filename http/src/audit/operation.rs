@@ -191,6 +191,10 @@ pub enum AuditedAction {
     /// Reads the newest records of a topic.
     Messages,
     CreateTicket,
+    /// Opens a stream.
+    Stream,
+    /// Not a request: a stream has ended.
+    EndStream,
     /// Moves the sessions away from a node.
     Drain,
     /// Ends a drain.
@@ -235,6 +239,8 @@ impl AuditedAction {
             | Self::Extend
             | Self::CreateTicket
             | Self::Produce
+            | Self::Stream
+            | Self::EndStream
             | Self::Messages => ActionKind::Records,
             Self::View => ActionKind::View,
         }

@@ -115,3 +115,112 @@ impl FromStr for Template {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use sluice_types::{Principal, ReadFilter};
+
+    use super::*;
+    use crate::{Caller, CredentialKind, RequiredRights, Rules};
+
+    const RULES: &str = r#"
+        [role.user]
+        read = ["news"]
+        deny = ["own.secret"]
+
+        [[role.user.read_where]]
+        topics = ["own.*", "news"]
+        key_prefix = "{claim.sub}:"
+
+        [[role.user.read_where]]
+        topics = ["own.teams"]
+        header.team = ["{claim.teams}", "all"]
+        value."/to" = "{name}"
+    "#;
+
+    fn user(claims: &serde_json::Value) -> Caller {
+        let principal = Principal {
+            name: "corp/alice".parse().unwrap(),
+            roles: vec!["user".parse().unwrap()],
+        };
+        let texts = |name: &str| name.parse::<TokenClaimPath>().unwrap().texts(claims);
+        let claims = ["sub", "teams"].map(|name| (name.to_owned(), texts(name)));
+        let rules = Rules::parse(RULES).unwrap();
+        let identity = rules.identify_with_claims(principal, claims.into());
+        Caller::restricted(identity, CredentialKind::Token, rules.mode())
+    }
+
+    fn filter_of(caller: &Caller, topic: &str) -> ReadFilter {
+        caller.read_filter(Filter::default(), &[topic.parse().unwrap()])
+    }
+
+    fn allows(caller: &Caller, topic: &str, filter: Option<&ReadFilter>) -> bool {
+        caller.has_rights(&RequiredRights {
+            read: vec![&topic.parse().unwrap()],
+            filter,
+            ..RequiredRights::default()
+        })
+    }
+
+    // INV-462
+    #[test]
+    fn a_topic_is_allowed_only_under_a_filter_that_is_at_least_as_strict() {
+        let alice = user(&json!({"sub": "alice", "teams": ["a", 7]}));
+        let filter = filter_of(&alice, "own.teams");
+        let expected = json!({"own.teams": [
+            [["KeyPrefix", ["alice:"]]],
+            [[{"Header": "team"}, ["7", "a", "all"]], [{"Value": "/to"}, ["corp/alice"]]],
+        ]});
+        assert_eq!(json!(filter.required), expected);
+        assert!(allows(&alice, "own.teams", Some(&filter)));
+        assert!(!allows(&alice, "own.teams", None));
+        assert!(!allows(&alice, "own.other", Some(&filter)));
+        assert!(filter_of(&alice, "news").is_empty());
+        let denied = filter_of(&alice, "own.secret");
+        assert!(!allows(&alice, "own.secret", Some(&denied)));
+
+        let more = user(&json!({"sub": "alice", "teams": ["a", "b", 7]}));
+        let fewer = user(&json!({"sub": "alice", "teams": "a"}));
+        assert!(allows(&more, "own.teams", Some(&filter)));
+        assert!(!allows(&fewer, "own.teams", Some(&filter)));
+    }
+
+    // INV-466
+    #[test]
+    fn a_claim_that_is_missing_or_ambiguous_allows_nothing() {
+        for sub in [
+            json!(null),
+            json!(""),
+            json!([]),
+            json!({}),
+            json!("alice:orders"),
+        ] {
+            let caller = user(&json!({ "sub": sub }));
+            let filter = filter_of(&caller, "own.orders");
+            assert!(!allows(&caller, "own.orders", Some(&filter)), "{sub}");
+        }
+    }
+
+    // INV-466
+    #[test]
+    fn a_rule_that_would_allow_too_much_is_a_mistake() {
+        for (rule, mistake) in [
+            ("topics = ['t']", "needs a key, key_prefix, header or value"),
+            ("topics = ['t']\nheader = {}", "needs a key"),
+            ("key = 'a'", "topics"),
+            ("topics = ['t']\nkey = []", "must have texts in quotes"),
+            ("topics = ['t']\nkey_prefix = ''", "at most one {name}"),
+            ("topics = ['t']\nkey = '{sub}'", "at most one {name}"),
+            ("topics = ['t']\nkey_prefix = 'u/{name}'", "separator"),
+            ("topics = ['t']\nvalue.to = 'a'", "JSON Pointer"),
+            (
+                "topics = ['t']\nkey = 'a'\nheaders.b = 'c'",
+                "is not a key here",
+            ),
+        ] {
+            let found = Rules::parse(&format!("[[role.r.read_where]]\n{rule}")).unwrap_err();
+            assert!(found.to_string().contains(mistake), "{rule}: {found}");
+        }
+    }
+}

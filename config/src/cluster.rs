@@ -52,7 +52,7 @@ section! {
         /// the node uses the first and accepts both. The secret itself is never sent. It is
         /// required with several `peers`, and also if `bind` is not a loopback address, because
         /// anyone who reaches that address could join the cluster. With `[cluster.tls]` it is
-        /// optional.
+        /// optional. Tickets for streams need a secret of at least 16 bytes.
         pub secret: Vec<Secret> = secrets().alternative().or_empty(),
         /// A file that contains the secret, as an alternative to `secret`. Two secrets are on two
         /// lines.

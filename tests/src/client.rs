@@ -41,6 +41,7 @@ pub struct ApiClient {
     tls: Option<ClientConfig>,
     /// Sent with every request.
     key: Option<String>,
+    stream_end: Option<&'static str>,
 }
 
 impl ApiClient {
@@ -75,6 +76,7 @@ impl ApiClient {
             http,
             tls,
             key: None,
+            stream_end: None,
         }
     }
 
@@ -86,6 +88,13 @@ impl ApiClient {
     #[must_use]
     pub fn with_key(mut self, key: &str) -> Self {
         self.key = Some(key.to_owned());
+        self
+    }
+
+    /// Closes an answer of unknown length, such as a stream, as soon as it has this text.
+    #[must_use]
+    pub fn ending_streams_at(mut self, text: &'static str) -> Self {
+        self.stream_end = Some(text);
         self
     }
 
@@ -205,10 +214,19 @@ impl ApiClient {
     async fn send_once(&self, request: Request) -> ApiResult {
         let request_line = format!("{} {}", request.method(), request.url());
         let result = async {
-            let response = self.http.execute(request).await?;
+            let mut response = self.http.execute(request).await?;
             let status = response.status().as_u16();
             let headers = response.headers().clone();
-            let body = response.bytes().await?;
+            let end = self
+                .stream_end
+                .filter(|_| response.content_length().is_none());
+            let mut body = Vec::new();
+            while let Some(chunk) = response.chunk().await? {
+                body.extend_from_slice(&chunk);
+                if end.is_some_and(|end| String::from_utf8_lossy(&body).contains(end)) {
+                    break;
+                }
+            }
             Ok((status, headers, body))
         };
         match result.await {

@@ -9,7 +9,6 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use sluice_http::error::Code;
-use sluice_http::event_stream::Framing;
 use sluice_types::ConsumerId;
 use tokio::time::{Instant, sleep_until};
 

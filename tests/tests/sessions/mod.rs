@@ -4,6 +4,8 @@
 //! subscribe.rs     new sessions
 //! assignment.rs    manual assignments
 //! consume.rs       polls
+//! stream.rs        polls as a stream
+//! filter.rs        filters, also of `GET /messages`
 //! cursor/          polls with `after`
 //! fetch_buffer.rs  what a session fetches while it is not polled
 //! fetch_errors.rs  partitions for which the broker answers with an error
@@ -22,8 +24,10 @@ mod cursor;
 mod fencing;
 mod fetch_buffer;
 mod fetch_errors;
+mod filter;
 mod groups;
 mod lifecycle;
 mod panics;
 mod seek;
+mod stream;
 mod subscribe;

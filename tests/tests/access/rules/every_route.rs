@@ -5,8 +5,9 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
 use sluice_tests::queue::receipts;
-use sluice_tests::{ApiAnswer, ApiClient, TestQueue, unique};
+use sluice_tests::{ApiAnswer, ApiClient, TestKafka, TestQueue, unique};
 
 use super::{NODE_NAME, NodeWithRules, billing_session, create_topic, subscribe};
 
@@ -35,8 +36,15 @@ struct RouteCall {
     status: u16,
 }
 
-/// Returns how to call a route. `topic` is one of `billing`.
-async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) -> RouteCall {
+/// Returns how to call a route. `topic` is one of `billing`. A session in the path belongs to
+/// `owner`.
+async fn call_of(
+    node: &NodeWithRules,
+    owner: &str,
+    method: &str,
+    path: &str,
+    topic: &str,
+) -> RouteCall {
     use Access::{Admin, EveryPrincipal, Owner, Public, WithRights};
     let billing = node.client("billing");
     let one_record = json!({"records": [{"value": 1}]});
@@ -45,6 +53,7 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
             (Public, 200, json!(null))
         }
         ("GET", "/api/whoami" | "/api/queues" | "/topics") => (EveryPrincipal, 200, json!(null)),
+        ("POST", "/api/tickets") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/consumers/subscribe") => (WithRights, 200, billing_session(topic)),
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
         ("POST", "/produce") => (WithRights, 200, json!({"topic": topic, "message": 1})),
@@ -68,7 +77,7 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
             (WithRights, 200, json!(null))
         }
         ("DELETE", "/api/queues/{queue}") => (WithRights, 204, json!(null)),
-        ("POST", "/api/consumers/{id}/consume") => (Owner, 200, json!({"timeout_ms": 0})),
+        ("POST", "/api/consumers/{id}/consume") => (Owner, 200, json!({"timeout_ms": 30_000})),
         ("POST", "/api/consumers/{id}/commit") => (Owner, 200, json!(null)),
         ("POST", "/api/consumers/{id}/seek") => {
             (Owner, 200, json!({"topic": topic, "offset": "earliest"}))
@@ -78,6 +87,7 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
             "GET",
             "/api/consumers/{id}"
             | "/api/consumers/{id}/position"
+            | "/api/consumers/{id}/stream"
             | "/api/consumers/{id}/assignment"
             | "/api/produce/status/{requestId}",
         ) => (Owner, 200, json!(null)),
@@ -92,7 +102,7 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
     };
     let mut path = path.replace("{topic}", topic).replace("{name}", NODE_NAME);
     if path.contains("{id}") {
-        let session = subscribe(&billing, &billing_session(topic)).await;
+        let session = subscribe(&node.client(owner), &billing_session(topic)).await;
         path = path.replace("{id}", &session);
     }
     if path.contains("{queue}") {
@@ -105,7 +115,8 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
         }
     }
     if path.contains("{requestId}") {
-        let produced = billing.produce(topic, &[("async", "true")], one_record);
+        let owner = node.client(owner);
+        let produced = owner.produce(topic, &[("async", "true")], one_record);
         let produced = produced.await.expect(202);
         path = path.replace("{requestId}", produced.str_field("requestId"));
     }
@@ -158,9 +169,10 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
                 body,
                 access,
                 status,
-            } = call_of(node, &method, path, &topic).await;
+            } = call_of(node, "billing", &method, path, &topic).await;
             let ask = async |client: &ApiClient| {
                 let method: Method = method.parse().unwrap();
+                let client = client.clone().ending_streams_at("data:");
                 client.call(method, &path, &body).await
             };
             let needs_credential = access != Access::Public;
@@ -229,4 +241,77 @@ async fn every_route_of_the_client_port_is_open_to_the_right_principal_only() {
 async fn every_route_of_the_admin_port_needs_the_right_for_it() {
     let node = NodeWithRules::shared().await;
     check_every_route(&node.node.admin(), |principal| node.admin(principal)).await;
+}
+
+// INV-462
+#[tokio::test]
+async fn every_route_applies_the_filter_of_a_role_or_refuses() {
+    let (node, topic) = (
+        NodeWithRules::shared().await,
+        create_topic("billing", 0).await,
+    );
+    let records = [("bob", "foreign"), ("alice2", "foreign"), ("alice", "hers")];
+    let records = records.map(|(key, value)| TestRecord::value(value).key(key));
+    TestKafka::shared()
+        .await
+        .produce(&topic, records)
+        .await
+        .unwrap();
+    let alice = node.client("alice").ending_streams_at("hers");
+    let document = alice.call(Method::GET, "/openapi.json", ()).await;
+    let (mut applying, mut refusing) = (Vec::new(), Vec::new());
+    for (path, item) in document.expect(200)["paths"].as_object().unwrap() {
+        for method in item.as_object().unwrap().keys() {
+            let method = method.to_uppercase();
+            let call = call_of(node, "alice", &method, path, &topic).await;
+            let answer = alice
+                .call(method.parse().unwrap(), &call.path, &call.body)
+                .await;
+            if answer.code() == Some("access_denied") {
+                refusing.push(path.clone());
+                continue;
+            }
+            let text = answer.expect(call.status).text;
+            assert!(!text.contains("foreign"), "{method} {path}: {text}");
+            if text.contains("\"hers\"") {
+                applying.push(path.clone());
+            }
+        }
+    }
+    applying.sort();
+    let expected = [
+        "/api/consumers/{id}/consume",
+        "/api/consumers/{id}/stream",
+        "/messages/{topic}",
+    ];
+    assert_eq!(applying, expected);
+    // Several clients share the records of these, so none of them can be left out for one.
+    let is_shared = |path: &String| path == "/consume" || path.starts_with("/api/queues/");
+    assert!(refusing.iter().all(is_shared), "{refusing:?}");
+    for path in [
+        "/consume",
+        "/api/queues/{queue}/receive",
+        "/api/queues/{queue}/redrive",
+    ] {
+        assert!(refusing.iter().any(|refused| refused == path), "{path}");
+    }
+
+    // Neither her own filter nor a manual assignment gives her more.
+    let path = format!("/messages/{topic}?key=bob");
+    assert_eq!(
+        alice.call(Method::GET, &path, ()).await.expect(200).json,
+        json!([])
+    );
+    let (id, other) = (
+        subscribe(&alice, &billing_session(&topic)).await,
+        create_topic("billing", 1).await,
+    );
+    let refused = alice.assign(&id, json!({"topics": {&other: [0]}})).await;
+    refused.expect_problem(403, "access_denied");
+    alice
+        .assign(&id, json!({"topics": {&topic: [0]}}))
+        .await
+        .expect(200);
+    let polled = alice.consume(&id, json!({})).await.expect(200);
+    assert_eq!(polled.records()[0]["value"], "hers");
 }

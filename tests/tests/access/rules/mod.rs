@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! every_route.rs     each route of both ports, asked by everybody
+//! filters.rs         roles that allow only some records of a topic, and tickets
 //! session_owners.rs  sessions belong to the principal that created them
 //! sessions.rs        the rules of a running cluster change, and the limit of sessions
 //! migration.rs       access control is turned on while there are sessions
@@ -23,6 +24,7 @@
 mod cluster;
 mod every_route;
 mod fair_shares;
+mod filters;
 mod kafka_clients;
 mod kafka_quotas;
 mod limits;
@@ -47,7 +49,8 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const NO_KAFKA: &str = "127.0.0.1:1";
 
 /// The principals of the shared node. Each has the role of its name.
-const PRINCIPALS: [&str; 6] = [
+const PRINCIPALS: [&str; 7] = [
+    "alice",
     "billing",
     "twin",
     "shop",
@@ -56,7 +59,8 @@ const PRINCIPALS: [&str; 6] = [
     "operator",
 ];
 
-/// `billing` and `twin` have the same rights, but are different principals.
+/// `billing` and `twin` have the same rights, but are different principals. So has `alice`, but
+/// she reads only the records with her name as the key.
 const RULES: &str = r#"
 [role.billing]
 read = ["billing.*"]
@@ -69,6 +73,12 @@ read = ["billing.*"]
 write = ["billing.*", "billing-*"]
 groups = ["billing-*"]
 manage_queues = ["billing-*"]
+
+[role.alice]
+write = ["billing.*", "billing-*"]
+groups = ["billing-*"]
+manage_queues = ["billing-*"]
+read_where = [{ topics = ["billing.*"], key = "{name}" }]
 
 [role.shop]
 read = ["shop.*"]

@@ -152,3 +152,30 @@ async fn records_of_many_schemas_come_in_order() {
         assert_eq!(*value, json!({ format!("n{number}"): number }));
     }
 }
+
+// INV-460
+#[tokio::test]
+async fn filters_see_keys_and_values_as_they_are_decoded() {
+    let topic = AvroTopic::create().await;
+    let id = topic.register_value_schema(&note_schema()).await;
+    let key_id = topic
+        .registry
+        .register(&unique("keys"), &json!("long"))
+        .await;
+    let records = [(1, "a"), (1, "b"), (2, "b"), (1, "c")].map(|(key, text)| {
+        let value = with_schema_id(id, &encode_note(text));
+        TestRecord::value(value).key(with_schema_id(key_id, &[key * 2]))
+    });
+    topic.kafka.produce(&topic.name, records).await.unwrap();
+    let filter = json!({"key": "1", "value": {"/text": "b"}});
+    let session = topic.subscribe(json!({"key_format": "avro", "filter": filter}));
+    assert_eq!(session.await.read(1).await[0]["offset"], 1);
+
+    let query = "key_format=avro&value_format=avro&key=1&value=/text=b";
+    let path = format!("/messages/{}?{query}", topic.name);
+    let newest = topic.client.call(Method::GET, &path, ()).await.expect(200);
+    assert_eq!(
+        (&newest.json[0]["offset"], &newest.json[1]),
+        (&json!(1), &Value::Null)
+    );
+}

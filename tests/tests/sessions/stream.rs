@@ -1,0 +1,65 @@
+//! Tests a session as a stream. `access/rules/filters.rs` kills its owner.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{EventReader, TestTopic};
+
+fn numbers(numbers: std::ops::Range<i32>) -> impl Iterator<Item = TestRecord> {
+    numbers.map(|number| TestRecord::value(format!("[\n{number}]")))
+}
+
+// INV-467
+#[tokio::test]
+async fn a_stream_resumes_at_its_event_id_and_ends_the_older_one() {
+    let topic = TestTopic::create(1).await;
+    let session = topic.subscribe(json!({"value_format": "json"})).await;
+    let start = session.subscribe_answer.str_field("cursor");
+    let path = session.path(&format!("stream?max_records=1&after={start}"));
+    let request = || topic.client().request(Method::GET, &path);
+    let mut older = EventReader::open(request()).await;
+    topic.produce(numbers(0..3)).await;
+    let (values, id) = older.session_values(1).await;
+    assert_eq!(values, [json!([0])]);
+    older.session_values(2).await;
+    session.commit(json!({"cursor": id})).await.expect(200);
+    assert_eq!(session.committed().await[&0], 1);
+
+    let mut newer = EventReader::open(request().header("last-event-id", id)).await;
+    assert_eq!(newer.session_values(2).await.0, [json!([1]), json!([2])]);
+    let end = older.last().await;
+    assert_eq!(
+        (&*end.name, &end.data),
+        ("end", &json!({"reason": "superseded"}))
+    );
+    topic
+        .client()
+        .call(Method::HEAD, &path, ())
+        .await
+        .expect(200);
+    topic.produce(numbers(3..4)).await;
+    assert_eq!(newer.session_values(1).await.0, [json!([3])]);
+
+    session.delete().await;
+    assert_eq!(newer.last().await.data["reason"], "consumer_not_found");
+    let gone = topic.client().send(request()).await;
+    gone.expect_problem(404, "consumer_not_found");
+}
+
+#[tokio::test]
+async fn ndjson_has_an_answer_a_line_and_a_wrong_cursor_is_refused_before() {
+    let topic = TestTopic::create(1).await;
+    topic.produce(numbers(0..1)).await;
+    let session = topic.subscribe(json!({"value_format": "json"})).await;
+    let client = topic.client().clone().ending_streams_at("\"offset\"");
+    let request = || client.request(Method::GET, &session.path("stream"));
+    let refused = client.send(request().header("last-event-id", "x")).await;
+    let refused = refused.expect_problem(422, "invalid_field");
+    assert_eq!(refused["errors"][0]["field"], "after");
+
+    let lines = client.send(request().header("accept", "application/x-ndjson"));
+    let lines = lines.await.expect(200).text;
+    let answer: Value = serde_json::from_str(lines.lines().last().unwrap()).unwrap();
+    assert_eq!(answer["records"][0]["value"], json!([0]));
+    assert_eq!(lines.matches("\"cursor\"").count(), lines.lines().count());
+}

@@ -17,6 +17,8 @@ pub enum Explanation {
     Allowed(RoleEntry),
     /// This entry of a role denies the right, whatever the other roles say.
     Denied(RoleEntry),
+    /// This role allows to read only the records that match its filter.
+    Filtered(RoleName),
     /// No role grants the right.
     NotAllowed,
 }
@@ -74,7 +76,15 @@ impl Rules {
         match (denied, allowed) {
             (Some(entry), _) => Explanation::Denied(entry),
             (None, Some(entry)) => Explanation::Allowed(entry),
-            (None, None) => Explanation::NotAllowed,
+            (None, None) => {
+                let filtering = self.roles_of(principal).find(|(_, rights)| {
+                    let mut rules = rights.read_where.iter();
+                    matches!(right, Right::Read(topic) if rules.any(|rule| rule.topics.includes(topic.as_str())))
+                });
+                filtering.map_or(Explanation::NotAllowed, |(role, _)| {
+                    Explanation::Filtered(role.clone())
+                })
+            }
         }
     }
 

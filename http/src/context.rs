@@ -52,7 +52,7 @@ pub struct RequestContext {
     http: Request,
     /// The path without percent-encoding, if it has any.
     decoded_path: Option<String>,
-    request_id: HeaderValue,
+    pub(crate) request_id: HeaderValue,
     /// The time that the client allows; `Err` if its header is not valid.
     allowed_time: Result<Option<Duration>, ()>,
     times: RequestTimes,

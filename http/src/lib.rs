@@ -45,6 +45,7 @@ pub mod forwarded_part;
 mod forwarding;
 pub mod guarded;
 pub mod handler_error;
+mod inner_request;
 pub mod input;
 pub mod memory;
 pub mod metrics;

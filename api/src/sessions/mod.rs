@@ -3,6 +3,7 @@
 //! ```text
 //! subscribe.rs     creates a session, or finds the existing one
 //! consume.rs       polls it
+//! stream.rs        polls it in a loop, and sends the answers as events
 //! answer_writer.rs writes the answer of a poll
 //! commit.rs        commits offsets
 //! seek.rs          returns its positions, or moves it to other offsets
@@ -18,6 +19,7 @@ mod commit;
 mod consume;
 mod description;
 mod seek;
+mod stream;
 mod subscribe;
 #[cfg(test)]
 mod tests;
@@ -40,6 +42,7 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     routes: &[
         &subscribe::SUBSCRIBE,
         &consume::CONSUME,
+        &stream::STREAM,
         &commit::COMMIT,
         &seek::SEEK,
         &seek::POSITION,

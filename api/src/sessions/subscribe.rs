@@ -5,7 +5,7 @@ use sluice_actors::ResumeFrom;
 use sluice_cluster::ownership::{Error, SubscribeResult};
 use sluice_http::error::schema_registry_not_configured;
 use sluice_kafka::Cursor;
-use sluice_types::{AssignmentStrategy, ConsumerId, SessionSpec, TopicName};
+use sluice_types::{AssignmentStrategy, ConsumerId, SessionOptions, SessionSpec, TopicName};
 use tracing::Span;
 
 use super::CursorText;
@@ -28,7 +28,7 @@ operation! {
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, NoCommittedOffset,
         SchemaRegistryNotConfigured, TooManySessions, UnsupportedByDevBroker,
-        RebalanceInProgress, PartitionUnavailable, SessionFailed,
+        RebalanceInProgress, PartitionUnavailable, SessionFailed, UpgradeInProgress,
     ]],
     openapi: {
         operation_id = "subscribe",
@@ -73,6 +73,15 @@ struct SubscribeRequest {
     /// `key_format`.
     #[schema(default = "string")]
     value_format: ApiFormat,
+    /// The names of the fields of Protobuf messages, by default `json`.
+    protobuf_names: ApiProtobufNames,
+    /// Whether fields of Protobuf messages that have their default value are returned too, by
+    /// default `{default}`.
+    #[schema(default = false)]
+    protobuf_defaults: bool,
+    /// The records that the session returns; by default all. The others move its position and its
+    /// commits forward like offsets without a record.
+    filter: Option<ApiFilter>,
     /// All members of a group must use the same strategy, otherwise the answer is 409
     /// `inconsistent_group_protocol`. The default is set in the node's configuration; without it,
     /// `cooperative-sticky`.
@@ -219,6 +228,14 @@ pub(super) fn parse(
                 .assignment_strategy
                 .map_or(default_strategy, |chosen| chosen.0),
             client_id: body.client_id.0,
+            options: SessionOptions {
+                protobuf: body.protobuf_names.with_defaults(body.protobuf_defaults),
+                filter: body
+                    .filter
+                    .map(|filter| filter.0)
+                    .unwrap_or_default()
+                    .into(),
+            },
         },
         resume_from: body
             .after
@@ -253,7 +270,7 @@ impl Input for Subscribe {
             None => request.choose_consumer_id(),
         };
         let caller = request.caller();
-        let spec = SessionSpec {
+        let mut spec = SessionSpec {
             principal: caller.principal().cloned(),
             kafka_user: caller.kafka_user().cloned(),
             // Otherwise a client could escape the quota of its principal, or use up that of another.
@@ -263,6 +280,7 @@ impl Input for Subscribe {
             },
             ..subscribe.spec
         };
+        spec.options.filter = caller.read_filter(spec.options.filter.requested, &spec.topics);
         Ok(Self {
             id,
             spec,
@@ -273,6 +291,7 @@ impl Input for Subscribe {
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
             read: self.spec.topics.iter().collect(),
+            filter: Some(&self.spec.options.filter),
             group: Some(&self.spec.group_id),
             ..RequiredRights::default()
         }

@@ -190,6 +190,7 @@ pub enum AuditedAction {
     Produce,
     /// Reads the newest records of a topic.
     Messages,
+    CreateTicket,
     /// Opens a stream.
     Stream,
     /// Not a request: a stream has ended.
@@ -236,6 +237,7 @@ impl AuditedAction {
             | Self::Release
             | Self::Reject
             | Self::Extend
+            | Self::CreateTicket
             | Self::Produce
             | Self::Stream
             | Self::EndStream

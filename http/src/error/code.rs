@@ -73,6 +73,8 @@ pub enum Code {
     NoCommittedOffset,
     /// The request needs Avro, and the node has no schema registry.
     SchemaRegistryNotConfigured,
+    /// The cluster has no secret from which the key for tickets can be derived.
+    TicketsNotConfigured,
     /// The schema registry does not have the schema, or it is not an Avro schema.
     SchemaNotFound,
     /// A key or a value does not match its schema.
@@ -101,6 +103,8 @@ pub enum Code {
     QueuesUnsupported,
     /// The registry cannot change, because no majority of the nodes can be reached.
     NoQuorum,
+    /// The request has an option that not all nodes support yet.
+    UpgradeInProgress,
     /// No broker can be reached.
     KafkaUnavailable,
     /// A broker answers with an error when a partition is read.
@@ -185,6 +189,7 @@ impl Code {
         Self::InvalidField,
         Self::NoCommittedOffset,
         Self::SchemaRegistryNotConfigured,
+        Self::TicketsNotConfigured,
         Self::SchemaNotFound,
         Self::SchemaMismatch,
         Self::InvalidRecord,
@@ -199,6 +204,7 @@ impl Code {
         Self::UnsupportedByDevBroker,
         Self::QueuesUnsupported,
         Self::NoQuorum,
+        Self::UpgradeInProgress,
         Self::KafkaUnavailable,
         Self::PartitionUnavailable,
         Self::KafkaUserUnavailable,
@@ -299,6 +305,13 @@ impl Code {
                 0,
                 Client,
             ),
+            Self::TicketsNotConfigured => (
+                "tickets_not_configured",
+                422,
+                "No secret for tickets",
+                0,
+                Client,
+            ),
             Self::SchemaRegistryNotConfigured => (
                 "schema_registry_not_configured",
                 422,
@@ -344,6 +357,13 @@ impl Code {
                 Kafka,
             ),
             Self::NoQuorum => ("no_quorum", 503, "The cluster has no quorum", 1, Node),
+            Self::UpgradeInProgress => (
+                "upgrade_in_progress",
+                503,
+                "Not all nodes are upgraded",
+                5,
+                Node,
+            ),
             Self::KafkaUnavailable => ("kafka_unavailable", 503, "Kafka is unavailable", 2, Kafka),
             Self::PartitionUnavailable => (
                 "partition_unavailable",

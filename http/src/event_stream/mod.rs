@@ -187,7 +187,14 @@ where
     let audited = state.recorder.audit.is_on();
     let operation = audited.then(|| Box::new(Operation::end_of_stream(&request)));
     let (deadline, timeout) = (request.times().client_deadline, request.timeout_problem());
-    let end = state.streams.wait_for_end().map(|()| shutting_down());
+    let stopping = state.streams.wait_for_end();
+    let access_end = request.access_end(&input.required_rights());
+    let end = async move {
+        tokio::select! {
+            problem = access_end => problem,
+            () = stopping => shutting_down(),
+        }
+    };
     let opening = pin!(open(request, input));
     let source = timeout_at(deadline, opening).await.map_err(|_| timeout)??;
     let reply = Reply::new(framing.media_type(), "");

@@ -18,6 +18,7 @@ use actix_web::http::header::{
 };
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::{Map, Value};
 use sluice_actors::{DeliveryAck, PollAnswer};
 use sluice_cluster::ownership;
 use sluice_kafka::TailRecords;
@@ -48,6 +49,9 @@ const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering")
 
 /// How a client can show who it is (RFC 9110, section 11.6.1).
 const AUTHENTICATION_SCHEMES: &str = "Bearer realm=\"sluice\", Basic realm=\"sluice\"";
+
+/// Names the header that says that older records were not compared with the filter.
+const PARTIAL_SEARCH: HeaderName = HeaderName::from_static("x-partial-search");
 
 /// Names the media type of JSON answers.
 pub const JSON: &str = "application/json";
@@ -189,9 +193,13 @@ impl Reply {
 
     /// Creates the answer with the newest records of a topic.
     pub fn from_tail_records(listing: TailRecords) -> Self {
-        Self {
+        let reply = Self {
             ack: Some(ReplyAck::NoAck(listing.held)),
             ..Self::new(JSON, listing.body)
+        };
+        match listing.is_partial {
+            true => reply.header(PARTIAL_SEARCH, HeaderValue::from_static("true")),
+            false => reply,
         }
     }
 
@@ -263,6 +271,30 @@ impl Reply {
             reply.headers.push((WWW_AUTHENTICATE, schemes));
         }
         reply
+    }
+
+    /// Returns an error answer of another node as an error.
+    pub(crate) fn into_result(self) -> Result<Self, Problem> {
+        if self.status.is_success() {
+            return Ok(self);
+        }
+        let mut members: Map<String, Value> =
+            serde_json::from_slice(&self.body.into_bytes()).unwrap_or_default();
+        let Some((code, Value::String(detail))) = self.code.zip(members.remove("detail")) else {
+            return Err(Problem::internal("another node has sent an unknown error"));
+        };
+        Err(Problem {
+            extensions: members,
+            ..Problem::new(code, detail)
+        })
+    }
+
+    /// Returns the body, and what to call when the client's connection has taken it. `None` if
+    /// another node owns the session by now.
+    pub async fn into_delivery(self) -> Option<(Bytes, impl FnOnce())> {
+        let may_send = self.check_before_sending().await;
+        let on_delivered = move || self.ack.into_iter().for_each(ReplyAck::ack);
+        may_send.then(|| (self.body.into_bytes(), on_delivered))
     }
 
     /// Adds the header `Retry-After`.

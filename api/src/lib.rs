@@ -4,6 +4,7 @@
 //! sessions/    consumer sessions: subscribe, consume, commit, seek …
 //! queues/      queues: receive, acknowledge, release …
 //! produce/     writes records
+//! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
 //! whoami.rs    who the client is, and what it may do
@@ -31,6 +32,7 @@ mod prelude;
 mod produce;
 mod queues;
 mod sessions;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod tickets;
@@ -51,6 +53,7 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &queues::API,
     &produce::API,
+    &streams::API,
     &whoami::API,
     &tickets::API,
     &one_call::API,

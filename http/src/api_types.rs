@@ -22,7 +22,7 @@ use sluice_types::{
 use utoipa::ToSchema;
 
 use crate::access::AccessMode;
-use crate::error::{FieldError, record_problem};
+use crate::error::{FieldError, Problem, record_problem};
 use crate::input::{FieldErrors, Fields, RequestType, must_be};
 
 /// Gives a type this JSON Schema. It has no name: the document repeats it at each field.
@@ -105,6 +105,15 @@ pub fn parse_choice<T: Copy, V: deserr::IntoValue>(
 
 pub fn parse_text<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     text.parse().map_err(|error: T::Err| error.to_string())
+}
+
+/// Parses the name of a topic in a path.
+///
+/// # Errors
+/// 404 if the name is not valid, because no topic can have it.
+pub fn parse_path_topic(name: &str) -> Result<TopicName, Problem> {
+    let not_found = || Problem::from(sluice_kafka::Error::TopicNotFound(Vec::new()));
+    name.parse().map_err(|_| not_found().with("topics", vec![name]))
 }
 
 /// Parses a JSON value of a request as an integer. `10.0` is an integer too.

@@ -15,13 +15,13 @@ use serde_json::Value;
 use sluice_access::{AccessDenied, Caller, RequiredRights};
 use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::{self, LocalSession, RoutedRequest};
-use sluice_kafka::Error as KafkaError;
 use sluice_runtime::{BufferedBytes, Deadline};
 use sluice_types::{ConsumerId, TopicName};
 use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
 use super::api_definition::Dialect;
+use super::api_types::parse_path_topic;
 use super::error::{Code, Problem, kafka_timeout, queue_full};
 use super::input::body::{check_content_type, parse_json_body, read_body_reserving};
 use super::input::{FieldErrors, Fields, NoFields, json};
@@ -296,14 +296,7 @@ impl RequestContext {
     /// # Errors
     /// 404 if the name is not valid, because no topic can have it.
     pub fn path_topic(&self) -> Result<TopicName, Problem> {
-        let name = self.path_param("topic");
-        name.parse().map_err(|_| {
-            let mut problem = Problem::from(KafkaError::TopicNotFound(Vec::new()));
-            problem
-                .extensions
-                .insert("topics".to_owned(), vec![name].into());
-            problem
-        })
+        parse_path_topic(self.path_param("topic"))
     }
 
     /// Returns a parameter of the request's path; empty if there is none with this name.

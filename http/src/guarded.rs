@@ -2,6 +2,7 @@
 
 use sluice_access::RequiredRights;
 use sluice_kafka::{Producers, TopicTail};
+use sluice_streams::TopicStreams;
 use sluice_types::{ReadFilter, TopicName};
 
 use super::context::RequestContext;
@@ -57,6 +58,17 @@ impl RequestContext {
         };
         match self.caller().has_rights(&required) {
             true => Ok(self.state().topic_tail.unchecked()),
+            false => Err(topic_left_out()),
+        }
+    }
+
+    /// Returns what opens streams, to read with these rights.
+    ///
+    /// # Errors
+    /// Like [`producers`](Self::producers), if the caller does not have them.
+    pub fn topic_streams(&self, required: &RequiredRights<'_>) -> Result<&TopicStreams, Problem> {
+        match self.caller().has_rights(required) {
+            true => Ok(self.state().topic_streams.unchecked()),
             false => Err(topic_left_out()),
         }
     }

@@ -65,7 +65,9 @@ pub struct Cursor {
 impl Cursor {
     /// The longest text with which a stream begins. nginx allows 8 KiB for a header, and offsets
     /// grow.
-    pub const MAX_START_BYTES: usize = 6_000;
+    pub(crate) const MAX_START_BYTES: usize = 6_000;
+    /// The longest text that is accepted.
+    pub const MAX_BYTES: usize = 32_768;
 
     pub(crate) fn new(selection: &Selection, topics: Vec<Position>) -> Self {
         let mut cursor = Self {
@@ -81,7 +83,8 @@ impl Cursor {
 
     /// Returns `None` if the text is damaged, or was made for another selection.
     pub fn parse(text: &str, selection: &Selection) -> Option<Self> {
-        let mut rest = text.as_bytes().strip_prefix(&[VERSION])?;
+        let rest = text.as_bytes().strip_prefix(&[VERSION]);
+        let mut rest = rest.filter(|_| text.len() <= Self::MAX_BYTES)?;
         let mut next = || take_number(&mut rest);
         let topics = selection.topics.iter().map(|_| {
             let topic_id = next()?.try_into().ok()?;

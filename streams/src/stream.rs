@@ -15,7 +15,7 @@ use sluice_kafka::Error as KafkaError;
 use sluice_runtime::Deadline;
 use sluice_types::TopicName;
 use tokio::sync::Notify;
-use tokio::task::yield_now;
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::buffer::{Batch, Subscriber};
@@ -27,7 +27,7 @@ use crate::{Error, StreamSpec};
 
 /// How long a cursor that has moved without a record for the client stays unsent, at most.
 const POSITION_INTERVAL: Duration = Duration::from_secs(5);
-/// How many bytes of records are looked at before the events are sent, or other tasks run.
+/// How many bytes of records are looked at before the events are sent.
 const STEP_BYTES: u64 = 128 * 1024;
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a position that Kafka has refused is checked.
@@ -177,8 +177,8 @@ impl TopicStream {
                 match self.write_batch(writer) {
                     (true, _) => break,
                     (false, Some(missing)) => Box::pin(self.fetch_schema(missing)).await?,
-                    (false, None) if self.batch.ends.is_empty() => {}
-                    (false, None) => yield_now().await,
+                    // Lets other clients run while this one skips many records.
+                    (false, None) => consume_budget().await,
                 }
             } else if self.has_moved && self.sent_at.elapsed() >= POSITION_INTERVAL {
                 self.notify(Notice::Position);
@@ -192,7 +192,7 @@ impl TopicStream {
                         idle_topics = 0;
                         Box::pin(self.catch_up()).await?;
                     }
-                    Available::Unchecked => match Box::pin(self.describe()).await? {
+                    Available::Unchecked => match Box::pin(self.describe()).await {
                         true => idle_topics = 0,
                         false => idle_topics += 1,
                     },
@@ -305,13 +305,13 @@ impl TopicStream {
 
     /// Checks the position in the current topic. Returns `false` if Kafka cannot describe it now.
     /// If that lasts, the feed ends its streams.
-    async fn describe(&mut self) -> Result<bool, KafkaError> {
+    async fn describe(&mut self) -> bool {
         self.topics[self.current].checked = None;
         let Ok(description) = self.topics[self.current].feed.describe().await else {
-            return Ok(false);
+            return false;
         };
         self.check_position(self.current, description);
-        Ok(true)
+        self.topics[self.current].checked.is_some()
     }
 
     /// Moves the position in a topic into its log, and tells the client what it has missed.

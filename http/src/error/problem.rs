@@ -121,10 +121,10 @@ impl From<sluice_streams::Error> for Problem {
                 "This node reads too many different topics for streams, in all or for this principal: try again later, or raise limits.stream_topics.",
             )
             .with("limit", limit),
-            Error::TooManyPartitions => invalid_fields(FieldError::new(
+            Error::TooManyPartitions => invalid_fields(vec![FieldError::new(
                 "partitions",
                 "must select fewer partitions: the cursor would not fit into the header of a request",
-            )),
+            )]),
         }
     }
 }

@@ -57,7 +57,7 @@ async fn call_of(
         ("POST", "/api/consumers/subscribe") => (WithRights, 200, billing_session(topic)),
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
         ("POST", "/produce") => (WithRights, 200, json!({"topic": topic, "message": 1})),
-        ("GET", "/messages/{topic}") => (WithRights, 200, json!(null)),
+        ("GET", "/messages/{topic}" | "/api/topics/{topic}/stream") => (WithRights, 200, json!(null)),
         ("POST", "/consume") => {
             let group = unique("billing-group");
             let body = json!({"topic": topic, "group_id": group, "timeout": 0});
@@ -101,6 +101,9 @@ async fn call_of(
         _ => panic!("add {method} {path} to this function: who can use it, and how"),
     };
     let mut path = path.replace("{topic}", topic).replace("{name}", NODE_NAME);
+    if path.starts_with("/api/topics/") && path.ends_with("/stream") {
+        path.push_str("?from=beginning");
+    }
     if path.contains("{id}") {
         let session = subscribe(&node.client(owner), &billing_session(topic)).await;
         path = path.replace("{id}", &session);
@@ -282,6 +285,7 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     let expected = [
         "/api/consumers/{id}/consume",
         "/api/consumers/{id}/stream",
+        "/api/topics/{topic}/stream",
         "/messages/{topic}",
     ];
     assert_eq!(applying, expected);

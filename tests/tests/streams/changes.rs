@@ -1,0 +1,100 @@
+//! Tests streams whose topic changes, or whose Kafka is away.
+
+use serde_json::json;
+use sluice_tests::{EventReader, TestNode, TestTopic};
+
+use super::{next, number, open, request, values};
+
+// INV-441
+#[tokio::test]
+async fn removed_records_are_reported_as_a_gap() {
+    let topic = TestTopic::create(1).await;
+    let (_, start) = open(topic.client(), topic.name(), "until=end").await;
+    topic.produce((0..5).map(|n| number(0, n))).await;
+    topic.kafka().delete_records(topic.name(), 0, 3).await.unwrap();
+    let (mut stream, _) = open(topic.client(), topic.name(), &format!("after={start}")).await;
+    let gap = next(&mut stream).await;
+    let expected = json!({"topic": topic.name(), "partition": 0, "from": 0, "to": 3});
+    assert_eq!((&*gap.name, &gap.data), ("gap", &expected));
+    assert_eq!(values(&mut stream, 2).await.0, [3, 4]);
+
+    let after = format!("after={}", gap.id.unwrap());
+    let (mut behind_gap, _) = open(topic.client(), topic.name(), &after).await;
+    assert_eq!(values(&mut behind_gap, 2).await.0, [3, 4]);
+}
+
+// INV-441
+#[tokio::test]
+async fn records_that_are_removed_while_a_client_reads_are_reported_too() {
+    let topic = TestTopic::create(1).await;
+    topic.kafka().fill(topic.name(), 300, 100_000).await.unwrap();
+    let (mut stream, _) = open(topic.client(), topic.name(), "from=beginning").await;
+    let deleting = topic.kafka().delete_records(topic.name(), 0, 299);
+    deleting.await.unwrap();
+    let (mut expected, mut gaps) = (0, 0);
+    while expected < 300 {
+        let event = next(&mut stream).await;
+        if event.name == "gap" {
+            assert_eq!((&event.data["from"], &event.data["to"]), (&json!(expected), &json!(299)));
+            (expected, gaps) = (299, gaps + 1);
+        } else {
+            assert_eq!(event.data["offset"], expected, "{}", event.name);
+            expected += 1;
+        }
+    }
+    assert_eq!(gaps, 1);
+    topic.kafka().delete_topic(topic.name()).await.unwrap();
+}
+
+// INV-441
+#[tokio::test]
+async fn a_topic_that_is_created_again_is_reported_and_read_from_its_beginning() {
+    let topic = TestTopic::create(2).await;
+    let (mut stream, _) = open(topic.client(), topic.name(), "").await;
+    topic.produce([number(0, 0)]).await;
+    let (_, old) = values(&mut stream, 1).await;
+    topic.recreate(1).await;
+    let recreated = next(&mut stream).await;
+    let expected = ("recreated", &json!({"topic": topic.name()}));
+    assert_eq!((&*recreated.name, &recreated.data), expected);
+    // The new log has the offset of the old cursor too.
+    topic.produce((1..4).map(|n| number(0, n))).await;
+    assert_eq!(values(&mut stream, 3).await.0, [1, 2, 3]);
+
+    let (mut resumed, _) = open(topic.client(), topic.name(), &format!("after={old}")).await;
+    assert_eq!(next(&mut resumed).await.name, "recreated");
+    assert_eq!(values(&mut resumed, 3).await.0, [1, 2, 3]);
+}
+
+// INV-443
+#[tokio::test]
+async fn new_partitions_are_read_from_their_beginning() {
+    let topic = TestTopic::create(1).await;
+    let (client, name) = (topic.client(), topic.name());
+    let (all, start) = open(client, name, "").await;
+    let (keyed, _) = open(client, name, "key=k").await;
+    let (mut limited, _) = open(client, name, "partitions=0").await;
+    topic.kafka().add_partitions(name, 2).await.unwrap();
+    topic.produce([number(1, 1).key("k")]).await;
+    let mut streams = vec![all, keyed];
+    for stream in &mut streams {
+        assert_eq!(values(stream, 1).await.0, [1]);
+    }
+    let (mut resumed, _) = open(client, name, &format!("after={start}")).await;
+    assert_eq!(values(&mut resumed, 1).await.0, [1]);
+    topic.produce([number(0, 2)]).await;
+    assert_eq!(values(&mut limited, 1).await.0, [2]);
+}
+
+// INV-448
+#[tokio::test]
+async fn an_error_that_is_worth_a_retry_is_an_event_for_browsers() {
+    let node = TestNode::builder().bootstrap("127.0.0.1:1").start().await;
+    let client = node.client();
+    let request = || request(&client, "orders", "");
+    let problem = EventReader::open(request()).await.last().await;
+    assert_eq!(problem.name, "problem");
+    assert_eq!(problem.data["code"], "kafka_unavailable");
+    let lines = client.send(request().header("accept", "application/x-ndjson"));
+    lines.await.expect_problem(503, "kafka_unavailable");
+}

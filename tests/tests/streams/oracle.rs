@@ -1,0 +1,228 @@
+//! Checks that each of hundreds of clients gets exactly its records, in order in each partition.
+//! The clients are cut off at random bytes, some are slow, and nodes are killed, frozen and drained.
+
+use std::cell::{Cell, OnceCell};
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde_json::json;
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{ApiClient, SeededRng, TestCluster, TestKafka, TestServer, TestTopic, eventually};
+use tokio::time::{sleep, timeout};
+
+use super::{DEADLINE, export, request};
+
+const CLIENTS: u64 = 200;
+const PARTITIONS: usize = 4;
+const KEYS: u64 = 20;
+/// A client reconnects after this long without a byte.
+const SILENCE: Duration = Duration::from_secs(3);
+
+/// The numbers of records, for each partition.
+type Numbers = [Vec<u64>; PARTITIONS];
+
+fn record(n: u64) -> TestRecord {
+    // With these, the buffer of a node overflows several times.
+    let padding = "x".repeat(if n.is_multiple_of(97) { 40_000 } else { 0 });
+    let record = TestRecord::value(json!({"n": n, "odd": n % 2 == 1, "z": padding}).to_string());
+    let record = record.key(format!("k{}", n % KEYS));
+    let record = record.header("tenth", (n % 10).to_string());
+    record.partition(partition_of(n) as i32)
+}
+
+fn partition_of(n: u64) -> usize {
+    (n / 7) as usize % PARTITIONS
+}
+
+struct Client {
+    query: String,
+    wants: Box<dyn Fn(u64) -> bool>,
+    is_ndjson: bool,
+    is_slow: bool,
+    rng: SeededRng,
+    cursor: Option<String>,
+    received: Numbers,
+}
+
+impl Client {
+    fn new(index: u64, rng: SeededRng) -> Self {
+        let (key, tenth) = (index % KEYS, index / 8 % 10);
+        let (query, wants): (_, Box<dyn Fn(u64) -> bool>) = match index % 8 {
+            0 => (String::new(), Box::new(|_| true)),
+            1 => ("partitions=1,3".to_owned(), Box::new(|n| partition_of(n) % 2 == 1)),
+            2 => (format!("header=tenth={tenth}"), Box::new(move |n| n % 10 == tenth)),
+            3 => (
+                "key_prefix=k1&value=/odd=true".to_owned(),
+                Box::new(|n| n % 2 == 1 && (n % KEYS == 1 || n % KEYS >= 10)),
+            ),
+            4 => (format!("key=k{key}&key=k7"), Box::new(move |n| [key, 7].contains(&(n % KEYS)))),
+            _ => (format!("key=k{key}"), Box::new(move |n| n % KEYS == key)),
+        };
+        Self {
+            query,
+            wants,
+            is_ndjson: index.is_multiple_of(3),
+            is_slow: index.is_multiple_of(7),
+            rng,
+            cursor: None,
+            received: Numbers::default(),
+        }
+    }
+
+    fn expected(&self, total: u64) -> Numbers {
+        let of = |partition| (0..total).filter(move |n| partition_of(*n) == partition);
+        std::array::from_fn(|partition| of(partition).filter(|n| (self.wants)(*n)).collect())
+    }
+
+    /// Reads one connection up to a random byte, or until the client has `total` records' share.
+    async fn read(&mut self, node: &ApiClient, topic: &str, is_done: &mut impl FnMut(&Self) -> bool) {
+        let mut request = request(node, topic, &format!("from=beginning&{}", self.query));
+        if let Some(cursor) = &self.cursor {
+            request = request.header("last-event-id", cursor);
+        }
+        if self.is_ndjson {
+            request = request.header("accept", "application/x-ndjson");
+        }
+        let Ok(Ok(mut response)) = timeout(3 * SILENCE, request.send()).await else {
+            return;
+        };
+        if response.status().is_server_error() {
+            return;
+        }
+        assert_eq!(response.status(), 200, "{:?}", response.text().await);
+        let most = *self.rng.choose(&[300, 10_000, 100_000, 2_000_000]);
+        let (mut left, mut unread) = (self.rng.below(most) as usize, String::new());
+        while left > 0
+            && !is_done(self)
+            && let Ok(Ok(Some(chunk))) = timeout(SILENCE, response.chunk()).await
+        {
+            let taken = left.min(chunk.len());
+            left -= taken;
+            unread.push_str(std::str::from_utf8(&chunk[..taken]).unwrap());
+            let separator = if self.is_ndjson { "\n" } else { "\n\n" };
+            let whole = unread.rfind(separator).map_or(0, |end| end + separator.len());
+            for event in unread[..whole].split_terminator(separator) {
+                self.take(event);
+            }
+            unread.drain(..whole);
+            if self.is_slow {
+                sleep(Duration::from_millis(self.rng.below(400))).await;
+            }
+        }
+    }
+
+    /// Searches the text, because parsing it would take most of the test's time.
+    fn take(&mut self, event: &str) {
+        let after = |start: &str, end: char| event.rsplit_once(start)?.1.split(end).next();
+        let (name, id) = match self.is_ndjson {
+            true => (after("\"event\":\"", '"'), after("\"cursor\":\"", '"')),
+            false => (after("event: ", '\n'), after("id: ", '\n')),
+        };
+        match name {
+            None => {
+                let n = after("\"n\":", ',').unwrap().parse().unwrap();
+                self.received[partition_of(n)].push(n);
+                assert!(id.is_some(), "{event}");
+            }
+            Some("position" | "end" | "problem") => {}
+            Some(_) => panic!("{event}"),
+        }
+        self.cursor = id.map(str::to_owned).or(self.cursor.take());
+    }
+}
+
+async fn check_oracle(cluster: &TestCluster, entries: &[ApiClient]) {
+    let topic = TestTopic::create(PARTITIONS as i32).await;
+    let (written, total, has_faults) = (Cell::new(0), OnceCell::new(), Cell::new(true));
+    let writing = async {
+        while has_faults.get() {
+            let first = written.get();
+            topic.produce((first..first + 25).map(record)).await;
+            written.set(first + 25);
+            if first % 500 == 250 {
+                let records = (1_000_000..1_000_030).map(record);
+                let aborted = topic.kafka().produce_in_transaction(topic.name(), records, false);
+                aborted.await.unwrap();
+            }
+            sleep(Duration::from_millis(150)).await;
+        }
+        total.set(written.get()).unwrap();
+    };
+    let let_records_flow = async || {
+        let goal = written.get() + 250;
+        eventually(DEADLINE, "records are written", async || written.get() >= goal).await;
+    };
+    let breaking = async {
+        let_records_flow().await;
+        cluster.kill(0).await;
+        let_records_flow().await;
+        cluster.restart(0).await;
+        cluster.freeze(1);
+        let_records_flow().await;
+        let_records_flow().await;
+        cluster.unfreeze(1);
+        let_records_flow().await;
+        cluster.terminate(2);
+        assert_eq!(cluster.wait_for_exit(2, DEADLINE).await, Some(0));
+        cluster.restart(2).await;
+        let_records_flow().await;
+        has_faults.set(false);
+    };
+    let mut rng = SeededRng::from_env();
+    let clients = (0..CLIENTS).map(|index| Client::new(index, rng.fork()));
+    let (topic, total) = (topic.name(), &total);
+    let reading = join_all(clients.map(|mut client| async move {
+        let count = |numbers: &Numbers| numbers.iter().map(Vec::len).sum::<usize>();
+        let mut expected = None;
+        let mut is_done = |client: &Client| {
+            total.get().is_some_and(|total| {
+                let expected = expected.get_or_insert_with(|| count(&client.expected(*total)));
+                count(&client.received) >= *expected
+            })
+        };
+        while !is_done(&client) {
+            let entry = client.rng.choose(entries);
+            client.read(entry, topic, &mut is_done).await;
+            sleep(Duration::from_millis(client.rng.below(300))).await;
+        }
+        client
+    }));
+    let all = async { futures::join!(writing, breaking, reading).2 };
+    let clients = timeout(4 * DEADLINE, all).await.expect("no record is lost");
+    let total = *total.get().unwrap();
+    for client in &clients {
+        assert_eq!(client.received, client.expected(total), "{}", client.query);
+    }
+    for client in &clients[..16] {
+        let rest = format!("{}&after={}", client.query, client.cursor.as_ref().unwrap());
+        assert!(export(&cluster.client(0), topic, &rest).await.is_empty());
+    }
+    println!("{CLIENTS} clients have exactly their share of {total} records");
+}
+
+async fn start_cluster() -> TestCluster {
+    let cluster = TestCluster::builder(TestKafka::shared().await.bootstrap());
+    let cluster = cluster.env("SLUICE_LIMITS__STREAM_BUFFER_BYTES", "1MiB");
+    cluster.env("SLUICE_DRAIN__LINGER", "2s").start().await
+}
+
+// INV-440
+#[tokio::test]
+async fn each_client_gets_exactly_its_records() {
+    let cluster = start_cluster().await;
+    check_oracle(&cluster, &[0, 1, 2].map(|node| cluster.client(node))).await;
+}
+
+#[tokio::test]
+#[ignore = "needs haproxy: `make balancer` runs it"]
+async fn each_client_gets_exactly_its_records_behind_haproxy() {
+    let cluster = start_cluster().await;
+    let config = include_str!("../../../deploy/haproxy.cfg");
+    let mut config = config.replace("bind :8080", "bind {address}");
+    for (number, node) in cluster.nodes().iter().enumerate() {
+        let address = node.url().replace("http://", "");
+        config = config.replace(&format!("sluice-{number}:8080"), &address);
+    }
+    let haproxy = TestServer::start("haproxy", &["-db", "-f"], &config).await;
+    check_oracle(&cluster, &[ApiClient::new(haproxy.url())]).await;
+}

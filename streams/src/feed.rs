@@ -79,10 +79,7 @@ impl TopicStreams {
         tail: TopicTail,
         registry: &prometheus::Registry,
     ) -> Result<Self, prometheus::Error> {
-        let metrics = Metrics::new(registry)?;
-        for reader in ["shared", "catch_up"] {
-            metrics.fetched.with_label_values(&[reader]);
-        }
+        let metrics = Metrics::register(registry)?;
         Ok(Self(Arc::new(Shared {
             config,
             kafka: Arc::clone(kafka),

@@ -1,6 +1,6 @@
 //! Defines the metrics of the readers.
 
-use prometheus::{IntCounter, IntCounterVec, IntGauge};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
 use prometheus_metric_storage::MetricStorage;
 
 #[derive(Clone, Debug, MetricStorage)]
@@ -20,4 +20,14 @@ pub(crate) struct Metrics {
     /// Gaps that were reported to streams, because Kafka no longer had their next records
     #[metric(name = "sluice_streams_gaps_total")]
     pub(crate) gaps: IntCounter,
+}
+
+impl Metrics {
+    pub(crate) fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let metrics = Self::new(registry)?;
+        for reader in ["shared", "catch_up"] {
+            metrics.fetched.with_label_values(&[reader]);
+        }
+        Ok(metrics)
+    }
 }

@@ -72,7 +72,7 @@ async fn run_curl(client: &ApiClient, command: &str) -> ApiAnswer {
             "-X" => method = Some(value()),
             "-H" => headers.push(value()),
             "-d" => body = Some(value()),
-            "-i" => {}
+            "-i" | "-N" => {}
             url => {
                 let local = url.strip_prefix("http://localhost:8080");
                 path = Some(local.expect("an address of the node").to_owned());
@@ -114,7 +114,7 @@ async fn run_readme_commands(heading: &str) -> (Vec<String>, Vec<ApiAnswer>) {
 #[tokio::test]
 async fn the_readme_reads_the_record_that_it_writes() {
     let commands = commands(&page_with(WRITE_HEADING), WRITE_HEADING);
-    let [write, subscribe, read, commit] = &commands[..] else {
+    let [write, subscribe, read, commit, follow] = &commands[..] else {
         panic!("the README has other steps than this test: {commands:#?}");
     };
     let node = TestNode::builder().subcommand("dev");
@@ -126,6 +126,8 @@ async fn the_readme_reads_the_record_that_it_writes() {
     assert_eq!(read.records()[0]["value"]["total"], 12.5);
     let committed = run_curl(&client, commit).await;
     assert_eq!(committed["offsets"], json!({"payments": {"0": 1}}));
+    let followed = run_curl(&client.ending_streams_at("12.50"), follow).await;
+    assert!(followed.text.contains("\ndata: {\"topic\":\"payments\","));
 }
 
 #[tokio::test]

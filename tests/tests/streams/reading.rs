@@ -145,7 +145,7 @@ async fn bad_input_is_refused_before_the_stream_begins() {
 
 #[tokio::test]
 async fn the_dev_node_has_streams() {
-    let node = crate::operations::dev::start().await;
+    let node = TestNode::builder().subcommand("dev").start().await;
     let (mut stream, _) = open(&node.client(), "orders", "last=2").await;
     let (_, id) = values(&mut stream, 3).await;
     let (mut resumed, _) = open(&node.client(), "orders", &format!("after={id}")).await;

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use reqwest::Method;
 use serde_json::json;
 use sluice_tests::fault_proxy::{Direction, FaultProxy};
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{TestQueue, TestSchemaRegistry, eventually, unique};
+use sluice_tests::{EventReader, TestQueue, TestSchemaRegistry, eventually, unique};
 use tokio::time::{Instant, sleep};
 
 use crate::formats::avro::{
@@ -294,4 +295,29 @@ async fn a_message_whose_schema_is_missing_counts_no_delivery() {
     .await;
     assert_eq!(message["value"], json!({"text": "a"}));
     assert_eq!(message["delivery_count"], 1);
+}
+
+// INV-440
+#[tokio::test]
+async fn a_stream_ends_before_a_record_whose_schema_it_cannot_get() {
+    let (node, proxy) = node_behind_proxy("1s").await;
+    let topic = AvroTopic::create_for(node.client()).await;
+    let id = topic.register_value_schema(&note_schema()).await;
+    let notes = ["a", "b"].map(|text| TestRecord::value(with_schema_id(id, &encode_note(text))));
+    topic.kafka.produce(&topic.name, notes).await.unwrap();
+    proxy.refuse_connections().await;
+    let query = "from=beginning&value_format=avro&value=/text=b";
+    let path = format!("/api/topics/{}/stream?{query}", topic.name);
+    let request = || topic.client.request(Method::GET, &path);
+    let mut stream = EventReader::open(request()).await;
+    let cursor = stream.next().await.unwrap().id.unwrap();
+    let problem = stream.next().await.unwrap();
+    assert_eq!(problem.data["code"], "schema_registry_unavailable");
+    proxy.heal().await;
+    let record = eventually(DEADLINE, "the registry is back", async || {
+        let mut stream = EventReader::open(request().header("last-event-id", &cursor)).await;
+        stream.next().await?;
+        stream.next().await.filter(|event| event.name != "problem")
+    });
+    assert_eq!(record.await.data["value"], json!({"text": "b"}));
 }

@@ -5,7 +5,7 @@ CARGO ?= cargo
 TOOLS := .cache/tools
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help verify fix config-page test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-failover bench-forward bench-subscribe bench-queue bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help verify fix config-page test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -56,6 +56,9 @@ bench-subscribe: ## measure how many sessions per second can be created and dele
 bench-queue: ## measure how fast workers get through a queue, compared with Java share consumers (JDK); options in ARGS
 	$(BENCH) queue $(ARGS)
 
+bench-stream: ## measure streams with up to 10,000 clients, compared with nchan (Debian: nginx-light libnginx-mod-nchan); options in ARGS
+	ulimit -n $$(ulimit -Hn); $(BENCH) stream $(ARGS)
+
 bench-registry: ## measure the memory of the registry, and the time for a snapshot; numbers of sessions in ARGS
 	$(CARGO) bench -p sluice-raft --locked --bench registry -- $(ARGS)
 
@@ -84,12 +87,16 @@ metrics: ## as dashboards, and scrape three nodes with a real Prometheus (Debian
 
 balancer: ## drain one node and kill another behind a real haproxy (Debian: haproxy)
 	.ci/check-balancer
+	$(CARGO) test --workspace --locked --test all -- --ignored streams::oracle
 
 skew: ## upgrade three nodes, one after another, from the last tagged version or from FROM=commit
 	.ci/check-skew $(FROM)
 
 browser: ## try to use a node from web pages in a real Chromium (Debian: chromium)
 	.ci/check-browser
+
+stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium and with SSE libraries, and kill nodes (Debian: chromium nginx-light)
+	$(TOOLS)/python/bin/python .ci/check-stream-clients
 
 contract: $(TOOLS)/python ## test both ports against their /openapi.json, with schemathesis and three nodes
 	$(TOOLS)/python/bin/python .ci/check-contract $(ARGS)

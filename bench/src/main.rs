@@ -25,6 +25,7 @@ mod idle;
 mod latency;
 mod produce;
 mod queue;
+mod stream;
 mod subscribe;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -56,6 +57,7 @@ enum Benchmark {
     Forward(forward::Options),
     Subscribe(subscribe::Options),
     Queue(queue::Options),
+    Stream(stream::Options),
 }
 
 // All HTTP clients use one thread, because they share the CPU with the measured processes.
@@ -81,5 +83,6 @@ async fn main() -> Result<(), Error> {
         Benchmark::Forward(options) => forward::run(kafka, options).await,
         Benchmark::Subscribe(options) => subscribe::run(kafka, options).await,
         Benchmark::Queue(options) => queue::run(kafka, options).await,
+        Benchmark::Stream(options) => stream::run(kafka, options).await,
     }
 }

@@ -50,7 +50,19 @@ impl TestKafka {
     /// # Errors
     /// If a log cannot be read.
     pub fn client_ids(&self, request: &str) -> Result<BTreeSet<String>, Error> {
-        let mut client_ids = BTreeSet::new();
+        Ok(self.senders(request)?.into_iter().collect())
+    }
+
+    /// Returns how many requests of a type were sent, like [`client_ids`](Self::client_ids).
+    ///
+    /// # Errors
+    /// If a log cannot be read.
+    pub fn count_requests(&self, request: &str) -> Result<usize, Error> {
+        Ok(self.senders(request)?.len())
+    }
+
+    fn senders(&self, request: &str) -> Result<Vec<String>, Error> {
+        let mut client_ids = Vec::new();
         for broker in self.brokers() {
             let log = fs::read(broker.log_file()).map_err(Error::io("read a broker's log"))?;
             let log = String::from_utf8_lossy(&log);

@@ -1,0 +1,220 @@
+//! Measures the streams of topics, beside nginx with nchan. See `docs/internals/benchmarks.md`.
+
+mod clients;
+
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use rdkafka::producer::{FutureProducer, FutureRecord};
+use reqwest::Method;
+use sluice_tests::cpu_time::{CpuTime, threads_and_memory};
+use sluice_tests::{ApiClient, Error, TestKafka, TestNode, TestServer, eventually, unique};
+use tokio::io::AsyncReadExt;
+use tokio::time::{Instant, sleep_until};
+
+use crate::common::{FilledTopic, PollOptions, Summary, Table, percentile};
+use clients::{Clients, request, timed_value};
+
+const NCHAN_MODULE: &str = "/usr/lib/nginx/modules/ngx_nchan_module.so";
+
+/// One process, which is the cheapest way for nchan.
+const NCHAN_CONFIG: &str = "
+    daemon off; master_process off; pid {folder}/pid; error_log stderr;
+    events { worker_connections {connections}; }
+    http {
+        access_log off; client_body_temp_path {folder}; proxy_temp_path {folder};
+        fastcgi_temp_path {folder}; uwsgi_temp_path {folder}; scgi_temp_path {folder};
+        server {
+            listen {address} backlog=1024;
+            location /sub { nchan_subscriber eventsource; nchan_channel_id all; nchan_subscriber_first_message newest; }
+            location /pub { nchan_publisher; nchan_channel_id all; }
+        }
+    }";
+
+/// Measures what it costs to send records to many clients, compared with nginx and nchan
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// The duration of each measurement in seconds
+    #[arg(long, env = "BENCH_SECONDS", default_value_t = 8)]
+    seconds: u32,
+    /// The largest number of clients. A tenth of them get 100 records a second
+    #[arg(long, default_value_t = 10_000)]
+    clients: usize,
+    /// The number of records of 1 KiB that one client reads to the end
+    #[arg(long, default_value_t = 400_000)]
+    records: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Work {
+    clients: usize,
+    /// Records a second.
+    rate: u32,
+    /// Whether each record is for one client only.
+    has_keys: bool,
+    seconds: u32,
+}
+
+impl Work {
+    /// Lets the clients follow the server with this process id, and returns a row of the table.
+    /// `write` gets the key of a record.
+    async fn measure(
+        self,
+        (side, url, pid): (&str, String, u32),
+        path: impl Fn(usize) -> String,
+        write: impl AsyncFn(usize),
+    ) -> Vec<String> {
+        // What the server needs for its first client does not count.
+        let first = Clients::connect(&url, 1, &path).await;
+        write(0).await;
+        self.wait_for(&first, 1).await;
+        drop(first);
+        let memory_before = threads_and_memory(pid).1;
+        let clients = Clients::connect(&url, self.clients, path).await;
+        let each = if self.has_keys { 1 } else { self.clients as u64 };
+        let write_for = async |seconds: u32| {
+            let (began, records) = (Instant::now(), self.rate * seconds);
+            let expected = clients.deliveries() + u64::from(records) * each;
+            for number in 0..records {
+                sleep_until(began + Duration::from_secs(1) * number / self.rate).await;
+                write(number as usize * 7_919 % self.clients).await;
+            }
+            self.wait_for(&clients, expected).await;
+            f64::from(records)
+        };
+        write_for(1).await;
+        clients.take_delays_ms();
+        let before = CpuTime::of(pid);
+        let records = write_for(self.seconds).await;
+        let micros = 1e6 * (CpuTime::of(pid) - before).seconds();
+        let memory = threads_and_memory(pid).1.saturating_sub(memory_before) as f64;
+        let delays = clients.take_delays_ms();
+        let keys = if self.has_keys { " with a key each" } else { "" };
+        vec![
+            format!("{side}: {} clients{keys}, {} records/s", self.clients, self.rate),
+            format!("{:.1}", micros / records / each as f64),
+            format!("{:.1}", percentile(&delays, 0.5)),
+            format!("{:.1}", percentile(&delays, 0.99)),
+            match self.clients >= 1_000 && !self.has_keys {
+                true => format!("{:.1}", memory / 1e3 / self.clients as f64),
+                false => String::new(),
+            },
+        ]
+    }
+
+    async fn wait_for(self, clients: &Clients, deliveries: u64) {
+        let has_all = async || clients.deliveries() >= deliveries;
+        eventually(Duration::from_secs(60), "all records arrive", has_all).await;
+    }
+
+    async fn on_sluice(self, kafka: &TestKafka) -> Result<Vec<String>, Error> {
+        let topic = unique("stream");
+        kafka.create_topic(&topic, 3).await?;
+        let node = TestNode::builder().kafka(kafka);
+        let node = node.env("SLUICE_LIMITS__STREAMS_PER_NODE", self.clients + 10);
+        let node = node.try_start().await?;
+        let mut config = kafka.client_config();
+        let producer: FutureProducer = config.set("linger.ms", "0").create().expect("it is valid");
+        let path = |client| match self.has_keys {
+            true => format!("/api/topics/{topic}/stream?key={client}"),
+            false => format!("/api/topics/{topic}/stream"),
+        };
+        let write = async |key: usize| {
+            let (key, value) = (key.to_string(), timed_value());
+            let queued = producer.send_result(FutureRecord::to(&topic).key(&key).payload(&value));
+            assert!(queued.is_ok(), "the producer has room");
+        };
+        Ok(self.measure(("Sluice", node.url(), node.pid()), path, write).await)
+    }
+
+    async fn on_nchan(self) -> Vec<String> {
+        let connections = (self.clients + self.clients / 8 + 100).to_string();
+        let config = NCHAN_CONFIG.replace("{connections}", &connections);
+        let config = format!("load_module {NCHAN_MODULE};{config}");
+        let nginx = TestServer::start("nginx", &["-e", "stderr", "-c"], &config).await;
+        let publisher = ApiClient::new(nginx.url());
+        let write = async |_| {
+            let sent = publisher.request(Method::POST, "/pub").body(timed_value());
+            assert!(sent.send().await.is_ok_and(|sent| sent.status().is_success()));
+        };
+        let server = ("nchan", nginx.url(), nginx.pid());
+        self.measure(server, |_| "/sub".to_owned(), write).await
+    }
+}
+
+pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
+    assert!(
+        Path::new(NCHAN_MODULE).exists(),
+        "install nginx-light and libnginx-mod-nchan"
+    );
+    let (many, seconds) = (options.clients, options.seconds);
+    let work = |clients, rate, has_keys| Work {
+        clients,
+        rate,
+        has_keys,
+        seconds,
+    };
+    let mut table = Table::new(["work", "CPU µs a delivery", "p50 ms", "p99 ms", "kB a client"]);
+    for work in [work(many / 10, 100, false), work(many, 2, false)] {
+        table.row(work.on_sluice(kafka).await?);
+        table.row(work.on_nchan().await);
+    }
+    for clients in [100, many] {
+        table.row(work(clients, 5_000, true).on_sluice(kafka).await?);
+    }
+    println!("{table}");
+    read_to_end(kafka, options.records).await?;
+
+    let logging = TestKafka::start().await;
+    logging.log_requests().await?;
+    let mut table = Table::new(["clients", "fetch requests a record"]);
+    for clients in [1, many] {
+        let before = logging.count_requests("FETCH")?;
+        work(clients, 2, false).on_sluice(&logging).await?;
+        let fetches = (logging.count_requests("FETCH")? - before) as f64;
+        let records = f64::from(2 * (seconds + 1) + 1);
+        table.row([clients.to_string(), format!("{:.1}", fetches / records)]);
+    }
+    println!("{table}");
+    Ok(())
+}
+
+/// Compares an export with the polls of `bench-compare`.
+async fn read_to_end(kafka: &TestKafka, records: u64) -> Result<(), Error> {
+    let topic = FilledTopic::create(kafka, 6, records, 1024).await?;
+    let node = TestNode::builder().kafka(kafka).try_start().await?;
+    let polls = PollOptions {
+        max_records: 10_000,
+        max_bytes: 64 << 20,
+        ..PollOptions::LONG_POLL
+    };
+    let path = format!(
+        "/api/topics/{}/stream?from=beginning&until=end&value_format=string",
+        topic.name()
+    );
+    let (mut streamed, mut polled) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        polled.push(topic.read_over_http(&node, polls, false).await.rate());
+        let mut socket = request(&node.url(), &path, "application/x-ndjson").await;
+        let (mut buffer, mut tail) = (vec![0; 1 << 20], Vec::new());
+        let (mut began, mut bytes) = (None, 0);
+        while !tail.ends_with(b"\r\n0\r\n\r\n") {
+            let length = socket.read(&mut buffer).await.expect("the stream holds");
+            assert!(length > 0, "the export is complete");
+            bytes += length as u64;
+            tail.extend_from_slice(&buffer[length.saturating_sub(8)..length]);
+            // As with polls, the time until the first records does not count.
+            began = began.or_else(|| (bytes > 1024).then(Instant::now));
+        }
+        assert!(bytes > records * 1024, "all records have come");
+        let seconds = began.map_or(0.0, |began| began.elapsed().as_secs_f64());
+        streamed.push(records as f64 / seconds);
+    }
+    let mut table = Table::new(["one client reads records of 1 KiB", "records/s"]);
+    for (side, rates) in [("stream", streamed), ("polls", polled)] {
+        table.row([side.to_owned(), format!("{:.0}", Summary::of(rates).median)]);
+    }
+    println!("{table}");
+    topic.delete().await
+}

@@ -79,8 +79,8 @@ class Node:
 class Cluster:
     """Kafka and three nodes."""
 
-    def __init__(self, folder, programs, cleanup):
-        self.folder, self.programs, self.cleanup = folder, programs, cleanup
+    def __init__(self, folder, programs, cleanup, env=None):
+        self.folder, self.programs, self.cleanup, self.env = folder, programs, cleanup, env or {}
         self.bootstrap = f"127.0.0.1:{free_port()}"
         self.nodes = [Node(number) for number in range(3)]
         self.peers = ",".join(f"127.0.0.1:{node.internal}" for node in self.nodes)
@@ -109,6 +109,7 @@ class Cluster:
             "SLUICE_CLUSTER__PEERS": self.peers,
             "SLUICE_CLUSTER__DATA_DIR": str(self.folder / node.name),
             "SLUICE_CLUSTER__SECRET": "of-a-check",
+            **self.env,
         })
         self.cleanup.callback(node.process.stop)
 

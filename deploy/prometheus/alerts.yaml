@@ -181,6 +181,28 @@ groups:
           description: '{{ $value | humanizePercentage }} of the connections that a port accepts, or of the open files that the system allows the process, are in use. At 100 %, the port closes unused connections.'
           runbook: docs/operate/runbook.md#sluiceconnectionsnearlimit
 
+      - alert: SluiceStreamsNearLimit
+        expr: |
+          max by (namespace, job, instance) (sluice_streams_open / sluice_streams_max) > 0.9
+          or
+          sum by (namespace, job, instance) (rate(sluice_http_requests_total{code="too_many_streams"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Sluice node {{ $labels.instance }} has no room for more streams
+          description: It refuses streams with 429, or is about to. Browsers do not retry that by themselves.
+          runbook: docs/operate/runbook.md#sluicestreamsnearlimit
+
+      - alert: SluiceStreamsBehind
+        expr: |
+          max by (namespace, job, instance) (sluice_streams_catching_up) > 100
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Many streams of Sluice node {{ $labels.instance }} are behind
+          description: '{{ $value }} streams wait for a catch-up reader. They lose nothing, but get their records late.'
+          runbook: docs/operate/runbook.md#sluicestreamsbehind
+
       - alert: SluiceCloserBacklog
         expr: |
           min_over_time(sluice_closer_backlog[5m]) > 20 or delta(sluice_closer_abandoned[15m]) > 0

@@ -341,6 +341,31 @@ tests:
         eval_time: 12m
         exp_samples: [{labels: '{alertname="SluiceCredentialsRefused", job="sluice"}', value: 1}]
 
+  - name: SluiceStreamsNearLimit, also for the share of a principal
+    interval: 15s
+    input_series:
+      - {series: 'sluice_streams_open{job="sluice",instance="a"}', values: '95x60'}
+      - {series: 'sluice_streams_max{job="sluice",instance="a"}', values: '100x60'}
+      - {series: 'sluice_streams_open{job="sluice",instance="b"}', values: '50x60'}
+      - {series: 'sluice_streams_max{job="sluice",instance="b"}', values: '100x60'}
+      - {series: 'sluice_http_requests_total{job="sluice",instance="c",status="429",code="too_many_streams"}', values: '0+1x60'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{alertname="SluiceStreamsNearLimit", instance="a"}', value: 1}
+          - {labels: '{alertname="SluiceStreamsNearLimit", instance="c"}', value: 1}
+
+  - name: SluiceStreamsBehind, not after a restart
+    interval: 15s
+    input_series:
+      - {series: 'sluice_streams_catching_up{job="sluice",instance="a"}', values: '500x40'}
+      - {series: 'sluice_streams_catching_up{job="sluice",instance="b"}', values: '0x20 5000x4 0x16'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="SluiceStreamsBehind", instance="a"}', value: 1}]
+
   - name: SluiceAccessFileRejected
     interval: 15s
     input_series:

@@ -194,6 +194,8 @@ service:
   port: 80
   annotations: {}
 
+# Streams must not be buffered or compressed. ingress-nginx obeys the header X-Accel-Buffering that the
+# nodes send, and haproxy needs nothing. For other controllers, turn off the buffering of responses.
 ingress:
   enabled: false
   className: ""
@@ -208,7 +210,7 @@ httpRoute:
   enabled: false
   parentRefs: []
   hostnames: []
-  # See ingress.timeoutSeconds.
+  # See ingress.timeoutSeconds. It also ends each stream after this time, and the client resumes.
   timeoutSeconds: 320
   annotations: {}
 

@@ -33,11 +33,15 @@ REFUSALS = {
     "no_committed_offset": "the group has committed nothing",
 }
 
-# Fields of queues with values that the description allows, and why they are refused.
+# Fields of queues and streams with values that the description allows, and why they are refused.
 REFUSED_FIELDS = {
     "ack": "a receipt cannot be invented",
     "receipts": "a receipt cannot be invented",
     "dead_letter_topic": "it depends on the topics",
+    "last": "it excludes other parameters",
+    "offsets": "the numbers are limited, and it needs a single topic",
+    "partitions": "the numbers are limited",
+    "from": "a time cannot be described by a pattern",
     "request": "the other errors are not listed, because there are too many",
 }
 
@@ -46,6 +50,10 @@ REFUSED_FIELDS = {
 def before_call(context, case, kwargs):
     give_time(case)
     shorten_wait(case)
+    if case.path.endswith("/stream"):
+        kwargs["hooks"] = {"response": close_stream}
+        if case.query and case.query.get("after"):
+            case.query.pop("after")
     # A schema is allowed only for Avro, and a cursor or an `ack` cannot be invented. A description cannot
     # express this, and such a request would be refused whatever else it contains.
     for part in ("key", "value"):
@@ -68,6 +76,13 @@ def before_call(context, case, kwargs):
     if (case.path_parameters or {}).get("id") == SESSION["consumer_id"] and not is_stateful:
         base = case.operation.schema.get_base_url().rstrip("/")
         requests.post(f"{base}/api/consumers/subscribe", json=SESSION, timeout=40).raise_for_status()
+
+
+def close_stream(response, **_):
+    """A stream has no end, so only its status and its headers are checked."""
+    if response.status_code == 200:
+        response.close()
+        response._content = b""
 
 
 def give_time(case):

@@ -176,7 +176,7 @@ deny = ["payments.cards"]
         let explain = |right: Right| match rules.explain(&billing(), &right) {
             Explanation::Allowed(entry) => format!("yes: {entry}, {:?}", entry.line_in(FILE)),
             Explanation::Denied(entry) => format!("denied: {entry}, {:?}", entry.line_in(FILE)),
-            Explanation::NotAllowed => "no".to_owned(),
+            Explanation::Filtered(_) | Explanation::NotAllowed => "no".to_owned(),
         };
         let read = |topic: &str| explain(Right::Read(topic.parse().unwrap()));
         assert_eq!(

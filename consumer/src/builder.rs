@@ -190,7 +190,7 @@ impl ConsumerBuilder {
         let missing: Vec<TopicName> = settings
             .topics
             .iter()
-            .filter(|topic| !counts.contains_key(topic))
+            .filter(|topic| !counts.contains_key(*topic))
             .cloned()
             .collect();
         if !missing.is_empty() {

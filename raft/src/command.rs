@@ -23,6 +23,7 @@ use crate::{NodeAddress, RaftId};
 /// one about a queue only on the revision on which it was decided. So a command that arrives late
 /// or twice changes nothing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant, reason = "few commands exist at a time")]
 pub enum Command {
     Create(NewSession),
     /// Gives an owner a new epoch for each of its sessions, so that it can open them again.

@@ -89,7 +89,7 @@ fn a_token_names_its_principal_and_roles() {
         &signer.token_with(&claims()),
         &key_set(&[signer.jwk("one")]),
     );
-    let VerifiedToken { principal, end } = verified.unwrap();
+    let VerifiedToken { principal, end, .. } = verified.unwrap();
     assert_eq!(principal.name.as_str(), "corp/billing");
     assert_eq!(principal.roles, ["reader".parse().unwrap()]);
     let leeway = CLOCK_LEEWAY.as_secs() as i64;

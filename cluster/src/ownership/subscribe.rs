@@ -288,7 +288,7 @@ impl<H: SessionHost> SubscribeCall<H> {
         let counts = describing.await?;
         let missing: Vec<TopicName> = topics
             .iter()
-            .filter(|topic| !counts.contains_key(topic))
+            .filter(|topic| !counts.contains_key(*topic))
             .cloned()
             .collect();
         if missing.is_empty() {

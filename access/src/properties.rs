@@ -179,7 +179,7 @@ proptest! {
                 prop_assert!(!is_allowed);
                 prop_assert!(entry.line_in(&text).is_some());
             }
-            Explanation::NotAllowed => prop_assert!(!is_allowed),
+            Explanation::Filtered(_) | Explanation::NotAllowed => prop_assert!(!is_allowed),
         }
     }
 

@@ -4,9 +4,11 @@
 //! sessions/    consumer sessions: subscribe, consume, commit, seek …
 //! queues/      queues: receive, acknowledge, release …
 //! produce/     writes records
+//! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
 //! whoami.rs    who the client is, and what it may do
+//! tickets.rs   credentials for the URLs of streams
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI
 //! ```
@@ -32,8 +34,10 @@ mod prelude;
 mod produce;
 mod queues;
 mod sessions;
+mod streams;
 #[cfg(test)]
 mod tests;
+mod tickets;
 mod whoami;
 
 use std::rc::Rc;
@@ -51,7 +55,9 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &queues::API,
     &produce::API,
+    &streams::API,
     &whoami::API,
+    &tickets::API,
     &one_call::API,
     &admin::API,
     &health::API,

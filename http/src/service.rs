@@ -26,6 +26,7 @@ use super::connection::{
 use super::connection_use::{ConnectionUse, RequestPlace};
 use super::context::{REQUEST_ID, RequestContext};
 use super::error::{Applied, Code, Origin, Problem};
+use super::event_stream::{Framing, StreamStart};
 use super::peer_endpoints;
 use super::reply::content_negotiation::{ContentEncoding, accepts};
 use super::reply::{Reply, streamed_body};
@@ -35,6 +36,7 @@ use super::request_times::{RequestTimes, received_at_entry};
 use super::route::{PortKind, ResponseType, Route, RouteAccess};
 use super::route_table::{PathRoutes, RouteTable, decoded_path};
 use super::state::AppState;
+use crate::access::take_ticket;
 use crate::peer::{PeerCredentials, SERVED_MICROS, forwarded_sender};
 
 /// Answers the requests of a port. Each worker thread has its own.
@@ -137,6 +139,7 @@ impl PortService {
         let state = &self.state;
         let (http, path) = (&received.http, received.path);
         let (request_id, started_at) = (received.request_id, received.started_at);
+        let place = received.place;
         let rules = state.browser_rules.of(port);
         let encoding = match *http.method() {
             // A HEAD answer has no body to compress, and its length is that of the uncompressed
@@ -156,12 +159,16 @@ impl PortService {
         let reply = reply.unwrap_or_else(|refused| *refused);
         measured.finish(reply.status(), reply.code.map(|code| code.info().code));
         record.finish(&reply);
+        let is_stream = reply.is_stream();
+        if is_stream {
+            place.release_for_stream();
+        }
         let mut response = reply
             .into_client_response(path.dialect, encoding, sending)
             .await;
         rules.add_cors_headers(page_origin, response.headers_mut());
         let mut access = path.routes.iter().map(|route| route.access);
-        if access.any(|access| access != RouteAccess::Public) {
+        if !is_stream && access.any(|access| access != RouteAccess::Public) {
             // A cache must not return the answer for one principal to another.
             let no_store = HeaderValue::from_static("no-store");
             response.headers_mut().insert(CACHE_CONTROL, no_store);
@@ -177,7 +184,7 @@ impl PortService {
         record: &RequestRecord<'_>,
     ) -> Result<Reply, Box<Reply>> {
         let state = &self.state;
-        let (http, dialect) = (received.http, received.path.dialect);
+        let (mut http, dialect) = (received.http, received.path.dialect);
         let problem_reply = |problem| problem_reply(problem, dialect);
         let rules = state.browser_rules.of(port);
         let checked = rules.check(http.method(), http.headers());
@@ -185,8 +192,18 @@ impl PortService {
             return Ok(preflight_answer);
         }
         let route = find_route(received.path, &http)?;
-        let caller = admit_caller(state, route, &http, received.started_at, record).await;
-        let caller = caller.map_err(problem_reply)?;
+        let is_stream = route.response_type == ResponseType::Stream;
+        let start = is_stream.then(|| StreamStart::new(http.headers()));
+        let problem_reply = |problem: Problem| {
+            log_problem(&problem);
+            let retry = start.and_then(|start| start.retry_reply(&problem));
+            Box::new(retry.unwrap_or_else(|| Reply::problem(&problem, dialect)))
+        };
+        let caller = admit_caller(state, route, &mut http, received.started_at, record).await;
+        let caller = match caller {
+            Ok(caller) => caller,
+            Err(problem) => return Err(problem_reply(problem)),
+        };
         let has_place =
             route.access == RouteAccess::Public || received.place.take(caller.sharing_principal());
         let mut request = RequestContext::new(
@@ -300,6 +317,10 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
         );
         return Err(Box::new(refusal(Code::NotAcceptable, &detail)));
     }
+    if route.response_type == ResponseType::Stream && Framing::negotiate(http.headers()).is_none() {
+        let detail = "The answer is text/event-stream or application/x-ndjson, and the Accept header of the request excludes both.";
+        return Err(Box::new(refusal(Code::NotAcceptable, detail)));
+    }
     Ok(route)
 }
 
@@ -307,17 +328,21 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
 async fn admit_caller(
     state: &AppState,
     route: &Route,
-    http: &Request,
+    http: &mut Request,
     started_at: Instant,
     record: &RequestRecord<'_>,
 ) -> Result<Caller, Problem> {
-    let admin = match route.access {
+    let (admin, ticket) = match route.access {
         RouteAccess::Public => return Ok(Caller::UNRESTRICTED),
-        RouteAccess::Principals => None,
-        RouteAccess::Admin(right) => Some(right),
+        RouteAccess::Principals => (None, None),
+        RouteAccess::PrincipalsOrTicket => (None, take_ticket(http)),
+        RouteAccess::Admin(right) => (Some(right), None),
     };
     let deadline = || RequestTimes::before_parsing(started_at, http.headers()).work_deadline;
-    let caller = state.access.identify(http, deadline).await?;
+    let caller = state
+        .access
+        .identify(http, ticket.as_deref(), deadline)
+        .await?;
     record.set_caller(&caller);
     // Before the right is checked: otherwise, refused requests would have no limit, and each of them
     // can be a line in the audit log.
@@ -360,7 +385,7 @@ fn allowed_methods(routes: &[&'static Route]) -> String {
 }
 
 /// Logs an error. The level depends on where the cause is. Each error is logged only here.
-fn log_problem(problem: &Problem) {
+pub(crate) fn log_problem(problem: &Problem) {
     let info = problem.code.info();
     let cause = problem.cause.as_deref().unwrap_or(&problem.detail);
     match (problem.code, info.origin) {

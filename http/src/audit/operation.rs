@@ -190,6 +190,11 @@ pub enum AuditedAction {
     Produce,
     /// Reads the newest records of a topic.
     Messages,
+    CreateTicket,
+    /// Opens a stream.
+    Stream,
+    /// Not a request: a stream has ended.
+    EndStream,
     /// Moves the sessions away from a node.
     Drain,
     /// Ends a drain.
@@ -232,7 +237,10 @@ impl AuditedAction {
             | Self::Release
             | Self::Reject
             | Self::Extend
+            | Self::CreateTicket
             | Self::Produce
+            | Self::Stream
+            | Self::EndStream
             | Self::Messages => ActionKind::Records,
             Self::View => ActionKind::View,
         }

@@ -54,6 +54,7 @@ impl Code {
             Self::PartitionNotAssigned
             | Self::Superseded
             | Self::TooManySessions
+            | Self::TooManyStreams
             | Self::TooManyKafkaClients
             | Self::QueueFull
             | Self::RateLimited
@@ -67,6 +68,7 @@ impl Code {
             | Self::RebalanceInProgress
             | Self::VolumeNearlyFull
             | Self::NodeNameTaken
+            | Self::UpgradeInProgress
             | Self::KafkaTimeout => Applied::No,
             Self::MalformedJson
             | Self::Unauthorized
@@ -98,6 +100,7 @@ impl Code {
             | Self::InvalidField
             | Self::NoCommittedOffset
             | Self::SchemaRegistryNotConfigured
+            | Self::TicketsNotConfigured
             | Self::SchemaNotFound
             | Self::SchemaMismatch
             | Self::InvalidRecord

@@ -73,6 +73,8 @@ pub enum Code {
     NoCommittedOffset,
     /// The request needs Avro, and the node has no schema registry.
     SchemaRegistryNotConfigured,
+    /// The cluster has no secret from which the key for tickets can be derived.
+    TicketsNotConfigured,
     /// The schema registry does not have the schema, or it is not an Avro schema.
     SchemaNotFound,
     /// A key or a value does not match its schema.
@@ -84,6 +86,8 @@ pub enum Code {
     InvalidBase64,
     /// The node has reached its limit of sessions.
     TooManySessions,
+    /// The node has reached a limit of streams, in all or for the principal.
+    TooManyStreams,
     /// The node has Kafka clients for as many Kafka users and principals as it can.
     TooManyKafkaClients,
     /// The node has reached a limit of pending work.
@@ -99,6 +103,8 @@ pub enum Code {
     QueuesUnsupported,
     /// The registry cannot change, because no majority of the nodes can be reached.
     NoQuorum,
+    /// The request has an option that not all nodes support yet.
+    UpgradeInProgress,
     /// No broker can be reached.
     KafkaUnavailable,
     /// A broker answers with an error when a partition is read.
@@ -149,7 +155,7 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 61] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,
@@ -183,11 +189,13 @@ impl Code {
         Self::InvalidField,
         Self::NoCommittedOffset,
         Self::SchemaRegistryNotConfigured,
+        Self::TicketsNotConfigured,
         Self::SchemaNotFound,
         Self::SchemaMismatch,
         Self::InvalidRecord,
         Self::InvalidBase64,
         Self::TooManySessions,
+        Self::TooManyStreams,
         Self::TooManyKafkaClients,
         Self::QueueFull,
         Self::RateLimited,
@@ -196,6 +204,7 @@ impl Code {
         Self::UnsupportedByDevBroker,
         Self::QueuesUnsupported,
         Self::NoQuorum,
+        Self::UpgradeInProgress,
         Self::KafkaUnavailable,
         Self::PartitionUnavailable,
         Self::KafkaUserUnavailable,
@@ -296,6 +305,13 @@ impl Code {
                 0,
                 Client,
             ),
+            Self::TicketsNotConfigured => (
+                "tickets_not_configured",
+                422,
+                "No secret for tickets",
+                0,
+                Client,
+            ),
             Self::SchemaRegistryNotConfigured => (
                 "schema_registry_not_configured",
                 422,
@@ -314,6 +330,7 @@ impl Code {
             Self::InvalidRecord => ("invalid_record", 422, "A record is invalid", 0, Client),
             Self::InvalidBase64 => ("invalid_base64", 422, "Not base64", 0, Client),
             Self::TooManySessions => ("too_many_sessions", 429, "Too many sessions", 5, Node),
+            Self::TooManyStreams => ("too_many_streams", 429, "Too many streams", 5, Node),
             Self::TooManyKafkaClients => (
                 "too_many_kafka_clients",
                 429,
@@ -340,6 +357,13 @@ impl Code {
                 Kafka,
             ),
             Self::NoQuorum => ("no_quorum", 503, "The cluster has no quorum", 1, Node),
+            Self::UpgradeInProgress => (
+                "upgrade_in_progress",
+                503,
+                "Not all nodes are upgraded",
+                5,
+                Node,
+            ),
             Self::KafkaUnavailable => ("kafka_unavailable", 503, "Kafka is unavailable", 2, Kafka),
             Self::PartitionUnavailable => (
                 "partition_unavailable",

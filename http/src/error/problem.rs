@@ -102,7 +102,29 @@ impl From<ownership::Error> for Problem {
                 )
             }
             Error::NoQuorum => no_quorum(),
+            Error::UpgradeInProgress => Self::new(
+                Code::UpgradeInProgress,
+                "The request has a format or an option that not all nodes of the cluster support yet: try again when all nodes are upgraded.",
+            ),
             Error::ShuttingDown => shutting_down(),
+        }
+    }
+}
+
+impl From<sluice_streams::Error> for Problem {
+    fn from(error: sluice_streams::Error) -> Self {
+        use sluice_streams::Error;
+        match error {
+            Error::Kafka(error) => error.into(),
+            Error::TooManyTopics { limit } => Self::new(
+                Code::TooManyStreams,
+                "This node reads too many different topics for streams, in all or for this principal: try again later, or raise limits.stream_topics.",
+            )
+            .with("limit", limit),
+            Error::TooManyPartitions => invalid_fields(vec![FieldError::new(
+                "partitions",
+                "must select fewer partitions: the cursor would not fit into the header of a request",
+            )]),
         }
     }
 }

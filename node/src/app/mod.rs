@@ -30,6 +30,7 @@ use sluice_http::access::{
 use sluice_http::async_produce::RequestLog;
 use sluice_http::audit::{self, AuditLog};
 use sluice_http::browser_rules::PortRules;
+use sluice_http::event_stream::OpenStreams;
 use sluice_http::guarded::Guarded;
 use sluice_http::memory::RequestMemory;
 use sluice_http::metrics::HttpMetrics;
@@ -45,6 +46,7 @@ use sluice_kafka::{Kafka, Producers, TopicTail};
 use sluice_raft::NodeAddress;
 use sluice_raft::agent::Gauges;
 use sluice_runtime::{AnswerBudget, Deadline, telemetry};
+use sluice_streams::{StreamsConfig, TopicStreams};
 use sluice_types::{Clock, SystemClock};
 
 use capacity::Capacity;
@@ -120,7 +122,8 @@ impl App {
         let tls_metrics = TlsMetrics::register(&metrics).map_err(StartError::Metrics)?;
         let security = PortSecurity::start(&config.tls, &config.http, &tls_metrics, &options.clock)
             .map_err(StartError::Tls)?;
-        let access = AccessControl::new(rules.clone(), Arc::clone(&options.clock));
+        let access = AccessControl::new(rules.clone(), Arc::clone(&options.clock))
+            .with_tickets_of(&config.cluster);
         register_mode(&access, &metrics).map_err(StartError::Metrics)?;
         register_issuers(&access, &metrics).map_err(StartError::Metrics)?;
         let http_metrics = HttpMetrics::register(&metrics).map_err(StartError::Metrics)?;
@@ -238,6 +241,15 @@ impl App {
 
         let open_requests = http_metrics.in_flight();
         let shutdown_flag = ShutdownFlag::default();
+        let streams = OpenStreams::register(capacity.max_streams, &metrics);
+        let streams = streams.map_err(StartError::Metrics)?;
+        let topic_tail = TopicTail::new(&kafka, &answer_budget);
+        let stream_limits = StreamsConfig {
+            max_topics: config.limits.stream_topics,
+            buffer_bytes: config.limits.stream_buffer_bytes,
+        };
+        let topic_streams = TopicStreams::new(stream_limits, &kafka, topic_tail.clone(), &metrics);
+        let topic_streams = topic_streams.map_err(StartError::Metrics)?;
         let pending_acks = PendingAcks::new();
         let state = Arc::new(AppState {
             access: access.clone(),
@@ -249,7 +261,9 @@ impl App {
             answer_budget: answer_budget.clone(),
             queues: queues.clone(),
             record_encoder: RecordEncoder::new(kafka.schemas.clone()),
-            topic_tail: Guarded::new(TopicTail::new(&kafka, &answer_budget)),
+            topic_tail: Guarded::new(topic_tail),
+            topic_streams: Guarded::new(topic_streams),
+            streams: streams.clone(),
             producers: Guarded::new(producers.clone()),
             request_log,
             peers: peers.clone(),
@@ -274,7 +288,8 @@ impl App {
             shutdown_flag: shutdown_flag.clone(),
             readiness: ReadinessLog::default(),
         });
-        let client_connections = ports.port("client", capacity.client_connections);
+        let client_connections =
+            ports.port_with_streams("client", capacity.client_connections, capacity.max_streams);
         let admin_connections = ports.port("admin", capacity.admin_connections);
         let port_handler = |port: PortKind| {
             let state = Arc::clone(&state);
@@ -368,6 +383,7 @@ impl App {
             death_watcher,
             open_requests,
             shutdown_flag,
+            streams,
             servers,
             audit,
             drain: config.drain,

@@ -252,6 +252,10 @@ fn reason(
             let line = line(entry.line_in(text));
             format!("no: {name} may not {right}. A denial wins over all other roles: {entry}{line}")
         }
+        Explanation::Filtered(role) => {
+            let section = section_header("role", role.as_str());
+            format!("in part: {name} may {right} only under a filter, by {section} read_where")
+        }
         Explanation::NotAllowed => {
             let remedy = remedy(&rules.role_names(principal), name, right);
             format!("no: {name} may not {right}. To allow it, {remedy}")

@@ -155,7 +155,7 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 59] = [
+    pub const ALL: [Self; 61] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,

@@ -82,7 +82,7 @@ async fn a_commit_never_passes_a_match_that_the_client_has_not_acknowledged() {
         answer = waiting.poll(json!({"timeout_ms": 60_000})) => panic!("{}", answer.text),
         () = waiting.wait_for_commits([(0, 4)]) => {}
     }
-    assert!(session.committed().await[&0] <= 1);
+    assert!(session.committed().await.values().all(|end| *end <= 1));
     session.poll(json!({"timeout_ms": 100})).await;
     session.wait_for_commits([(0, 4)]).await;
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use sluice_tests::{TestCluster, TestKafka, unique};
 
-// INV-380
+// INV-468
 #[tokio::test]
 async fn new_options_wait_until_all_nodes_support_them() {
     let (kafka, topic) = (TestKafka::shared().await, unique("orders"));

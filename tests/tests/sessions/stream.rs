@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{EventReader, TestTopic};
+use sluice_tests::{EventReader, TestKafka, TestNode, TestTopic};
 
 fn numbers(numbers: std::ops::Range<i32>) -> impl Iterator<Item = TestRecord> {
     numbers.map(|number| TestRecord::value(format!("[\n{number}]")))
@@ -62,4 +62,15 @@ async fn ndjson_has_an_answer_a_line_and_a_wrong_cursor_is_refused_before() {
     let answer: Value = serde_json::from_str(lines.lines().last().unwrap()).unwrap();
     assert_eq!(answer["records"][0]["value"], json!([0]));
     assert_eq!(lines.matches("\"cursor\"").count(), lines.lines().count());
+}
+
+#[tokio::test]
+async fn the_stream_of_a_session_counts_in_the_limit_of_the_node() {
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.env("SLUICE_LIMITS__STREAMS_PER_NODE", 1).start().await;
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let path = topic.subscribe(json!({})).await.path("stream");
+    let _open = EventReader::open(topic.client().request(Method::GET, &path)).await;
+    let refused = topic.client().call(Method::GET, &path, ()).await;
+    refused.expect_problem(429, "too_many_streams");
 }

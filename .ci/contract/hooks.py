@@ -33,11 +33,14 @@ REFUSALS = {
     "no_committed_offset": "the group has committed nothing",
 }
 
-# Fields of queues with values that the description allows, and why they are refused.
+# Fields with values that the description allows, and why they are refused.
 REFUSED_FIELDS = {
     "ack": "a receipt cannot be invented",
     "receipts": "a receipt cannot be invented",
     "dead_letter_topic": "it depends on the topics",
+    "register_key_schema": "it depends on the format in the query",
+    "register_value_schema": "it depends on the format in the query",
+    "version": "an id has no version",
     "request": "the other errors are not listed, because there are too many",
 }
 
@@ -46,11 +49,13 @@ REFUSED_FIELDS = {
 def before_call(context, case, kwargs):
     give_time(case)
     shorten_wait(case)
-    # A schema is allowed only for Avro, and a cursor or an `ack` cannot be invented. A description cannot
+    # A schema needs its format, and a cursor or an `ack` cannot be invented. A description cannot
     # express this, and such a request would be refused whatever else it contains.
     for part in ("key", "value"):
-        if case.query and case.query.get(f"{part}_format") != "avro":
+        if case.query and case.query.get(f"{part}_format") not in ("avro", "protobuf", "json_schema"):
             case.query.pop(f"{part}_schema", None)
+        if case.query and case.query.get(f"{part}_format") != "protobuf":
+            case.query.pop(f"{part}_message_type", None)
     if isinstance(case.body, dict):
         case.body = {name: value for name, value in case.body.items()
                      if not (name in ("after", "cursor") and isinstance(value, str) and value)}
@@ -132,7 +137,10 @@ def excuse(failure, case, response):
         code = code_of(response)
         if code in REFUSALS:
             return f"{code}: {REFUSALS[code]}"
-        fields = {error["field"].partition("[")[0] for error in errors_of(response)}
+        fields = {error["field"].partition("[")[0] for error in errors_of(response)
+                  if not error["message"].startswith("must be base64")}
+        if errors_of(response) and not fields:
+            return f"{code}: other members say which headers are base64"
         if fields and fields <= REFUSED_FIELDS.keys():
             return f"{code}: {', '.join(sorted(REFUSED_FIELDS[field] for field in fields))}"
     return None

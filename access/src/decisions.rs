@@ -75,7 +75,10 @@ impl Decisions {
     pub(crate) fn add_rights(&mut self, required: &RequiredRights<'_>, missing: &[Right]) {
         use DecisionSubject::{Admin, Group, Read, Write};
         let needed = [
-            (Read, !required.read.is_empty()),
+            (
+                Read,
+                !required.read.is_empty() || required.view_schema.is_some(),
+            ),
             (Write, !required.write.is_empty()),
             (Group, required.group_or_queue().is_some()),
             (Admin, required.admin.is_some()),
@@ -85,8 +88,8 @@ impl Decisions {
         }
         for right in missing {
             let subject = match right {
-                Right::Read(_) => Read,
-                Right::Write(_) => Write,
+                Right::Read(_) | Right::ViewSchema(_) => Read,
+                Right::Write(_) | Right::RegisterSchema(_) => Write,
                 Right::Group(_) | Right::ViewQueue(_) | Right::ManageQueue(_) => Group,
                 Right::Admin(_) => Admin,
             };

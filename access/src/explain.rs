@@ -45,6 +45,7 @@ impl Rules {
         };
         let denial = |topic| find("deny", |rights| &rights.deny, topic);
         let managing = |queue| find("manage_queues", |rights| &rights.manage_queues, queue);
+        let registering = |subject| find("register_schemas", |it| &it.register_schemas, subject);
         let (denied, allowed) = match right {
             Right::Read(topic) => {
                 let topic = topic.as_str();
@@ -63,6 +64,11 @@ impl Rules {
                 (None, viewing.or_else(|| managing(queue.as_str())))
             }
             Right::ManageQueue(queue) => (None, managing(queue.as_str())),
+            Right::ViewSchema(subject) => {
+                let viewing = find("view_schemas", |rights| &rights.view_schemas, subject);
+                (None, viewing.or_else(|| registering(subject)))
+            }
+            Right::RegisterSchema(subject) => (None, registering(subject)),
             Right::Admin(required) => {
                 let allowed = self.roles_of(principal).find_map(|(role, rights)| {
                     let admin = rights.admin.filter(|admin| admin >= required)?;

@@ -19,6 +19,10 @@ pub struct RequiredRights<'a> {
     pub view_queue: Option<&'a GroupId>,
     /// The queue that is created, changed or deleted.
     pub manage_queue: Option<&'a GroupId>,
+    /// The subject whose schemas are looked up.
+    pub view_schema: Option<&'a str>,
+    /// The subjects under which schemas are registered.
+    pub register_schemas: Vec<&'a str>,
     pub admin: Option<AdminRight>,
 }
 
@@ -42,6 +46,8 @@ impl<'a> FromIterator<&'a Right> for RequiredRights<'a> {
                 Right::Admin(admin) => required.admin = Some(*admin),
                 Right::ViewQueue(queue) => required.view_queue = Some(queue),
                 Right::ManageQueue(queue) => required.manage_queue = Some(queue),
+                Right::ViewSchema(subject) => required.view_schema = Some(subject),
+                Right::RegisterSchema(subject) => required.register_schemas.push(subject),
             }
         }
         required
@@ -56,6 +62,8 @@ pub(crate) struct RoleRights {
     pub(crate) groups: PatternList,
     pub(crate) view_queues: PatternList,
     pub(crate) manage_queues: PatternList,
+    pub(crate) view_schemas: PatternList,
+    pub(crate) register_schemas: PatternList,
     /// Topics that are neither read nor written, whatever the other lists say.
     pub(crate) deny: PatternList,
     pub(crate) admin: Option<AdminRight>,
@@ -95,6 +103,14 @@ impl Rights {
         self.includes(|role| &role.manage_queues, queue.as_str())
     }
 
+    fn can_view_schemas(&self, subject: &str) -> bool {
+        self.includes(|role| &role.view_schemas, subject) || self.can_register_schemas(subject)
+    }
+
+    fn can_register_schemas(&self, subject: &str) -> bool {
+        self.includes(|role| &role.register_schemas, subject)
+    }
+
     /// Returns the rights that a request needs and that are missing. If there are none, the request
     /// is allowed.
     pub fn missing(&self, required: &RequiredRights<'_>) -> Vec<Right> {
@@ -112,12 +128,17 @@ impl Rights {
             .filter(|queue| !self.can_manage_queue(queue));
         let group = required.group.filter(|group| !self.can_use_group(group));
         let admin = required.admin.filter(|admin| self.admin() < Some(*admin));
+        let subject = required.view_schema.filter(|it| !self.can_view_schemas(it));
+        let subjects = required.register_schemas.iter();
+        let subjects = subjects.filter(|it| !self.can_register_schemas(it));
         let read = read.cloned().map(Right::Read);
         let write = write.cloned().map(Right::Write);
         read.chain(write)
             .chain(group.cloned().map(Right::Group))
             .chain(viewed.cloned().map(Right::ViewQueue))
             .chain(managed.cloned().map(Right::ManageQueue))
+            .chain(subject.map(|it| Right::ViewSchema(it.to_owned())))
+            .chain(subjects.map(|it| Right::RegisterSchema((*it).to_owned())))
             .chain(admin.map(Right::Admin))
             .collect()
     }
@@ -145,6 +166,16 @@ impl Rights {
     /// Returns the queues that can be created, changed and deleted.
     pub fn manage_queues(&self) -> impl Iterator<Item = &Pattern> {
         self.patterns(|role| &role.manage_queues)
+    }
+
+    /// Returns the subjects whose schemas can be looked up, besides those that can be registered.
+    pub fn view_schemas(&self) -> impl Iterator<Item = &Pattern> {
+        self.patterns(|role| &role.view_schemas)
+    }
+
+    /// Returns the subjects under which schemas can be registered.
+    pub fn register_schemas(&self) -> impl Iterator<Item = &Pattern> {
+        self.patterns(|role| &role.register_schemas)
     }
 
     /// Returns the topics that are neither read nor written, whatever else is allowed.

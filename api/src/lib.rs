@@ -6,6 +6,7 @@
 //! produce/     writes records
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
+//! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! health.rs    the probes
 //! docs.rs      the OpenAPI document and Swagger UI
@@ -29,6 +30,7 @@ mod one_call;
 mod prelude;
 mod produce;
 mod queues;
+mod schemas;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -49,6 +51,7 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &queues::API,
     &produce::API,
+    &schemas::API,
     &whoami::API,
     &one_call::API,
     &admin::API,

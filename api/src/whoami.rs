@@ -21,8 +21,8 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
 operation! {
     /// Returns who you are for this node, and what you may do.
     ///
-    /// `read`, `write`, `groups`, `view_queues`, `manage_queues`, `deny` and `admin` have the entries of
-    /// all your roles together, as in the access file. A `*` at the end of a name means all names that
+    /// `read`, `write`, `groups`, `view_queues`, `manage_queues`, `view_schemas`, `register_schemas`,
+    /// `deny` and `admin` have the entries of all your roles together, as in the access file. A `*` at the end of a name means all names that
     /// begin like this. Without access control, `principal` is `null`, and everything is allowed.
     WHOAMI: GET "/api/whoami" => serve_here(whoami),
     access: Principals,
@@ -41,6 +41,7 @@ operation! {
     "access": "enforce", "principal": "billing", "credential": "api_key", "roles": ["billing"],
     "read": ["orders", "payments.*"], "write": ["billing.*"], "groups": ["billing-*"],
     "view_queues": ["billing-*"], "manage_queues": [], "deny": ["payments.cards"], "admin": null,
+    "view_schemas": ["*"], "register_schemas": [],
     "limits": {"sessions": 20, "requests_per_second": 200, "produce_bytes_per_second": 20971520}
 }))]
 struct WhoamiAnswer {
@@ -68,11 +69,17 @@ struct WhoamiAnswer {
     /// The topics that it may read.
     #[schema(value_type = Vec<String>)]
     read: BTreeSet<String>,
+    /// The subjects under which it may register schemas.
+    #[schema(value_type = Vec<String>)]
+    register_schemas: BTreeSet<String>,
     /// The roles of the principal that the access file defines.
     roles: Vec<String>,
     /// The queues that it may describe, besides those that it may manage.
     #[schema(value_type = Vec<String>)]
     view_queues: BTreeSet<String>,
+    /// The subjects whose schemas it may look up, besides those of `register_schemas`.
+    #[schema(value_type = Vec<String>)]
+    view_schemas: BTreeSet<String>,
     /// The topics to which it may write.
     #[schema(value_type = Vec<String>)]
     write: BTreeSet<String>,
@@ -135,6 +142,8 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
             .map(ToString::to_string)
             .collect(),
         view_queues: sorted_texts(rights.view_queues()),
+        view_schemas: sorted_texts(rights.view_schemas()),
+        register_schemas: sorted_texts(rights.register_schemas()),
         write: sorted_texts(rights.write()),
     })
 }
@@ -155,6 +164,8 @@ fn unrestricted(mode: AccessMode) -> WhoamiAnswer {
         read: all(),
         roles: Vec::new(),
         view_queues: all(),
+        view_schemas: all(),
+        register_schemas: all(),
         write: all(),
     }
 }

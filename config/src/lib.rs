@@ -85,7 +85,7 @@ pub struct Config {
     pub cluster: ClusterSettings,
     /// The connection to Kafka.
     pub kafka: KafkaSettings,
-    /// The schema registry for Avro, if there is one.
+    /// The schema registry, if there is one.
     pub schema_registry: Option<SchemaRegistryConfig>,
     /// The limits of the node.
     pub limits: LimitSettings,

@@ -1,4 +1,4 @@
-//! Defines `[schema_registry]`: the schema registry for Avro.
+//! Defines `[schema_registry]`: the schema registry.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::section::{SectionParser, section};
 use crate::value::{TRAILING_LINE_BREAK, duration, ends_with_line_break, file, list, number, text};
 
 section! {
-    /// The schema registry for Avro. It must offer the API of Confluent Schema Registry. The
-    /// settings must be the same on all nodes.
+    /// The schema registry for Avro, Protobuf and JSON Schema. It must offer the API of Confluent
+    /// Schema Registry. The settings must be the same on all nodes.
     ["schema_registry"]
     pub(crate) struct SchemaRegistryKeys {
         /// The URL of the registry, or several, with the path that contains `subjects` and
         /// `schemas` (for Apicurio `/apis/ccompat/v7`). The URL that answered last is tried first.
-        /// Without a URL, Avro cannot be used: 422 `schema_registry_not_configured`.
+        /// Without a URL, schemas cannot be used: 422 `schema_registry_not_configured`.
         url: Vec<Url> = urls().optional("https://registry:8081").or_empty(),
         /// The user name for basic authentication. It requires a password.
         username: Option<String> = username().optional("sluice"),
@@ -44,7 +44,8 @@ section! {
         /// change, and have no such limit.
         latest_ttl: Duration = duration("1s"..="1h").without_example().default("10s"),
         /// The maximum number of schemas, and also of subjects, in the cache. A larger value needs
-        /// more memory, a smaller one causes more requests to the registry.
+        /// more memory, a smaller one causes more requests to the registry. A large schema counts
+        /// once more for each 64 KiB.
         cache_entries: u64 = number(10..=100_000).default(1000),
     }
 }
@@ -78,7 +79,7 @@ fn secret() -> Kind<Secret> {
     .secret()
 }
 
-/// Returns `None` if the section has no URL: then Avro cannot be used.
+/// Returns `None` if the section has no URL: then schemas cannot be used.
 pub(crate) fn parse(section: &mut SectionParser<'_>) -> Option<SchemaRegistryConfig> {
     let keys = SchemaRegistryKeys::read(section);
     let password = read_secret(section, "password", keys.password, keys.password_file);

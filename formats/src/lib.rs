@@ -6,7 +6,7 @@
 //!       │
 //!   schema_registry/  fetches and caches schemas
 //!   schema/           the interface of formats with schemas, and their list
-//!   avro/             one such format
+//!   avro/, protobuf/, json_schema/   these formats
 //! ```
 
 #![forbid(unsafe_code)]
@@ -15,19 +15,26 @@ mod avro;
 mod error;
 mod input;
 mod json;
+mod json_schema;
 mod output_format;
+mod protobuf;
 mod schema;
 mod schema_registry;
+#[cfg(test)]
+mod tests;
 
 pub use error::Error;
-pub use input::{HeadersError, MissingSchema, SerializeError, Serializer, read_headers};
+pub use input::{
+    HeadersError, MissingSchema, SchemaChoice, SerializeError, Serializer, read_headers,
+};
 pub use json::{
-    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordParts, write_integer,
-    write_position, write_record, write_string,
+    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordParts, write_headers_object,
+    write_integer, write_position, write_record, write_string,
 };
 pub use output_format::{HeadersFormat, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema};
 pub use schema_registry::{
-    CachedSchemaRegistry, RegisteredSchema, SchemaError, SchemaRegistryConfig,
-    SchemaRegistryCredentials, check_certificates,
+    CachedSchemaRegistry, RegisteredSchema, RegistrationError, SchemaDefinition, SchemaDocument,
+    SchemaError, SchemaQuery, SchemaReference, SchemaRegistryConfig, SchemaRegistryCredentials,
+    check_certificates,
 };

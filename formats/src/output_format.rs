@@ -1,11 +1,11 @@
 //! Defines the formats in which a client gets records.
 
-use sluice_types::Format;
+use sluice_types::{Format, ProtobufJson, SessionSpec};
 
 use crate::needs_schema;
 
 /// Selects the format of record headers in an answer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum HeadersFormat {
     /// `{"name":"value"}`. If a name is repeated, the last value is returned.
     #[default]
@@ -15,11 +15,12 @@ pub enum HeadersFormat {
 }
 
 /// Selects the formats of keys and values in an answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct MessageFormat {
     pub key: Format,
     /// The format of values. `None` means JSON if the value is JSON, otherwise text.
     pub value: Option<Format>,
+    pub protobuf: ProtobufJson,
 }
 
 impl MessageFormat {
@@ -28,7 +29,25 @@ impl MessageFormat {
         Self {
             key: key.unwrap_or(Format::String),
             value,
+            protobuf: ProtobufJson::default(),
         }
+    }
+
+    /// Returns the format of the records of a session.
+    pub fn of(spec: &SessionSpec) -> Self {
+        Self::new(Some(spec.key_format), Some(spec.value_format)).with(spec.options.protobuf)
+    }
+
+    #[must_use]
+    pub fn with(self, protobuf: ProtobufJson) -> Self {
+        Self { protobuf, ..self }
+    }
+
+    /// Returns whether nodes of the first protocol versions do not know this format.
+    pub fn is_new(self) -> bool {
+        self.key.is_new()
+            || self.value.is_some_and(Format::is_new)
+            || self.protobuf != ProtobufJson::default()
     }
 
     /// Returns whether keys or values need the schema registry.

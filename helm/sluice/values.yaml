@@ -55,7 +55,7 @@ kafka:
     keyKey: tls.key
 
 schemaRegistry:
-  # One or more URLs of the schema registry for Avro, such as ["https://registry:8081"]. Empty: Avro is
+  # One or more URLs of the schema registry, such as ["https://registry:8081"]. Empty: schemas are
   # not available.
   url: []
   # An existing Secret, either with user name and password or with a token. Do not set both.

@@ -3,6 +3,7 @@
 //! The types of other crates know nothing of OpenAPI. `ApiTopicName` and its like wrap them. An
 //! answer can also have the inner type, with `#[schema(value_type = ApiTopicName)]`.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -13,7 +14,7 @@ use std::time::Duration;
 use deserr::Deserr;
 use serde::Serialize;
 use serde_json::{Value, json};
-use sluice_formats::{HeadersFormat, SchemaRef};
+use sluice_formats::{HeadersFormat, SchemaChoice, SchemaRef};
 use sluice_kafka::RecordOutcome;
 use sluice_types::{
     AssignmentMode, AssignmentStrategy, ConsumerId, Format, GroupId, IsolationLevel, Offset,
@@ -49,6 +50,7 @@ macro_rules! choice {
     (
         $(#[doc = $doc:literal])+
         $vis:vis $name:ident($inner:ident) as $schema:literal $(default $default:literal)?
+        $(except $other:ident)?
         { $($variant:ident = $word:literal),+ $(,)? }
     ) => {
         $(#[doc = $doc])+
@@ -66,7 +68,10 @@ macro_rules! choice {
 
         impl serde::Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                to.serialize_str(match self.0 { $($inner::$variant => $word),+ })
+                to.serialize_str(match self.0 {
+                    $($inner::$variant => $word,)+
+                    $($inner::$other => return Err(serde::ser::Error::custom("no word")),)?
+                })
             }
         }
 
@@ -284,7 +289,7 @@ impl ApiTopicName {
 }
 
 /// A schema in the schema registry: a subject, whose latest version is used, or an id. 1 to 512
-/// characters, without control characters. A name of digits only is an id.
+/// characters, without control characters. A name of digits only is an id, and so is a GUID.
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 #[schema(value_type = String, min_length = 1, max_length = 512)]
@@ -296,23 +301,51 @@ impl SchemaName {
         parse_text(text).map(Self)
     }
 
-    /// Accepts `key_schema` and `value_schema` only with a format that has schemas.
+    pub fn choose(name: Option<Self>, message_type: Option<MessageType>) -> SchemaChoice {
+        SchemaChoice {
+            schema: name.map(|name| name.0),
+            message_type: message_type.map(|name| name.0),
+        }
+    }
+
+    /// Accepts the fields that name a schema or a message type only with a format that has them.
     pub fn require_schema_format<T: RequestType>(fields: &mut Fields<T>) {
-        for (name, format) in [
-            ("key_schema", "key_format"),
-            ("value_schema", "value_format"),
-        ] {
-            let chosen = fields
-                .value(format)
-                .and_then(|name| serde_json::from_value(name.clone()).ok());
-            if !chosen.is_some_and(sluice_formats::needs_schema)
+        for (name, format, allowed) in Self::FORMAT_RULES {
+            let chosen = fields.value(format).and_then(Value::as_str);
+            if !chosen.is_some_and(|chosen| allowed.contains(&chosen))
                 && fields.value(name).is_some_and(Value::is_string)
             {
-                fields.refuse(name, format!("can only be used if {format} is avro"));
+                let allowed = allowed.join(" or ");
+                fields.refuse(name, format!("can only be used if {format} is {allowed}"));
             }
         }
     }
+
+    /// A field, the field of its format, and the formats with which it can be used.
+    pub const FORMAT_RULES: [(&str, &str, &[&str]); 4] = [
+        ("key_schema", "key_format", SCHEMA_FORMATS),
+        ("value_schema", "value_format", SCHEMA_FORMATS),
+        ("key_message_type", "key_format", &["protobuf"]),
+        ("value_message_type", "value_format", &["protobuf"]),
+    ];
 }
+
+/// The formats that are written with a schema.
+pub const SCHEMA_FORMATS: &[&str] = &["avro", "protobuf", "json_schema"];
+
+/// A schema that another one imports.
+#[derive(Serialize, ToSchema)]
+#[schema(as = SchemaReference)]
+pub struct ApiSchemaReference {
+    /// The name in the importing schema: that of an Avro type, of a Protobuf file, or a `$ref`.
+    name: String,
+    subject: String,
+    #[schema(maximum = 2147483647)]
+    version: u32,
+}
+
+/// The full name of a Protobuf message type.
+pub type MessageType = Text<512>;
 
 /// The number of a partition.
 #[derive(Serialize, Deserr, ToSchema)]
@@ -376,19 +409,22 @@ choice! {
 
 choice! {
     /// How keys or values are returned. `string`: the text; `json`: the decoded value; `binary`:
-    /// base64; `avro`: the value that the bytes have by their schema. Bytes that do not have the format
-    /// are returned as base64.
+    /// base64; `avro`, `protobuf`, `json_schema`: the value that the bytes have by their schema;
+    /// `auto`: by the schema that the record names, else JSON, else text. The last four need a schema
+    /// registry. Bytes that do not have the format are returned as base64.
     pub ApiFormat(Format) as "Format" {
-        String = "string", Json = "json", Binary = "binary", Avro = "avro",
+        String = "string", Json = "json", Binary = "binary", Avro = "avro", Protobuf = "protobuf",
+        JsonSchema = "json_schema", Auto = "auto",
     }
 }
 
 choice! {
     /// How a key or value is written to Kafka. `json`: the JSON text exactly as it was sent; `string`:
-    /// the text of a JSON string; `binary`: the bytes that a JSON string has in base64; `avro`: the
-    /// value in Avro, after the id of its schema.
-    pub ProduceFormat(Format) as "ProduceFormat" default "json" {
-        String = "string", Json = "json", Binary = "binary", Avro = "avro",
+    /// the text of a JSON string; `binary`: the bytes that a JSON string has in base64; `avro`,
+    /// `protobuf`, `json_schema`: the value in that format, after the id of its schema.
+    pub ProduceFormat(Format) as "ProduceFormat" default "json" except Auto {
+        String = "string", Json = "json", Binary = "binary", Avro = "avro", Protobuf = "protobuf",
+        JsonSchema = "json_schema",
     }
 }
 
@@ -450,10 +486,89 @@ impl From<&AssignmentMode> for ApiAssignmentMode {
 }
 
 /// Marks a value that is returned as base64.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserr, ToSchema)]
 #[serde(rename_all = "lowercase")]
+#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
 pub enum Base64 {
     Base64,
+}
+
+impl Base64 {
+    pub fn parse(value: &Value) -> Result<Self, String> {
+        match value == "base64" {
+            true => Ok(Self::Base64),
+            false => Err(must_be("\"base64\"".to_owned(), value)),
+        }
+    }
+}
+
+/// Says more about the key and the value of a record.
+#[derive(Serialize, ToSchema)]
+pub struct PayloadNotes {
+    /// Present if `key` is returned as base64 because it does not have the format, or because JSON
+    /// parsers would refuse it.
+    #[schema(required = false)]
+    key_encoding: Base64,
+    /// With `key_encoding`: the reason, for people.
+    #[schema(required = false)]
+    key_error: String,
+    /// With the format `auto`: the schema with which `key` was decoded.
+    #[schema(required = false)]
+    key_schema: RecordSchema,
+    /// Present if `value` is returned as base64 because it does not have the format, or because
+    /// JSON parsers would refuse it.
+    #[schema(required = false)]
+    value_encoding: Base64,
+    /// With `value_encoding`: the reason, for people.
+    #[schema(required = false)]
+    value_error: String,
+    /// With the format `auto`: the schema with which `value` was decoded.
+    #[schema(required = false)]
+    value_schema: RecordSchema,
+    /// The names of the headers whose values are returned as base64, because they are not UTF-8.
+    #[schema(required = false)]
+    binary_headers: Vec<String>,
+    /// How many headers are missing in the object, because JSON parsers would refuse their names.
+    #[schema(required = false, minimum = 1)]
+    omitted_headers: i64,
+}
+
+/// The schema of a key or value. It has one of `id`, `guid` and `global_id`, as the record has.
+#[derive(Serialize, ToSchema)]
+struct RecordSchema {
+    /// `avro`, `protobuf` or `json_schema`.
+    format: String,
+    #[schema(required = false)]
+    id: i32,
+    #[schema(required = false)]
+    guid: String,
+    /// Apicurio's global id.
+    #[schema(required = false)]
+    global_id: i64,
+    /// For Protobuf, the full name of the message type.
+    #[schema(required = false)]
+    message_type: String,
+}
+
+/// The headers of a record, in order: an array of `{"key", "value"}`, or an object of names and
+/// values.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+pub enum NewHeaders {
+    List(Vec<NewHeader>),
+    Object(BTreeMap<String, Option<String>>),
+}
+
+/// A header of a record.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewHeader {
+    key: String,
+    #[schema(required = false, nullable)]
+    value: String,
+    /// Present if `value` is base64.
+    #[schema(required = false)]
+    value_encoding: Base64,
 }
 
 // Records are written by hand, from the memory of librdkafka.
@@ -476,20 +591,8 @@ pub struct Record {
     /// An object of names and values. With `"headers_format": "list"`, an array of
     /// `{"key", "value"}`.
     headers: Value,
-    /// Present if `key` is returned as base64 because it does not have the format, or because JSON
-    /// parsers would refuse it.
-    #[schema(required = false)]
-    key_encoding: Base64,
-    /// Present if `value` is returned as base64 because it does not have the format, or because
-    /// JSON parsers would refuse it.
-    #[schema(required = false)]
-    value_encoding: Base64,
-    /// The names of the headers whose values are returned as base64, because they are not UTF-8.
-    #[schema(required = false)]
-    binary_headers: Vec<String>,
-    /// How many headers are missing in the object, because JSON parsers would refuse their names.
-    #[schema(required = false, minimum = 1)]
-    omitted_headers: i64,
+    #[serde(flatten)]
+    notes: PayloadNotes,
 }
 
 /// The result of a record: where it was written, or its `error`.

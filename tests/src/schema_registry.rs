@@ -248,6 +248,29 @@ impl TestSchemaRegistry {
         id.unwrap_or_else(|| panic!("{body} was refused for {subject}: {answer}"))
     }
 
+    /// Returns Apicurio's global id of the first version of a subject.
+    ///
+    /// # Panics
+    /// If the registry does not have it.
+    pub async fn global_id(&self, subject: &str) -> u64 {
+        let path = format!("/apis/registry/v3/groups/default/artifacts/{subject}/versions/1");
+        let answer = self.http.get(self.url().replace(API_PATH, &path)).send();
+        let answer = answer.await.expect("the registry answers").json().await;
+        let version: Value = answer.expect("the answer is JSON");
+        version["globalId"].as_u64().expect("it has the version")
+    }
+
+    /// Lets a subject accept only new versions that can read the data of the one before.
+    ///
+    /// # Panics
+    /// If the registry refuses.
+    pub async fn require_compatibility(&self, subject: &str) {
+        let request = self.http.put(format!("{}/config/{subject}", self.url()));
+        let answer = request.json(&json!({"compatibility": "BACKWARD"})).send();
+        let answer = answer.await.expect("the registry answers");
+        answer.error_for_status().expect("the rule is accepted");
+    }
+
     /// Kills the registry with SIGKILL. Its schemas are lost, and its port stays reserved.
     pub fn kill(&self) {
         self.process().kill();

@@ -18,6 +18,10 @@ pub enum Right {
     ViewQueue(GroupId),
     /// To create, change and delete a queue. It includes [`ViewQueue`](Self::ViewQueue).
     ManageQueue(GroupId),
+    /// To look up the schemas of a subject.
+    ViewSchema(String),
+    /// To register schemas under a subject. It includes [`ViewSchema`](Self::ViewSchema).
+    RegisterSchema(String),
 }
 
 /// Names the right of a principal at the admin port. Each right includes the ones before it.
@@ -60,6 +64,8 @@ impl Right {
             Self::Admin(right) => ("admin", right.as_str()),
             Self::ViewQueue(queue) => ("view_queues", queue.as_str()),
             Self::ManageQueue(queue) => ("manage_queues", queue.as_str()),
+            Self::ViewSchema(subject) => ("view_schemas", subject),
+            Self::RegisterSchema(subject) => ("register_schemas", subject),
         }
     }
 }
@@ -76,6 +82,8 @@ impl fmt::Display for Right {
             Self::Admin(AdminRight::Write) => f.write_str("change the cluster"),
             Self::ViewQueue(queue) => write!(f, "view queue {queue}"),
             Self::ManageQueue(queue) => write!(f, "manage queue {queue}"),
+            Self::ViewSchema(subject) => write!(f, "view the schemas of subject {subject}"),
+            Self::RegisterSchema(subject) => write!(f, "register schemas under subject {subject}"),
         }
     }
 }

@@ -30,7 +30,8 @@ pub enum IsolationLevel {
     ReadUncommitted,
 }
 
-/// Selects the format of keys or values in the JSON of requests and answers.
+/// Selects the format of keys or values in the JSON of requests and answers. Append-only: sessions
+/// are stored with it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
@@ -42,6 +43,20 @@ pub enum Format {
     Binary,
     /// JSON that is converted from and to Avro, with schemas from the schema registry.
     Avro,
+    /// The same for Protobuf.
+    Protobuf,
+    /// JSON with the id of a JSON Schema, against which it is validated when it is written.
+    #[serde(rename = "json_schema")]
+    JsonSchema,
+    /// Only for reading: the format of the record's schema, else JSON, else text.
+    Auto,
+}
+
+impl Format {
+    /// Returns whether nodes of the first protocol versions do not know this format.
+    pub fn is_new(self) -> bool {
+        !matches!(self, Self::String | Self::Json | Self::Binary | Self::Avro)
+    }
 }
 
 /// Selects how Protobuf messages are returned. The default is the canonical JSON of proto3.
@@ -144,7 +159,7 @@ pub struct SessionSpec {
 impl SessionSpec {
     /// Returns whether nodes of the first protocol versions could not read this specification.
     pub fn has_new_options(&self) -> bool {
-        !self.options.is_default()
+        !self.options.is_default() || self.key_format.is_new() || self.value_format.is_new()
     }
 
     /// Returns the principal to which the session with this id belongs. `None` if it belongs to

@@ -16,6 +16,8 @@ pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
         groups: patterns(&mut role, "groups"),
         view_queues: patterns(&mut role, "view_queues"),
         manage_queues: patterns(&mut role, "manage_queues"),
+        view_schemas: patterns(&mut role, "view_schemas"),
+        register_schemas: patterns(&mut role, "register_schemas"),
         deny: patterns(&mut role, "deny"),
         admin: role.value("admin", "\"metrics\", \"read\" or \"write\"", |value| {
             AdminRight::from_name(value.as_str()?)

@@ -3,7 +3,9 @@
 use std::io::Write;
 
 use sluice_actors::{AnswerSummary, AnswerWriter};
-use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
+use sluice_formats::{
+    MessageFormat, PayloadWriter, write_headers_object, write_integer, write_position, write_string,
+};
 use sluice_kafka::TailWriter;
 use sluice_types::{RecordRef, SessionSpec, Timestamp};
 
@@ -93,6 +95,9 @@ fn write_message(out: &mut Vec<u8>, record: &RecordRef<'_>, payloads: PayloadWri
     out.push(b'{');
     write_position(out, record);
     payloads.write(out, record);
+    if !record.headers.is_empty() {
+        write_headers_object(out, record.headers);
+    }
     out.extend_from_slice(b",\"timestamp\":");
     match Timestamp::from_millis(record.timestamp).rfc3339() {
         // Writing to a vector cannot fail.

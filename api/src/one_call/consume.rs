@@ -47,7 +47,7 @@ operation! {
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, &[
         TopicNotFound, ConsumerExists, InconsistentGroupProtocol, PartitionUnavailable,
         TooManySessions, SessionFailed, UnsupportedByDevBroker, SchemaRegistryNotConfigured,
-        SchemaRegistryUnavailable, RebalanceInProgress,
+        SchemaRegistryUnavailable, RebalanceInProgress, UpgradeInProgress,
     ]],
     body_rules: json!({"anyOf": [
         fields_present(&["ack"]),
@@ -91,6 +91,12 @@ struct ConsumeOnceRequest {
     key_format: Option<ApiFormat>,
     /// How values are returned, by default as JSON, or as text if they are not JSON.
     value_format: Option<ApiFormat>,
+    /// The names of the fields of Protobuf messages, by default `json`.
+    protobuf_names: ApiProtobufNames,
+    /// Whether fields of Protobuf messages that have their default value are returned too, by
+    /// default `{default}`.
+    #[schema(default = false)]
+    protobuf_defaults: bool,
 }
 
 type MaxRecords<const MIN: i64> = Integer<MIN, 1_000>;
@@ -196,7 +202,8 @@ impl ConsumeParameters {
             group_id: group_id.0,
             max_records: NonZeroU32::new(body.max_records.count()),
             timeout: body.timeout_ms.millis(),
-            format: MessageFormat::new(format(body.key_format), format(body.value_format)),
+            format: MessageFormat::new(format(body.key_format), format(body.value_format))
+                .with(body.protobuf_names.with_defaults(body.protobuf_defaults)),
             ack: body.ack.map(|token| AckFields {
                 token: token.0,
                 ack_timeout: body.ack_timeout_ms.millis(),
@@ -248,6 +255,10 @@ impl Input for ConsumeOnce {
         let parameters = ConsumeParameters::parse(body, request.query_errors())?;
         if parameters.format.needs_schemas() && !request.state().kafka.has_schema_registry() {
             return Err(schema_registry_not_configured());
+        }
+        if parameters.format.is_new() {
+            // The owner of the session parses the request too.
+            request.state().ownership.require_session_options().await?;
         }
         let (id, mut spec) = shared_session(
             &parameters,

@@ -41,6 +41,10 @@ struct MessagesQuery {
     key_format: Option<ApiFormat>,
     /// How values are returned; by default as JSON, or as text if they are not JSON
     value_format: Option<ApiFormat>,
+    /// The names of the fields of Protobuf messages; by default `json`
+    protobuf_names: ApiProtobufNames,
+    /// Whether fields of Protobuf messages that have their default value are returned too; by default `false`
+    protobuf_defaults: Option<Flag>,
 }
 
 /// The most messages in the answer: {min} to {max}, by default {default}.
@@ -58,7 +62,12 @@ pub(super) fn parse(
     fields.alias("max_records", "limit");
     let query = fields.parse()?;
     let [key, value] = [query.key_format, query.value_format].map(|format| Some(format?.0));
-    Ok((query.max_records.0.0, MessageFormat::new(key, value)))
+    let defaults = query.protobuf_defaults.is_some_and(|flag| flag.0);
+    let protobuf = query.protobuf_names.with_defaults(defaults);
+    Ok((
+        query.max_records.0.0,
+        MessageFormat::new(key, value).with(protobuf),
+    ))
 }
 
 struct NewestMessages {

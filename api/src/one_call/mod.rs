@@ -18,6 +18,8 @@ mod shared_session;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 use sluice_http::api_definition::{ApiDefinition, Dialect};
 use sluice_http::route::PortKind;
@@ -65,18 +67,16 @@ struct ApiMessage {
     offset: ApiOffset,
     /// The key, by default as text; `null` for a Kafka null.
     key: Value,
-    /// Present if `key` is returned as base64, because it does not have the format.
-    #[schema(required = false)]
-    key_encoding: Base64,
     /// The value, by default the decoded JSON, or the text if it is not JSON; `null` for a Kafka
     /// null.
     value: Value,
-    /// Present if `value` is returned as base64, because it does not have the format, or is JSON
-    /// that common parsers refuse.
+    /// The names and values of the headers. Absent if the message has none.
     #[schema(required = false)]
-    value_encoding: Base64,
+    headers: BTreeMap<String, Option<String>>,
     /// Kafka's timestamp of the message; `null` if it has none, or one outside the years 1970 to
     /// 9999.
     #[schema(nullable)]
     timestamp: IsoTime,
+    #[serde(flatten)]
+    notes: PayloadNotes,
 }

@@ -6,9 +6,11 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use sluice_http::error::all_records_failed;
 use sluice_http::input::body::parse_body;
-use sluice_http::input::json::{AnyJson, JsonVisitor, error_reason, parse_scalar, unreadable_body};
+use sluice_http::input::json::{
+    AnyJson, JsonVisitor, error_reason, parse_headers, parse_scalar, unreadable_body,
+};
 use sluice_http::openapi::{field_among, fields_absent};
-use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
+use sluice_kafka::{Compression, ProduceRequest, ProducerHeaders, ProducerRecord};
 use sluice_runtime::BufferedBytes;
 use sluice_types::Format;
 
@@ -29,14 +31,7 @@ operation! {
         RecordTooLarge, InvalidRecord, InvalidBase64, SchemaRegistryUnavailable, ShuttingDown,
         OutcomeUnknown,
     ]],
-    body_rules: json!({"allOf": [
-        {"anyOf": [
-            {"properties": {"key": {"type": ["string", "null"]}}},
-            field_among("key_format", &["json", "binary", "avro"]),
-        ]},
-        {"anyOf": [fields_absent(&["key_schema"]), field_among("key_format", &["avro"])]},
-        {"anyOf": [fields_absent(&["value_schema"]), field_among("value_format", &["avro"])]},
-    ]}),
+    body_rules: body_rules(),
     openapi: {
         operation_id = "produceOne",
         request_body = ProduceOneRequest,
@@ -44,7 +39,19 @@ operation! {
     }
 }
 
-// `key` and `value` stay slices of the body. The struct gets stand-ins for them.
+fn body_rules() -> Value {
+    let key = json!({"anyOf": [
+        {"properties": {"key": {"type": ["string", "null"]}}},
+        field_among("key_format", &[&["json", "binary"], SCHEMA_FORMATS].concat()),
+    ]});
+    let formats = SchemaName::FORMAT_RULES.map(|(name, format, allowed)| {
+        json!({"anyOf": [fields_absent(&[name]), field_among(format, allowed)]})
+    });
+    let rules: Vec<Value> = [key].into_iter().chain(formats).collect();
+    json!({"allOf": rules})
+}
+
+// `key`, `value` and the headers stay slices of the body. The struct gets stand-ins for them.
 /// A message to write.
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
@@ -61,15 +68,33 @@ struct ProduceOneRequest {
     /// How the value is written, by default as `{default}`.
     #[schema(default = "json")]
     value_format: ProduceFormat,
-    /// Only if `key_format` is `avro`: the schema of the key, as a subject, whose latest version is
+    /// Only if `key_format` has schemas: the schema of the key, as a subject, whose latest version is
     /// used, or as an id; by default the subject `<topic>-key`.
     key_schema: Option<SchemaName>,
-    /// Only if `value_format` is `avro`: the schema of the value, as a subject, whose latest version
+    /// Only if `value_format` has schemas: the schema of the value, as a subject, whose latest version
     /// is used, or as an id; by default the subject `<topic>-value`.
     value_schema: Option<SchemaName>,
     /// The key, in the format `key_format`. By default plain text.
     #[schema(required = false)]
     key: Value,
+    /// Only if `key_format` is `protobuf`: the full name of the message type, by default the first
+    /// one of the schema.
+    key_message_type: Option<MessageType>,
+    /// Only if `value_format` is `protobuf`: the full name of the message type, by default the
+    /// first one of the schema.
+    value_message_type: Option<MessageType>,
+    /// Present if `key` is base64, whatever `key_format` is.
+    key_encoding: Option<Base64>,
+    /// Present if `value` is base64, whatever `value_format` is.
+    value_encoding: Option<Base64>,
+    /// The headers, at most 100,000.
+    #[schema(value_type = Option<NewHeaders>)]
+    #[allow(dead_code, reason = "it is read from the body")]
+    headers: Option<Value>,
+    /// The names of the headers whose values are base64.
+    #[schema(value_type = Option<Vec<String>>)]
+    #[allow(dead_code, reason = "it is read from the body")]
+    binary_headers: Option<Value>,
 }
 
 /// Gives the topic, partition and offset at which the message was written.
@@ -136,13 +161,17 @@ async fn produce(request: &RequestContext, input: ProduceOne) -> Result<Reply, P
 }
 
 /// The fields that are strings. With some formats, the key can be any JSON.
-const SCALARS: [&str; 6] = [
+const SCALARS: [&str; 10] = [
     "topic",
     "key",
     "key_format",
     "value_format",
     "key_schema",
     "value_schema",
+    "key_message_type",
+    "value_message_type",
+    "key_encoding",
+    "value_encoding",
 ];
 /// The other name of `value`.
 const MESSAGE: &str = "message";
@@ -157,6 +186,8 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
         errors: &mut errors,
         key: None,
         value: None,
+        headers: None,
+        binary_headers: None,
         scalars: Map::new(),
         unexpected_type: None,
     };
@@ -167,6 +198,8 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
     let ProduceOneParser {
         key,
         value,
+        headers,
+        binary_headers,
         scalars,
         unexpected_type,
         ..
@@ -184,19 +217,29 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
     {
         fields.get::<String>("key");
     }
+    let headers = parse_headers(headers, binary_headers, |path, message| {
+        fields.add_error(path, message);
+    });
+    if headers.len() > ProduceRequest::MAX_HEADERS {
+        let most = ProduceRequest::MAX_HEADERS;
+        fields.add_error("headers", format!("must be at most {most}"));
+    }
     let message = fields.parse()?;
     let slice = |text: &RawValue| body.slice_ref(text.get().as_bytes());
     Ok(ProduceRequest {
         topic: message.topic.0,
         key_format: message.key_format.0,
         value_format: message.value_format.0,
-        key_schema: message.key_schema.map(|schema| schema.0),
-        value_schema: message.value_schema.map(|schema| schema.0),
+        key_schema: SchemaName::choose(message.key_schema, message.key_message_type),
+        value_schema: SchemaName::choose(message.value_schema, message.value_message_type),
         compression: Compression::None,
         is_async: false,
         records: vec![ProducerRecord {
             key: key.filter(|_| !message.key.is_null()).map(slice),
             value: value.filter(|text| text.get() != "null").map(slice),
+            is_key_base64: message.key_encoding.is_some(),
+            is_value_base64: message.value_encoding.is_some(),
+            headers: ProducerHeaders::of(headers),
             ..ProducerRecord::default()
         }],
     })
@@ -207,7 +250,9 @@ struct ProduceOneParser<'f, 'b> {
     errors: &'f mut FieldErrors,
     key: Option<&'b RawValue>,
     value: Option<&'b RawValue>,
-    /// All fields. An array or an object is empty here.
+    headers: Option<&'b RawValue>,
+    binary_headers: Option<&'b RawValue>,
+    /// All other fields. An array or an object is empty here.
     scalars: Map<String, Value>,
     unexpected_type: Option<&'static str>,
 }
@@ -221,6 +266,8 @@ impl<'de> JsonVisitor<'de> for &mut ProduceOneParser<'_, 'de> {
                     // Here, `null` is a value.
                     self.scalars.insert(name, true.into());
                 }
+                "headers" => self.headers = map.next_value()?,
+                "binary_headers" => self.binary_headers = map.next_value()?,
                 known if SCALARS.contains(&known) => {
                     let text: &RawValue = map.next_value()?;
                     // The position in this error would be relative to the value, so it is left out.
@@ -233,7 +280,7 @@ impl<'de> JsonVisitor<'de> for &mut ProduceOneParser<'_, 'de> {
                 }
                 _ => {
                     map.next_value::<IgnoredAny>()?;
-                    let message = "is not a field of this request, which has topic, value, key, key_format, value_format, key_schema, value_schema";
+                    let message = "is not a field of this request, which has topic, value, key, key_format, value_format, key_schema, value_schema, key_message_type, value_message_type, key_encoding, value_encoding, headers, binary_headers";
                     self.errors.add(name, message);
                 }
             }

@@ -7,7 +7,6 @@
 //! The parser is written by hand. The structs at the top only describe the body, and a test
 //! compares them with the parser.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -15,11 +14,14 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
-use sluice_formats::read_headers;
-use sluice_http::input::json::{AnyJson, JsonVisitor, NULL, parse_scalar, unreadable_body};
+use sluice_formats::SchemaDefinition;
+use sluice_http::input::json::{
+    AnyJson, JsonVisitor, NULL, parse_headers, parse_scalar, unreadable_body,
+};
 use sluice_kafka::{ProduceRequest, ProducerHeaders, ProducerRecord};
 use sluice_types::{Partition, Timestamp};
 
+use super::new_schema::{self, NewSchema};
 use crate::prelude::*;
 
 /// The records to write.
@@ -31,6 +33,13 @@ pub(super) struct ApiProduceRequest {
     /// 1 to 10,000 records. Those for the same partition are stored in this order.
     #[schema(min_items = 1, max_items = 10000)]
     records: Vec<NewRecord>,
+    /// A schema with which the keys are written. It is registered first, under the subject
+    /// `key_schema`, unless it is a version of that subject already.
+    #[schema(required = false, nullable)]
+    register_key_schema: NewSchema,
+    /// The same for the values, under the subject `value_schema`.
+    #[schema(required = false, nullable)]
+    register_value_schema: NewSchema,
 }
 
 /// A record to write. It needs a key or a value.
@@ -54,25 +63,23 @@ struct NewRecord {
     /// The headers. All records of a request together can have 100,000.
     #[schema(required = false, nullable)]
     headers: NewHeaders,
-}
-
-/// The headers of a record, in order: an array of `{"key", "value"}`, or an object of names and
-/// values.
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-#[allow(dead_code, reason = "the parser is written by hand")]
-enum NewHeaders {
-    List(Vec<NewHeader>),
-    Object(BTreeMap<String, Option<String>>),
-}
-
-/// A header of a record.
-#[derive(Serialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct NewHeader {
-    key: String,
+    /// The names of the headers whose values are base64.
     #[schema(required = false, nullable)]
-    value: String,
+    binary_headers: Vec<String>,
+    /// Present if `key` is base64, whatever `key_format` is.
+    #[schema(required = false, nullable)]
+    key_encoding: Base64,
+    /// Present if `value` is base64, whatever `value_format` is.
+    #[schema(required = false, nullable)]
+    value_encoding: Base64,
+}
+
+/// Holds the body of a produce request.
+#[derive(Debug)]
+pub(super) struct ProduceBody {
+    pub(super) records: Vec<ProducerRecord>,
+    /// The schemas to register, of the keys and of the values.
+    pub(super) new_schemas: [Option<SchemaDefinition>; 2],
 }
 
 /// Parses the body of a produce request. Returns the records in their order.
@@ -83,7 +90,7 @@ pub(super) fn parse(
     body: &Bytes,
     max_records: usize,
     mut errors: FieldErrors,
-) -> Result<Vec<ProducerRecord>, Problem> {
+) -> Result<ProduceBody, Problem> {
     let mut parser = ProduceBodyParser {
         body,
         max_records,
@@ -91,6 +98,7 @@ pub(super) fn parse(
         has_errors: false,
         header_count: 0,
         records: None,
+        new_schemas: [None, None],
     };
     let mut json = serde_json::Deserializer::from_slice(body);
     let read = AnyJson(&mut parser).deserialize(&mut json);
@@ -99,8 +107,11 @@ pub(super) fn parse(
     if parser.records.is_none() && !parser.has_errors {
         parser.add_error("records", "is required");
     }
-    let records = parser.records;
-    errors.into_result(records)
+    let (records, new_schemas) = (parser.records, parser.new_schemas);
+    errors.into_result(records.map(|records| ProduceBody {
+        records,
+        new_schemas,
+    }))
 }
 
 /// Parses the body, and has the records that were read so far.
@@ -111,6 +122,7 @@ struct ProduceBodyParser<'b> {
     has_errors: bool,
     header_count: usize,
     records: Option<Vec<ProducerRecord>>,
+    new_schemas: [Option<SchemaDefinition>; 2],
 }
 
 impl ProduceBodyParser<'_> {
@@ -134,9 +146,17 @@ impl<'de> JsonVisitor<'de> for &mut ProduceBodyParser<'_> {
                 map.next_value_seed(AnyJson(RecordsParser(self)))?;
                 continue;
             }
+            let name = name.into_text();
+            if let Some(at) = new_schema::FIELDS.iter().position(|field| *field == name) {
+                match new_schema::parse(map.next_value()?) {
+                    Ok(schema) => self.new_schemas[at] = schema,
+                    Err(message) => self.add_error(name, message),
+                }
+                continue;
+            }
             map.next_value::<IgnoredAny>()?;
-            let message = "is not a field of this request, which has records";
-            self.add_error(name.into_text(), message);
+            let message = "is not a field of this request, which has records, register_key_schema, register_value_schema";
+            self.add_error(name, message);
         }
         Ok(())
     }
@@ -222,26 +242,15 @@ impl RecordParser<'_, '_> {
         number.map_err(|message| self.add_error(path, message)).ok()
     }
 
-    fn parse_headers(&mut self, text: &RawValue) {
-        let Some(headers) = self.body_parser.body_slice(text) else {
-            return;
-        };
-        let mut count = 0;
-        if let Err(faults) = read_headers(&headers, |_, _| count += 1) {
-            for fault in faults {
-                self.add_error(&format!(".headers{}", fault.path), fault.message);
-            }
-        }
-        self.record.headers = ProducerHeaders::Json {
-            text: headers,
-            count,
-        };
-        self.body_parser.header_count += count;
+    fn parse_encoding(&mut self, path: &str, text: Option<&RawValue>) -> bool {
+        let parsed = text.map(|text| Base64::parse(&parse_scalar(text).unwrap_or_default()));
+        parsed.is_some_and(|it| it.map_err(|message| self.add_error(path, message)).is_ok())
     }
 }
 
 impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
     fn visit_object<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let (mut headers, mut binary_headers) = (None, None);
         while let Some(name) = map.next_key_seed(FieldNameSeed)? {
             match name {
                 FieldName::Key => self.record.key = self.body_parser.body_slice(map.next_value()?),
@@ -259,14 +268,30 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                     let number = self.parse_integer(".timestamp", map.next_value()?, 1, i64::MAX);
                     self.record.timestamp = number.map(Timestamp::from_millis);
                 }
-                FieldName::Headers => self.parse_headers(map.next_value()?),
+                FieldName::Headers => headers = map.next_value()?,
+                FieldName::Other(name) if name == "binary_headers" => {
+                    binary_headers = map.next_value()?
+                }
+                FieldName::Other(name) if name == "key_encoding" => {
+                    self.record.is_key_base64 =
+                        self.parse_encoding(".key_encoding", map.next_value()?);
+                }
+                FieldName::Other(name) if name == "value_encoding" => {
+                    self.record.is_value_base64 =
+                        self.parse_encoding(".value_encoding", map.next_value()?);
+                }
                 name @ (FieldName::Records | FieldName::Other(_)) => {
                     map.next_value::<IgnoredAny>()?;
-                    let message = "is not a field of a record, which has key, value, partition, timestamp, headers";
+                    let message = "is not a field of a record, which has key, value, partition, timestamp, headers, binary_headers, key_encoding, value_encoding";
                     self.add_error(&format!(".{}", name.into_text()), message);
                 }
             }
         }
+        let headers = parse_headers(headers, binary_headers, |path, message| {
+            self.add_error(&format!(".{path}"), message);
+        });
+        self.body_parser.header_count += headers.len();
+        self.record.headers = ProducerHeaders::of(headers);
         Ok(())
     }
 

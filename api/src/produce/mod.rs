@@ -4,9 +4,11 @@
 //! records.rs   writes the records of a request
 //! status.rs    returns the results of a request with `async=true`
 //! body.rs      parses the records without copying them
+//! new_schema.rs  registers the schemas that a request brings
 //! ```
 
 mod body;
+mod new_schema;
 mod records;
 mod status;
 #[cfg(test)]

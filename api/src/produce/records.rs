@@ -16,6 +16,7 @@ use tracing::Instrument;
 use uuid::Uuid;
 
 use super::body::{ApiProduceRequest, parse};
+use super::new_schema::NewSchemas;
 use super::status::{ApiAsyncRequestId, ProduceStatus};
 use crate::prelude::*;
 
@@ -34,7 +35,7 @@ operation! {
     effect: WriteOnce,
     audit: Produce,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, &[
-        SchemaRegistryNotConfigured, SchemaNotFound, SchemaMismatch, TopicNotFound,
+        SchemaRegistryNotConfigured, SchemaNotFound, SchemaRefused, SchemaMismatch, TopicNotFound,
         PartitionNotFound, RecordTooLarge, InvalidRecord, InvalidBase64,
         SchemaRegistryUnavailable, ShuttingDown, OutcomeUnknown,
     ]],
@@ -63,10 +64,14 @@ struct ProduceQuery {
     #[deserr(rename = "async")]
     #[schema(rename = "async")]
     is_async: Option<Flag>,
-    /// Only with `key_format=avro`: the schema of the keys, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-key`
+    /// Only with a `key_format` that has schemas: the schema of the keys, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-key`
     key_schema: Option<SchemaName>,
-    /// Only with `value_format=avro`: the schema of the values, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-value`
+    /// Only with a `value_format` that has schemas: the schema of the values, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-value`
     value_schema: Option<SchemaName>,
+    /// Only with `key_format=protobuf`: the full name of the message type of the keys; by default the first one of the schema
+    key_message_type: Option<MessageType>,
+    /// Only with `value_format=protobuf`: the full name of the message type of the values; by default the first one of the schema
+    value_message_type: Option<MessageType>,
 }
 
 choice! {
@@ -96,6 +101,7 @@ struct ProduceAccepted {
 /// Holds the records of a produce request, and the options for writing them.
 struct Produce {
     records: ProduceRequest,
+    new_schemas: NewSchemas,
     buffered_bytes: BufferedBytes,
 }
 
@@ -112,19 +118,21 @@ impl Input for Produce {
         let (query, errors) = fields.parse_and_continue();
         let (body, buffered_bytes) = request.read_records().await?;
         let max_records = request.state().produce_records;
-        let records = parse_body(body, move |body| parse(body, max_records, errors)).await?;
+        let body = parse_body(body, move |body| parse(body, max_records, errors)).await?;
         let query = query.ok_or_else(|| Problem::internal("an error of the query was lost"))?;
+        let records = ProduceRequest {
+            topic,
+            key_format: query.key_format.0,
+            value_format: query.value_format.0,
+            key_schema: SchemaName::choose(query.key_schema, query.key_message_type),
+            value_schema: SchemaName::choose(query.value_schema, query.value_message_type),
+            compression: query.compression.0,
+            is_async: query.is_async.is_some_and(|flag| flag.0),
+            records: body.records,
+        };
         Ok(Self {
-            records: ProduceRequest {
-                topic,
-                key_format: query.key_format.0,
-                value_format: query.value_format.0,
-                key_schema: query.key_schema.map(|schema| schema.0),
-                value_schema: query.value_schema.map(|schema| schema.0),
-                compression: query.compression.0,
-                is_async: query.is_async.is_some_and(|flag| flag.0),
-                records,
-            },
+            new_schemas: NewSchemas::new(body.new_schemas, &records)?,
+            records,
             buffered_bytes,
         })
     }
@@ -132,6 +140,7 @@ impl Input for Produce {
     fn required_rights(&self) -> RequiredRights<'_> {
         RequiredRights {
             write: vec![&self.records.topic],
+            register_schemas: self.new_schemas.subjects(),
             ..RequiredRights::default()
         }
     }
@@ -142,7 +151,8 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
     let topic = input.records.topic.clone();
     let producers = request.producers(&topic)?;
     let identity = request.caller().kafka_identity();
-    let (records, body) = (input.records, input.buffered_bytes);
+    let (mut records, body) = (input.records, input.buffered_bytes);
+    input.new_schemas.register(request, &mut records).await?;
     if !records.is_async {
         let delivery = producers.enqueue(records, body, &identity, deadline);
         return produce_answer(&delivery.await?.outcomes(deadline).await, &topic);

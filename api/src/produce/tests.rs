@@ -17,7 +17,7 @@ use crate::tests::{described_alone, example_of};
 
 fn parse_produce(body: &str) -> Result<Vec<ProducerRecord>, Problem> {
     let body = Bytes::from(body.to_owned());
-    parse(&body, 10, FieldErrors::default())
+    parse(&body, 10, FieldErrors::default()).map(|body| body.records)
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn records_are_slices_of_the_request_body() {
     let headers = &second.headers;
     assert!(matches!(
         headers,
-        sluice_kafka::ProducerHeaders::Json { count: 2, .. }
+        sluice_kafka::ProducerHeaders::Sent(headers) if headers.len() == 2
     ));
 }
 

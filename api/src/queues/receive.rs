@@ -71,14 +71,19 @@ struct ReceiveRequest {
     visibility_ms: Visibility,
     /// The receipts of messages that are done, at most {max}.
     ack: Option<Receipts<0>>,
-    /// How keys are returned, by default `{default}`. `avro` needs a schema registry, otherwise the
-    /// answer is 422 `schema_registry_not_configured`.
+    /// How keys are returned, by default `{default}`. Without a schema registry, formats with
+    /// schemas and `auto` get 422 `schema_registry_not_configured`.
     #[schema(default = "string")]
     key_format: ApiFormat,
-    /// How values are returned, by default `{default}`. `avro` needs a schema registry, as for
-    /// `key_format`.
+    /// How values are returned, by default `{default}`.
     #[schema(default = "string")]
     value_format: ApiFormat,
+    /// The names of the fields of Protobuf messages, by default `json`.
+    protobuf_names: ApiProtobufNames,
+    /// Whether fields of Protobuf messages that have their default value are returned too, by
+    /// default `{default}`.
+    #[schema(default = false)]
+    protobuf_defaults: bool,
     /// How headers are returned, by default `{default}`.
     #[schema(default = "object")]
     headers_format: ApiHeadersFormat,
@@ -164,6 +169,7 @@ pub(super) fn parse(
             key: body.key_format.0,
             value: body.value_format.0,
             headers: body.headers_format.0,
+            protobuf: body.protobuf_names.with_defaults(body.protobuf_defaults),
         },
     })
 }

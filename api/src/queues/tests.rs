@@ -47,6 +47,7 @@ fn a_receive_request_needs_no_field() {
         format: OutputFormat {
             key: Format::String,
             value: Format::String,
+            protobuf: Default::default(),
             headers: HeadersFormat::Object,
         },
     };

@@ -17,7 +17,7 @@ pub(super) struct RecordsWriter(pub(super) HeadersFormat);
 
 impl AnswerWriter for RecordsWriter {
     fn format(&self, spec: &SessionSpec) -> MessageFormat {
-        MessageFormat::new(Some(spec.key_format), Some(spec.value_format))
+        MessageFormat::of(spec)
     }
 
     fn begin(&self, body: &mut Vec<u8>) {

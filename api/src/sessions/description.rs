@@ -177,6 +177,8 @@ struct ConsumerOptions {
     client_id: String,
     isolation_level: ApiIsolationLevel,
     key_format: ApiFormat,
+    protobuf_defaults: bool,
+    protobuf_names: ApiProtobufNames,
     #[schema(value_type = i64)]
     session_timeout_ms: u128,
     value_format: ApiFormat,
@@ -205,6 +207,8 @@ impl From<SessionDescription> for ApiConsumer {
                 client_id: spec.client_id.clone(),
                 isolation_level: ApiIsolationLevel(spec.isolation_level),
                 key_format: ApiFormat(spec.key_format),
+                protobuf_defaults: spec.options.protobuf.defaults,
+                protobuf_names: ApiProtobufNames(spec.options.protobuf.names),
                 session_timeout_ms: spec.session_timeout.as_millis(),
                 value_format: ApiFormat(spec.value_format),
             },

@@ -65,12 +65,11 @@ struct SubscribeRequest {
     /// transactions are returned too.
     #[schema(default = "read_committed")]
     isolation_level: ApiIsolationLevel,
-    /// How keys are returned, by default `{default}`. `avro` needs a schema registry, otherwise the
-    /// answer is 422 `schema_registry_not_configured`.
+    /// How keys are returned, by default `{default}`. Without a schema registry, formats with
+    /// schemas and `auto` get 422 `schema_registry_not_configured`.
     #[schema(default = "string")]
     key_format: ApiFormat,
-    /// How values are returned, by default `{default}`. `avro` needs a schema registry, as for
-    /// `key_format`.
+    /// How values are returned, by default `{default}`.
     #[schema(default = "string")]
     value_format: ApiFormat,
     /// The names of the fields of Protobuf messages, by default `json`.

@@ -149,6 +149,14 @@ impl<H: SessionHost> Ownership<H> {
         handover::register_metrics(&self.core, metrics)
     }
 
+    /// Checks that all nodes support the formats and options of the latest protocol version.
+    ///
+    /// # Errors
+    /// [`Error::UpgradeInProgress`], [`Error::NoQuorum`].
+    pub async fn require_session_options(&self) -> Result<(), Error> {
+        subscribe::require_session_options(&self.core.registry).await
+    }
+
     /// Creates a session, or renews the one with this id if it has the same specification. Returns
     /// when the group has assigned partitions to the session, or after 10 s without them. An
     /// existing session continues to read as `from` specifies.

@@ -5,23 +5,20 @@ use uuid::Uuid;
 use super::encode::DURATION_FIELDS;
 use super::schema::{Schema, TypeId, TypeKind};
 use crate::json::{MAX_DEPTH, is_readable_name, write_integer, write_string};
+use crate::schema::max_json_len;
 
 /// How many more items than bytes the data may have. Some items, such as null, have no bytes.
 const MAX_EMPTY_ITEMS: usize = 1024;
-/// How many times longer than the data the JSON may be. Field names are only in the JSON.
-const MAX_JSON_GROWTH: usize = 128;
-const EXTRA_JSON_BYTES: usize = 64 * 1024;
 
 /// Appends Avro data as JSON. Returns false and appends nothing if the data does not match the
 /// schema, or if JSON parsers of clients may refuse the result.
 pub(super) fn decode_to_json(out: &mut Vec<u8>, schema: &Schema, data: &[u8]) -> bool {
     let start = out.len();
-    let most = data.len().saturating_mul(MAX_JSON_GROWTH) + EXTRA_JSON_BYTES;
     let mut decoder = AvroDecoder {
         schema,
         data,
         items_left: data.len() + MAX_EMPTY_ITEMS,
-        max_json_end: start.saturating_add(most),
+        max_json_end: start.saturating_add(max_json_len(data)),
     };
     let is_whole = decoder.decode_value(out, schema.root(), 0).is_some() && decoder.data.is_empty();
     if !is_whole {

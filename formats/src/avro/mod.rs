@@ -27,17 +27,21 @@ mod schema;
 mod tests;
 mod union_branch;
 
-use sluice_types::Format;
+use std::time::Duration;
 
-use crate::schema::{Codec, SchemaMismatch, SchemaType};
+use sluice_types::{Format, ProtobufJson};
+
+use crate::schema::{Codec, Reason, SchemaMismatch, SchemaType};
 use decode::decode_to_json;
 use encode::encode_json;
 use schema::Schema;
 
 pub(crate) const AVRO: SchemaType = SchemaType {
     format: Format::Avro,
+    name: "avro",
     title: "Avro",
     registry_name: "AVRO",
+    may_block: false,
     parse: |text, references| {
         let texts = references.iter().map(|(_, text)| text);
         Ok(Box::new(Schema::parse(text, texts)?))
@@ -45,11 +49,16 @@ pub(crate) const AVRO: SchemaType = SchemaType {
 };
 
 impl Codec for Schema {
-    fn decode(&self, out: &mut Vec<u8>, data: &[u8]) -> bool {
-        decode_to_json(out, self, data)
+    fn decode(&self, out: &mut Vec<u8>, data: &[u8], _: ProtobufJson) -> Result<(), Reason> {
+        match decode_to_json(out, self, data) {
+            true => Ok(()),
+            false => {
+                Err("does not match its schema, or common JSON parsers would refuse it".into())
+            }
+        }
     }
 
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8]) -> Result<(), SchemaMismatch> {
+    fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: Duration) -> Result<(), SchemaMismatch> {
         encode_json(out, self, json)
     }
 }

@@ -1,12 +1,16 @@
 //! Reads the headers of a record from the JSON of a client.
 
+use std::collections::HashSet;
 use std::fmt;
 
+use base64::Engine;
 use serde::Deserializer;
 use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::{json_type_name, parse_string};
+use sluice_types::RecordHeaders;
+
+use super::{BASE64, json_type_name, parse_string};
 
 /// The maximum number of errors that are reported for the headers of one record.
 const MAX_HEADER_ERRORS: usize = 16;
@@ -21,63 +25,58 @@ fn expected_string_message(text: &str, expected: &str) -> String {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeadersError {
-    /// Where the error is within the headers, for example `[0].value`. It is empty for the headers
-    /// as a whole.
+    /// Where the error is within the record, for example `headers[0].value`.
     pub path: String,
     /// What is wrong there.
     pub message: String,
 }
 
-/// Reads the headers of a record from JSON and calls `each` for every header, in order. The text
-/// must be valid JSON: `[{"key", "value"}]` or `{"key": "value"}`. Values are strings or null.
+/// Reads the members `headers` and `binary_headers` of a record, which must be valid JSON.
+///
+/// `headers` is `[{"key", "value"}]` or `{"key": "value"}`. Values are strings or null. A value is
+/// base64 if its entry has `"value_encoding": "base64"`, or if `binary_headers` lists its name.
 ///
 /// # Errors
 /// All errors, but not more than 16.
 pub fn read_headers(
     text: &[u8],
-    mut each: impl FnMut(&str, Option<&str>),
-) -> Result<(), Vec<HeadersError>> {
-    let mut errors = Vec::new();
-    let reader = HeadersVisitor {
-        each: &mut each,
-        errors: &mut errors,
+    binary_headers: Option<&[u8]>,
+) -> Result<RecordHeaders, Vec<HeadersError>> {
+    let binary_names = binary_headers.map(serde_json::from_slice).transpose();
+    let Ok(binary_names) = binary_names else {
+        return Err(vec![HeadersError {
+            path: "binary_headers".to_owned(),
+            message: "must be a list of names".to_owned(),
+        }]);
+    };
+    let mut reader = HeadersVisitor {
+        headers: RecordHeaders::default(),
+        binary_names: binary_names.unwrap_or_default(),
+        errors: Vec::new(),
     };
     let mut json = serde_json::Deserializer::from_slice(text);
-    let is_read = match text.first() {
-        Some(b'[') => json.deserialize_seq(reader).is_ok(),
-        Some(b'{') => json.deserialize_map(reader).is_ok(),
-        _ => {
-            let message = format!("must be a list or an object, not {}", json_type_name(text));
-            errors.push(HeadersError {
-                path: String::new(),
-                message,
-            });
-            true
-        }
-    };
-    if !is_read {
-        errors.push(HeadersError {
-            path: String::new(),
-            message: "cannot be read".to_owned(),
-        });
+    if !matches!(text.first(), Some(b'[' | b'{')) {
+        let message = format!("must be a list or an object, not {}", json_type_name(text));
+        reader.add_error(String::new(), message);
+    } else if json.deserialize_any(&mut reader).is_err() {
+        reader.add_error(String::new(), "cannot be read");
     }
-    errors.truncate(MAX_HEADER_ERRORS);
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(errors)
+    match reader.errors.is_empty() {
+        true => Ok(reader.headers),
+        false => Err(reader.errors),
     }
 }
 
-struct HeadersVisitor<'f, F> {
-    each: &'f mut F,
-    errors: &'f mut Vec<HeadersError>,
+struct HeadersVisitor {
+    headers: RecordHeaders,
+    binary_names: HashSet<String>,
+    errors: Vec<HeadersError>,
 }
 
-impl<F: FnMut(&str, Option<&str>)> HeadersVisitor<'_, F> {
+impl HeadersVisitor {
     fn add_error(&mut self, path: String, message: impl Into<String>) {
         if self.errors.len() < MAX_HEADER_ERRORS {
-            let message = message.into();
+            let (path, message) = (format!("headers{path}"), message.into());
             self.errors.push(HeadersError { path, message });
         }
     }
@@ -93,8 +92,13 @@ impl<F: FnMut(&str, Option<&str>)> HeadersVisitor<'_, F> {
             return self.add_error(format!("[{at}]"), "cannot be read");
         };
         for name in &entry.unknown {
-            let message = "is not a field of a header; the fields are key, value";
+            let message = "is not a field of a header; the fields are key, value, value_encoding";
             self.add_error(format!("[{at}].{name}"), message);
+        }
+        let encoding = entry.encoding.map_or("null", RawValue::get);
+        let is_base64 = encoding == "\"base64\"";
+        if !is_base64 && encoding != "null" {
+            self.add_error(format!("[{at}].value_encoding"), "must be \"base64\"");
         }
         let Some(key) = entry.key else {
             return self.add_error(format!("[{at}].key"), "is required");
@@ -106,15 +110,27 @@ impl<F: FnMut(&str, Option<&str>)> HeadersVisitor<'_, F> {
                     expected_string_message(key.get(), "a string"),
                 );
             }
-            Some(key) => self.read_header(&key, entry.value, || format!("[{at}].value")),
+            Some(key) => self.read_header(&key, entry.value, is_base64, || format!("[{at}].value")),
         }
     }
 
-    fn read_header(&mut self, name: &str, value: Option<&RawValue>, path: impl Fn() -> String) {
+    fn read_header(
+        &mut self,
+        name: &str,
+        value: Option<&RawValue>,
+        is_base64: bool,
+        path: impl Fn() -> String,
+    ) {
         let text = value.map(RawValue::get).filter(|text| *text != "null");
         match text.map(|text| (text, parse_string(text.as_bytes()))) {
-            None => (self.each)(name, None),
-            Some((_, Some(value))) => (self.each)(name, Some(&value)),
+            None => self.headers.push(name.as_bytes(), None),
+            Some((_, Some(value))) if is_base64 || self.binary_names.contains(name) => {
+                match BASE64.decode(value.as_bytes()) {
+                    Ok(bytes) => self.headers.push(name.as_bytes(), Some(&bytes)),
+                    Err(_) => self.add_error(path(), "must be base64 in the standard alphabet"),
+                }
+            }
+            Some((_, Some(value))) => self.headers.push(name.as_bytes(), Some(value.as_bytes())),
             Some((text, None)) => {
                 self.add_error(path(), expected_string_message(text, "a string or null"));
             }
@@ -122,14 +138,14 @@ impl<F: FnMut(&str, Option<&str>)> HeadersVisitor<'_, F> {
     }
 }
 
-impl<'de, F: FnMut(&str, Option<&str>)> Visitor<'de> for HeadersVisitor<'_, F> {
+impl<'de> Visitor<'de> for &mut HeadersVisitor {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("headers")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut seq: A) -> Result<(), A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
         let mut at = 0;
         while let Some(raw) = seq.next_element::<&RawValue>()? {
             self.read_list_entry(at, raw);
@@ -138,10 +154,10 @@ impl<'de, F: FnMut(&str, Option<&str>)> Visitor<'de> for HeadersVisitor<'_, F> {
         Ok(())
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         while let Some(name) = map.next_key::<String>()? {
             let raw: &RawValue = map.next_value()?;
-            self.read_header(&name, Some(raw), || format!(".{name}"));
+            self.read_header(&name, Some(raw), false, || format!(".{name}"));
         }
         Ok(())
     }
@@ -151,6 +167,7 @@ impl<'de, F: FnMut(&str, Option<&str>)> Visitor<'de> for HeadersVisitor<'_, F> {
 struct HeaderEntry<'a> {
     key: Option<&'a RawValue>,
     value: Option<&'a RawValue>,
+    encoding: Option<&'a RawValue>,
     unknown: Vec<String>,
 }
 
@@ -169,6 +186,7 @@ impl<'de> Visitor<'de> for HeaderEntryVisitor {
             match name.as_str() {
                 "key" => entry.key = Some(map.next_value()?),
                 "value" => entry.value = Some(map.next_value()?),
+                "value_encoding" => entry.encoding = Some(map.next_value()?),
                 _ => {
                     map.next_value::<IgnoredAny>()?;
                     if entry.unknown.len() < MAX_HEADER_ERRORS {
@@ -188,11 +206,12 @@ mod tests {
     type ParsedHeaders = Vec<(String, Option<String>)>;
 
     fn read(text: &str) -> Result<ParsedHeaders, Vec<HeadersError>> {
-        let mut headers = Vec::new();
-        read_headers(text.as_bytes(), |name, value| {
-            headers.push((name.to_owned(), value.map(str::to_owned)));
-        })?;
-        Ok(headers)
+        let text_of = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let headers = read_headers(text.as_bytes(), None)?;
+        let headers = headers.iter();
+        Ok(headers
+            .map(|it| (text_of(it.name), it.value.map(text_of)))
+            .collect())
     }
 
     #[test]
@@ -215,13 +234,18 @@ mod tests {
     fn all_header_errors_are_reported() {
         let places = |text: &str| -> Vec<String> {
             let errors = read(text).unwrap_err();
-            errors.into_iter().map(|error| error.path).collect()
+            errors
+                .iter()
+                .map(|error| error.path.replacen("headers", "", 1))
+                .collect()
         };
         assert_eq!(places("7"), [""]);
         assert_eq!(places(r#"{"a":1,"b":"","c":[]}"#), [".a", ".c"]);
         let list = r#"[7,{"value":"x"},{"key":1},{"key":"a","value":{}},{"key":"a","size":1}]"#;
         let expected = ["[0]", "[1].key", "[2].key", "[3].value", "[4].size"];
         assert_eq!(places(list), expected);
+        let list = r#"[{"key":"a","value":"?","value_encoding":"base64"},{"key":"a","value_encoding":"hex"}]"#;
+        assert_eq!(places(list), ["[0].value", "[1].value_encoding"]);
         let half = read(r#"{"a":"\ud800"}"#).unwrap_err();
         assert_eq!(half[0].message, "has an invalid escape sequence");
         let many = format!("[{}]", vec!["7"; 1000].join(","));

@@ -5,8 +5,17 @@ mod serializer;
 
 use std::borrow::Cow;
 
+use base64::alphabet;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
 pub use headers::{HeadersError, read_headers};
-pub use serializer::{MissingSchema, SerializeError, Serializer};
+pub use serializer::{MissingSchema, SchemaChoice, SerializeError, Serializer};
+
+/// Base64 with the standard alphabet, with or without padding.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
 
 /// Returns the content of a JSON string, or `None` if the text is not a string.
 fn parse_string(text: &[u8]) -> Option<Cow<'_, str>> {

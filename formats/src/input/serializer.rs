@@ -2,25 +2,22 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use base64::Engine;
-use base64::alphabet;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use sluice_runtime::Deadline;
-use sluice_types::{Format, TopicName};
+use sluice_types::{Format, RecordHeaders, TopicName};
+use tokio::time::Instant;
 
-use super::{json_type_name, parse_string};
-use crate::schema::{SchemaType, wire_header};
+use super::{BASE64, json_type_name, parse_string};
+use crate::schema::{Codec, Part, SchemaType, encode_guarded, shorten, wire_prefix};
 use crate::{
     CachedSchemaRegistry, Error, RegisteredSchema, SchemaError, SchemaMismatch, SchemaRef,
 };
 
-/// Base64 with the standard alphabet, with or without padding.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
-
+/// How long the keys or the values of one request may be checked, if their format can take long.
+const MAX_ENCODING_TIME: Duration = Duration::from_secs(5);
 /// How many times longer than the largest record a JSON text may be that is encoded with a schema.
 /// As a tree in memory, it uses many times its length.
 const MAX_JSON_RATIO: usize = 2;
@@ -52,10 +49,18 @@ pub struct MissingSchema {
     pub reason: String,
 }
 
+/// Names the schema with which keys or values are written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SchemaChoice {
+    /// By default the latest version of the subject `<topic>-key` or `<topic>-value`.
+    pub schema: Option<SchemaRef>,
+    /// The full name of a Protobuf message type. By default the first one of the schema.
+    pub message_type: Option<String>,
+}
+
 /// Converts either the keys or the values of a request to bytes.
 pub struct Serializer {
-    /// `key` or `value`, for error messages.
-    what: &'static str,
+    part: Part,
     kind: SerializerKind,
 }
 
@@ -63,103 +68,176 @@ enum SerializerKind {
     Json,
     String,
     Binary,
-    Schema(Arc<RegisteredSchema>),
+    Schema(SchemaSerializer),
     /// The request is not refused as a whole, because a null key or value needs no schema.
     MissingSchema(Arc<MissingSchema>),
 }
 
+struct SchemaSerializer {
+    registered: Arc<RegisteredSchema>,
+    message_type: Option<String>,
+    /// How many microseconds the encoder has taken so far.
+    spent: AtomicU64,
+}
+
 impl Serializer {
-    /// Creates the serializer for `what`, which is `key` or `value`. If the format needs a schema
-    /// and none is named, it is the latest one of the subject `<topic>-<what>`.
+    /// Creates the serializers for the keys and for the values of a topic.
     ///
     /// # Errors
     /// [`Error::SchemaRegistryNotConfigured`], [`Error::SchemaRegistryUnavailable`].
-    pub async fn new(
-        what: &'static str,
-        format: Format,
+    pub async fn pair(
         topic: &TopicName,
-        schema: Option<&SchemaRef>,
+        key: (Format, &SchemaChoice),
+        value: (Format, &SchemaChoice),
+        registry: Option<&CachedSchemaRegistry>,
+        deadline: Deadline,
+    ) -> Result<(Self, Self), Error> {
+        let new = |part, chosen| Self::new(part, topic, chosen, registry, deadline);
+        futures::future::try_join(new(Part::KEY, key), new(Part::VALUE, value)).await
+    }
+
+    async fn new(
+        part: Part,
+        topic: &TopicName,
+        (format, choice): (Format, &SchemaChoice),
         registry: Option<&CachedSchemaRegistry>,
         deadline: Deadline,
     ) -> Result<Self, Error> {
-        let Some(wanted) = SchemaType::of(format) else {
-            return Self::without_schema(what, format);
-        };
+        if SchemaType::of(format).is_none() {
+            return Self::without_schema(part, format);
+        }
         let registry = registry.ok_or(Error::SchemaRegistryNotConfigured)?;
-        let by_topic = || SchemaRef::Latest(format!("{topic}-{what}"));
-        let schema = schema.cloned().unwrap_or_else(by_topic);
-        let error = match registry.find(&schema, deadline).await {
-            Ok(found) if found.schema_type.format == format => {
-                let kind = SerializerKind::Schema(found);
-                return Ok(Self { what, kind });
-            }
-            Ok(other) => SchemaError::wrong_type(other.schema_type.registry_name),
-            Err(error) => error,
-        };
-        let reason = match error {
-            SchemaError::Unavailable(reason) => {
+        let by_topic = || SchemaRef::Latest(format!("{topic}-{}", part.name));
+        let schema = choice.schema.clone().unwrap_or_else(by_topic);
+        let found = match registry.find(&schema, deadline).await {
+            Ok(found) => Self::with_schema(part, format, found, choice.message_type.clone()),
+            Err(SchemaError::Unavailable(reason)) => {
                 return Err(Error::SchemaRegistryUnavailable(reason));
             }
-            SchemaError::Unusable(reason) => {
-                format!("it is not a valid {} schema: {reason}", wanted.title)
-            }
-            SchemaError::NotFound => error.to_string(),
+            Err(error) => Err(error.to_string()),
         };
-        let kind = SerializerKind::MissingSchema(Arc::new(MissingSchema {
-            schema,
-            what,
-            reason,
-        }));
-        Ok(Self { what, kind })
+        Ok(found.unwrap_or_else(|reason| {
+            let kind = SerializerKind::MissingSchema(Arc::new(MissingSchema {
+                schema,
+                what: part.name,
+                reason: shorten(reason),
+            }));
+            Self { part, kind }
+        }))
     }
 
-    #[allow(
-        clippy::match_wildcard_for_single_variants,
-        reason = "a new format with schemas needs no change here"
-    )]
-    fn without_schema(what: &'static str, format: Format) -> Result<Self, Error> {
+    pub(crate) fn with_schema(
+        part: Part,
+        format: Format,
+        registered: Arc<RegisteredSchema>,
+        message_type: Option<String>,
+    ) -> Result<Self, String> {
+        (registered.schema_for(format)?).find_type(message_type.as_deref())?;
+        let kind = SerializerKind::Schema(SchemaSerializer {
+            registered,
+            message_type,
+            spent: AtomicU64::new(0),
+        });
+        Ok(Self { part, kind })
+    }
+
+    pub(crate) fn without_schema(part: Part, format: Format) -> Result<Self, Error> {
         let kind = match format {
             Format::Json => SerializerKind::Json,
             Format::String => SerializerKind::String,
             Format::Binary => SerializerKind::Binary,
             _ => return Err(Error::Internal(format!("{format:?} needs a schema"))),
         };
-        Ok(Self { what, kind })
+        Ok(Self { part, kind })
     }
 
-    /// Converts a valid JSON text to bytes, for a record of at most `record_bytes` bytes.
+    /// Returns whether converting even a short text can take seconds.
+    pub fn may_block(&self) -> bool {
+        matches!(&self.kind, SerializerKind::Schema(it) if it.registered.schema_type.may_block)
+    }
+
+    /// Converts a valid JSON text to bytes, for a record with these headers and at most
+    /// `record_bytes` bytes. With `is_base64`, the text is base64 whatever the format is.
     pub fn serialize<'t>(
         &self,
         text: &'t [u8],
+        is_base64: bool,
+        headers: &RecordHeaders,
         record_bytes: usize,
     ) -> Result<Cow<'t, [u8]>, SerializeError> {
-        let what = self.what;
+        let what = self.part.name;
         let string =
             |format| parse_string(text).ok_or_else(|| not_a_string_error(text, what, format));
+        let binary = || match BASE64.decode(string("binary")?.as_bytes()) {
+            Ok(bytes) => Ok(Cow::Owned(bytes)),
+            Err(_) => Err(SerializeError::InvalidBase64(what)),
+        };
         match &self.kind {
+            _ if is_base64 => binary(),
             SerializerKind::Json => Ok(Cow::Borrowed(text)),
             SerializerKind::String => Ok(match string("string")? {
                 Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
                 Cow::Owned(text) => Cow::Owned(text.into_bytes()),
             }),
-            SerializerKind::Binary => match BASE64.decode(string("binary")?.as_bytes()) {
-                Ok(bytes) => Ok(Cow::Owned(bytes)),
-                Err(_) => Err(SerializeError::InvalidBase64(what)),
-            },
+            SerializerKind::Binary => binary(),
             SerializerKind::Schema(schema) => {
                 let limit = record_bytes.saturating_mul(MAX_JSON_RATIO);
                 if text.len() > limit {
                     return Err(SerializeError::TooLarge { limit });
                 }
-                let mut bytes = wire_header(schema.id);
-                match schema.codec.encode(&mut bytes, text) {
-                    Ok(()) => Ok(Cow::Owned(bytes)),
-                    Err(mismatch) => Err(SerializeError::SchemaMismatch { what, mismatch }),
-                }
+                schema.serialize(self.part, text, headers).map(Cow::Owned)
             }
             SerializerKind::MissingSchema(missing) => {
                 Err(SerializeError::SchemaNotFound(Arc::clone(missing)))
             }
+        }
+    }
+}
+
+impl SchemaSerializer {
+    fn serialize(
+        &self,
+        part: Part,
+        text: &[u8],
+        headers: &RecordHeaders,
+    ) -> Result<Vec<u8>, SerializeError> {
+        let schema = self.registered.schema.as_deref().map_err(Clone::clone);
+        let codec = schema.and_then(|schema| schema.find_type(self.message_type.as_deref()));
+        let codec = codec.map_err(SerializeError::Invalid)?;
+        let mut bytes = self.prefix(part, codec, headers)?;
+        let spent = Duration::from_micros(self.spent.load(Ordering::Relaxed));
+        let started = self.registered.schema_type.may_block.then(Instant::now);
+        let time_left = MAX_ENCODING_TIME.saturating_sub(spent);
+        let encoded = encode_guarded(|| codec.encode(&mut bytes, text, time_left));
+        if let Some(started) = started {
+            let micros = started.elapsed().as_micros() as u64;
+            self.spent.fetch_add(micros, Ordering::Relaxed);
+        }
+        let what = part.name;
+        encoded.map_err(|mismatch| SerializeError::SchemaMismatch { what, mismatch })?;
+        Ok(bytes)
+    }
+
+    /// Returns the bytes before the data. Readers prefer a header with a schema id to a prefix. So
+    /// if the record has one, it must name this schema, and the data has no id.
+    fn prefix(
+        &self,
+        part: Part,
+        codec: &dyn Codec,
+        headers: &RecordHeaders,
+    ) -> Result<Vec<u8>, SerializeError> {
+        let RegisteredSchema { id, guid, .. } = *self.registered;
+        let is_this = |named| named == id || Some(named) == guid;
+        match part.header_id(headers) {
+            Ok(None) => Ok([&wire_prefix(id), codec.selector()].concat()),
+            Ok(Some((named, selector))) if is_this(named) && selector == codec.selector() => {
+                Ok(Vec::new())
+            }
+            _ => Err(SerializeError::Invalid(format!(
+                "the record has a header with the schema id of its {0}, which is not that of the \
+                 schema {id} and this message type: leave the header out, or correct {0}_schema",
+                part.name
+            ))),
         }
     }
 }
@@ -181,15 +259,15 @@ mod tests {
     fn encode<'t>(
         text: &'t [u8],
         format: Format,
-        what: &'static str,
+        part: Part,
     ) -> Result<Cow<'t, [u8]>, SerializeError> {
-        let serializer = Serializer::without_schema(what, format).unwrap();
-        serializer.serialize(text, usize::MAX)
+        let serializer = Serializer::without_schema(part, format).unwrap();
+        serializer.serialize(text, false, RecordHeaders::empty(), usize::MAX)
     }
 
     #[track_caller]
     fn encoded(text: &str, format: Format) -> Vec<u8> {
-        encode(text.as_bytes(), format, "value")
+        encode(text.as_bytes(), format, Part::VALUE)
             .unwrap()
             .into_owned()
     }
@@ -222,7 +300,7 @@ mod tests {
             ("true", "a boolean"),
             (r#""\ud800""#, "invalid escape"),
         ] {
-            let refused = encode(text.as_bytes(), Format::String, "key").unwrap_err();
+            let refused = encode(text.as_bytes(), Format::String, Part::KEY).unwrap_err();
             let SerializeError::Invalid(refused) = refused else {
                 panic!("{refused:?}")
             };
@@ -238,10 +316,10 @@ mod tests {
         }
         assert_eq!(encoded(r#""""#, Format::Binary), b"");
         for text in [r#""_wA=""#, r#""/w A=""#, r#""x""#] {
-            let refused = encode(text.as_bytes(), Format::Binary, "value").unwrap_err();
+            let refused = encode(text.as_bytes(), Format::Binary, Part::VALUE).unwrap_err();
             assert_eq!(refused, SerializeError::InvalidBase64("value"), "{text}");
         }
-        let refused = encode(b"7", Format::Binary, "value").unwrap_err();
+        let refused = encode(b"7", Format::Binary, Part::VALUE).unwrap_err();
         assert!(matches!(refused, SerializeError::Invalid(_)), "{refused:?}");
     }
 

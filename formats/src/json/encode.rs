@@ -3,13 +3,19 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
-use sluice_types::{Format, RecordRef};
+use sluice_types::{Format, RecordHeaders, RecordRef};
 
-use super::escape::write_string_if_utf8;
+use super::escape::{write_string, write_string_if_utf8};
 use super::headers::{write_headers_list, write_headers_object};
-use super::known_schemas::KnownSchemas;
+use super::known_schemas::{KnownSchemas, RecordSchema};
 use super::readable::is_readable;
-use crate::{HeadersFormat, MessageFormat, SchemaId};
+use crate::schema::{Framed, Part, Reason, shorten};
+use crate::{HeadersFormat, MessageFormat, SchemaId, needs_schema};
+
+pub(crate) const UNREADABLE: Reason =
+    Reason::Borrowed("is beyond the limits of common JSON parsers");
+const NOT_JSON: Reason = Reason::Borrowed("is not JSON");
+const NOT_TEXT: Reason = Reason::Borrowed("is not UTF-8");
 
 /// Writes the keys and values of records as JSON. It is the part that all shapes of answers share.
 #[derive(Clone, Copy)]
@@ -21,17 +27,96 @@ pub struct PayloadWriter<'s> {
 impl PayloadWriter<'_> {
     /// Returns a schema that must be fetched before this record can be written.
     pub fn missing_schema(&self, record: &RecordRef<'_>) -> Option<SchemaId> {
-        let Self { format, schemas } = self;
-        let of_key = schemas.missing_schema(record.key, format.key);
-        of_key.or_else(|| schemas.missing_schema(record.value, format.value?))
+        let missing = |part, bytes: Option<&[u8]>, format: Option<Format>| {
+            let bytes = bytes.filter(|_| format.is_some_and(needs_schema))?;
+            let id = Framed::of(part, bytes, record.headers).ok()??.id;
+            self.schemas.is_missing(id).then_some(id)
+        };
+        let of_key = missing(Part::KEY, record.key, Some(self.format.key));
+        of_key.or_else(|| missing(Part::VALUE, record.value, self.format.value))
     }
 
     /// Appends `,"key":…,"value":…`. Bytes that do not have the format are written as base64 and
-    /// marked, and so is JSON that common parsers refuse.
+    /// marked with the reason, and so is JSON that common parsers refuse.
     pub fn write(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) {
-        let Self { format, schemas } = self;
-        write_payload(out, b"key", record.key, Some(format.key), schemas);
-        write_payload(out, b"value", record.value, format.value, schemas);
+        let (key, value) = (Some(self.format.key), self.format.value);
+        self.write_member(out, Part::KEY, record.key, record.headers, key);
+        self.write_member(out, Part::VALUE, record.value, record.headers, value);
+    }
+
+    /// Appends only the JSON of the key. Returns `false` and appends nothing if
+    /// [`write`](Self::write) would mark it as base64.
+    pub fn write_key(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) -> bool {
+        let format = Some(self.format.key);
+        let written = self.write_part(out, Part::KEY, record.key, record.headers, format);
+        written.is_ok()
+    }
+
+    /// Like [`write_key`](Self::write_key), for the value.
+    pub fn write_value(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) -> bool {
+        let format = self.format.value;
+        let written = self.write_part(out, Part::VALUE, record.value, record.headers, format);
+        written.is_ok()
+    }
+
+    fn write_member(
+        &self,
+        out: &mut Vec<u8>,
+        part: Part,
+        bytes: Option<&[u8]>,
+        headers: &RecordHeaders,
+        format: Option<Format>,
+    ) {
+        let begin_member = |out: &mut Vec<u8>, suffix: &[u8]| {
+            out.extend_from_slice(b",\"");
+            out.extend_from_slice(part.name.as_bytes());
+            out.extend_from_slice(suffix);
+        };
+        begin_member(out, b"\":");
+        match self.write_part(out, part, bytes, headers, format) {
+            Ok(Some(schema)) if format == Some(Format::Auto) => {
+                begin_member(out, b"_schema\":");
+                schema.write(out);
+            }
+            Ok(_) => {}
+            Err(reason) => {
+                write_base64(out, bytes.unwrap_or_default());
+                begin_member(out, b"_encoding\":\"base64\"");
+                begin_member(out, b"_error\":");
+                write_string(out, &shorten(format!("the {} {reason}", part.name)));
+            }
+        }
+    }
+
+    /// Appends a key or value as JSON, or nothing if it does not have the format. Without a format,
+    /// JSON is written as JSON, and text as text.
+    fn write_part(
+        &self,
+        out: &mut Vec<u8>,
+        part: Part,
+        bytes: Option<&[u8]>,
+        headers: &RecordHeaders,
+        format: Option<Format>,
+    ) -> Result<Option<RecordSchema<'_>>, Reason> {
+        let Some(bytes) = bytes else {
+            out.extend_from_slice(b"null");
+            return Ok(None);
+        };
+        match format {
+            Some(Format::String) => write_text(out, bytes)?,
+            Some(Format::Json) => write_json(out, bytes)?,
+            Some(Format::Binary) => write_base64(out, bytes),
+            None => write_json_or_text(out, bytes)?,
+            Some(format) => match Framed::of(part, bytes, headers)? {
+                Some(framed) => {
+                    let options = self.format.protobuf;
+                    return self.schemas.write(out, framed, format, options).map(Some);
+                }
+                None if format == Format::Auto => write_json_or_text(out, bytes)?,
+                None => return Err("has no schema id".into()),
+            },
+        }
+        Ok(None)
     }
 }
 
@@ -75,65 +160,29 @@ pub fn write_position(out: &mut Vec<u8>, record: &RecordRef<'_>) {
     write_integer(out, record.offset.get());
 }
 
-/// Writes the key or the value of a record as the JSON member `,"name":…`. Bytes that do not have
-/// the format are written as base64, followed by `,"name_encoding":"base64"`. Without a format,
-/// JSON is written as JSON, and text as text.
-fn write_payload(
-    out: &mut Vec<u8>,
-    name: &[u8],
-    bytes: Option<&[u8]>,
-    format: Option<Format>,
-    schemas: &KnownSchemas,
-) {
-    out.extend_from_slice(b",\"");
-    out.extend_from_slice(name);
-    out.extend_from_slice(b"\":");
-    let Some(bytes) = bytes else {
-        out.extend_from_slice(b"null");
-        return;
-    };
-    let is_written = match format {
-        Some(Format::String) => write_string_if_utf8(out, bytes),
-        Some(Format::Json) => write_json(out, bytes) == JsonOutcome::Written,
-        Some(Format::Binary) => {
-            write_base64(out, bytes);
-            true
-        }
-        Some(format) => schemas.write(out, bytes, format),
-        None => match write_json(out, bytes) {
-            JsonOutcome::Written => true,
-            JsonOutcome::Unreadable => false,
-            JsonOutcome::Invalid => write_string_if_utf8(out, bytes),
-        },
-    };
-    if !is_written {
-        write_base64(out, bytes);
-        out.extend_from_slice(b",\"");
-        out.extend_from_slice(name);
-        out.extend_from_slice(b"_encoding\":\"base64\"");
+fn write_text(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Reason> {
+    match write_string_if_utf8(out, bytes) {
+        true => Ok(()),
+        false => Err(NOT_TEXT),
     }
 }
 
-/// Whether bytes could be written as JSON.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum JsonOutcome {
-    /// The bytes are valid JSON, and were written unchanged.
-    Written,
-    /// The bytes are valid JSON, but common parsers refuse them. Nothing was written.
-    Unreadable,
-    /// The bytes are not JSON. Nothing was written.
-    Invalid,
+/// Appends the bytes unchanged if they are JSON that common parsers accept.
+pub(crate) fn write_json(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Reason> {
+    let Ok(json) = serde_json::from_slice::<&RawValue>(bytes) else {
+        return Err(NOT_JSON);
+    };
+    if !is_readable(json.get()) {
+        return Err(UNREADABLE);
+    }
+    out.extend_from_slice(json.get().as_bytes());
+    Ok(())
 }
 
-/// Appends the bytes unchanged if they are JSON that common parsers accept.
-fn write_json(out: &mut Vec<u8>, bytes: &[u8]) -> JsonOutcome {
-    match serde_json::from_slice::<&RawValue>(bytes) {
-        Ok(json) if is_readable(json.get()) => {
-            out.extend_from_slice(json.get().as_bytes());
-            JsonOutcome::Written
-        }
-        Ok(_) => JsonOutcome::Unreadable,
-        Err(_) => JsonOutcome::Invalid,
+fn write_json_or_text(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Reason> {
+    match write_json(out, bytes) {
+        Err(reason) if reason == NOT_JSON => write_text(out, bytes),
+        written => written,
     }
 }
 
@@ -156,7 +205,7 @@ pub(super) fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
 mod tests {
     use proptest::prelude::*;
     use serde_json::{Value, json};
-    use sluice_types::{Offset, RecordHeaders};
+    use sluice_types::Offset;
 
     use super::*;
     use crate::json::MAX_DEPTH;
@@ -213,6 +262,7 @@ mod tests {
         );
         assert_eq!(got["key"], "/w==");
         assert_eq!(got["key_encoding"], "base64");
+        assert_eq!(got["key_error"], "the key is not UTF-8");
         assert!(got.get("value_encoding").is_none());
     }
 
@@ -243,15 +293,8 @@ mod tests {
     #[test]
     fn json_keeps_its_digits_and_a_poison_record_does_not_fail() {
         let mut out = Vec::new();
-        let none = KnownSchemas::default();
-        write_payload(
-            &mut out,
-            b"value",
-            Some(b" {\"n\": 1.10} "),
-            Some(Format::Json),
-            &none,
-        );
-        assert_eq!(out, b",\"value\":{\"n\": 1.10}");
+        write_json(&mut out, b" {\"n\": 1.10} ").unwrap();
+        assert_eq!(out, b"{\"n\": 1.10}");
         let got = encode(
             None,
             Some(b"{oops"),

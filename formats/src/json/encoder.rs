@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use sluice_runtime::Deadline;
-use sluice_types::{Format, Offset, Partition, RecordHeaders, RecordRef, TopicName};
+use sluice_types::{Format, Offset, Partition, ProtobufJson, RecordHeaders, RecordRef, TopicName};
 
 use super::KnownSchemas;
 use super::encode::{PayloadWriter, write_members};
@@ -28,11 +28,12 @@ pub struct RecordParts<'a> {
 }
 
 /// Selects the format in which a client gets records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct OutputFormat {
     pub key: Format,
     pub value: Format,
     pub headers: HeadersFormat,
+    pub protobuf: ProtobufJson,
 }
 
 impl OutputFormat {
@@ -43,7 +44,7 @@ impl OutputFormat {
 
     fn payloads(self, schemas: &KnownSchemas) -> PayloadWriter<'_> {
         PayloadWriter {
-            format: MessageFormat::new(Some(self.key), Some(self.value)),
+            format: MessageFormat::new(Some(self.key), Some(self.value)).with(self.protobuf),
             schemas,
         }
     }
@@ -151,6 +152,7 @@ mod tests {
             key: Format::String,
             value: Format::Json,
             headers: HeadersFormat::Object,
+            protobuf: ProtobufJson::default(),
         };
         let encoder = RecordEncoder::new(None);
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
@@ -179,6 +181,7 @@ mod tests {
             key: Format::String,
             value: Format::Avro,
             headers: HeadersFormat::Object,
+            protobuf: ProtobufJson::default(),
         };
         let (encoder, mut out) = (RecordEncoder::new(None), Vec::new());
         let deadline = Deadline::after(std::time::Duration::from_secs(60));

@@ -11,7 +11,7 @@ use super::readable::is_readable_name;
 
 /// Writes the headers of a record as a JSON object: `,"headers":{…}`. If several headers have the
 /// same name, only the last one is written.
-pub(super) fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
+pub fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
     out.extend_from_slice(b",\"headers\":{");
     let mut binary_names = Vec::new();
     let (mut is_first, mut omitted) = (true, 0);

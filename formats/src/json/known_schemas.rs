@@ -2,13 +2,15 @@
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_types::Format;
+use sluice_types::{Format, ProtobufJson};
 use tokio::time::Instant;
 
-use crate::schema::{SchemaId, needs_schema, split_wire_header};
+use super::{write_integer, write_string};
+use crate::schema::{Framed, Reason, SchemaId, SchemaType, decode_guarded};
 use crate::schema_registry::{RegisteredSchema, SchemaError};
 
 /// Most schemas that are kept. Beyond that, all are removed, and those in use are fetched again.
@@ -48,20 +50,45 @@ enum KnownSchema {
     /// The schema registry does not have the schema, or it cannot be used.
     Missing {
         since: Instant,
+        reason: SchemaError,
     },
 }
 
-impl KnownSchemas {
-    /// Returns the id of the schema that must be fetched before this value can be written.
-    pub(super) fn missing_schema(&self, bytes: Option<&[u8]>, format: Format) -> Option<SchemaId> {
-        if !needs_schema(format) {
-            return None;
+/// Names the schema with which a key or value was decoded.
+pub(super) struct RecordSchema<'s> {
+    id: SchemaId,
+    schema_type: &'static SchemaType,
+    message_type: Option<&'s str>,
+}
+
+impl RecordSchema<'_> {
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"{\"format\":");
+        write_string(out, self.schema_type.name);
+        out.extend_from_slice(match self.id {
+            SchemaId::Number(_) => b",\"id\":",
+            SchemaId::Global(_) => b",\"global_id\":",
+            SchemaId::Guid(_) => b",\"guid\":",
+        });
+        match self.id.number() {
+            Some(number) => write_integer(out, number.into()),
+            None => write_string(out, &self.id.to_string()),
         }
-        let (id, _) = split_wire_header(bytes?)?;
+        if let Some(name) = self.message_type {
+            out.extend_from_slice(b",\"message_type\":");
+            write_string(out, name);
+        }
+        out.push(b'}');
+    }
+}
+
+impl KnownSchemas {
+    /// Returns whether this schema must be fetched before a value with it can be written.
+    pub(super) fn is_missing(&self, id: SchemaId) -> bool {
         match self.by_id.get(&id) {
-            Some(KnownSchema::Found(_)) => None,
-            Some(KnownSchema::Missing { since }) if since.elapsed() < MISSING_TTL => None,
-            Some(KnownSchema::Missing { .. }) | None => self.may_exist(id).then_some(id),
+            Some(KnownSchema::Found(_)) => false,
+            Some(KnownSchema::Missing { since, .. }) if since.elapsed() < MISSING_TTL => false,
+            Some(KnownSchema::Missing { .. }) | None => self.may_exist(id),
         }
     }
 
@@ -71,7 +98,7 @@ impl KnownSchemas {
         let Some(misses) = misses.filter(|misses| misses.since.elapsed() < MISSING_TTL) else {
             return true;
         };
-        let is_near = id.get() <= self.max_id.saturating_add(MAX_ID_DISTANCE);
+        let is_near = id.number() <= Some(self.max_id.saturating_add(MAX_ID_DISTANCE));
         match misses.count.cmp(&MAX_MISSES) {
             Ordering::Less => true,
             Ordering::Equal => is_near,
@@ -79,17 +106,39 @@ impl KnownSchemas {
         }
     }
 
-    /// Appends data, which begins with its schema id, as JSON. If that is not possible,
-    /// returns `false` and appends nothing.
-    pub(super) fn write(&self, out: &mut Vec<u8>, bytes: &[u8], format: Format) -> bool {
-        let framed = split_wire_header(bytes);
-        let known = framed.and_then(|(id, data)| Some((self.by_id.get(&id)?, data)));
-        match known {
-            Some((KnownSchema::Found(registered), data)) => {
-                registered.schema_type.format == format && registered.codec.decode(out, data)
-            }
-            Some((KnownSchema::Missing { .. }, _)) | None => false,
-        }
+    /// Appends a key or value as JSON. If that is not possible, appends nothing.
+    pub(super) fn write(
+        &self,
+        out: &mut Vec<u8>,
+        framed: Framed<'_>,
+        format: Format,
+        options: ProtobufJson,
+    ) -> Result<RecordSchema<'_>, Reason> {
+        let Framed {
+            id,
+            mut in_header,
+            mut data,
+        } = framed;
+        let unusable = |reason: &dyn Display| format!("has the schema id {id}, but {reason}");
+        let registered = match self.by_id.get(&id) {
+            Some(KnownSchema::Found(registered)) => registered,
+            Some(KnownSchema::Missing { reason, .. }) => return Err(unusable(reason).into()),
+            None => return Err(unusable(&"it was not looked up after many unknown ids").into()),
+        };
+        let schema_type = registered.schema_type;
+        let schema = registered.schema_for(format).map_err(|it| unusable(&it))?;
+        decode_guarded(out, |out| {
+            let codec = match in_header {
+                [] => schema.read_type(&mut data)?,
+                _ => schema.read_type(&mut in_header)?,
+            };
+            codec.decode(out, data, options)?;
+            Ok(RecordSchema {
+                id,
+                schema_type,
+                message_type: codec.name(),
+            })
+        })
     }
 
     /// Stores what the schema registry has returned for this id. An error means that it could not
@@ -101,7 +150,7 @@ impl KnownSchemas {
     ) -> Result<(), String> {
         let schema = match found {
             Ok(registered) => {
-                self.max_id = self.max_id.max(id.get());
+                self.max_id = self.max_id.max(id.number().unwrap_or(0));
                 KnownSchema::Found(registered)
             }
             Err(SchemaError::Unavailable(reason)) => return Err(reason),
@@ -109,7 +158,7 @@ impl KnownSchemas {
                 tracing::debug!(%reason, %id, "records have no usable schema");
                 let since = Instant::now();
                 self.count_miss(since);
-                KnownSchema::Missing { since }
+                KnownSchema::Missing { since, reason }
             }
         };
         self.insert(id, schema);
@@ -138,11 +187,9 @@ impl KnownSchemas {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::wire_header;
 
     fn is_missing(known: &KnownSchemas, id: u32) -> bool {
-        let bytes = wire_header(SchemaId::new(id).unwrap());
-        known.missing_schema(Some(&bytes), Format::Avro).is_some()
+        known.is_missing(SchemaId::Number(id))
     }
 
     /// Reads bytes with these ids, which no schema has. Returns how many of them were looked up.

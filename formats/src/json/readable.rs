@@ -28,7 +28,7 @@ const MAX_NAME_LEN: usize = 50_000;
 const BLOCK_SIZE: usize = 64;
 
 /// Returns whether common parsers can read all of `json`, which must be valid JSON.
-pub(super) fn is_readable(json: &str) -> bool {
+pub(crate) fn is_readable(json: &str) -> bool {
     let has_escapes = json.contains('\\');
     if has_escapes && !has_complete_surrogates(json) {
         return false;

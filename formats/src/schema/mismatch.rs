@@ -29,6 +29,17 @@ impl SchemaMismatch {
         }
     }
 
+    /// Reports a value whose check takes more time or stack than a request has.
+    pub(crate) fn too_costly() -> Self {
+        Self::new("cannot be checked within the limits: send less, or simplify the schema")
+    }
+
+    /// Parses valid JSON. It can still be too deep, or have a number that is too large.
+    pub(crate) fn parse_json(json: &[u8]) -> Result<Value, Self> {
+        let invalid = |error| Self::invalid_json(&String::from_utf8_lossy(json), &error);
+        serde_json::from_slice(json).map_err(invalid)
+    }
+
     /// Creates a schema mismatch for valid JSON that cannot be parsed as a value.
     pub(crate) fn invalid_json(json: &str, error: &serde_json::Error) -> Self {
         let too_large = Self::find_oversized_number(json, MAX_DEPTH);
@@ -84,7 +95,7 @@ impl SchemaMismatch {
     }
 }
 
-fn shorten(mut text: String) -> String {
+pub(crate) fn shorten(mut text: String) -> String {
     if let Some((end, _)) = text.char_indices().nth(MAX_TEXT_CHARS) {
         text.truncate(end);
         text.push('…');

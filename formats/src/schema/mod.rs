@@ -1,36 +1,86 @@
 //! Defines the interface of formats that have schemas in the schema registry.
 //!
 //! Such a format is a folder that implements [`Codec`], a line in [`SCHEMA_TYPES`], and a variant
-//! of [`Format`]. All of them share the header with the schema id (`wire.rs`), the caches, and the
-//! fallback to base64.
+//! of [`Format`]. All of them share the schema id in a prefix or header (`wire.rs`), the caches,
+//! the fallback to base64, and the guard against panics (`guard.rs`).
 
+mod guard;
 mod mismatch;
 mod wire;
 
+use std::borrow::Cow;
 use std::fmt::Debug;
+use std::time::Duration;
 
-use sluice_types::Format;
+use sluice_types::{Format, ProtobufJson};
 
+pub(crate) use guard::{decode_guarded, encode_guarded, parse_guarded};
 pub use mismatch::SchemaMismatch;
+pub(crate) use mismatch::shorten;
+pub(crate) use wire::{Framed, Part, wire_prefix};
 pub use wire::{InvalidSchemaRef, SchemaId, SchemaRef};
-pub(crate) use wire::{split_wire_header, wire_header};
 
-const SCHEMA_TYPES: &[SchemaType] = &[crate::avro::AVRO];
+const SCHEMA_TYPES: &[SchemaType] = &[
+    crate::avro::AVRO,
+    crate::json_schema::JSON_SCHEMA,
+    crate::protobuf::PROTOBUF,
+];
 
 /// Limits how deep arrays and objects may be nested in values that are encoded with a schema.
 /// Values that are read may have only half this depth, because of the JSON parsers of clients.
 pub(crate) const MAX_DEPTH: usize = 120;
 
-/// Converts between JSON and the data of one schema. The data is what follows the schema id.
-///
-/// Clients choose the input, so an implementation must limit its recursion and its output.
-pub(crate) trait Codec: Debug + Send + Sync {
-    /// Appends the data as JSON. Returns `false` and appends nothing if the data does not match the
-    /// schema, or if JSON parsers of clients may refuse the result.
-    fn decode(&self, out: &mut Vec<u8>, data: &[u8]) -> bool;
+/// Why bytes are returned as base64. It completes the sentence "The value …".
+pub(crate) type Reason = Cow<'static, str>;
 
-    /// Appends a JSON text as data. After an error, the caller drops what was appended.
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8]) -> Result<(), SchemaMismatch>;
+/// Converts between JSON and the data of one type. The data is what follows the schema id.
+///
+/// Clients choose the input and the schema, so an implementation must limit its recursion, its
+/// memory and its time. It may panic. After an error, the caller drops what was appended.
+pub(crate) trait Codec: Debug + Send + Sync {
+    /// Appends the data as JSON that the parsers of clients accept.
+    fn decode(&self, out: &mut Vec<u8>, data: &[u8], options: ProtobufJson) -> Result<(), Reason>;
+
+    /// Appends a JSON text as data. If the time that this takes does not follow from the length of
+    /// the text, it must end after `time_left`.
+    fn encode(
+        &self,
+        out: &mut Vec<u8>,
+        json: &[u8],
+        time_left: Duration,
+    ) -> Result<(), SchemaMismatch>;
+
+    /// Returns the name of the type, if its schema can have several.
+    fn name(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the bytes after the schema id that select this type.
+    fn selector(&self) -> &[u8] {
+        &[]
+    }
+}
+
+/// Holds the types of a parsed schema. A [`Codec`] is a schema with one type.
+pub(crate) trait Schema: Debug + Send + Sync {
+    /// Returns the type that the bytes after the schema id select, and removes these bytes.
+    fn read_type(&self, bytes: &mut &[u8]) -> Result<&dyn Codec, Reason>;
+
+    /// Returns the type with this name, or the default one.
+    fn find_type(&self, name: Option<&str>) -> Result<&dyn Codec, String>;
+}
+
+impl<C: Codec> Schema for C {
+    fn read_type(&self, _: &mut &[u8]) -> Result<&dyn Codec, Reason> {
+        Ok(self)
+    }
+
+    fn find_type(&self, name: Option<&str>) -> Result<&dyn Codec, String> {
+        match name {
+            None => Ok(self),
+            Some(_) => Err("it has no message types".to_owned()),
+        }
+    }
 }
 
 /// The name by which a schema references another one, and the text of that one.
@@ -38,15 +88,19 @@ pub(crate) type Reference = (String, String);
 
 /// Parses the text of a schema, or says why it is not valid. Each reference comes after those that
 /// it uses itself.
-type ParseSchema = fn(&str, &[Reference]) -> Result<Box<dyn Codec>, String>;
+type ParseSchema = fn(&str, &[Reference]) -> Result<Box<dyn Schema>, String>;
 
 #[derive(Debug)]
 pub(crate) struct SchemaType {
     pub(crate) format: Format,
+    /// The name of the format in requests and answers.
+    pub(crate) name: &'static str,
     /// The name in error messages.
     pub(crate) title: &'static str,
     /// The `schemaType` in the API of the schema registry.
     pub(crate) registry_name: &'static str,
+    /// Whether encoding a short value can take long.
+    pub(crate) may_block: bool,
     pub(crate) parse: ParseSchema,
 }
 
@@ -63,5 +117,12 @@ impl SchemaType {
 
 /// Returns whether keys or values of this format need the schema registry.
 pub fn needs_schema(format: Format) -> bool {
-    SchemaType::of(format).is_some()
+    format == Format::Auto || SchemaType::of(format).is_some()
+}
+
+/// Returns how long the JSON of this data may be. Field names are only in the JSON.
+pub(crate) fn max_json_len(data: &[u8]) -> usize {
+    const MAX_GROWTH: usize = 128;
+    const EXTRA_BYTES: usize = 64 * 1024;
+    data.len().saturating_mul(MAX_GROWTH) + EXTRA_BYTES
 }

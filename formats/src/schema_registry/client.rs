@@ -1,22 +1,25 @@
-//! Sends HTTP requests to the schema registry, with the crate `schema_registry_converter`.
+//! Sends HTTP requests to the schema registry.
 
-use std::error::Error as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Url};
-use schema_registry_converter::async_impl::schema_registry::{SrSettings, perform_sr_call};
-use schema_registry_converter::error::SRCError;
-use schema_registry_converter::schema_registry_common::{RawError, RawRegisteredSchema, SrCall};
-use sluice_runtime::http_client_builder;
+use reqwest::{Certificate, Client, RequestBuilder, StatusCode, Url};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use sluice_runtime::{http_client_builder, root_cause};
 
 use super::config::{SchemaRegistryConfig, SchemaRegistryCredentials};
+use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery};
 use super::metrics::SchemaRegistryMetrics;
 use super::schemas::SchemaError;
 use crate::Error;
-use crate::schema::SchemaId;
+use crate::schema::{SchemaId, SchemaType, shorten};
+
+/// The most bytes in an answer. Confluent's registry stores schemas of up to 1 MB by default.
+const MAX_ANSWER_BYTES: usize = 2 << 20;
 
 /// How long it may take to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,12 +44,32 @@ pub(super) struct SchemaRegistryClient {
     metrics: SchemaRegistryMetrics,
 }
 
-/// One address of the schema registry. Each has its own settings: if the crate had all addresses,
-/// it would ask the others for every schema that the first one does not have.
+/// One address of the schema registry.
 struct SchemaRegistryEndpoint {
     /// `host:port`
     name: String,
-    settings: SrSettings,
+    /// Without a slash at the end.
+    url: String,
+    http: Client,
+    credentials: Option<SchemaRegistryCredentials>,
+}
+
+/// Describes a request. Its path has no slash at the start.
+#[derive(Clone, Copy)]
+enum Call<'a> {
+    Get(&'a str),
+    /// For a path that only some registries have.
+    GetIfSupported(&'a str),
+    /// In Apicurio's own API.
+    GetFromApicurio(&'a str),
+    Post(&'a str, &'a Value),
+}
+
+/// The body of an error answer.
+#[derive(Default, Deserialize)]
+struct Fault {
+    error_code: u32,
+    message: Option<String>,
 }
 
 impl SchemaRegistryClient {
@@ -72,23 +95,55 @@ impl SchemaRegistryClient {
         })
     }
 
-    pub(super) async fn by_id(&self, id: SchemaId) -> Result<RawRegisteredSchema, SchemaError> {
-        self.get(SrCall::GetById(id.get())).await
+    pub(super) async fn get(&self, query: &SchemaQuery) -> Result<SchemaDocument, SchemaError> {
+        let path = match query {
+            SchemaQuery::Id(SchemaId::Number(id)) => format!("schemas/ids/{id}"),
+            SchemaQuery::Id(SchemaId::Global(id)) => {
+                format!("schemas/ids/{}", self.content_id(*id).await?)
+            }
+            SchemaQuery::Id(SchemaId::Guid(guid)) => {
+                let path = format!("schemas/guids/{guid}");
+                return self.send(Call::GetIfSupported(&path)).await;
+            }
+            SchemaQuery::Version(subject, version) => {
+                let version = version.map_or("latest".to_owned(), |it| it.to_string());
+                format!("subjects/{}/versions/{version}", path_segment(subject))
+            }
+        };
+        let mut document: SchemaDocument = self.send(Call::Get(&path)).await?;
+        if let SchemaQuery::Id(SchemaId::Number(id)) = query {
+            document.id = Some(*id);
+        }
+        Ok(document)
     }
 
-    /// Returns the latest schema version of a subject.
-    pub(super) async fn latest(&self, subject: &str) -> Result<RawRegisteredSchema, SchemaError> {
-        self.get(SrCall::GetLatest(&path_segment(subject))).await
+    /// Returns the id that Confluent's API has for a global id of Apicurio 3.
+    async fn content_id(&self, global_id: u32) -> Result<u64, SchemaError> {
+        let path = format!("search/versions?globalId={global_id}");
+        let found: Value = self.send(Call::GetFromApicurio(&path)).await?;
+        let version = Some(&found["versions"][0]).filter(|it| it["globalId"] == global_id);
+        let id = version.and_then(|version| version["contentId"].as_u64());
+        id.ok_or(SchemaError::NotFound)
     }
 
-    pub(super) async fn version(
+    /// Returns the id of the schema, which is a new version of the subject unless it is one already.
+    /// If the registry refuses it, the error is [`SchemaError::Unusable`].
+    pub(super) async fn register(
         &self,
         subject: &str,
-        version: u32,
-    ) -> Result<RawRegisteredSchema, SchemaError> {
-        let subject = path_segment(subject);
-        self.get(SrCall::GetBySubjectAndVersion(&subject, version))
-            .await
+        schema_type: &SchemaType,
+        schema: &SchemaDefinition,
+    ) -> Result<SchemaId, SchemaError> {
+        let path = format!("subjects/{}/versions", path_segment(subject));
+        let body = json!({
+            "schemaType": schema_type.registry_name,
+            "schema": schema.text,
+            "references": schema.references,
+        });
+        let answer: Value = self.send(Call::Post(&path, &body)).await?;
+        let id = answer["id"].as_u64().and_then(|id| id.try_into().ok());
+        let no_id = || SchemaError::Unavailable("its answer has no id".to_owned());
+        id.and_then(SchemaId::new).ok_or_else(no_id)
     }
 
     /// Returns how long a request may take that tries all addresses.
@@ -97,13 +152,15 @@ impl SchemaRegistryClient {
     }
 
     /// Tries the addresses in turn, beginning with the one that answered last.
-    async fn get(&self, call: SrCall<'_>) -> Result<RawRegisteredSchema, SchemaError> {
+    async fn send<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T, SchemaError> {
         let first = self.current.load(Ordering::Relaxed);
         let mut failure = String::new();
         for step in 0..self.endpoints.len() {
             let at = (first + step) % self.endpoints.len();
-            match self.endpoints[at].request(call).await {
+            let endpoint = &self.endpoints[at];
+            match endpoint.request(call).await {
                 Err(SchemaError::Unavailable(reason)) => {
+                    let reason = format!("{}: {reason}", endpoint.name);
                     self.count("failed");
                     tracing::debug!(reason, "the schema registry does not answer");
                     failure = reason;
@@ -133,6 +190,7 @@ impl SchemaRegistryEndpoint {
         let parsed = Url::parse(url).map_err(|error| error.to_string())?;
         let mut http = http_client_builder()
             .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(config.timeout)
             // Proxies from the environment are ignored and redirects are not followed, so that the
             // credentials are sent only to the schema registry.
             .no_proxy()
@@ -144,53 +202,72 @@ impl SchemaRegistryEndpoint {
             // HTTP needs no CA certificates, and some machines have none.
             http = http.tls_certs_only([]);
         }
-        let mut settings = SrSettings::new_builder(url.trim_end_matches('/').to_owned());
-        settings.set_timeout(config.timeout);
-        match &config.credentials {
-            Some(SchemaRegistryCredentials::Basic { user, password }) => {
-                settings.set_basic_authorization(user, Some(password));
-            }
-            Some(SchemaRegistryCredentials::Bearer(token)) => {
-                settings.set_token_authorization(token);
-            }
-            None => {}
-        }
-        let settings = settings.build_with(http);
         let host = parsed.host_str().unwrap_or_default();
         let port = parsed.port_or_known_default().unwrap_or_default();
         Ok(Self {
             name: format!("{host}:{port}"),
-            settings: settings.map_err(|error| error.to_string())?,
+            url: url.trim_end_matches('/').to_owned(),
+            http: http.build().map_err(|error| error.to_string())?,
+            credentials: config.credentials.clone(),
         })
     }
 
-    async fn request(&self, call: SrCall<'_>) -> Result<RawRegisteredSchema, SchemaError> {
-        let answered = perform_sr_call(&self.settings, call).await;
-        answered.map_err(|error| {
-            let source = error.source();
-            match source.and_then(|source| source.downcast_ref::<RawError>()) {
-                Some(fault) if NOT_FOUND_CODES.contains(&fault.error_code) => SchemaError::NotFound,
-                _ => SchemaError::Unavailable(format!("{}: {}", self.name, describe_error(&error))),
+    async fn request<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T, SchemaError> {
+        let url = &self.url;
+        let request = match call {
+            Call::Get(path) | Call::GetIfSupported(path) => self.http.get(format!("{url}/{path}")),
+            Call::GetFromApicurio(path) => {
+                let (base, _) = url.split_once("/ccompat/").ok_or(SchemaError::NotFound)?;
+                self.http.get(format!("{base}/registry/v3/{path}"))
             }
+            Call::Post(path, body) => self.http.post(format!("{url}/{path}")).json(body),
+        };
+        let (status, body) = self.exchange(request).await?;
+        if status.is_success() {
+            let invalid = |error| format!("its answer cannot be read: {error}");
+            let answer = serde_json::from_slice(&body);
+            return answer.map_err(|error| SchemaError::Unavailable(shorten(invalid(error))));
+        }
+        let fault: Fault = serde_json::from_slice(&body).unwrap_or_default();
+        let message = shorten(fault.message.unwrap_or_default());
+        Err(match (call, status.as_u16()) {
+            (Call::Post(..), 400 | 409 | 413 | 422) => SchemaError::Unusable(message),
+            (Call::GetIfSupported(_) | Call::GetFromApicurio(_), 404) => SchemaError::NotFound,
+            _ if NOT_FOUND_CODES.contains(&fault.error_code) => SchemaError::NotFound,
+            (_, status) => SchemaError::Unavailable(format!("status {status} {message}")),
         })
+    }
+
+    async fn exchange(
+        &self,
+        request: RequestBuilder,
+    ) -> Result<(StatusCode, Vec<u8>), SchemaError> {
+        let request = match &self.credentials {
+            Some(SchemaRegistryCredentials::Basic { user, password }) => {
+                request.basic_auth(user, Some(password))
+            }
+            Some(SchemaRegistryCredentials::Bearer(token)) => request.bearer_auth(token),
+            None => request,
+        };
+        let failed = |error: reqwest::Error| SchemaError::Unavailable(root_cause(&error));
+        let mut response = request.send().await.map_err(failed)?;
+        let (status, mut body) = (response.status(), Vec::new());
+        while let Some(chunk) = response.chunk().await.map_err(failed)? {
+            match body.len() + chunk.len() <= MAX_ANSWER_BYTES {
+                true => body.extend_from_slice(&chunk),
+                false if status.is_success() => {
+                    let reason = format!("it has more than {MAX_ANSWER_BYTES} bytes");
+                    return Err(SchemaError::Unusable(reason));
+                }
+                false => break,
+            }
+        }
+        Ok((status, body))
     }
 }
 
-/// Escapes a name for use as a path segment. The crate itself escapes only slashes.
 fn path_segment(name: &str) -> String {
     utf8_percent_encode(name, ESCAPED_CHARS).to_string()
-}
-
-/// Describes an error and its innermost cause.
-fn describe_error(error: &SRCError) -> String {
-    let outermost: &(dyn std::error::Error + 'static) = error;
-    let innermost = std::iter::successors(Some(outermost), |error| (*error).source()).last();
-    match innermost {
-        Some(cause) if !cause.is::<SRCError>() && !cause.is::<RawError>() => {
-            format!("{}: {cause}", error.error)
-        }
-        _ => error.error.clone(),
-    }
 }
 
 /// Checks that `pem` is a list of certificates in PEM format.

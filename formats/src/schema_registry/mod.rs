@@ -6,11 +6,11 @@
 //!                           client.rs    HTTP: addresses in turn, credentials, timeouts
 //! ```
 //!
-//! The crate `schema_registry_converter` sends the requests. Its own cache is not used, because it
-//! keeps errors forever and never notices a new version of a subject.
+//! `documents.rs` has the JSON of the API.
 
 mod client;
 mod config;
+mod documents;
 mod metrics;
 mod schemas;
 #[cfg(test)]
@@ -18,4 +18,5 @@ mod tests;
 
 pub use client::check_certificates;
 pub use config::{SchemaRegistryConfig, SchemaRegistryCredentials};
-pub use schemas::{CachedSchemaRegistry, RegisteredSchema, SchemaError};
+pub use documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReference};
+pub use schemas::{CachedSchemaRegistry, RegisteredSchema, RegistrationError, SchemaError};

@@ -1,39 +1,74 @@
 //! Caches the schemas of the schema registry.
 
 use std::collections::HashSet;
+use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use moka::future::Cache;
-use schema_registry_converter::schema_registry_common::{RawRegisteredSchema, RegisteredReference};
+use moka::future::{Cache, CacheBuilder};
 use sluice_runtime::Deadline;
+use sluice_types::Format;
 use tokio::runtime::Handle;
 use tokio::time::timeout_at;
 
 use super::client::SchemaRegistryClient;
 use super::config::SchemaRegistryConfig;
+use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReference};
 use super::metrics::SchemaRegistryMetrics;
 use crate::Error;
-use crate::schema::{Codec, Reference, SchemaId, SchemaRef, SchemaType};
+use crate::schema::{Reference, Schema, SchemaId, SchemaRef, SchemaType, parse_guarded, shorten};
 
 /// The maximum number of schemas that one schema may reference, directly or not.
 const MAX_REFERENCES: usize = 1000;
+/// The most bytes in the texts of these schemas.
+const MAX_REFERENCE_BYTES: usize = 4 << 20;
+/// A schema counts as one entry of a cache for each of this many bytes of its texts.
+const ENTRY_BYTES: usize = 64 << 10;
 /// How long a request waits for a schema registry that could not be reached before, if an earlier
 /// version is known. This is enough for a registry that works again. While it does not work, one
 /// request in each `latest_ttl` waits this long.
 const RETRY_WAIT: Duration = Duration::from_millis(250);
 /// How long the log does not repeat that a schema cannot be used, or that ids are unknown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
-const DEFAULT_TYPE: &str = "AVRO";
 
 /// Holds a schema that the schema registry has returned, with its id.
 #[derive(Debug)]
 pub struct RegisteredSchema {
+    /// The id with which records are written.
     pub(crate) id: SchemaId,
+    /// Its GUID, if the schema registry has returned it.
+    pub(crate) guid: Option<SchemaId>,
     pub(crate) schema_type: &'static SchemaType,
-    pub(crate) codec: Box<dyn Codec>,
+    /// An error is kept too, so that a schema is parsed only once.
+    pub(crate) schema: Result<Box<dyn Schema>, String>,
+    pub(crate) text_bytes: usize,
+}
+
+impl RegisteredSchema {
+    /// Returns the schema, or why it cannot be used for this format.
+    pub(crate) fn schema_for(&self, format: Format) -> Result<&dyn Schema, String> {
+        let SchemaType {
+            title,
+            registry_name,
+            ..
+        } = self.schema_type;
+        if format != self.schema_type.format && format != Format::Auto {
+            return Err(format!("its type is {registry_name}"));
+        }
+        let invalid = |reason| format!("it is not a valid {title} schema: {reason}");
+        self.schema.as_deref().map_err(invalid)
+    }
+}
+
+/// Tells why a schema was not registered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RegistrationError {
+    /// The schema is not valid, or not compatible with the earlier versions of its subject.
+    Refused(String),
+    /// The schema registry cannot be reached, or does not allow this node to register schemas.
+    Unavailable(String),
 }
 
 /// Tells why a schema is not available.
@@ -48,12 +83,6 @@ pub enum SchemaError {
     /// The schema registry cannot be reached, so it is not known whether the schema exists.
     #[error("the schema registry cannot be reached: {0}")]
     Unavailable(String),
-}
-
-impl SchemaError {
-    pub(crate) fn wrong_type(registry_name: &str) -> Self {
-        Self::Unusable(format!("its type is {registry_name}"))
-    }
 }
 
 /// Returns schemas of the schema registry, from a cache if possible. It is cheap to clone.
@@ -76,6 +105,8 @@ struct CachedSchemaRegistryInner {
     /// The last version of each subject that the schema registry has returned, without a time
     /// limit. It is used while the registry cannot be reached.
     last_known: Cache<String, Arc<RegisteredSchema>>,
+    /// What this node has registered. Clients send their schema with every request.
+    registered: Cache<Arc<Registration>, SchemaId>,
     /// Schemas that cannot be used, and for which this was logged recently. `None` stands for all
     /// ids that the schema registry does not have: bytes without a schema can contain any id.
     reported: Cache<Option<SchemaId>, ()>,
@@ -85,6 +116,24 @@ struct CachedSchemaRegistryInner {
     /// The runtime for requests to the schema registry. If a request ran on the thread of one
     /// session, it would also end for other callers when that thread ends.
     runtime: Handle,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct Registration {
+    subject: String,
+    format: Format,
+    schema: SchemaDefinition,
+}
+
+fn weight(text_bytes: usize) -> u32 {
+    u32::try_from(1 + text_bytes / ENTRY_BYTES).unwrap_or(u32::MAX)
+}
+
+fn schema_cache<K: Eq + Hash + Send + Sync + 'static>(
+    entries: u64,
+) -> CacheBuilder<K, Arc<RegisteredSchema>, Cache<K, Arc<RegisteredSchema>>> {
+    let weigher = |_: &K, schema: &Arc<RegisteredSchema>| weight(schema.text_bytes);
+    Cache::builder().max_capacity(entries).weigher(weigher)
 }
 
 impl CachedSchemaRegistry {
@@ -102,12 +151,19 @@ impl CachedSchemaRegistry {
             .map_err(|error| Error::Internal(error.to_string()))?;
         Ok(Self(Arc::new(CachedSchemaRegistryInner {
             client: SchemaRegistryClient::new(config, metrics)?,
-            by_id: Cache::new(config.cache_entries),
-            latest: Cache::builder()
-                .max_capacity(config.cache_entries)
+            by_id: schema_cache(config.cache_entries).build(),
+            latest: schema_cache(config.cache_entries)
                 .time_to_live(config.latest_ttl)
                 .build(),
-            last_known: Cache::new(config.cache_entries),
+            last_known: schema_cache(config.cache_entries).build(),
+            registered: Cache::builder()
+                .max_capacity(config.cache_entries)
+                .weigher(|it: &Arc<Registration>, _| {
+                    let references = it.schema.references.iter();
+                    let references = references.map(|it| it.name.len() + it.subject.len());
+                    weight(it.schema.text.len() + references.sum::<usize>())
+                })
+                .build(),
             reported: Cache::builder()
                 .max_capacity(config.cache_entries)
                 .time_to_live(REPORT_INTERVAL)
@@ -196,23 +252,67 @@ impl CachedSchemaRegistry {
         })
     }
 
+    /// Asks the schema registry for the text of a schema. No cache is used.
+    ///
+    /// # Errors
+    /// Those of [`find`](Self::find).
+    pub fn look_up(
+        &self,
+        query: SchemaQuery,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<SchemaDocument, SchemaError>> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(self.run_until(async move { inner.client.get(&query).await }, deadline))
+    }
+
+    /// Registers a schema as the next version of a subject, unless it is a version already, and
+    /// returns its id. A schema with which no record could be written is not registered.
+    ///
+    /// # Errors
+    /// [`RegistrationError`]. If the schema registry did not answer, it may have the schema.
+    pub fn register(
+        &self,
+        subject: String,
+        format: Format,
+        schema: SchemaDefinition,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<SchemaId, RegistrationError>> {
+        let inner = Arc::clone(&self.0);
+        let new = Arc::new(Registration {
+            subject,
+            format,
+            schema,
+        });
+        let registering = async move {
+            let registered = inner
+                .registered
+                .try_get_with(Arc::clone(&new), inner.register(&new));
+            registered.await.map_err(Arc::unwrap_or_clone)
+        };
+        Box::pin(async move {
+            let registered = self.run_until(registering, deadline).await;
+            registered.map_err(|error| match error {
+                SchemaError::Unavailable(reason) => RegistrationError::Unavailable(reason),
+                SchemaError::Unusable(reason) => RegistrationError::Refused(reason),
+                SchemaError::NotFound => RegistrationError::Refused(error.to_string()),
+            })
+        })
+    }
+
     /// Returns how long it may take to find a schema that references no others.
     pub fn max_duration(&self) -> Duration {
         self.0.client.max_duration()
     }
 
-    async fn run_until(
+    async fn run_until<T: Send + 'static>(
         &self,
-        finding: impl Future<Output = Result<Arc<RegisteredSchema>, SchemaError>> + Send + 'static,
+        finding: impl Future<Output = Result<T, SchemaError>> + Send + 'static,
         deadline: Deadline,
-    ) -> Result<Arc<RegisteredSchema>, SchemaError> {
+    ) -> Result<T, SchemaError> {
         // After the deadline the request continues, for the next caller.
         let finding = self.0.runtime.spawn(finding);
         match timeout_at(deadline.instant(), finding).await {
             Ok(Ok(found)) => found,
-            Ok(Err(error)) if error.is_panic() => {
-                Err(SchemaError::Unusable("it cannot be parsed".to_owned()))
-            }
             Ok(Err(_)) => Err(SchemaError::Unavailable("the node is stopping".to_owned())),
             Err(_) => Err(SchemaError::Unavailable(
                 "it did not answer in time".to_owned(),
@@ -223,7 +323,7 @@ impl CachedSchemaRegistry {
 
 impl CachedSchemaRegistryInner {
     async fn fetch_by_id(&self, id: SchemaId) -> Result<Arc<RegisteredSchema>, SchemaError> {
-        let found = self.client.by_id(id).await;
+        let found = self.client.get(&SchemaQuery::Id(id)).await;
         if matches!(found, Err(SchemaError::NotFound)) && self.is_unreported(None).await {
             tracing::warn!(
                 %id,
@@ -281,7 +381,10 @@ impl CachedSchemaRegistryInner {
     }
 
     async fn fetch_latest(&self, subject: &str) -> Result<Arc<RegisteredSchema>, SchemaError> {
-        let response = self.client.latest(subject).await?;
+        let response = self
+            .client
+            .get(&SchemaQuery::Version(subject.to_owned(), None))
+            .await?;
         let Some(id) = response.id.and_then(SchemaId::new) else {
             let reason = "its answer has no id for the latest version".to_owned();
             return Err(SchemaError::Unavailable(reason));
@@ -293,10 +396,14 @@ impl CachedSchemaRegistryInner {
     async fn parse(
         &self,
         id: SchemaId,
-        response: RawRegisteredSchema,
+        response: SchemaDocument,
     ) -> Result<Arc<RegisteredSchema>, SchemaError> {
-        let parsed = self.parse_with_references(id, &response).await;
-        if let Err(SchemaError::Unusable(reason)) = &parsed
+        let parsed = self.parse_document(id, response).await;
+        if let Err(SchemaError::Unusable(reason))
+        | Ok(RegisteredSchema {
+            schema: Err(reason),
+            ..
+        }) = &parsed
             && self.is_unreported(Some(id)).await
         {
             tracing::warn!(
@@ -314,19 +421,37 @@ impl CachedSchemaRegistryInner {
         self.reported.entry(id).or_insert(()).await.is_fresh()
     }
 
-    async fn parse_with_references(
+    async fn parse_document(
         &self,
         id: SchemaId,
-        response: &RawRegisteredSchema,
+        document: SchemaDocument,
     ) -> Result<RegisteredSchema, SchemaError> {
-        let (schema_type, text) = type_and_text(response)?;
-        let references = self.fetch_references(response).await?;
-        let codec = (schema_type.parse)(text, &references).map_err(SchemaError::Unusable)?;
+        let name = document.type_name();
+        let unknown = || SchemaError::Unusable(shorten(format!("its type is {name}")));
+        let schema_type = SchemaType::named(name).ok_or_else(unknown)?;
+        let guid = document.guid().map(SchemaId::Guid);
+        let references = document.references.unwrap_or_default();
+        let references = self.fetch_references(references).await?;
+        let texts = references.iter().map(|(_, text)| text.len());
         Ok(RegisteredSchema {
             id,
+            guid,
             schema_type,
-            codec,
+            text_bytes: document.schema.len() + texts.sum::<usize>(),
+            schema: parse(schema_type, document.schema, references).await?,
         })
+    }
+
+    async fn register(&self, new: &Registration) -> Result<SchemaId, SchemaError> {
+        let no_schemas = || SchemaError::Unusable("its format has no schemas".to_owned());
+        let schema_type = SchemaType::of(new.format).ok_or_else(no_schemas)?;
+        let references = self.fetch_references(new.schema.references.clone()).await?;
+        let parsed = parse(schema_type, new.schema.text.clone(), references).await?;
+        let checked = parsed.and_then(|schema| schema.find_type(None).map(drop));
+        checked.map_err(SchemaError::Unusable)?;
+        let id = (self.client.register(&new.subject, schema_type, &new.schema)).await?;
+        self.latest.invalidate(&new.subject).await;
+        Ok(id)
     }
 
     /// Returns all schemas that a schema references. Each one comes after those that
@@ -334,22 +459,21 @@ impl CachedSchemaRegistryInner {
     /// Confluent's Java client: schemas may reference several versions of a subject.
     async fn fetch_references(
         &self,
-        schema: &RawRegisteredSchema,
+        references: Vec<SchemaReference>,
     ) -> Result<Vec<Reference>, SchemaError> {
         let mut names: HashSet<String> = HashSet::new();
-        let mut fetched = Vec::new();
+        let (mut fetched, mut bytes) = (Vec::new(), 0);
         // Schemas whose references are being fetched, the outermost first.
-        let mut open = vec![(None, references_of(schema))];
+        let mut open = vec![(None, references.into_iter())];
         while let Some((_, references)) = open.last_mut() {
             let Some(reference) = references.next() else {
                 fetched.extend(open.pop().and_then(|(reference, _)| reference));
                 continue;
             };
-            let RegisteredReference {
+            let SchemaReference {
                 name,
                 subject,
                 version,
-                ..
             } = reference;
             if !names.insert(name.clone()) {
                 continue;
@@ -358,22 +482,36 @@ impl CachedSchemaRegistryInner {
                 let reason = format!("it references more than {MAX_REFERENCES} schemas");
                 return Err(SchemaError::Unusable(reason));
             }
-            let response = self.client.version(&subject, version).await;
+            let query = SchemaQuery::Version(subject.clone(), Some(version));
+            let response = self.client.get(&query).await;
             let response = response.map_err(|error| match error {
-                SchemaError::NotFound => SchemaError::Unusable(format!(
+                SchemaError::NotFound => SchemaError::Unusable(shorten(format!(
                     "it references version {version} of {subject}, which does not exist"
-                )),
+                ))),
                 error => error,
             })?;
-            let (_, text) = type_and_text(&response)?;
-            open.push((Some((name, text.to_owned())), references_of(&response)));
+            let references = response.references.unwrap_or_default();
+            let names = references
+                .iter()
+                .map(|it| size_of_val(it) + it.name.len() + it.subject.len());
+            bytes += response.schema.len() + names.sum::<usize>();
+            if bytes > MAX_REFERENCE_BYTES {
+                let reason = format!("its references have more than {MAX_REFERENCE_BYTES} bytes");
+                return Err(SchemaError::Unusable(reason));
+            }
+            open.push((Some((name, response.schema)), references.into_iter()));
         }
         Ok(fetched)
     }
 }
 
-fn references_of(schema: &RawRegisteredSchema) -> std::vec::IntoIter<RegisteredReference> {
-    schema.references.clone().unwrap_or_default().into_iter()
+async fn parse(
+    schema_type: &'static SchemaType,
+    text: String,
+    references: Vec<Reference>,
+) -> Result<Result<Box<dyn Schema>, String>, SchemaError> {
+    let parsed = parse_guarded(schema_type, text, references).await;
+    parsed.ok_or_else(|| SchemaError::Unavailable("the node cannot start a thread".to_owned()))
 }
 
 /// Returns the result, or the known schema if the schema registry could not be reached.
@@ -385,16 +523,4 @@ fn or_known(
         Err(SchemaError::Unavailable(_)) => Ok(known),
         found => found,
     }
-}
-
-fn type_and_text(
-    response: &RawRegisteredSchema,
-) -> Result<(&'static SchemaType, &str), SchemaError> {
-    let Some(text) = &response.schema else {
-        let reason = "its answer has no schema".to_owned();
-        return Err(SchemaError::Unavailable(reason));
-    };
-    let name = response.schema_type.as_deref().unwrap_or(DEFAULT_TYPE);
-    let schema_type = SchemaType::named(name).ok_or_else(|| SchemaError::wrong_type(name))?;
-    Ok((schema_type, text))
 }

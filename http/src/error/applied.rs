@@ -101,6 +101,8 @@ impl Code {
             | Self::SchemaRegistryNotConfigured
             | Self::SchemaNotFound
             | Self::SchemaMismatch
+            | Self::SchemaRefused
+            | Self::UnknownSchema
             | Self::InvalidRecord
             | Self::InvalidBase64
             | Self::UnsupportedByDevBroker

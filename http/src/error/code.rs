@@ -33,6 +33,8 @@ pub enum Code {
     QueueNotFound,
     /// The cluster has no node with this name.
     NodeNotFound,
+    /// The schema registry does not have the schema that is looked up.
+    UnknownSchema,
     /// The path exists, but not with this method.
     MethodNotAllowed,
     /// The client accepts none of the media types that the answer can have.
@@ -71,10 +73,12 @@ pub enum Code {
     InvalidField,
     /// The group has committed nothing, and the reset policy is `none`.
     NoCommittedOffset,
-    /// The request needs Avro, and the node has no schema registry.
+    /// The request needs a schema registry, and the node has none.
     SchemaRegistryNotConfigured,
-    /// The schema registry does not have the schema, or it is not an Avro schema.
+    /// The schema registry does not have the schema, or it cannot be used with the format.
     SchemaNotFound,
+    /// The schema of the request is not valid, or the schema registry refuses it.
+    SchemaRefused,
     /// A key or a value does not match its schema.
     SchemaMismatch,
     /// A record has neither key nor value, does not have the requested format, or is refused by
@@ -151,7 +155,7 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 59] = [
+    pub const ALL: [Self; 61] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,
@@ -165,6 +169,7 @@ impl Code {
         Self::RequestNotFound,
         Self::QueueNotFound,
         Self::NodeNotFound,
+        Self::UnknownSchema,
         Self::MethodNotAllowed,
         Self::NotAcceptable,
         Self::RequestTimeout,
@@ -186,6 +191,7 @@ impl Code {
         Self::NoCommittedOffset,
         Self::SchemaRegistryNotConfigured,
         Self::SchemaNotFound,
+        Self::SchemaRefused,
         Self::SchemaMismatch,
         Self::InvalidRecord,
         Self::InvalidBase64,
@@ -236,6 +242,7 @@ impl Code {
             Self::RequestNotFound => ("request_not_found", 404, "No such request", 0, Client),
             Self::QueueNotFound => ("queue_not_found", 404, "No such queue", 0, Client),
             Self::NodeNotFound => ("node_not_found", 404, "No such node", 0, Client),
+            Self::UnknownSchema => ("unknown_schema", 404, "No such schema", 0, Client),
             Self::MethodNotAllowed => ("method_not_allowed", 405, "Method not allowed", 0, Client),
             Self::NotAcceptable => ("not_acceptable", 406, "Not acceptable", 0, Client),
             Self::RequestTimeout => (
@@ -307,6 +314,7 @@ impl Code {
                 Client,
             ),
             Self::SchemaNotFound => ("schema_not_found", 422, "No such schema", 0, Client),
+            Self::SchemaRefused => ("schema_refused", 422, "The schema is refused", 0, Client),
             Self::SchemaMismatch => (
                 "schema_mismatch",
                 422,

@@ -334,7 +334,7 @@ pub(crate) fn queue_full() -> Problem {
 pub fn schema_registry_not_configured() -> Problem {
     Problem::new(
         Code::SchemaRegistryNotConfigured,
-        "Avro needs a schema registry, and this node has none: configure schema_registry.url, or use binary, and encode and decode in the client.",
+        "The request needs a schema registry, and this node has none: configure schema_registry.url, or use binary, and encode and decode in the client.",
     )
 }
 

@@ -6,6 +6,8 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
+use sluice_formats::read_headers;
+use sluice_types::RecordHeaders;
 
 use super::FieldErrors;
 use crate::error::{Code, Problem};
@@ -172,6 +174,26 @@ impl<'de, E: JsonVisitor<'de>> Visitor<'de> for AnyJson<E> {
         self.0.visit_unexpected(NULL);
         Ok(())
     }
+}
+
+/// Parses the members `headers` and `binary_headers` of a record. Each error has a path within the
+/// record, and a message.
+pub fn parse_headers(
+    headers: Option<&RawValue>,
+    binary_headers: Option<&RawValue>,
+    mut add_error: impl FnMut(&str, String),
+) -> RecordHeaders {
+    if headers.is_none() && binary_headers.is_none() {
+        return RecordHeaders::default();
+    }
+    let text = headers.map_or("{}", RawValue::get).as_bytes();
+    let read = read_headers(text, binary_headers.map(|names| names.get().as_bytes()));
+    read.unwrap_or_else(|errors| {
+        for error in errors {
+            add_error(&error.path, error.message);
+        }
+        RecordHeaders::default()
+    })
 }
 
 #[cfg(test)]

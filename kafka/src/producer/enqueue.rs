@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
-use sluice_formats::{SerializeError, Serializer, read_headers};
+use sluice_formats::{SerializeError, Serializer};
+use sluice_types::RecordHeaders;
 
 use super::delivery::{DeliveryTracker, PendingRecord};
 use super::delivery_error::{self, WriteStatus};
@@ -75,24 +75,33 @@ impl Enqueuer {
         if record.key.is_none() && record.value.is_none() && !is_copy {
             return Err(RecordError::Invalid("a record needs a key or a value".into()).into());
         }
-        let key = record.key.as_deref();
-        let key = key
-            .map(|text| self.key_serializer.serialize(text, self.max_record_bytes))
-            .transpose()?;
-        let value = record.value.as_deref();
-        let value = value
-            .map(|text| self.value_serializer.serialize(text, self.max_record_bytes))
-            .transpose()?;
+        let sent_headers = match &record.headers {
+            ProducerHeaders::Sent(headers) => headers,
+            ProducerHeaders::None | ProducerHeaders::Copied(_) => RecordHeaders::empty(),
+        };
+        let [key, value] = [
+            (&self.key_serializer, &record.key, record.is_key_base64),
+            (
+                &self.value_serializer,
+                &record.value,
+                record.is_value_base64,
+            ),
+        ]
+        .map(|(serializer, text, is_base64)| {
+            let text = text.as_deref()?;
+            Some(serializer.serialize(text, is_base64, sent_headers, self.max_record_bytes))
+        });
+        let (key, value) = (key.transpose()?, value.transpose()?);
         let (headers, header_bytes) = match &record.headers {
             ProducerHeaders::None => (None, 0),
-            ProducerHeaders::Json { text, count } => {
-                let (headers, bytes) = to_owned_headers(text, *count)?;
-                (Some(headers), bytes)
+            ProducerHeaders::Sent(headers) => {
+                to_owned_headers(headers.iter().map(|it| (it.name, it.value)))
             }
-            ProducerHeaders::Copied(headers) => {
-                let (headers, bytes) = copy_headers(headers);
-                (Some(headers), bytes)
-            }
+            ProducerHeaders::Copied(headers) => to_owned_headers(
+                headers
+                    .iter()
+                    .map(|(name, value)| (&**name, value.as_deref())),
+            ),
         };
         let lengths = [&key, &value].map(|part| part.as_ref().map_or(0, |bytes| bytes.len()));
         let bytes = lengths.iter().sum::<usize>() + header_bytes;
@@ -163,26 +172,14 @@ impl From<SerializeError> for EnqueueError {
 }
 
 /// Converts headers for librdkafka. Returns them with their number of bytes.
-fn to_owned_headers(text: &[u8], count: usize) -> Result<(OwnedHeaders, usize), RecordError> {
-    let mut bytes = 0;
-    let mut all = Some(OwnedHeaders::new_with_capacity(count));
-    let read = read_headers(text, |key, value| {
-        bytes += key.len() + value.map_or(0, str::len);
-        all = all.take().map(|all| all.insert(Header { key, value }));
-    });
-    match (read, all) {
-        (Ok(()), Some(all)) => Ok((all, bytes)),
-        _ => Err(RecordError::Invalid("the headers cannot be read".into())),
-    }
-}
-
-/// Converts the headers of another record for librdkafka. Returns them with their number of bytes.
-fn copy_headers(headers: &[(Bytes, Option<Bytes>)]) -> (OwnedHeaders, usize) {
-    let (mut all, mut bytes) = (OwnedHeaders::new_with_capacity(headers.len()), 0);
+fn to_owned_headers<'h>(
+    headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)>,
+) -> (Option<OwnedHeaders>, usize) {
+    let (mut all, mut bytes) = (OwnedHeaders::new_with_capacity(headers.size_hint().0), 0);
     for (name, value) in headers {
-        let (key, value) = (String::from_utf8_lossy(name), value.as_deref());
+        let key = String::from_utf8_lossy(name);
         bytes += key.len() + value.map_or(0, <[u8]>::len);
         all = all.insert(Header { key: &key, value });
     }
-    (all, bytes)
+    (Some(all), bytes)
 }

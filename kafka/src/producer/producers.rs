@@ -156,7 +156,10 @@ impl Producers {
             .producer(&account, request.compression, linger, &request.topic)
             .await?;
         let began = Instant::now();
-        let is_large = cost > LARGE_BYTES || request.records.len() > LARGE_RECORDS;
+        let is_large = cost > LARGE_BYTES
+            || request.records.len() > LARGE_RECORDS
+            || key.may_block()
+            || value.may_block();
         let mut enqueuer = Enqueuer {
             tracker: DeliveryTracker::new(request.records.len(), partitions, charge, open_request),
             request,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sluice_formats::{
-    CachedSchemaRegistry, MissingSchema, SchemaMismatch, SchemaRef, SerializeError, Serializer,
+    CachedSchemaRegistry, MissingSchema, SchemaChoice, SchemaMismatch, SerializeError, Serializer,
     needs_schema,
 };
 use sluice_runtime::Deadline;
-use sluice_types::{Format, Offset, Partition, Timestamp, TopicName};
+use sluice_types::{Format, Offset, Partition, RecordHeaders, Timestamp, TopicName};
 
 /// The memory that librdkafka needs for a record in addition to its bytes, rounded up.
 const RECORD_OVERHEAD: u64 = 600;
@@ -49,20 +49,23 @@ pub enum ProducerHeaders {
     #[default]
     None,
     /// Headers as their client sent them.
-    Json {
-        /// A JSON text in the format that [`read_headers`](sluice_formats::read_headers) reads.
-        text: Bytes,
-        count: usize,
-    },
+    Sent(RecordHeaders),
     /// The names and values of the headers of another record, whose copy this one is.
     Copied(Vec<(Bytes, Option<Bytes>)>),
 }
 
 impl ProducerHeaders {
+    pub fn of(headers: RecordHeaders) -> Self {
+        match headers.is_empty() {
+            true => Self::None,
+            false => Self::Sent(headers),
+        }
+    }
+
     fn count(&self) -> usize {
         match self {
             Self::None => 0,
-            Self::Json { count, .. } => *count,
+            Self::Sent(headers) => headers.len(),
             Self::Copied(headers) => headers.len(),
         }
     }
@@ -73,7 +76,7 @@ impl ProducerHeaders {
         };
         match self {
             Self::None => 0,
-            Self::Json { text, .. } => text.len(),
+            Self::Sent(headers) => headers.size(),
             Self::Copied(headers) => headers.iter().map(length).sum(),
         }
     }
@@ -86,6 +89,9 @@ pub struct ProducerRecord {
     pub key: Option<Bytes>,
     /// A JSON text; `None` is a Kafka null.
     pub value: Option<Bytes>,
+    /// Whether the key is a JSON string in base64, whatever the format of the request is.
+    pub is_key_base64: bool,
+    pub is_value_base64: bool,
     /// The partition to write to. Without it, the hash of the key decides, or chance if there is no
     /// key.
     pub partition: Option<Partition>,
@@ -111,11 +117,8 @@ pub struct ProduceRequest {
     pub topic: TopicName,
     pub key_format: Format,
     pub value_format: Format,
-    /// The schema of keys. Without it, the latest one of the subject `<topic>-key` is used.
-    pub key_schema: Option<SchemaRef>,
-    /// The schema of values. Without it, the latest one of the subject `<topic>-value` is
-    /// used.
-    pub value_schema: Option<SchemaRef>,
+    pub key_schema: SchemaChoice,
+    pub value_schema: SchemaChoice,
     /// The compression codec for batches.
     pub compression: Compression,
     /// Whether the client can send its next request before Kafka has acknowledged this one. If both
@@ -140,12 +143,9 @@ impl ProduceRequest {
         registry: Option<&CachedSchemaRegistry>,
         deadline: Deadline,
     ) -> Result<(Serializer, Serializer), sluice_formats::Error> {
-        let new = |what, format, schema| {
-            Serializer::new(what, format, &self.topic, schema, registry, deadline)
-        };
-        let key = new("key", self.key_format, self.key_schema.as_ref());
-        let value = new("value", self.value_format, self.value_schema.as_ref());
-        futures::future::try_join(key, value).await
+        let key = (self.key_format, &self.key_schema);
+        let value = (self.value_format, &self.value_schema);
+        Serializer::pair(&self.topic, key, value, registry, deadline).await
     }
 
     /// Returns how many bytes of the budget the request uses until Kafka has acknowledged all

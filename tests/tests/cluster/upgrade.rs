@@ -1,5 +1,6 @@
 //! Tests a cluster in which the nodes offer only an earlier protocol version.
 
+use reqwest::Method;
 use serde_json::json;
 use sluice_tests::{TestCluster, TestKafka, unique};
 
@@ -19,4 +20,7 @@ async fn new_options_wait_until_all_nodes_support_them() {
     let refused = client.subscribe(&body).await;
     let refused = refused.expect_problem(503, "upgrade_in_progress");
     assert_eq!(refused.header("retry-after"), Some("5"));
+    let body = json!({"topic": topic, "protobuf_defaults": true});
+    let refused = client.call(Method::POST, "/consume", body).await;
+    refused.expect_problem(503, "upgrade_in_progress");
 }

@@ -3,7 +3,9 @@
 //! ```text
 //! records.rs  formats, nulls, headers, transactions and compression in answers
 //! avro/       Avro with a real schema registry
+//! schemas.rs  Protobuf, JSON Schema and `auto` in all APIs; registering and looking up
 //! ```
 
 mod avro;
 mod records;
+mod schemas;

@@ -49,6 +49,8 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
         ("POST", "/produce") => (WithRights, 200, json!({"topic": topic, "message": 1})),
         ("GET", "/messages/{topic}") => (WithRights, 200, json!(null)),
+        // The node has no schema registry.
+        ("GET", "/api/schemas") => (WithRights, 422, json!(null)),
         ("POST", "/consume") => {
             let group = unique("billing-group");
             let body = json!({"topic": topic, "group_id": group, "timeout": 0});
@@ -91,6 +93,9 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
         _ => panic!("add {method} {path} to this function: who can use it, and how"),
     };
     let mut path = path.replace("{topic}", topic).replace("{name}", NODE_NAME);
+    if path == "/api/schemas" {
+        path += "?schema=billing.orders-value";
+    }
     if path.contains("{id}") {
         let session = subscribe(&billing, &billing_session(topic)).await;
         path = path.replace("{id}", &session);

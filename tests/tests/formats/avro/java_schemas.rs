@@ -147,7 +147,7 @@ async fn the_log_says_why_a_schema_cannot_be_used() {
     let url = start_registry(vec![
         json!({"schema": invalid}),
         json!({"schema": "\"Note\"", "references": references}),
-        json!({"schema": "message Note {}", "schemaType": "PROTOBUF"}),
+        json!({"schema": "message Note {}", "schemaType": "THRIFT"}),
     ])
     .await;
     let node = node_builder(&url).await.start().await;
@@ -160,7 +160,7 @@ async fn the_log_says_why_a_schema_cannot_be_used() {
     }
     for reason in [
         "a definition of type record has no fields",
-        "its type is PROTOBUF",
+        "its type is THRIFT",
     ] {
         node.wait_for_log(reason).await;
     }

@@ -27,10 +27,10 @@ use sluice_tests::{
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-const URL_VARIABLE: &str = "SLUICE_SCHEMA_REGISTRY__URL";
+pub(super) const URL_VARIABLE: &str = "SLUICE_SCHEMA_REGISTRY__URL";
 
 /// Returns the node that most tests share.
-async fn node() -> &'static TestNode {
+pub(super) async fn node() -> &'static TestNode {
     static NODE: SharedFixture<TestNode> = SharedFixture::empty();
     let start = async || {
         let registry = TestSchemaRegistry::shared().await;

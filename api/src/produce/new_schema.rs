@@ -1,0 +1,120 @@
+//! Registers the schemas that a produce request brings.
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use sluice_formats::{
+    RegistrationError, SchemaDefinition, SchemaRef, SchemaReference, needs_schema,
+};
+use sluice_http::error::{Code, schema_registry_not_configured};
+use sluice_http::input::json::error_reason;
+use sluice_kafka::{Error, ProduceRequest};
+
+use crate::prelude::*;
+
+/// The members of the body, for the keys and for the values.
+pub(super) const FIELDS: [&str; 2] = ["register_key_schema", "register_value_schema"];
+const MAX_BYTES: usize = 1 << 20;
+
+/// A schema in the format of the request. At most 1 MiB.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewSchema {
+    /// The text of the schema. For Protobuf, it can also be a `FileDescriptorProto` in base64.
+    schema: String,
+    /// The registered schemas that it imports.
+    #[schema(value_type = Option<Vec<ApiSchemaReference>>)]
+    references: Option<Vec<SchemaReference>>,
+}
+
+pub(super) fn parse(text: Option<&RawValue>) -> Result<Option<SchemaDefinition>, String> {
+    let Some(text) = text.map(RawValue::get) else {
+        return Ok(None);
+    };
+    if text.len() > MAX_BYTES || !text.starts_with('{') {
+        return Err(format!("must be an object of at most {MAX_BYTES} bytes"));
+    }
+    let invalid = |error| {
+        format!(
+            "must have schema, and can have references: {}",
+            error_reason(&error)
+        )
+    };
+    let new: NewSchema = serde_json::from_str(text).map_err(invalid)?;
+    Ok(Some(SchemaDefinition {
+        text: new.schema,
+        references: new.references.unwrap_or_default(),
+    }))
+}
+
+/// Holds the schemas of the keys and of the values that must be registered, with their subjects.
+pub(super) struct NewSchemas([Option<(String, SchemaDefinition)>; 2]);
+
+impl NewSchemas {
+    pub(super) fn new(
+        [key, value]: [Option<SchemaDefinition>; 2],
+        request: &ProduceRequest,
+    ) -> Result<Self, Problem> {
+        let mut errors = FieldErrors::default();
+        let parts = [
+            ("key", key, request.key_format, &request.key_schema),
+            ("value", value, request.value_format, &request.value_schema),
+        ];
+        let schemas = parts.map(|(part, schema, format, choice)| {
+            let schema = schema?;
+            let subject = match &choice.schema {
+                None => Some(format!("{}-{part}", request.topic)),
+                Some(SchemaRef::Latest(subject)) => Some(subject.clone()),
+                Some(SchemaRef::Id(_)) => None,
+            };
+            if subject.is_none() || !needs_schema(format) {
+                let message =
+                    format!("needs a {part}_format with schemas, and no id as {part}_schema");
+                errors.add(format!("register_{part}_schema"), message);
+            }
+            Some((subject?, schema))
+        });
+        errors.into_result(Some(Self(schemas)))
+    }
+
+    pub(super) fn subjects(&self) -> Vec<&str> {
+        let schemas = self.0.iter().flatten();
+        schemas.map(|(subject, _)| subject.as_str()).collect()
+    }
+
+    /// Registers the schemas, and lets the records use them.
+    pub(super) async fn register(
+        self,
+        request: &RequestContext,
+        records: &mut ProduceRequest,
+    ) -> Result<(), Problem> {
+        let parts = [
+            (records.key_format, &mut records.key_schema),
+            (records.value_format, &mut records.value_schema),
+        ];
+        for (new, (format, choice)) in self.0.into_iter().zip(parts) {
+            let Some((subject, schema)) = new else {
+                continue;
+            };
+            let registry = request.state().kafka.schemas.as_ref();
+            let registry = registry.ok_or_else(schema_registry_not_configured)?;
+            let deadline = request.times().work_deadline;
+            let id = match registry
+                .register(subject.clone(), format, schema, deadline)
+                .await
+            {
+                Ok(id) => id,
+                Err(RegistrationError::Unavailable(reason)) => {
+                    return Err(Error::SchemaRegistryUnavailable(reason).into());
+                }
+                Err(RegistrationError::Refused(reason)) => {
+                    let detail = format!(
+                        "The schema for the subject {subject} is refused, and no record was written: {reason}."
+                    );
+                    return Err(Problem::new(Code::SchemaRefused, detail).with("subject", subject));
+                }
+            };
+            choice.schema = Some(SchemaRef::Id(id));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,125 @@
+//! Handles `GET /api/schemas`, which looks a schema up in the schema registry.
+
+use sluice_formats::{SchemaError, SchemaQuery, SchemaRef, SchemaReference};
+use sluice_http::api_definition::{ApiDefinition, Dialect};
+use sluice_http::error::{Code, schema_registry_not_configured};
+use sluice_http::route::PortKind;
+
+use crate::prelude::*;
+
+pub(crate) static API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Client],
+    tag: "schemas",
+    dialect: &Dialect::SLUICE,
+    routes: &[&LOOK_UP],
+    peer_queries: &[],
+};
+
+operation! {
+    /// Returns a schema of the schema registry, by its subject and version, or by its id.
+    ///
+    /// With access control, a subject needs the right `view_schemas` for it. An id can belong to any
+    /// subject, so it needs that right for `*`.
+    LOOK_UP: GET "/api/schemas" => serve_here(look_up),
+    access: Principals,
+    effect: Read,
+    audit: View,
+    errors: &[&[
+        AccessDenied, UnknownSchema, SchemaRefused, SchemaRegistryNotConfigured,
+        SchemaRegistryUnavailable,
+    ]],
+    query: LookUpQuery,
+    openapi: {
+        operation_id = "getSchema",
+        responses((status = 200, description = "The schema", body = SchemaAnswer)),
+    }
+}
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+struct LookUpQuery {
+    /// A subject, an id or a GUID
+    schema: SchemaName,
+    /// Only with a subject: its version; by default the latest
+    version: Option<Limit<2_147_483_647>>,
+}
+
+/// A schema. A member is `null` if the schema registry does not return it for this request.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Schema)]
+#[schema(example = json!({"subject": "orders-value", "version": 1, "id": 7, "guid": null, "format": "protobuf", "schema": "syntax = \"proto3\"; message Order { int64 order_id = 1; }", "references": []}))]
+struct SchemaAnswer {
+    #[schema(required)]
+    subject: Option<String>,
+    #[schema(required)]
+    version: Option<u32>,
+    #[schema(required)]
+    id: Option<u32>,
+    #[schema(required)]
+    guid: Option<String>,
+    /// `avro`, `protobuf` or `json_schema`; `null` for other types of schemas.
+    #[schema(required)]
+    format: Option<&'static str>,
+    /// The text of the schema. For Protobuf, it can also be a `FileDescriptorProto` in base64.
+    schema: String,
+    #[schema(value_type = Vec<ApiSchemaReference>)]
+    references: Vec<SchemaReference>,
+}
+
+struct LookUp(SchemaQuery);
+
+impl Input for LookUp {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let (query, errors) = request.query();
+        let mut fields = Fields::<LookUpQuery>::from_query(query, errors);
+        if let Some(SchemaName(SchemaRef::Id(_))) = fields.get("schema")
+            && fields.has("version")
+        {
+            fields.refuse("version", "can only be used if schema is a subject");
+        }
+        let query = fields.parse()?;
+        let version = query.version.map(|version| version.0.get() as u32);
+        Ok(Self(match query.schema.0 {
+            SchemaRef::Id(id) => SchemaQuery::Id(id),
+            SchemaRef::Latest(subject) => SchemaQuery::Version(subject, version),
+        }))
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            view_schema: Some(match &self.0 {
+                SchemaQuery::Version(subject, _) => subject,
+                SchemaQuery::Id(_) => "*",
+            }),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+async fn look_up(request: &RequestContext, LookUp(query): LookUp) -> Result<Reply, Problem> {
+    let registry = request.state().kafka.schemas.as_ref();
+    let registry = registry.ok_or_else(schema_registry_not_configured)?;
+    let found = registry.look_up(query, request.times().work_deadline).await;
+    let found = found.map_err(|error| match error {
+        SchemaError::NotFound => Problem::new(
+            Code::UnknownSchema,
+            "The schema registry has no such subject, version or id.",
+        ),
+        SchemaError::Unusable(reason) => Problem::new(
+            Code::SchemaRefused,
+            format!("The schema is not returned: {reason}."),
+        ),
+        SchemaError::Unavailable(reason) => {
+            sluice_kafka::Error::SchemaRegistryUnavailable(reason).into()
+        }
+    })?;
+    Reply::json(&SchemaAnswer {
+        guid: found.guid().map(|guid| guid.to_string()),
+        format: found.format(),
+        subject: found.subject,
+        version: found.version,
+        id: found.id,
+        schema: found.schema,
+        references: found.references.unwrap_or_default(),
+    })
+}

@@ -1,0 +1,153 @@
+//! Validates JSON with a JSON Schema when it is written. The data of a record is the JSON text.
+//!
+//! Records are not validated when they are read: some serializers do not validate, and write
+//! records that break their own schema.
+
+mod limit;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error;
+use std::time::Duration;
+
+use jsonschema::{Draft, PatternOptions, Retrieve, Uri, ValidationError, Validator};
+use serde_json::Value;
+use sluice_types::{Format, ProtobufJson};
+
+use crate::json::write_json;
+use crate::schema::{Codec, Reason, Reference, Schema, SchemaMismatch, SchemaType, shorten};
+use limit::Limits;
+
+pub(crate) const JSON_SCHEMA: SchemaType = SchemaType {
+    format: Format::JsonSchema,
+    name: "json_schema",
+    title: "JSON",
+    registry_name: "JSON",
+    may_block: true,
+    parse: |text, references| {
+        let validator = compile(text, references).map_err(shorten);
+        Ok(Box::new(JsonSchema(JsonCodec(validator))))
+    },
+};
+
+const COMPILING: Limits = Limits {
+    time: Duration::from_secs(5),
+    steps: 1_000_000,
+    stack_bytes: 16 << 20,
+};
+/// Threads have stacks of 2 MiB.
+const VALIDATING_STACK_BYTES: usize = 1 << 20;
+/// Limits the search for the place of a mistake, which keeps the errors of all alternatives.
+const EXPLAINING_STEPS: u64 = 200_000;
+/// The most memory of a regular expression, and the most steps back in one match.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
+const MAX_BACKTRACKING: usize = 100_000;
+
+#[derive(Debug)]
+struct JsonSchema(JsonCodec);
+
+/// Records can be read even if their schema cannot be compiled.
+#[derive(Debug)]
+struct JsonCodec(Result<Validator, String>);
+
+impl Schema for JsonSchema {
+    fn read_type(&self, _: &mut &[u8]) -> Result<&dyn Codec, Reason> {
+        Ok(&self.0)
+    }
+
+    fn find_type(&self, name: Option<&str>) -> Result<&dyn Codec, String> {
+        match &self.0.0 {
+            Ok(_) => self.0.find_type(name),
+            Err(reason) => Err(format!("it is not a valid JSON schema: {reason}")),
+        }
+    }
+}
+
+impl Codec for JsonCodec {
+    fn decode(&self, out: &mut Vec<u8>, data: &[u8], _: ProtobufJson) -> Result<(), Reason> {
+        write_json(out, data)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>, json: &[u8], time: Duration) -> Result<(), SchemaMismatch> {
+        let validator = self.0.as_ref().map_err(SchemaMismatch::new)?;
+        let value = SchemaMismatch::parse_json(json)?;
+        let limits = |steps| Limits {
+            time,
+            steps,
+            stack_bytes: VALIDATING_STACK_BYTES,
+        };
+        let is_valid = limits(u64::MAX).run(|| validator.is_valid(&value));
+        if !is_valid.ok_or_else(SchemaMismatch::too_costly)? {
+            let error = limits(EXPLAINING_STEPS).run(|| validator.validate(&value).err());
+            let unexplained = || SchemaMismatch::new("is not valid");
+            return Err(error.flatten().map_or_else(unexplained, |it| explain(&it)));
+        }
+        out.extend_from_slice(json);
+        Ok(())
+    }
+}
+
+fn explain(error: &ValidationError<'_>) -> SchemaMismatch {
+    let message = error.masked_with("it").to_string();
+    let mismatch = SchemaMismatch::new(format!("is not valid: {}", limit::unmarked(&message)));
+    let steps = error.instance_path().as_str().split('/').skip(1);
+    let steps: Vec<&str> = steps.collect();
+    steps
+        .iter()
+        .rfold(mismatch, |inner, step| match step.parse() {
+            Ok(index) => inner.in_item(index),
+            Err(_) => inner.in_field(&step.replace("~1", "/").replace("~0", "~")),
+        })
+}
+
+/// Without `$schema`, the draft is 2020-12 as in Python, or else 7 as in Java.
+fn compile(text: &str, references: &[Reference]) -> Result<Validator, String> {
+    let mut marker = limit::Marker::default();
+    let root = marker.parse(text)?;
+    let references = references.iter();
+    let references = references.map(|(name, text)| Ok((name.clone(), marker.parse(text)?)));
+    let references = References(references.collect::<Result<_, String>>()?);
+    let build = |draft: Option<Draft>| {
+        let patterns = PatternOptions::fancy_regex()
+            .backtrack_limit(MAX_BACKTRACKING)
+            .size_limit(MAX_PATTERN_BYTES)
+            .dfa_size_limit(MAX_PATTERN_BYTES);
+        let mut options = jsonschema::options()
+            .with_retriever(references.clone())
+            .with_pattern_options(patterns)
+            .with_keyword(limit::KEYWORD, limit::compile_keyword)
+            // As in Python's serializer.
+            .should_validate_formats(false);
+        if let Some(draft) = draft {
+            options = options.with_draft(draft);
+        }
+        let built = COMPILING.run(|| options.build(&root));
+        let built = built.ok_or("it is too complex")?;
+        built.map_err(|error| limit::unmarked(&error.to_string()))
+    };
+    build(None).or_else(|error| match root.get("$schema") {
+        None => build(Some(Draft::Draft7)).map_err(|_| error),
+        Some(_) => Err(error),
+    })
+}
+
+/// Resolves a `$ref` only to the references in the schema registry, never to a URL or a file.
+#[derive(Clone)]
+struct References(Vec<(String, Value)>);
+
+impl Retrieve for References {
+    /// The URI is absolute. The name of a reference is what the `$ref` says, often a relative one.
+    fn retrieve(&self, uri: &Uri<String>) -> Result<Value, Box<dyn Error + Send + Sync>> {
+        let is_named = |(name, _): &&(String, Value)| {
+            let name = name.trim_start_matches(['.', '/']).trim_end_matches('#');
+            let base = uri.as_str().strip_suffix(name);
+            base.is_some_and(|base| base.is_empty() || base.ends_with('/'))
+        };
+        let found = self.0.iter().filter(is_named);
+        let found = found.max_by_key(|(name, _)| name.len());
+        Ok(found
+            .ok_or("it is not a reference of the schema")?
+            .1
+            .clone())
+    }
+}

@@ -1,0 +1,99 @@
+//! Tests validation, references and limits.
+
+use serde_json::json;
+
+use super::*;
+use crate::tests::encode;
+
+fn schema(schema: &Value, references: &[(&str, Value)]) -> Box<dyn Schema> {
+    let references = references.iter();
+    let references = references.map(|(name, it)| ((*name).to_owned(), it.to_string()));
+    (JSON_SCHEMA.parse)(&schema.to_string(), &references.collect::<Vec<_>>()).unwrap()
+}
+
+// INV-384
+#[test]
+fn a_value_that_does_not_fit_is_refused_with_its_path() {
+    let order = json!({
+        "$id": "https://shop.example/order.json",
+        "properties": {
+            "lines": {"items": {"$ref": "parts/line.json"}},
+            "enum": {"$ref": "#/$defs/state"},
+        },
+        "additionalProperties": false,
+        "$defs": {"state": {"const": {"open": true}}},
+    });
+    let line = json!({"properties": {"count": {"minimum": 1}}, "required": ["count"]});
+    let order = schema(&order, &[("parts/line.json", line)]);
+    let valid = r#"{"lines": [{"count": 1.50}], "enum": {"open": true}}"#;
+    assert_eq!(encode(&*order, None, valid).unwrap(), valid.as_bytes());
+    for (json, start) in [
+        (
+            r#"{"lines": [{"count": 0}]}"#,
+            "lines[0].count is not valid: it is less",
+        ),
+        (
+            r#"{"lines": [{}]}"#,
+            "lines[0] is not valid: \"count\" is a required",
+        ),
+        (r#"{"enum": {}}"#, "enum is not valid"),
+        (r#"{"size": 1}"#, "it is not valid: Additional properties"),
+    ] {
+        let refused = encode(&*order, None, json).unwrap_err();
+        assert!(refused.starts_with(start), "{refused}");
+    }
+}
+
+#[test]
+fn the_rules_of_older_drafts_apply() {
+    let tuple = schema(&json!({"items": [{"type": "string"}]}), &[]);
+    assert!(encode(&*tuple, None, r#"["a", 1]"#).is_ok());
+    assert!(encode(&*tuple, None, "[1]").is_err());
+    for draft in [4, 7] {
+        let beside_ref = json!({
+            "$schema": format!("http://json-schema.org/draft-0{draft}/schema#"),
+            "properties": {"a": {"$ref": "#/definitions/a", "maximum": 0}},
+            "definitions": {"a": {"type": "integer"}},
+        });
+        let beside_ref = schema(&beside_ref, &[]);
+        assert_eq!(encode(&*beside_ref, None, r#"{"a": 1}"#).err(), None);
+        assert!(encode(&*beside_ref, None, r#"{"a": ""}"#).is_err());
+    }
+}
+
+// INV-384
+#[test]
+fn no_url_and_no_file_is_fetched_and_records_are_read_all_the_same() {
+    let file = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/tests/corpus.json");
+    for target in ["http://127.0.0.1:1/a.json", file] {
+        let fetching = schema(&json!({"$ref": target}), &[]);
+        let refused = encode(&*fetching, None, "1").unwrap_err();
+        assert!(
+            refused.contains("not a reference of the schema"),
+            "{refused}"
+        );
+        let (codec, mut out) = (fetching.read_type(&mut &[][..]).unwrap(), Vec::new());
+        let options = ProtobufJson::default();
+        codec.decode(&mut out, b"[1]", options).unwrap();
+        assert_eq!(out, b"[1]");
+    }
+}
+
+// INV-383
+#[test]
+fn every_limit_ends_a_validation() {
+    let validator = compile(r##"{"items": {"$ref": "#"}}"##, &[]).unwrap();
+    let value = (0..50).fold(json!([]), |inner, _| json!([inner]));
+    let run = |limits: Limits| limits.run(|| validator.is_valid(&value));
+    assert_eq!(run(COMPILING), Some(true));
+    let (time, steps, stack_bytes) = (Duration::ZERO, 20, 200);
+    assert_eq!(run(Limits { time, ..COMPILING }), None);
+    assert_eq!(run(Limits { steps, ..COMPILING }), None);
+    assert_eq!(
+        run(Limits {
+            stack_bytes,
+            ..COMPILING
+        }),
+        None
+    );
+}

@@ -1,0 +1,327 @@
+//! Tests Protobuf, JSON Schema and `auto` in all APIs, with a real schema registry. The conversions
+//! themselves are tested in the crate `sluice-formats`.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{
+    AccessFile, ApiClient, ApiResult, TestCluster, TestKafka, TestNode, TestQueue,
+    TestSchemaRegistry, unique,
+};
+
+use super::avro::{URL_VARIABLE, node};
+
+const MONEY: &str = "syntax = \"proto3\"; package common; message Money { int64 cents = 1; }";
+const ORDER: &str = r#"syntax = "proto3"; package shop; import "money.proto";
+    message Note { string text = 1; }
+    message Order { int32 order_id = 1; common.Money total = 2; }"#;
+
+async fn create_topic(prefix: &str) -> String {
+    let topic = unique(prefix);
+    let kafka = TestKafka::shared().await;
+    kafka.create_topic(&topic, 1).await.unwrap();
+    topic
+}
+
+/// Registers a schema for the values of a topic, and writes one with it.
+async fn register(
+    client: &ApiClient,
+    topic: &str,
+    query: &[(&str, &str)],
+    schema: Value,
+    value: Value,
+) -> ApiResult {
+    let body = json!({"register_value_schema": schema, "records": [{"value": value}]});
+    client.produce(topic, query, body).await
+}
+
+async fn look_up(client: &ApiClient, query: &str) -> ApiResult {
+    let path = format!("/api/schemas?schema={query}");
+    client.call(Method::GET, &path, ()).await
+}
+
+async fn messages(client: &ApiClient, topic: &str, query: &str) -> Vec<Value> {
+    let path = format!("/messages/{topic}?{query}");
+    let answer = client.call(Method::GET, &path, ()).await.expect(200);
+    answer.json.as_array().unwrap().clone()
+}
+
+/// Polls until this number of records has arrived.
+async fn poll(client: &ApiClient, id: &str, count: usize) -> Vec<Value> {
+    let mut records = Vec::new();
+    while records.len() < count {
+        let polled = client.consume(id, json!({})).await.expect(200);
+        assert!(!polled.records().is_empty());
+        records.extend_from_slice(polled.records());
+    }
+    records
+}
+
+fn all(records: &[Value], member: &str) -> Value {
+    records.iter().map(|it| it[member].clone()).collect()
+}
+
+// INV-383
+#[tokio::test]
+async fn every_api_reads_a_topic_that_has_changed_its_format() {
+    let (client, kafka) = (node().await.client(), TestKafka::shared().await);
+    let (topic, other) = (create_topic("orders").await, create_topic("money").await);
+    let money = unique("common/money");
+    let query = [("value_format", "protobuf"), ("value_schema", &money)];
+    let written = register(&client, &other, &query, json!({"schema": MONEY}), json!({}));
+    written.await.expect(200);
+    let references = json!([{"name": "money.proto", "subject": money, "version": 1}]);
+    let order = json!({"schema": ORDER, "references": references});
+    let query = [
+        ("value_format", "protobuf"),
+        ("value_message_type", "shop.Order"),
+        ("compression", "zstd"),
+    ];
+    let value = json!({"total": {"cents": 1250}});
+    let written = register(&client, &topic, &query, order, value);
+    written.await.expect(200);
+    for (format, schema) in [
+        ("json_schema", json!({"properties": {"n": {"minimum": 1}}})),
+        ("avro", json!({"type": "map", "values": "int"})),
+    ] {
+        let (subject, schema) = (unique(format), json!({"schema": schema.to_string()}));
+        let query = [("value_format", format), ("value_schema", &subject)];
+        let written = register(&client, &topic, &query, schema, json!({"n": 1}));
+        written.await.expect(200);
+    }
+    let unknown = [0, 0x7f, 0, 0, 0];
+    let plain = [&b"[1]"[..], b"text", &unknown].map(TestRecord::value);
+    kafka.produce(&topic, plain).await.unwrap();
+
+    let options =
+        json!({"value_format": "auto", "protobuf_names": "original", "protobuf_defaults": true});
+    let with_options = |mut body: Value| {
+        let members = body.as_object_mut().unwrap();
+        members.extend(options.as_object().unwrap().clone());
+        body
+    };
+    let body =
+        json!({"group_id": unique("group"), "topics": [topic], "auto_offset_reset": "earliest"});
+    let session = client.subscribe(with_options(body)).await.expect(200);
+    let of_session = poll(&client, session.str_field("consumer_id"), 6).await;
+    let query = "value_format=auto&protobuf_names=original&protobuf_defaults=true";
+    let newest = messages(&client, &topic, query).await;
+    let mut of_calls = Vec::new();
+    while of_calls.len() < 6 {
+        let body = with_options(json!({"topic": topic, "timeout_ms": 20_000}));
+        let answer = client
+            .call(Method::POST, "/consume", body)
+            .await
+            .expect(200);
+        assert_ne!(answer["count"], 0);
+        of_calls.extend_from_slice(answer["messages"].as_array().unwrap());
+    }
+    let queue = TestQueue::named(&client, &unique("queue"), &[&topic]);
+    queue
+        .configure(json!({"start": "earliest"}))
+        .await
+        .expect(200);
+    let mut of_queue = queue.receive_count(6, options.clone()).await;
+    of_queue.sort_by_key(|message| message["offset"].as_i64());
+
+    let order = json!({"order_id": 0, "total": {"cents": "1250"}});
+    let expected = json!([order, {"n": 1}, {"n": 1}, [1], "text", "AH8AAAA="]);
+    let found = look_up(&client, &format!("{topic}-value"))
+        .await
+        .expect(200);
+    let schema = json!({"format": "protobuf", "id": found["id"], "message_type": "shop.Order"});
+    for records in [of_session, newest, of_calls, of_queue] {
+        assert_eq!(all(&records, "value"), expected);
+        let schemas = all(&records, "value_schema");
+        assert_eq!(schemas[0], schema);
+        assert_eq!(schemas[1]["format"], "json_schema");
+        assert_eq!(schemas[2]["format"], "avro");
+        assert_eq!(schemas[3], Value::Null);
+        let reason = records[5]["value_error"].as_str().unwrap();
+        assert!(reason.ends_with("does not have the schema"), "{reason}");
+    }
+    queue.delete().await.expect(204);
+}
+
+// INV-384
+#[tokio::test]
+async fn schemas_are_registered_once_looked_up_and_enforced() {
+    let (client, topic) = (node().await.client(), create_topic("orders").await);
+    let (subject, query) = (format!("{topic}-value"), [("value_format", "protobuf")]);
+    let write = async |schema: &str, value| {
+        register(&client, &topic, &query, json!({"schema": schema}), value).await
+    };
+    let refused = write("message {", json!({})).await;
+    refused.expect_problem(422, "schema_refused");
+    let missing = look_up(&client, &subject).await;
+    missing.expect_problem(404, "unknown_schema");
+
+    write(MONEY, json!({"cents": 1})).await.expect(200);
+    let refused = write(MONEY, json!({"cents": "many"})).await;
+    let refused = refused.expect_problem(422, "schema_mismatch");
+    assert!(refused.str_field("detail").contains(": cents is not valid"));
+    let registry = TestSchemaRegistry::shared().await;
+    registry.require_compatibility(&subject).await;
+    let refused = write(&MONEY.replace("int64", "string"), json!({})).await;
+    refused.expect_problem(422, "schema_refused");
+
+    let latest = look_up(&client, &subject).await.expect(200);
+    assert_eq!(latest["version"], 1);
+    assert_eq!(latest["format"], "protobuf");
+    for query in [format!("{subject}&version=1"), latest["id"].to_string()] {
+        let found = look_up(&client, &query).await.expect(200);
+        assert_eq!(
+            (&found["id"], &found["schema"]),
+            (&latest["id"], &json!(MONEY))
+        );
+    }
+    let guid = look_up(&client, "441b8a68-ac43-4256-aa71-ff8868f7ddb2").await;
+    guid.expect_problem(404, "unknown_schema");
+
+    let mut body = json!({"topic": topic, "key": {"cents": 2}, "value": null, "key_format": "protobuf",
+        "key_schema": subject, "key_message_type": "common.Money"});
+    client
+        .call(Method::POST, "/produce", &body)
+        .await
+        .expect(200);
+    body["key_message_type"] = "Money".into();
+    let refused = client.call(Method::POST, "/produce", &body).await;
+    refused.expect_problem(422, "schema_not_found");
+    let read = messages(&client, &topic, "key_format=protobuf&value_format=protobuf").await;
+    assert_eq!(all(&read, "key"), json!([null, {"cents": "2"}]));
+    assert_eq!(all(&read, "value"), json!([{"cents": "1"}, null]));
+}
+
+// INV-381, INV-382
+#[tokio::test]
+async fn records_with_ids_in_headers_are_read_and_copied() {
+    let (client, kafka) = (node().await.client(), TestKafka::shared().await);
+    let (topic, registry) = (
+        create_topic("orders").await,
+        TestSchemaRegistry::shared().await,
+    );
+    // The same content twice, so that the global id differs from the id.
+    let (subject, schema) = (unique("longs"), json!({"type": "long", "doc": topic}));
+    registry.register(&unique("longs"), &schema).await;
+    registry.register(&subject, &schema).await;
+    let global_id = registry.global_id(&subject).await.to_be_bytes();
+    let note_id = registry.register_protobuf(&unique("notes")).await;
+    let records = [
+        TestRecord::value([14]).header("apicurio.value.globalId", global_id),
+        TestRecord::value([&[0], &global_id[..], &[16]].concat()),
+        TestRecord::value([]).header(
+            "__value_schema_id",
+            [&[0], &note_id.to_be_bytes()[..], &[0]].concat(),
+        ),
+        TestRecord::value([0xff])
+            .key([0xfe])
+            .header("ce_id", "7")
+            .header("trace", [0xfd]),
+    ];
+    kafka.produce(&topic, records).await.unwrap();
+    let read = messages(&client, &topic, "value_format=auto").await;
+    assert_eq!(all(&read, "value"), json!([7, 8, {}, "/w=="]));
+
+    let (in_batch, one_by_one) = (create_topic("copy").await, create_topic("copy").await);
+    let mut read = messages(&client, &topic, "value_format=string").await;
+    for message in &mut read {
+        let members = message.as_object_mut().unwrap();
+        members.retain(|name, _| {
+            name.ends_with("headers")
+                || name.ends_with("_encoding")
+                || name == "key"
+                || name == "value"
+        });
+        let mut body = message.clone();
+        (body["topic"], body["value_format"]) = (json!(one_by_one), json!("string"));
+        client
+            .call(Method::POST, "/produce", body)
+            .await
+            .expect(200);
+    }
+    let query = [("key_format", "string"), ("value_format", "string")];
+    let written = client.produce(&in_batch, &query, json!({"records": read}));
+    written.await.expect(200);
+    let stored = async |topic| {
+        let records = kafka.read_all(topic).await.unwrap().into_iter();
+        records
+            .map(|it| (it.key, it.value, it.headers))
+            .collect::<Vec<_>>()
+    };
+    let original = stored(&topic).await;
+    assert_eq!(stored(&in_batch).await, original);
+    assert_eq!(stored(&one_by_one).await, original);
+}
+
+// INV-380
+#[tokio::test]
+async fn a_session_keeps_its_format_when_its_node_is_killed() {
+    let (kafka, registry) = (
+        TestKafka::shared().await,
+        TestSchemaRegistry::shared().await,
+    );
+    let cluster = TestCluster::builder(kafka.bootstrap()).env(URL_VARIABLE, registry.url());
+    let (cluster, topic) = (cluster.start().await, create_topic("orders").await);
+    let body = json!({"group_id": unique("group"), "topics": [topic], "auto_offset_reset": "earliest",
+        "value_format": "protobuf", "protobuf_defaults": true});
+    let session = cluster.client(0).subscribe(body).await.expect(200);
+    let id = session.str_field("consumer_id");
+    let owner = cluster.owner(id).await.unwrap();
+    cluster.kill(owner).await;
+    let client = cluster.client(cluster.wait_until_moved(id, owner).await);
+    let query = [("value_format", "protobuf")];
+    let written = register(&client, &topic, &query, json!({"schema": MONEY}), json!({}));
+    written.await.expect(200);
+    assert_eq!(
+        poll(&client, id, 1).await[0]["value"],
+        json!({"cents": "0"})
+    );
+}
+
+// INV-385
+#[tokio::test]
+async fn registering_and_looking_up_need_their_rights() {
+    let rules = r#"
+        [role.owner]
+        write = ["shop*"]
+        register_schemas = ["shop*"]
+        [role.writer]
+        write = ["shop*"]
+        [role.auditor]
+        view_schemas = ["*"]"#;
+    let access = AccessFile::create(&["owner", "writer", "auditor"], rules).unwrap();
+    let (kafka, registry) = (
+        TestKafka::shared().await,
+        TestSchemaRegistry::shared().await,
+    );
+    let node = TestNode::builder().kafka(kafka).access(&access);
+    let node = node.env(URL_VARIABLE, registry.url()).start().await;
+    let [owner, writer, auditor] =
+        ["owner", "writer", "auditor"].map(|name| access.client(name, &node.client()));
+    let topic = create_topic("shop").await;
+    let subject = format!("{topic}-value");
+    let write = async |client, subject| {
+        let query = [("value_format", "protobuf"), ("value_schema", subject)];
+        register(client, &topic, &query, json!({"schema": MONEY}), json!({})).await
+    };
+    write(&owner, &subject).await.expect(200);
+    for (client, subject) in [(&writer, subject.as_str()), (&owner, "billing-value")] {
+        let refused = write(client, subject)
+            .await
+            .expect_problem(403, "access_denied");
+        assert_eq!(refused["missing"], json!([{"register_schemas": subject}]));
+    }
+    let (query, records) = (
+        [("value_format", "protobuf")],
+        json!({"records": [{"value": {}}]}),
+    );
+    writer.produce(&topic, &query, records).await.expect(200);
+
+    let id = look_up(&owner, &subject).await.expect(200)["id"].to_string();
+    look_up(&auditor, &id).await.expect(200);
+    for (client, query) in [(&writer, &subject), (&owner, &id)] {
+        look_up(client, query)
+            .await
+            .expect_problem(403, "access_denied");
+    }
+}

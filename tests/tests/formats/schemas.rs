@@ -121,7 +121,13 @@ async fn every_api_reads_a_topic_that_has_changed_its_format() {
         .configure(json!({"start": "earliest"}))
         .await
         .expect(200);
-    let mut of_queue = queue.receive_count(6, options.clone()).await;
+    let mut of_queue = Vec::new();
+    while of_queue.len() < 6 {
+        let body = with_options(json!({"max_messages": 6}));
+        let answer = queue.post("receive", body).await.expect(200);
+        assert_ne!(answer["messages"], json!([]));
+        of_queue.extend_from_slice(answer["messages"].as_array().unwrap());
+    }
     of_queue.sort_by_key(|message| message["offset"].as_i64());
 
     let order = json!({"order_id": 0, "total": {"cents": "1250"}});

@@ -7,6 +7,7 @@
 //! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
+//! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
 //! health.rs    the probes
@@ -33,6 +34,7 @@ mod one_call;
 mod prelude;
 mod produce;
 mod queues;
+mod schemas;
 mod sessions;
 mod streams;
 #[cfg(test)]
@@ -55,6 +57,7 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &queues::API,
     &produce::API,
+    &schemas::API,
     &streams::API,
     &whoami::API,
     &tickets::API,

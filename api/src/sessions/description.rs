@@ -181,6 +181,8 @@ struct ConsumerOptions {
     #[schema(nullable = false)]
     filter: Option<ApiFilter>,
     key_format: ApiFormat,
+    protobuf_defaults: bool,
+    protobuf_names: ApiProtobufNames,
     #[schema(value_type = i64)]
     session_timeout_ms: u128,
     value_format: ApiFormat,
@@ -211,6 +213,8 @@ impl From<SessionDescription> for ApiConsumer {
                 filter: Some(ApiFilter(spec.options.filter.requested.clone()))
                     .filter(|filter| !filter.0.is_empty()),
                 key_format: ApiFormat(spec.key_format),
+                protobuf_defaults: spec.options.protobuf.defaults,
+                protobuf_names: ApiProtobufNames(spec.options.protobuf.names),
                 session_timeout_ms: spec.session_timeout.as_millis(),
                 value_format: ApiFormat(spec.value_format),
             },

@@ -103,6 +103,8 @@ impl Code {
             | Self::TicketsNotConfigured
             | Self::SchemaNotFound
             | Self::SchemaMismatch
+            | Self::SchemaRefused
+            | Self::UnknownSchema
             | Self::InvalidRecord
             | Self::InvalidBase64
             | Self::UnsupportedByDevBroker

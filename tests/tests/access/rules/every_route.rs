@@ -58,6 +58,8 @@ async fn call_of(
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
         ("POST", "/produce") => (WithRights, 200, json!({"topic": topic, "message": 1})),
         ("GET", "/messages/{topic}" | "/api/topics/{topic}/stream") => (WithRights, 200, json!(null)),
+        // The node has no schema registry.
+        ("GET", "/api/schemas") => (WithRights, 422, json!(null)),
         ("POST", "/consume") => {
             let group = unique("billing-group");
             let body = json!({"topic": topic, "group_id": group, "timeout": 0});
@@ -103,6 +105,9 @@ async fn call_of(
     let mut path = path.replace("{topic}", topic).replace("{name}", NODE_NAME);
     if path.starts_with("/api/topics/") && path.ends_with("/stream") {
         path.push_str("?from=beginning");
+    }
+    if path == "/api/schemas" {
+        path += "?schema=billing.orders-value";
     }
     if path.contains("{id}") {
         let session = subscribe(&node.client(owner), &billing_session(topic)).await;

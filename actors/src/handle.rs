@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
+use sluice_kafka::transaction::TransactionOutcome;
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
 use sluice_types::{Claim, CreationStamp, Handover, Partitions, SessionSpec, Timestamp};
@@ -11,12 +12,12 @@ use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
 use crate::session::{
-    ClientCommit, ClientOp, EndOp, FinishReason, GroupMembershipOperation, SessionActor,
-    SessionReply, SessionRequest,
+    ClientCommit, ClientOp, ClientTransaction, EndOp, FinishReason, GroupMembershipOperation,
+    SessionActor, SessionReply, SessionRequest,
 };
 use crate::{
     Assignment, Commit, Committed, PollAnswer, PollRequest, Positions, ReadySession, ResumeFrom,
-    Seek, SeekResult, SessionSnapshot,
+    Seek, SeekResult, SessionSnapshot, WriteAndCommit,
 };
 
 /// How long after its deadline a request still waits for the session's own answer.
@@ -152,6 +153,26 @@ impl SessionHandle {
     pub async fn commit(&self, what: Commit, deadline: Deadline) -> Result<Committed, Error> {
         self.send_request(deadline, |reply| {
             SessionRequest::Op(ClientOp::Commit(ClientCommit::new(what, deadline, reply)))
+        })
+        .await
+    }
+
+    /// Writes records and commits a cursor, all or nothing. Renews the session.
+    ///
+    /// # Errors
+    /// [`Error::NotTransactional`], [`Error::InvalidCursor`], [`Error::Rebalancing`], and those of
+    /// a transaction. After each, it is safe to send the same request again.
+    pub async fn write_and_commit(
+        &self,
+        what: WriteAndCommit,
+        deadline: Deadline,
+    ) -> Result<TransactionOutcome, Error> {
+        self.send_request(deadline, |reply| {
+            SessionRequest::Op(ClientOp::Transaction(ClientTransaction {
+                what,
+                deadline,
+                reply,
+            }))
         })
         .await
     }

@@ -19,6 +19,7 @@ pub use handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
 pub use request::{
     Assignment, BodyChunks, Commit, Committed, ExplicitAck, PollAnswer, PollRequest, Positions,
     ReadySession, ResumeFrom, Seek, SeekResult, SessionSnapshot, SharedPoll, SnapshotState,
+    WriteAndCommit,
 };
 pub use session::{AckId, AnswerSummary, AnswerWriter, DeliveryAck, GroupMembershipOperation};
 pub use session_registry::{ClaimStatus, SessionRegistry, SessionRegistryError};

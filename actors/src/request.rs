@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use sluice_kafka::transaction::PreparedTransaction;
 use sluice_kafka::{Cursor, SeekTarget};
 use sluice_types::{
-    AssignmentMode, Claim, Offsets, Partitions, PrincipalName, SessionSpec, Timestamp, TopicName,
-    TopicPartition,
+    AssignmentMode, Claim, NodeId, Offsets, Partitions, PrincipalName, SessionSpec, Timestamp,
+    TopicName, TopicPartition,
 };
 use tokio::sync::mpsc::{Permit, Receiver, Sender, channel};
 
@@ -114,6 +115,16 @@ pub enum Commit {
     Offsets(Offsets),
     /// The positions of the answer with this cursor, as far as they are still valid.
     Cursor(String),
+}
+
+/// Asks to write records, and to commit a cursor in the same transaction.
+#[derive(Clone)]
+pub struct WriteAndCommit {
+    /// The cursor of the answer whose output the records are.
+    pub cursor: String,
+    pub records: PreparedTransaction,
+    /// The node whose transactional ids are used.
+    pub node: NodeId,
 }
 
 /// Holds the result of an offset commit.

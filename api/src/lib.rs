@@ -3,7 +3,7 @@
 //! ```text
 //! sessions/    consumer sessions: subscribe, consume, commit, seek …
 //! queues/      queues: receive, acknowledge, release …
-//! produce/     writes records
+//! produce/     writes records, also in transactions
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
 //! whoami.rs    who the client is, and what it may do
@@ -49,6 +49,7 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &queues::API,
     &produce::API,
+    &produce::TRANSACTIONS_API,
     &whoami::API,
     &one_call::API,
     &admin::API,

@@ -7,6 +7,7 @@
 //!   identity.rs    the incarnation and the lease of this process
 //!   health.rs      what the heartbeats report
 //!   admin.rs       lists, drains and removes nodes
+//!   transaction_recovery.rs  ends the open transactions of dead nodes
 //! ```
 
 #![forbid(unsafe_code)]
@@ -19,6 +20,7 @@ mod local_id;
 mod membership;
 pub mod ownership;
 pub mod queues;
+mod transaction_recovery;
 
 pub use admin::{NodeAdmin, NodeAdminError, Peers};
 pub use fatal_error::FatalError;
@@ -26,3 +28,4 @@ pub use health::NodeHealth;
 pub use identity::NodeIdentity;
 pub use local_id::{LocalId, LocalIdKind};
 pub use membership::{ClusterMember, NodeInfo, RaftMembership, UNUSED_ADDRESS};
+pub use transaction_recovery::{TransactionRecovery, USED_ID_PATH};

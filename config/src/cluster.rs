@@ -85,7 +85,7 @@ section! {
     }
 }
 
-fn name() -> Kind<NodeName> {
+pub(crate) fn name() -> Kind<NodeName> {
     Kind::new("1 to 253 of A-Z a-z 0-9 . _ -", |value| {
         value.as_str()?.parse().ok()
     })

@@ -7,6 +7,7 @@ use std::fs;
 use sluice_types::AssignmentStrategy;
 use toml::Value;
 
+use crate::cluster::name;
 use crate::error::{ConfigError, ConfigErrors};
 use crate::java_properties;
 use crate::key::{Key, KeyDefault, Kind};
@@ -30,6 +31,10 @@ section! {
         /// (Java's default is `range` together with `cooperative-sticky`, librdkafka's is `range`
         /// together with `roundrobin`).
         pub assignment_strategy: AssignmentStrategy = strategy().default("cooperative-sticky"),
+        /// The beginning of all transactional ids, and of the consumer groups that store the
+        /// sequence numbers of writers. Kafka's ACLs refer to it. It must be the same on all nodes,
+        /// and a change makes Sluice forget all writers.
+        pub transaction_prefix: String = name().default("sluice").map(|prefix, _| prefix.into()),
         /// For all Kafka clients.
         pub properties: Properties =
             properties(&[RESERVED_CONSUMER_PROPERTIES, RESERVED_PRODUCER_PROPERTIES]),

@@ -8,6 +8,7 @@ use sluice_kafka::client::{
     AccountLogin, CircuitBreaker, Closer, KafkaCluster, KafkaConsumer, UNUSED_GROUP_ID, base_config,
 };
 use sluice_kafka::member::GroupConnection;
+use sluice_kafka::transaction::ProducerPool;
 use sluice_kafka::{Config, Error};
 use sluice_runtime::{BlockingPool, Deadline};
 use sluice_types::{
@@ -17,6 +18,7 @@ use tokio::sync::Notify;
 
 use super::consumer::Consumer;
 use super::recreated::ConnectFn;
+use super::transaction::Transactional;
 use super::worker::{ConsumerSettings, Worker};
 
 /// How long Kafka may take to describe the topics.
@@ -48,6 +50,7 @@ const RESERVED_PROPERTIES: &[(&str, &str)] = &[
     ("bootstrap.servers", "bootstrap_servers()"),
     ("metadata.broker.list", "bootstrap_servers()"),
     ("group.id", "group_id()"),
+    ("transactional.id", "transactional_id()"),
     ("auto.offset.reset", "auto_offset_reset()"),
     ("enable.auto.commit", "auto_commit()"),
     ("auto.commit.interval.ms", "auto_commit_interval()"),
@@ -70,6 +73,7 @@ pub struct ConsumerBuilder {
     auto_commit: bool,
     auto_commit_interval: Duration,
     max_records_per_partition: usize,
+    transactional_id: Option<String>,
     properties: BTreeMap<String, String>,
 }
 
@@ -84,6 +88,7 @@ impl ConsumerBuilder {
             auto_commit: false,
             auto_commit_interval: Duration::from_secs(5),
             max_records_per_partition: 100,
+            transactional_id: None,
             properties: BTreeMap::new(),
         }
     }
@@ -145,6 +150,16 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Sets Kafka's `transactional.id`, which [`write_and_commit`](Consumer::write_and_commit)
+    /// needs. Each consumer needs its own. If it stays the same after a crash, the first transaction
+    /// ends the one that was left open. The [properties](Self::property) also apply to the producer.
+    ///
+    /// It needs a group, and cannot be combined with [`auto_commit`](Self::auto_commit).
+    pub fn transactional_id(mut self, id: impl Into<String>) -> Self {
+        self.transactional_id = Some(id.into());
+        self
+    }
+
     /// Sets a librdkafka property, such as `security.protocol`. It overrides the consumer's own
     /// setting.
     ///
@@ -202,6 +217,7 @@ impl ConsumerBuilder {
             .as_ref()
             .map_or(UNUSED_GROUP_ID, GroupId::as_str);
         client.set("group.id", group);
+        let transactional = self.transactional(&config, &closer)?;
         let wake = Arc::new(Notify::new());
         let waking = wake.clone();
         let connect: ConnectFn = Arc::new(move || {
@@ -225,10 +241,27 @@ impl ConsumerBuilder {
             counts,
             connect,
         );
+        worker.transactional = transactional;
         // The ids are recorded before the first record is read. Otherwise, a topic that is created
         // again before the first check would be read from the old position.
         worker.check_topic_ids(ids);
         Consumer::start(worker, all, JOIN_TIMEOUT).await
+    }
+
+    fn transactional(
+        &self,
+        config: &Config,
+        closer: &Closer,
+    ) -> Result<Option<Transactional>, Error> {
+        let Some(id) = self.transactional_id.clone() else {
+            return Ok(None);
+        };
+        let config = Config {
+            properties: self.properties.clone(),
+            ..config.clone()
+        };
+        let pool = ProducerPool::standalone(&config, closer.clone())?;
+        Ok(Some(Transactional::new(pool, id)))
     }
 
     fn settings(&self) -> Result<ConsumerSettings, Error> {
@@ -260,6 +293,13 @@ impl ConsumerBuilder {
         }
         if self.auto_commit && self.auto_commit_interval.is_zero() {
             return wrong("auto_commit_interval must not be zero".to_owned());
+        }
+        let isolation = self.properties.get("isolation.level");
+        let is_uncommitted = isolation.is_some_and(|level| level != "read_committed");
+        if self.transactional_id.is_some()
+            && (group.is_none() || self.auto_commit || is_uncommitted)
+        {
+            return wrong("transactional_id needs a group_id, no auto_commit, and isolation.level=read_committed".to_owned());
         }
         for (key, instead) in RESERVED_PROPERTIES {
             if self.properties.contains_key(*key) {
@@ -361,6 +401,12 @@ mod tests {
             "auto_commit_interval",
         );
         check_refused(builder().property("group.id", "g"), "group_id()");
+        let transactional = builder().transactional_id("t");
+        check_refused(transactional.clone(), "needs a group_id");
+        check_refused(
+            transactional.group_id("g").auto_commit(true),
+            "no auto_commit",
+        );
         assert!(builder().settings().is_ok());
     }
 

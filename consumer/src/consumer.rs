@@ -1,15 +1,18 @@
 //! Reads records from Kafka for a Rust program.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_kafka::Error;
+use sluice_kafka::transaction::{TransactionOutcome, TransactionRecord};
 use sluice_types::{Offset, Offsets, Partition, Partitions, Timestamp, TopicName, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 
 use super::builder::ConsumerBuilder;
+use super::transaction::CallerTransaction;
 use super::worker::{ConsumerReply, ConsumerRequest, Worker};
 
 /// How many requests can wait for the consumer's task.
@@ -134,6 +137,45 @@ impl Consumer {
         let until = Instant::now() + REQUEST_TIMEOUT;
         self.send_request(|reply| ConsumerRequest::Commit { until, reply })
             .await
+    }
+
+    /// Writes records, and commits all records that polls have returned since the last commit, in
+    /// one Kafka transaction (KIP-447). So each input has its output exactly once, for consumers
+    /// with `read_committed`. It needs a [`transactional_id`](ConsumerBuilder::transactional_id).
+    ///
+    /// ```no_run
+    /// # use sluice_consumer::{Consumer, Error, TopicName, TransactionRecord};
+    /// # async fn example(consumer: Consumer, copies: TopicName) -> Result<(), Error> {
+    /// loop {
+    ///     let input = consumer.poll(std::time::Duration::from_secs(5)).await?;
+    ///     let values = input.into_iter().filter_map(|record| record.value);
+    ///     let output = values.map(|value| TransactionRecord::new(copies.clone(), value));
+    ///     consumer.write_and_commit(output.collect()).await?;
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// If the group has revoked a partition of the input, nothing is written. The outcome is then
+    /// [`Superseded`](TransactionOutcome::Superseded), and polls continue at the committed offsets.
+    ///
+    /// # Errors
+    /// After an error, or if the future was dropped, call this again before the next poll, or close
+    /// the consumer.
+    /// - [`Error::RecordRefused`]: nothing was written.
+    /// - [`Error::OutcomeUnknown`]: the next call finds out, and may return
+    ///   [`Repeated`](TransactionOutcome::Repeated).
+    /// - [`Error::NotTransactional`]: there is no transactional id, or there is output without input.
+    /// - [`Error::TransactionsUnavailable`], and those of [`commit`](Self::commit).
+    pub async fn write_and_commit(
+        &self,
+        records: Vec<TransactionRecord>,
+    ) -> Result<TransactionOutcome, Error> {
+        let (records, until) = (Arc::new(records), Instant::now() + REQUEST_TIMEOUT);
+        self.send_request(|reply| ConsumerRequest::Transaction {
+            transaction: CallerTransaction { records, reply },
+            until,
+        })
+        .await
     }
 
     /// Sets the position of a partition: the next poll returns its records from `offset` on. So a

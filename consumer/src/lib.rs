@@ -2,7 +2,7 @@
 //! member as a session.
 //!
 //! ```text
-//!  consumer.rs ──requests──► worker.rs ──► ops.rs (one at a time), recreated.rs
+//!  consumer.rs ──requests──► worker.rs ──► ops.rs (one at a time), recreated.rs, transaction.rs
 //!     ▲                        │  ▲            │
 //!     │                        ▼  └── results ─┘
 //!     └─────── records ◄── serve.rs ◄── the group member of `sluice_kafka`
@@ -22,9 +22,11 @@ mod recreated;
 mod serve;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod worker;
 
 pub use builder::ConsumerBuilder;
 pub use consumer::{Consumer, ConsumerRecord, RecordHeader};
-pub use sluice_kafka::Error;
+pub use sluice_kafka::transaction::{TransactionOutcome, TransactionRecord};
+pub use sluice_kafka::{Error, RecordError, RecordMetadata};
 pub use sluice_types::{Offset, OffsetReset, Offsets, Partition, Timestamp, TopicName};

@@ -11,12 +11,13 @@ use sluice_kafka::Error;
 use sluice_kafka::member::{
     AssignmentError, AssignmentSource, CommitAttempts, CommitDecision, CommitKind, CommitResult,
     FoundStarts, GroupConnection, MemberOpResult, NextOp, QueuedMemberOp, QueuedRequest,
-    RequestPrecondition, TopicIdsResult,
+    RequestPrecondition, TopicIdsResult, TransactionResult,
 };
 use sluice_types::{Offset, Offsets, Partitions, TopicName, TopicPartition};
 use tokio::time::Instant;
 
 use super::builder::all_partitions;
+use super::transaction::CallerTransaction;
 use super::worker::{CloseResult, ConsumerReply, Worker};
 
 /// How long one attempt may take. A rebalance waits for it.
@@ -43,6 +44,7 @@ pub(crate) enum ConsumerOp {
 /// Describes an operation that waits until the consumer has partitions.
 pub(crate) enum CallerOp {
     Commit(CallerCommit),
+    Transaction(CallerTransaction),
     AutoCommit,
     Seek {
         topic_partition: TopicPartition,
@@ -72,6 +74,11 @@ pub(crate) enum OpOutcome {
     TopicIdsFetched(TopicIdsResult),
     Reconnected(Result<Arc<GroupConnection>, Error>),
     AutoCommitted(CommitResult),
+    Transacted {
+        transaction: CallerTransaction,
+        until: Instant,
+        result: Result<TransactionResult, Error>,
+    },
     Committed {
         commit: CallerCommit,
         until: Instant,
@@ -95,6 +102,7 @@ impl QueuedRequest for QueuedOp {
     fn is_cancelled(&self) -> bool {
         match &self.op {
             CallerOp::Commit(commit) => commit.is_cancelled(),
+            CallerOp::Transaction(transaction) => transaction.reply.is_closed(),
             CallerOp::AutoCommit => false,
             CallerOp::Seek { reply, .. } => reply.is_closed(),
             CallerOp::Position { reply, .. } => reply.is_closed(),
@@ -199,6 +207,7 @@ impl Worker {
     fn start_caller_op(&mut self, QueuedOp { op, until }: QueuedOp) {
         match op {
             CallerOp::Commit(commit) => self.start_commit(commit, until),
+            CallerOp::Transaction(transaction) => self.start_transaction(transaction, until),
             CallerOp::AutoCommit => {
                 let committing = self.member.auto_commit();
                 self.running_op =
@@ -251,6 +260,11 @@ impl Worker {
                 // If it failed, the commit is due again after the interval.
                 self.member.note_commit(CommitKind::Auto, &commit_result);
             }
+            OpOutcome::Transacted {
+                transaction,
+                until,
+                result,
+            } => self.apply_transaction(transaction, until, result),
             OpOutcome::Committed {
                 commit,
                 until,
@@ -268,6 +282,7 @@ impl Worker {
                 .unwrap_or_else(|| self.member.overdue_error(&self.caller_ops));
             match op {
                 CallerOp::Commit(commit) => self.finish_commit(commit, Err(why)),
+                CallerOp::Transaction(transaction) => drop(transaction.reply.send(Err(why))),
                 CallerOp::AutoCommit => {}
                 CallerOp::Seek { reply, .. } => drop(reply.send(Err(why))),
                 CallerOp::Position { reply, .. } => drop(reply.send(Err(why))),
@@ -289,6 +304,9 @@ impl Worker {
 
     /// Starts an attempt to commit offsets.
     fn start_commit(&mut self, commit: CallerCommit, until: Instant) {
+        if let Some(transactional) = &mut self.transactional {
+            transactional.clear();
+        }
         let offsets = match &commit.trigger {
             CommitTrigger::Caller(_) => self.member.state.uncommitted_delivered(),
             CommitTrigger::Close { reply: Some(_) } => self.member.final_auto_commit(),
@@ -462,6 +480,9 @@ impl Worker {
     ) -> Result<(), Error> {
         if !self.member.state.has_partition(&topic_partition) {
             return Err(not_assigned(&topic_partition));
+        }
+        if let Some(transactional) = &mut self.transactional {
+            transactional.seek(&topic_partition, offset);
         }
         let seq = self.member.state.seek_seq().next();
         self.member

@@ -185,6 +185,9 @@ impl Worker {
             return false;
         }
         let number = self.member.state.begin_delivery();
+        if let Some(transactional) = &mut self.transactional {
+            transactional.begin_delivery(&records, self.member.state.last_generation());
+        }
         let (delivered, is_delivered) = oneshot::channel();
         self.in_flight = Some(InFlightBatch {
             number,

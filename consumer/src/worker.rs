@@ -22,6 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use super::consumer::ConsumerRecord;
 use super::ops::{CallerOp, CommitTrigger, ConsumerOp, OpOutcome, QueuedOp};
 use super::recreated::ConnectFn;
+use super::transaction::{CallerTransaction, Transactional};
 
 /// How often the `KafkaConsumer` is polled, even if the program does not poll.
 const TICK: Duration = Duration::from_secs(1);
@@ -65,6 +66,8 @@ pub(crate) struct Worker {
     pub(crate) running_op: Option<BoxFuture<'static, OpOutcome>>,
     pub(crate) last_partition_check: Instant,
     pub(crate) connect: ConnectFn,
+    /// Set if the consumer has a transactional id.
+    pub(crate) transactional: Option<Transactional>,
     /// The latest ids of topics that were created again, for the next `KafkaConsumer`.
     pub(crate) new_topic_ids: BTreeMap<TopicName, TopicId>,
     /// Kafka's latest refusal of what a partition needs to start, until a poll has returned it. The
@@ -125,6 +128,7 @@ impl Worker {
             running_op: None,
             last_partition_check: Instant::now(),
             connect,
+            transactional: None,
             new_topic_ids: BTreeMap::new(),
             start_refusal: None,
             ready_reply: None,
@@ -245,6 +249,9 @@ impl Worker {
             ConsumerRequest::Commit { until, reply } => {
                 self.queue_op(CallerOp::commit(CommitTrigger::Caller(reply)), until);
             }
+            ConsumerRequest::Transaction { transaction, until } => {
+                self.queue_op(CallerOp::Transaction(transaction), until);
+            }
             ConsumerRequest::Seek {
                 topic_partition,
                 offset,
@@ -300,6 +307,9 @@ impl Worker {
             return;
         };
         self.member.complete_delivery(batch.number, delivered);
+        if let Some(transactional) = &mut self.transactional {
+            transactional.complete_delivery(delivered);
+        }
         if delivered && !self.polls.is_empty() {
             self.member.state.acknowledge_delivered();
         }
@@ -387,6 +397,10 @@ pub(crate) enum ConsumerRequest {
     Commit {
         until: Instant,
         reply: ConsumerReply<Offsets>,
+    },
+    Transaction {
+        transaction: CallerTransaction,
+        until: Instant,
     },
     Seek {
         topic_partition: TopicPartition,

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Span;
 
 use super::api_definition::Dialect;
-use super::error::{Code, Problem, kafka_timeout, queue_full};
+use super::error::{Code, FieldError, Problem, invalid_fields, kafka_timeout, queue_full};
 use super::input::body::{check_content_type, parse_json_body, read_body_reserving};
 use super::input::{FieldErrors, Fields, NoFields, json};
 use super::memory::BodyReservation;
@@ -38,6 +38,8 @@ pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id"
 /// Names the header with the client's trace context.
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
+/// A client that sends this header expects that a repeated request writes nothing.
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// The largest body of a request that writes no records. It stays in memory as long as the request
 /// waits.
@@ -394,7 +396,18 @@ impl RequestContext {
     /// returned [`BufferedBytes`] are dropped. If the caller has used up its limit, nothing is
     /// read.
     pub async fn read_records(&mut self) -> Result<(Bytes, BufferedBytes), Problem> {
-        let counter = self.state.limits.begin_records(self.routed.caller())?;
+        if self.http.headers().contains_key(IDEMPOTENCY_KEY) {
+            let message = "is not supported. For a write that is safe to repeat, send writer and sequence in the body of POST /api/transactions";
+            return Err(invalid_fields(vec![FieldError::new(
+                IDEMPOTENCY_KEY,
+                message,
+            )]));
+        }
+        // The entry node has already counted a forwarded request.
+        let counter = match self.routed.is_forwarded() {
+            true => None,
+            false => Some(self.state.limits.begin_records(self.routed.caller())?),
+        };
         let payload = self.http.take_payload();
         let budget = self.state.producers.unchecked().budget();
         let principal = self.routed.caller().sharing_principal();
@@ -406,7 +419,7 @@ impl RequestContext {
                 buffered_bytes = budget.begin_buffering(principal);
                 queue_full()
             })?;
-            counter.add(bytes);
+            counter.iter().for_each(|counter| counter.add(bytes));
             Ok::<_, Problem>(())
         };
         let limit = self.max_records_bytes();
@@ -414,6 +427,13 @@ impl RequestContext {
         if !body.is_empty() {
             check_content_type(self.http.headers(), self.dialect)?;
         }
+        Ok((body, buffered_bytes))
+    }
+
+    /// Reads the body like [`read_records`](Self::read_records), and keeps it for another node.
+    pub async fn read_records_to_forward(&mut self) -> Result<(Bytes, BufferedBytes), Problem> {
+        let (body, buffered_bytes) = self.read_records().await?;
+        self.body = Some((body.clone(), BodyReservation::default()));
         Ok((body, buffered_bytes))
     }
 

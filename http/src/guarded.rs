@@ -1,5 +1,6 @@
 //! Keeps handlers from reading and writing topics without a check of the caller's rights.
 
+use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Producers, TopicTail};
 use sluice_types::TopicName;
 
@@ -36,6 +37,17 @@ impl RequestContext {
     pub fn producers(&self, topic: &TopicName) -> Result<&Producers, Problem> {
         match self.caller().can_write(topic) {
             true => Ok(self.state().producers.unchecked()),
+            false => Err(topic_left_out()),
+        }
+    }
+
+    /// Returns the transactions of the node, to write to these topics.
+    ///
+    /// # Errors
+    /// Like [`producers`](Self::producers).
+    pub fn transactions(&self, topics: &[&TopicName]) -> Result<&Transactions, Problem> {
+        match topics.iter().all(|topic| self.caller().can_write(topic)) {
+            true => Ok(self.state().transactions.unchecked()),
             false => Err(topic_left_out()),
         }
     }

@@ -208,7 +208,7 @@ impl<'a> RequestRecord<'a> {
             requests: 1,
             records: answer.and_then(|answer| answer.records),
             bytes: answer.and_then(|answer| match self.action {
-                AuditedAction::Produce => Some(details.body_bytes),
+                AuditedAction::Produce | AuditedAction::Transaction => Some(details.body_bytes),
                 AuditedAction::Consume | AuditedAction::Receive | AuditedAction::Messages => {
                     Some(answer.body_bytes)
                 }

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use sluice_actors::Sessions;
 use sluice_cluster::ownership::Ownership;
 use sluice_cluster::queues::ClusterQueues;
-use sluice_cluster::{NodeAdmin, NodeHealth, NodeIdentity, RaftMembership};
+use sluice_cluster::{NodeAdmin, NodeHealth, NodeIdentity, RaftMembership, TransactionRecovery};
 use sluice_formats::RecordEncoder;
+use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Kafka, Producers, TopicTail};
 use sluice_runtime::AnswerBudget;
 use sluice_types::{AssignmentStrategy, Clock, NodeName};
@@ -44,6 +45,9 @@ pub struct AppState {
     pub topic_tail: Guarded<TopicTail>,
     /// Write records to Kafka.
     pub producers: Guarded<Producers>,
+    pub transactions: Guarded<Transactions>,
+    /// Ends the open transactions of nodes that die.
+    pub transaction_recovery: TransactionRecovery,
     /// The results of asynchronous produce requests.
     pub request_log: RequestLog,
     /// Sends requests to other nodes.
@@ -144,6 +148,7 @@ impl AppState {
         )
         .unwrap();
         let producers = Producers::start(&kafka, config.producer_config(), &metrics).unwrap();
+        let transactions = Transactions::start(&kafka, &producers, "sluice", &metrics).unwrap();
         let ownership = Ownership::start(
             identity.clone(),
             registry.clone(),
@@ -188,6 +193,8 @@ impl AppState {
             kafka,
             answer_budget,
             producers: Guarded::new(producers),
+            transactions: Guarded::new(transactions),
+            transaction_recovery: TransactionRecovery::default(),
             request_log: RequestLog::register(&config.limits, &metrics).unwrap(),
             peer_auth,
             pending_acks: PendingAcks::new(),

@@ -2,6 +2,8 @@
 
 use sluice_types::{KafkaUserName, Offset, Partitions, TopicName, TopicPartition};
 
+use crate::RecordError;
+
 /// Tells why a session or a consumer did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -106,6 +108,24 @@ pub enum Error {
     /// It is not known whether a change was made.
     #[error("{0}")]
     OutcomeUnknown(String),
+    /// A record of a transaction cannot be written, so none was.
+    #[error("record {index}, for the topic {topic}: {error}")]
+    RecordRefused {
+        /// The place of the record in its transaction, from 0.
+        index: usize,
+        topic: TopicName,
+        error: Box<RecordError>,
+    },
+    /// A writer has skipped a sequence number, or has used its last one for other records.
+    #[error("the sequence number is {sequence}, and the last one was {last}")]
+    OutOfSequence { sequence: u64, last: u64 },
+    /// Kafka cannot run transactions, now or with its version and settings. The text says why.
+    #[error("kafka cannot run transactions: {0}")]
+    TransactionsUnavailable(String),
+    /// The settings of the session or consumer do not allow transactions. The text names the
+    /// setting.
+    #[error("a transaction needs {0}")]
+    NotTransactional(&'static str),
     /// A format with schemas was requested, but no schema registry is configured.
     #[error("no schema registry is configured")]
     SchemaRegistryNotConfigured,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   member/    reads partitions in a group and commits: the core of a session
-//!   producer/  writes records
+//!   producer/  writes records, also in transactions
 //!   reader/    reads the newest records of a topic, without a group
 //!       │
 //!   kafka.rs   what they share, and questions about the cluster
@@ -36,6 +36,7 @@ pub use embedded::EmbeddedBroker;
 pub use error::Error;
 pub use kafka::Kafka;
 pub use member::{Cursor, SessionMetadata, initial_cursor};
+pub use producer::transaction;
 pub use producer::{
     Compression, Delivery, ProduceRequest, ProducerConfig, ProducerHeaders, ProducerRecord,
     Producers, RecordError, RecordMetadata, RecordOutcome,

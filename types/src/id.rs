@@ -158,6 +158,11 @@ impl ConsumerId {
     }
 }
 
+text_id! {
+    /// Names a client that numbers its transactions: 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
+    pub struct WriterName(max 64, check_url_safe);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

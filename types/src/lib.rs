@@ -26,7 +26,7 @@ mod topic;
 pub use claim::{AssignmentMode, Claim, CreationStamp, Epoch, SeekSeq};
 pub use clock::{Clock, SystemClock, Timestamp};
 pub use handover::Handover;
-pub use id::{ConsumerId, GroupId, InvalidId};
+pub use id::{ConsumerId, GroupId, InvalidId, WriterName};
 pub use kafka_identity::{KafkaIdentity, KafkaTokenError, KafkaUserName};
 pub use node::{Incarnation, InvalidNodeName, NodeId, NodeName};
 pub use offset::{InvalidOffset, Offset};

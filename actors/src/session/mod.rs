@@ -5,7 +5,7 @@
 //!                   │    │
 //!                   │    └──► ops.rs: one op at a time, on the group member of `sluice_kafka`
 //!                   ▼           rebalance.rs, manual_assignment.rs, commit.rs, seek.rs,
-//!   poll.rs, poll_queue.rs      handover.rs, ending.rs
+//!   poll.rs, poll_queue.rs      transaction.rs, handover.rs, ending.rs
 //!                   ▼
 //!   answer.rs: the body in chunks, written by the poll's `AnswerWriter`
 //!                   ▼
@@ -31,6 +31,7 @@ mod poll_queue;
 mod rebalance;
 mod seek;
 mod timers;
+mod transaction;
 
 #[cfg(test)]
 mod tests;
@@ -44,3 +45,4 @@ pub use ending::GroupMembershipOperation;
 pub(crate) use ending::{EndGuard, EndOp, FinishReason, OnEnd};
 pub(crate) use mailbox::{SessionReply, SessionRequest};
 pub(crate) use ops::ClientOp;
+pub(crate) use transaction::ClientTransaction;

@@ -23,6 +23,7 @@ use super::actor::SessionActor;
 use super::commit::ClientCommit;
 use super::ending::EndOp;
 use super::mailbox::SessionReply;
+use super::transaction::ClientTransaction;
 use crate::{Assignment, Commit, EndReason, Positions, Seek, SeekResult};
 
 /// How long a rebalance, or the end of the session, waits for the op that is running.
@@ -48,6 +49,7 @@ pub(super) enum SessionOp {
 /// Describes an operation that a client has requested, directly or by enabling auto-commit.
 pub(crate) enum ClientOp {
     Commit(ClientCommit),
+    Transaction(ClientTransaction),
     Seek {
         what: Seek,
         deadline: Deadline,
@@ -69,7 +71,8 @@ impl QueuedRequest for ClientOp {
     fn deadline(&self) -> Option<Instant> {
         match self {
             Self::Commit(commit) => Some(commit.deadline.instant()),
-            Self::Seek { deadline, .. }
+            Self::Transaction(ClientTransaction { deadline, .. })
+            | Self::Seek { deadline, .. }
             | Self::Positions { deadline, .. }
             | Self::Assign { deadline, .. } => Some(deadline.instant()),
             Self::AutoCommit => None,
@@ -79,6 +82,7 @@ impl QueuedRequest for ClientOp {
     fn is_cancelled(&self) -> bool {
         match self {
             Self::Commit(commit) => commit.is_cancelled(),
+            Self::Transaction(transaction) => transaction.reply.is_closed(),
             Self::Seek { reply, .. } => reply.is_closed(),
             Self::Positions { reply, .. } => reply.is_closed(),
             Self::Assign { reply, .. } => reply.is_closed(),
@@ -96,7 +100,9 @@ impl QueuedRequest for ClientOp {
                 what: Commit::Delivered,
                 ..
             }) => RequestPrecondition::AssignedAndDelivered,
-            Self::Commit(_) | Self::Seek { .. } | Self::AutoCommit => RequestPrecondition::Assigned,
+            Self::Commit(_) | Self::Transaction(_) | Self::Seek { .. } | Self::AutoCommit => {
+                RequestPrecondition::Assigned
+            }
         }
     }
 
@@ -110,7 +116,7 @@ impl ClientOp {
     pub(super) fn needs_broker(&self) -> bool {
         matches!(
             self,
-            Self::Commit(_) | Self::Seek { .. } | Self::Assign { .. }
+            Self::Commit(_) | Self::Transaction(_) | Self::Seek { .. } | Self::Assign { .. }
         )
     }
 
@@ -118,6 +124,7 @@ impl ClientOp {
     pub(super) fn refuse(self, error: Error) {
         match self {
             Self::Commit(commit) => commit.finish(Err(error)),
+            Self::Transaction(transaction) => drop(transaction.reply.send(Err(error))),
             Self::Seek { reply, .. } => drop(reply.send(Err(error))),
             Self::Positions { reply, .. } => drop(reply.send(Err(error))),
             Self::Assign { reply, .. } => drop(reply.send(Err(error))),
@@ -334,6 +341,7 @@ impl SessionActor {
     fn start_client_op(&mut self, op: ClientOp) -> Option<OpFuture> {
         match op {
             ClientOp::Commit(commit) => self.commit(commit),
+            ClientOp::Transaction(transaction) => self.transact(transaction),
             ClientOp::Seek {
                 what,
                 deadline,

@@ -13,12 +13,12 @@ use std::fmt;
 use bytes::Bytes;
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::Value;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 use sluice_formats::read_headers;
 use sluice_http::input::json::{AnyJson, JsonVisitor, NULL, parse_scalar, unreadable_body};
 use sluice_kafka::{ProduceRequest, ProducerHeaders, ProducerRecord};
-use sluice_types::{Partition, Timestamp};
+use sluice_types::{Partition, Timestamp, TopicName};
 
 use crate::prelude::*;
 
@@ -36,7 +36,7 @@ pub(super) struct ApiProduceRequest {
 /// A record to write. It needs a key or a value.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct NewRecord {
+pub(super) struct NewRecord {
     /// The key, in the format that `key_format` names. `null` or absent is a Kafka null.
     #[schema(required = false)]
     key: Value,
@@ -84,13 +84,56 @@ pub(super) fn parse(
     max_records: usize,
     mut errors: FieldErrors,
 ) -> Result<Vec<ProducerRecord>, Problem> {
+    let parsed = parse_as(BodyShape::PRODUCE, body, max_records, &mut errors)?;
+    errors.into_result(Some(parsed.records))
+}
+
+/// Describes how the body of a request with records differs from others.
+#[derive(Clone, Copy)]
+pub(super) struct BodyShape {
+    /// The members besides `records`. Their values are not arrays or objects.
+    pub(super) members: &'static [&'static str],
+    pub(super) min_records: usize,
+    /// Whether each record names its topic.
+    pub(super) has_topics: bool,
+}
+
+impl BodyShape {
+    const PRODUCE: Self = Self {
+        members: &[],
+        min_records: 1,
+        has_topics: false,
+    };
+}
+
+/// Holds the parts of a body. They are complete only if the parser has added no error.
+pub(super) struct ParsedBody {
+    pub(super) records: Vec<ProducerRecord>,
+    /// The topic of each record, if records name one.
+    pub(super) topics: Vec<TopicName>,
+    pub(super) members: Map<String, Value>,
+}
+
+/// Parses a body with this shape, and adds the errors of its fields to `errors`.
+///
+/// # Errors
+/// 400 if the body is not JSON.
+pub(super) fn parse_as(
+    shape: BodyShape,
+    body: &Bytes,
+    max_records: usize,
+    errors: &mut FieldErrors,
+) -> Result<ParsedBody, Problem> {
     let mut parser = ProduceBodyParser {
+        shape,
         body,
         max_records,
-        errors: &mut errors,
+        errors,
         has_errors: false,
         header_count: 0,
         records: None,
+        topics: Vec::new(),
+        members: Map::new(),
     };
     let mut json = serde_json::Deserializer::from_slice(body);
     let read = AnyJson(&mut parser).deserialize(&mut json);
@@ -99,18 +142,24 @@ pub(super) fn parse(
     if parser.records.is_none() && !parser.has_errors {
         parser.add_error("records", "is required");
     }
-    let records = parser.records;
-    errors.into_result(records)
+    Ok(ParsedBody {
+        records: parser.records.unwrap_or_default(),
+        topics: parser.topics,
+        members: parser.members,
+    })
 }
 
 /// Parses the body, and has the records that were read so far.
 struct ProduceBodyParser<'b> {
+    shape: BodyShape,
     body: &'b Bytes,
     max_records: usize,
     errors: &'b mut FieldErrors,
     has_errors: bool,
     header_count: usize,
     records: Option<Vec<ProducerRecord>>,
+    topics: Vec<TopicName>,
+    members: Map<String, Value>,
 }
 
 impl ProduceBodyParser<'_> {
@@ -131,12 +180,22 @@ impl<'de> JsonVisitor<'de> for &mut ProduceBodyParser<'_> {
         while let Some(name) = map.next_key_seed(FieldNameSeed)? {
             if let FieldName::Records = name {
                 self.records = None;
+                self.topics.clear();
                 map.next_value_seed(AnyJson(RecordsParser(self)))?;
                 continue;
             }
-            map.next_value::<IgnoredAny>()?;
-            let message = "is not a field of this request, which has records";
-            self.add_error(name.into_text(), message);
+            let (name, text) = (name.into_text(), map.next_value()?);
+            if !self.shape.members.contains(&name.as_str()) {
+                let known = [&["records"], self.shape.members].concat().join(", ");
+                self.add_error(
+                    name,
+                    format!("is not a field of this request, which has {known}"),
+                );
+            } else if let Ok(value) = parse_scalar(text) {
+                self.members.insert(name, value);
+            } else {
+                self.add_error(name, "is not a valid text or number");
+            }
         }
         Ok(())
     }
@@ -173,11 +232,11 @@ impl<'de> JsonVisitor<'de> for RecordsParser<'_, '_> {
         while count >= parser.max_records && seq.next_element::<IgnoredAny>()?.is_some() {
             count += 1;
         }
-        if !(1..=parser.max_records).contains(&count) {
-            let max_records = parser.max_records;
+        let (min_records, max_records) = (parser.shape.min_records, parser.max_records);
+        if !(min_records..=max_records).contains(&count) {
             parser.add_error(
                 "records",
-                format!("must have 1 to {max_records} records, not {count}"),
+                format!("must have {min_records} to {max_records} records, not {count}"),
             );
         }
         if parser.header_count > ProduceRequest::MAX_HEADERS {
@@ -222,6 +281,28 @@ impl RecordParser<'_, '_> {
         number.map_err(|message| self.add_error(path, message)).ok()
     }
 
+    fn parse_topic(&mut self, text: Option<&RawValue>) {
+        let Some(text) = text.filter(|text| text.get() != NULL) else {
+            return self.add_error(".topic", "is required");
+        };
+        let parser = &mut *self.body_parser;
+        let name = text
+            .get()
+            .strip_prefix('"')
+            .and_then(|name| name.strip_suffix('"'));
+        // Most records have the topic of the one before.
+        let same = parser
+            .topics
+            .last()
+            .filter(|last| Some(last.as_str()) == name);
+        let topic = same.cloned().or_else(|| {
+            let path = format!("records[{}].topic", self.index);
+            let value = parse_scalar(text).unwrap_or_default();
+            Some(parser.errors.parse::<ApiTopicName>(&path, value)?.0)
+        });
+        parser.topics.extend(topic);
+    }
+
     fn parse_headers(&mut self, text: &RawValue) {
         let Some(headers) = self.body_parser.body_slice(text) else {
             return;
@@ -242,8 +323,10 @@ impl RecordParser<'_, '_> {
 
 impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
     fn visit_object<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let (has_topics, mut topic) = (self.body_parser.shape.has_topics, None);
         while let Some(name) = map.next_key_seed(FieldNameSeed)? {
             match name {
+                FieldName::Topic if has_topics => topic = Some(map.next_value()?),
                 FieldName::Key => self.record.key = self.body_parser.body_slice(map.next_value()?),
                 FieldName::Value => {
                     self.record.value = self.body_parser.body_slice(map.next_value()?)
@@ -260,12 +343,18 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                     self.record.timestamp = number.map(Timestamp::from_millis);
                 }
                 FieldName::Headers => self.parse_headers(map.next_value()?),
-                name @ (FieldName::Records | FieldName::Other(_)) => {
+                name @ (FieldName::Records | FieldName::Topic | FieldName::Other(_)) => {
                     map.next_value::<IgnoredAny>()?;
-                    let message = "is not a field of a record, which has key, value, partition, timestamp, headers";
+                    let topic = if has_topics { "topic, " } else { "" };
+                    let message = format!(
+                        "is not a field of a record, which has {topic}key, value, partition, timestamp, headers"
+                    );
                     self.add_error(&format!(".{}", name.into_text()), message);
                 }
             }
+        }
+        if has_topics {
+            self.parse_topic(topic);
         }
         Ok(())
     }
@@ -277,6 +366,7 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
 
 enum FieldName {
     Records,
+    Topic,
     Key,
     Value,
     Partition,
@@ -289,6 +379,7 @@ impl FieldName {
     fn into_text(self) -> String {
         match self {
             Self::Records => "records".to_owned(),
+            Self::Topic => "topic".to_owned(),
             Self::Key => "key".to_owned(),
             Self::Value => "value".to_owned(),
             Self::Partition => "partition".to_owned(),
@@ -319,6 +410,7 @@ impl Visitor<'_> for FieldNameSeed {
     fn visit_str<DeError: Error>(self, name: &str) -> Result<FieldName, DeError> {
         Ok(match name {
             "records" => FieldName::Records,
+            "topic" => FieldName::Topic,
             "key" => FieldName::Key,
             "value" => FieldName::Value,
             "partition" => FieldName::Partition,

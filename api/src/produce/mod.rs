@@ -1,8 +1,10 @@
-//! Writes records: `/api/topics/{topic}/produce` and `/api/produce/status/…`.
+//! Writes records: `/api/topics/{topic}/produce`, `/api/produce/status/…`, and transactions.
 //!
 //! ```text
 //! records.rs   writes the records of a request
 //! status.rs    returns the results of a request with `async=true`
+//! transactions.rs       writes records in transactions, also together with a commit
+//! transaction_input.rs  parses their records
 //! body.rs      parses the records without copying them
 //! ```
 
@@ -11,8 +13,11 @@ mod records;
 mod status;
 #[cfg(test)]
 mod tests;
+mod transaction_input;
+mod transactions;
 
 use sluice_http::api_definition::{ApiDefinition, Dialect};
+use sluice_http::peer_endpoints::PeerQuery;
 use sluice_http::route::PortKind;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
@@ -21,4 +26,24 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     dialect: &Dialect::SLUICE,
     routes: &[&records::PRODUCE, &status::STATUS],
     peer_queries: &[],
+};
+
+pub(crate) static TRANSACTIONS_API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Client],
+    tag: "transactions",
+    dialect: &Dialect::SLUICE,
+    routes: &[
+        &transactions::TRANSACTION,
+        &transactions::WRITE_AND_COMMIT,
+        &transactions::WRITER,
+    ],
+    peer_queries: &[PeerQuery {
+        path: sluice_cluster::USED_ID_PATH,
+        handler: |state, name| {
+            state
+                .transaction_recovery
+                .note_used_id(name)
+                .map(|()| Vec::new())
+        },
+    }],
 };

@@ -71,7 +71,7 @@ struct ProduceQuery {
 
 choice! {
     /// How batches of records are compressed.
-    ApiCompression(Compression) as "Compression" default "none" {
+    pub(super) ApiCompression(Compression) as "Compression" default "none" {
         None = "none", Gzip = "gzip", Snappy = "snappy", Lz4 = "lz4", Zstd = "zstd",
     }
 }

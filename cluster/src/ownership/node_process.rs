@@ -81,6 +81,43 @@ impl<H: SessionHost> Ownership<H> {
         }
     }
 
+    /// Finds the node that should serve the requests with this key, by rendezvous hashing. Nodes
+    /// may disagree for a moment, and each serves what was forwarded to it.
+    ///
+    /// # Errors
+    /// [`Error::OnOtherNode`] if it is another node.
+    pub fn find_preferred_node(&self, key: &str, request: &RoutedRequest) -> Result<(), Error> {
+        let (registry, identity) = (&self.core.registry, &self.core.identity);
+        let own = registry.node(&identity.name());
+        let Some(own) =
+            own.filter(|_| !request.is_forwarded() && !identity.remaining_lease().is_zero())
+        else {
+            return Ok(());
+        };
+        // An older node may not know the request.
+        let candidates = registry.nodes().into_iter().filter(|node| {
+            node.state == NodeState::Alive
+                && node.protocol_version >= own.protocol_version
+                && (node.id == own.id || request.reachable_address(&node.id, registry).is_some())
+        });
+        let weight = |node: &Node| {
+            let checksum = crc32fast::hash(format!("{key} {}", node.id.name).as_bytes());
+            // A checksum alone would order similar names in the same way for many keys.
+            checksum.wrapping_mul(0x9e37_79b9)
+        };
+        match candidates
+            .max_by_key(weight)
+            .filter(|node| node.id != own.id)
+        {
+            None => Ok(()),
+            Some(node) => Err(Error::OnOtherNode(Owner {
+                node: node.id,
+                address: node.address,
+                epoch: None,
+            })),
+        }
+    }
+
     /// Waits until this incarnation of a node has ended, according to the local copy of the
     /// registry.
     pub async fn wait_until_dead(&self, node: &NodeId) {

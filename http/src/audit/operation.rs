@@ -188,6 +188,8 @@ pub enum AuditedAction {
     DeleteQueue,
     /// Writes records.
     Produce,
+    /// Writes records in a transaction, which may also commit.
+    Transaction,
     /// Reads the newest records of a topic.
     Messages,
     /// Moves the sessions away from a node.
@@ -233,6 +235,7 @@ impl AuditedAction {
             | Self::Reject
             | Self::Extend
             | Self::Produce
+            | Self::Transaction
             | Self::Messages => ActionKind::Records,
             Self::View => ActionKind::View,
         }

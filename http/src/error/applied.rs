@@ -59,6 +59,7 @@ impl Code {
             | Self::RateLimited
             | Self::RequestTimeout
             | Self::KafkaUnavailable
+            | Self::TransactionsUnavailable
             | Self::PartitionUnavailable
             | Self::KafkaUserUnavailable
             | Self::SchemaRegistryUnavailable
@@ -89,6 +90,8 @@ impl Code {
             | Self::GroupHasMembers
             | Self::InconsistentGroupProtocol
             | Self::OffsetOutOfRange
+            | Self::OutOfSequence
+            | Self::SessionNotTransactional
             | Self::NodeDead
             | Self::NodeNotDead
             | Self::NodeAlone

@@ -55,6 +55,10 @@ pub enum Code {
     Superseded,
     /// A position is outside the log or missing, and the reset policy is `none`.
     OffsetOutOfRange,
+    /// A writer has skipped a sequence number, or has used its last one for other records.
+    OutOfSequence,
+    /// The settings of the session do not allow transactions.
+    SessionNotTransactional,
     /// The node is dead, so it cannot be drained or undrained.
     NodeDead,
     /// The node is not dead, so it cannot be removed.
@@ -101,6 +105,8 @@ pub enum Code {
     NoQuorum,
     /// No broker can be reached.
     KafkaUnavailable,
+    /// Kafka has no transaction coordinator, or does not support transactions.
+    TransactionsUnavailable,
     /// A broker answers with an error when a partition is read.
     PartitionUnavailable,
     /// This node cannot log in to Kafka as the user of the request or session.
@@ -149,7 +155,7 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 61] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,
@@ -174,6 +180,8 @@ impl Code {
         Self::InconsistentGroupProtocol,
         Self::Superseded,
         Self::OffsetOutOfRange,
+        Self::OutOfSequence,
+        Self::SessionNotTransactional,
         Self::NodeDead,
         Self::NodeNotDead,
         Self::NodeAlone,
@@ -197,6 +205,7 @@ impl Code {
         Self::QueuesUnsupported,
         Self::NoQuorum,
         Self::KafkaUnavailable,
+        Self::TransactionsUnavailable,
         Self::PartitionUnavailable,
         Self::KafkaUserUnavailable,
         Self::SchemaRegistryUnavailable,
@@ -276,6 +285,20 @@ impl Code {
             Self::OffsetOutOfRange => {
                 ("offset_out_of_range", 409, "Offset out of range", 0, Client)
             }
+            Self::OutOfSequence => (
+                "out_of_sequence",
+                409,
+                "Not the next sequence number",
+                0,
+                Client,
+            ),
+            Self::SessionNotTransactional => (
+                "session_not_transactional",
+                409,
+                "The session cannot use transactions",
+                0,
+                Client,
+            ),
             Self::NodeDead => ("node_dead", 409, "The node is dead", 0, Client),
             Self::NodeNotDead => ("node_not_dead", 409, "The node is not dead", 0, Client),
             Self::NodeAlone => ("node_alone", 409, "The node has no cluster", 0, Client),
@@ -341,6 +364,13 @@ impl Code {
             ),
             Self::NoQuorum => ("no_quorum", 503, "The cluster has no quorum", 1, Node),
             Self::KafkaUnavailable => ("kafka_unavailable", 503, "Kafka is unavailable", 2, Kafka),
+            Self::TransactionsUnavailable => (
+                "transactions_unavailable",
+                503,
+                "Kafka cannot run transactions",
+                5,
+                Kafka,
+            ),
             Self::PartitionUnavailable => (
                 "partition_unavailable",
                 503,

@@ -254,6 +254,26 @@ impl From<SessionError> for Problem {
                 "The group was rebalancing until the request's deadline, and nothing has changed; try again.",
             ),
             SessionError::OutcomeUnknown(what) => Self::new(Code::OutcomeUnknown, to_sentence(&what)),
+            SessionError::RecordRefused { index, topic, error } => {
+                let mut problem = super::record_problem(&error, &topic).with("record", index);
+                problem.detail = format!("No record was written. Record {index}, for the topic {topic}: {}", problem.detail).into();
+                problem
+            }
+            SessionError::OutOfSequence { sequence, last } => {
+                let detail = match sequence == last {
+                    true => format!("The writer has used the sequence number {last} for other records, and nothing was written: give each process its own writer, and continue with {}.", last + 1),
+                    false => format!("The writer's next sequence number is {}, not {sequence}, and nothing was written: send its requests one at a time, in order.", last + 1),
+                };
+                Self::new(Code::OutOfSequence, detail).with("sequence", last)
+            }
+            SessionError::TransactionsUnavailable(reason) => Self::new(
+                Code::TransactionsUnavailable,
+                format!("Kafka cannot run transactions, and nothing was written: {reason}."),
+            ),
+            SessionError::NotTransactional(what) => Self::new(
+                Code::SessionNotTransactional,
+                format!("A transaction needs {what}: delete the session, and subscribe with that."),
+            ),
             SessionError::NoQuorum => no_quorum(),
             SessionError::Unsupported(what) => Self::new(
                 Code::UnsupportedByDevBroker,

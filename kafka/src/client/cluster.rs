@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rdkafka::TopicPartitionList;
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -14,7 +15,6 @@ use sluice_runtime::Deadline;
 use sluice_types::{TopicId, TopicName};
 use tokio::time::Instant;
 
-use super::Closer;
 use super::circuit_breaker::CircuitBreaker;
 use super::client_config::base_config;
 use super::errors::{code_to_error, to_error};
@@ -25,6 +25,7 @@ use super::offset_lookup::OffsetLookup;
 use super::reachability::Outage;
 use super::rebootstrap::Rebootstrap;
 use super::topic_ids::topic_ids;
+use super::{Closer, ffi};
 use crate::{Config, Error};
 
 /// How long callbacks are processed in one call. The call takes as long if there are none.
@@ -170,6 +171,40 @@ impl KafkaCluster {
             Some((name, count_as_i32(count)))
         });
         Ok(topics.collect())
+    }
+
+    /// Returns the metadata that a group has committed for the first partition of a topic. It fails
+    /// while a transaction with such an offset is open.
+    pub(crate) fn offset_metadata(
+        &self,
+        group: &str,
+        topic: &str,
+        wait: Duration,
+    ) -> Result<Option<String>, Error> {
+        let mut partitions = TopicPartitionList::new();
+        partitions.add_partition(topic, 0);
+        let listed = match ffi::stable_offsets(self.client().client(), group, &partitions, wait) {
+            Err(Code::GroupIdNotFound) => return Ok(None),
+            listed => listed.map_err(code_to_error)?.pop(),
+        };
+        let listed = listed.ok_or_else(no_answer_error)?;
+        match listed.error {
+            None => Ok((listed.offset >= 0).then_some(listed.metadata)),
+            Some(code) => Err(code_to_error(code)),
+        }
+    }
+
+    /// Creates a topic with one partition, unless it exists.
+    pub(crate) fn create_topic(&self, name: &str, wait: Duration) -> Result<(), Error> {
+        match ffi::create_topic(self.client().client(), name, wait) {
+            Ok(()) | Err(Code::TopicAlreadyExists) => Ok(()),
+            Err(code @ (Code::PolicyViolation | Code::InvalidReplicationFactor)) => {
+                Err(Error::TransactionsUnavailable(format!(
+                    "{code}. Create the topic {name}, with one partition"
+                )))
+            }
+            Err(code) => Err(code_to_error(code)),
+        }
     }
 
     /// Fetches the metadata of one topic, or of all topics.

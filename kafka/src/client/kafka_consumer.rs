@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rdkafka::client::ClientContext;
-use rdkafka::consumer::{BaseConsumer, Consumer, RebalanceProtocol};
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata, RebalanceProtocol};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{ClientConfig, Offset as RawOffset, TopicPartitionList};
 use sluice_types::{
@@ -195,6 +195,14 @@ impl KafkaConsumer {
         ffi::generation(self.consumer())
     }
 
+    /// Returns the member id and the generation with which Kafka checks the offsets of a
+    /// transaction. Returns `None` if the consumer has lost them, because Kafka would check nothing.
+    pub(crate) fn group_metadata(&self) -> Option<ConsumerGroupMetadata> {
+        let metadata = self.consumer().group_metadata()?;
+        // A consumer that has lost them joins again only after its revocation was answered.
+        (self.generation() >= 0 && self.is_member() && !self.assignment_lost()).then_some(metadata)
+    }
+
     /// Takes the next record or event. Events are posted, see [`next_event`](Self::next_event).
     /// Returns `None` if there is nothing to take.
     pub fn poll(&self) -> Option<PollOutcome<'_>> {
@@ -353,17 +361,7 @@ impl KafkaConsumer {
         metadata: impl Fn(&TopicName) -> String,
         number: u64,
     ) -> Result<(), Error> {
-        let mut list = TopicPartitionList::with_capacity(offsets.len());
-        for (topic, partitions) in offsets.topics() {
-            let metadata = metadata(topic);
-            for (partition, offset) in partitions {
-                let mut element = list.add_partition(topic.as_str(), partition.get());
-                element
-                    .set_offset(RawOffset::Offset(offset.get()))
-                    .map_err(|error| Error::Internal(error.to_string()))?;
-                element.set_metadata(&metadata);
-            }
-        }
+        let list = commit_list(offsets, metadata)?;
         self.parts()
             .commits
             .commit(&list, number)
@@ -532,4 +530,23 @@ impl KafkaConsumer {
         let stopped = consumer.seek_partitions(list, Duration::from_secs(1));
         stopped.map(drop).map_err(|error| to_error(&error))
     }
+}
+
+/// Converts offsets for a commit, each with the `metadata` for its topic.
+pub(crate) fn commit_list(
+    offsets: &Offsets,
+    metadata: impl Fn(&TopicName) -> String,
+) -> Result<TopicPartitionList, Error> {
+    let mut list = TopicPartitionList::with_capacity(offsets.len());
+    for (topic, partitions) in offsets.topics() {
+        let metadata = metadata(topic);
+        for (partition, offset) in partitions {
+            let mut element = list.add_partition(topic.as_str(), partition.get());
+            element
+                .set_offset(RawOffset::Offset(offset.get()))
+                .map_err(|error| Error::Internal(error.to_string()))?;
+            element.set_metadata(&metadata);
+        }
+    }
+    Ok(list)
 }

@@ -213,6 +213,7 @@ impl CommitAttempts {
 pub(crate) struct CommitMetadata {
     pub creation_stamp: CreationStamp,
     pub seek_seq: SeekSeq,
+    /// Distinguishes commits: their count, or the key of a transaction.
     pub number: u64,
     /// The topic in which the offset was reached; `None` if the member did not know the topic id.
     pub origin: Option<OffsetOrigin>,

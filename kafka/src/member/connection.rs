@@ -15,6 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::commits::{CommitMetadata, CommitResult, OffsetOrigin};
+use super::transaction::KnownCommits;
 use crate::client::{
     CommitEvent, KafkaCluster, KafkaConsumer, LogBounds, RawTopicPartition, code_to_error,
 };
@@ -40,6 +41,8 @@ pub struct GroupConnection {
     topic_ids: Mutex<BTreeMap<TopicName, TopicId>>,
     pending_commits: Mutex<PendingCommits>,
     commit_completed: Notify,
+    /// Locked while a transaction runs.
+    pub(super) known_commits: tokio::sync::Mutex<Option<KnownCommits>>,
 }
 
 #[derive(Default)]
@@ -71,6 +74,7 @@ impl GroupConnection {
             topic_ids: Mutex::default(),
             pending_commits: Mutex::default(),
             commit_completed: Notify::new(),
+            known_commits: tokio::sync::Mutex::default(),
         }
     }
 
@@ -141,24 +145,34 @@ impl GroupConnection {
             commits.pending.insert(number, Some(sender));
             number
         };
-        let cluster_id = self.consumer.cluster_id(Duration::ZERO);
-        let metadata = |topic: &TopicName| {
-            let ids = cluster_id
-                .as_ref()
-                .zip(self.topic_ids().get(topic).copied());
-            let metadata = CommitMetadata {
-                creation_stamp: self.creation_stamp,
-                seek_seq,
-                number,
-                origin: ids.map(|(cluster_id, topic_id)| OffsetOrigin::new(cluster_id, topic_id)),
-            };
-            metadata.to_string()
-        };
+        let metadata = |topic: &TopicName| self.commit_metadata(topic, seek_seq, number);
         if let Err(error) = self.consumer.commit(&offsets, metadata, number) {
             self.pending_commits().pending.remove(&number);
             return Err(error);
         }
         Ok(SentCommit { offsets, outcome })
+    }
+
+    /// Returns the [`CommitMetadata`] for an offset of this topic.
+    pub(super) fn commit_metadata(
+        &self,
+        topic: &TopicName,
+        seek_seq: SeekSeq,
+        number: u64,
+    ) -> String {
+        let cluster_id = self.consumer.cluster_id(Duration::ZERO);
+        let ids = cluster_id.zip(self.topic_ids().get(topic).copied());
+        let metadata = CommitMetadata {
+            creation_stamp: self.creation_stamp,
+            seek_seq,
+            number,
+            origin: ids.map(|(cluster_id, topic_id)| OffsetOrigin::new(&cluster_id, topic_id)),
+        };
+        metadata.to_string()
+    }
+
+    pub(super) fn last_commit_number(&self) -> u64 {
+        self.pending_commits().last_number
     }
 
     /// Passes the results of commits to the ops that wait for them.

@@ -8,6 +8,9 @@
 //! The numbers after the flags are LEB128. A topic index is a place in the sorted list of the
 //! session's topics. The text is base64url. The checksums detect damage, not forgery: a forged
 //! cursor allows nothing that a seek does not allow.
+//!
+//! The [`AnswerStart`] follows the positions, with topic indexes that no session has. So versions
+//! without transactions ignore it.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -17,6 +20,10 @@ use sluice_types::{ConsumerId, CreationStamp, Offset, Partition, SeekSeq};
 pub(crate) const MAX_LEN: usize = 16 * 1024;
 const VERSION: u8 = 1;
 const MANUAL_FLAG: u8 = 1;
+const FOLLOWS_CURSOR_FLAG: u8 = 2;
+/// What is added to the topic indexes of [`AnswerStart::starts`] and [`AnswerStart::previous_ends`].
+const STARTS_BASE: u32 = 1 << 12;
+const PREVIOUS_ENDS_BASE: u32 = 2 << 12;
 const CRC_LEN: usize = 4;
 
 /// Holds a cursor's position in one partition. `topic` is the topic's index in the cursor's format.
@@ -41,6 +48,38 @@ pub struct Cursor {
     /// The next offset to read in each partition. The most important positions come first, because
     /// not all may fit into the cursor's text.
     pub positions: Vec<CursorPosition>,
+    pub answer: AnswerStart,
+}
+
+/// Tells where the answer of a cursor began. With it, a transaction finds out whether the group has
+/// committed exactly the records before the answer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AnswerStart {
+    /// Whether the poll had a cursor, so that its client has all earlier records.
+    pub follows_cursor: bool,
+    /// The position before the answer, in each partition in which the answer has records.
+    pub starts: Vec<CursorPosition>,
+    /// Where the previous answer ended in these partitions, unless the poll had a cursor.
+    pub previous_ends: Vec<CursorPosition>,
+}
+
+impl AnswerStart {
+    /// Returns nothing if that would be more than a quarter of a cursor: some hundred partitions.
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (base, positions) in [
+            (STARTS_BASE, &self.starts),
+            (PREVIOUS_ENDS_BASE, &self.previous_ends),
+        ] {
+            for of_topic in positions.chunk_by(|a, b| a.topic == b.topic) {
+                put_topic(&mut bytes, base, of_topic, usize::MAX);
+            }
+        }
+        if bytes.len() > MAX_LEN / 4 {
+            bytes.clear();
+        }
+        bytes
+    }
 }
 
 /// Returns a cursor for a client that has no answer of the session yet. It has no positions, so
@@ -52,6 +91,7 @@ pub fn initial_cursor(id: &ConsumerId, creation_stamp: CreationStamp) -> String 
         seek_seq: SeekSeq::NONE,
         generation: 0,
         positions: Vec::new(),
+        answer: AnswerStart::default(),
     };
     cursor.encode(id)
 }
@@ -64,13 +104,18 @@ impl Cursor {
         bytes.push(VERSION);
         bytes.extend_from_slice(&crc32fast::hash(id.as_str().as_bytes()).to_be_bytes());
         bytes.extend_from_slice(&self.creation_stamp.get().to_be_bytes());
-        bytes.push(if self.is_manual { MANUAL_FLAG } else { 0 });
+        bytes.push(
+            (u8::from(self.is_manual) * MANUAL_FLAG)
+                | (u8::from(self.answer.follows_cursor) * FOLLOWS_CURSOR_FLAG),
+        );
         put_varint(&mut bytes, self.seek_seq.get());
         put_varint(&mut bytes, u64::from(self.generation.max(0).unsigned_abs()));
-        let limit = MAX_LEN / 4 * 3 - CRC_LEN;
+        let answer = self.answer.encode();
+        let limit = MAX_LEN / 4 * 3 - CRC_LEN - answer.len();
         for of_topic in self.positions.chunk_by(|a, b| a.topic == b.topic) {
-            put_topic(&mut bytes, of_topic, limit);
+            put_topic(&mut bytes, 0, of_topic, limit);
         }
+        bytes.extend_from_slice(&answer);
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_be_bytes());
         URL_SAFE_NO_PAD.encode(bytes)
@@ -107,12 +152,22 @@ impl Cursor {
         let seek_seq = SeekSeq::from_number(get_varint(rest)?);
         let generation = i32::try_from(get_varint(rest)?).ok()?;
         let mut positions = Vec::new();
+        let mut answer = AnswerStart {
+            follows_cursor: flags & FOLLOWS_CURSOR_FLAG != 0,
+            ..AnswerStart::default()
+        };
         while !rest.is_empty() {
-            let topic = u32::try_from(get_varint(rest)?).ok()?;
+            let (list, topic) = match u32::try_from(get_varint(rest)?).ok()? {
+                index @ ..STARTS_BASE => (&mut positions, index),
+                index @ PREVIOUS_ENDS_BASE.. => {
+                    (&mut answer.previous_ends, index - PREVIOUS_ENDS_BASE)
+                }
+                index => (&mut answer.starts, index - STARTS_BASE),
+            };
             for _ in 0..get_varint(rest)? {
                 let partition = Partition::new(i32::try_from(get_varint(rest)?).ok()?).ok()?;
                 let offset = Offset::new(i64::try_from(get_varint(rest)?).ok()?).ok()?;
-                positions.push(CursorPosition {
+                list.push(CursorPosition {
                     topic,
                     partition,
                     offset,
@@ -125,11 +180,12 @@ impl Cursor {
             seek_seq,
             generation,
             positions,
+            answer,
         })
     }
 }
 
-fn put_topic(bytes: &mut Vec<u8>, positions: &[CursorPosition], limit: usize) {
+fn put_topic(bytes: &mut Vec<u8>, base: u32, positions: &[CursorPosition], limit: usize) {
     let mut encoded = Vec::new();
     let mut count = 0;
     // The topic index and the count take at most ten bytes.
@@ -150,7 +206,7 @@ fn put_topic(bytes: &mut Vec<u8>, positions: &[CursorPosition], limit: usize) {
     if let Some(first) = positions.first()
         && count > 0
     {
-        put_varint(bytes, u64::from(first.topic));
+        put_varint(bytes, u64::from(base + first.topic));
         put_varint(bytes, count);
         bytes.extend_from_slice(&encoded);
     }
@@ -203,6 +259,7 @@ mod tests {
             seek_seq: SeekSeq::from_number(3),
             generation: 7,
             positions,
+            answer: AnswerStart::default(),
         }
     }
 
@@ -251,8 +308,11 @@ mod tests {
             is_manual: bool,
         ) {
             entries.sort_by_key(|(topic, ..)| *topic);
-            let positions = entries.into_iter().map(|(t, p, o)| position(t, p, o)).collect();
-            let written = Cursor { generation, is_manual, ..cursor(positions) };
+            let positions: Vec<_> = entries.into_iter().map(|(t, p, o)| position(t, p, o)).collect();
+            let (starts, previous_ends) = positions.split_at(positions.len() / 3);
+            let (starts, previous_ends) = (starts.to_vec(), previous_ends.to_vec());
+            let answer = AnswerStart { follows_cursor: !is_manual, starts, previous_ends };
+            let written = Cursor { generation, is_manual, answer, ..cursor(positions) };
             prop_assert_eq!(Cursor::decode(&written.encode(&id()), &id()), Ok(written));
         }
 

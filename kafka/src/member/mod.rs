@@ -13,6 +13,7 @@
 //!
 //!   fetch_buffer.rs  records from the Kafka consumer that nobody wants yet
 //!   cursor.rs        the positions as the text that clients get
+//!   transaction.rs   commits offsets together with their output
 //!   topic_ids.rs     detects topics that were created again
 //! ```
 //!
@@ -33,6 +34,7 @@ mod start;
 mod start_finder;
 mod state;
 mod topic_ids;
+mod transaction;
 
 #[cfg(test)]
 mod tests;
@@ -55,6 +57,7 @@ pub use start::SessionMetadata;
 pub use start_finder::{
     AssignmentError, FoundStarts, REQUEST_TIMEOUT, RETRY_DELAY, StartFinder, start_overrides_at,
 };
-pub use state::split_assigned;
+pub use state::{PolledRange, TransactionInput, split_assigned};
 pub(crate) use topic_ids::ignore_refusal;
 pub use topic_ids::{TopicIdChanges, compare_topic_ids, encode_topic_ids, recorded_topic_ids};
+pub use transaction::TransactionResult;

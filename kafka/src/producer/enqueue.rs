@@ -1,11 +1,12 @@
 //! Puts the records of a request into a producer's queue, in order.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
-use sluice_formats::{SerializeError, Serializer, read_headers};
+use sluice_formats::{Serializer, read_headers};
 
 use super::delivery::{DeliveryTracker, PendingRecord};
 use super::delivery_error::{self, WriteStatus};
@@ -27,12 +28,9 @@ pub(super) enum EnqueueProgress {
 /// Puts the records of one request into the producer's queue.
 pub(super) struct Enqueuer {
     pub(super) request: ProduceRequest,
-    pub(super) key_serializer: Serializer,
-    pub(super) value_serializer: Serializer,
-    pub(super) partition_count: i32,
+    pub(super) serializer: RecordSerializer,
     pub(super) tracker: Arc<DeliveryTracker>,
     pub(super) producer: Arc<KafkaProducer>,
-    pub(super) max_record_bytes: usize,
     pub(super) metrics: Arc<ProducerMetrics>,
     /// Whether the producer has already fetched the topic's current partitions.
     pub(super) has_refreshed_metadata: bool,
@@ -62,18 +60,41 @@ impl Enqueuer {
         }
         EnqueueProgress::Done
     }
+}
 
-    fn enqueue_record(&self, record: &ProducerRecord) -> Result<(), EnqueueError> {
+/// Checks records for one topic, and converts them to the bytes that Kafka gets.
+pub(super) struct RecordSerializer {
+    pub(super) key_serializer: Serializer,
+    pub(super) value_serializer: Serializer,
+    pub(super) partition_count: i32,
+    pub(super) max_record_bytes: usize,
+}
+
+/// Holds the serialized parts of a record, and their number of bytes.
+pub(super) struct RecordParts<'r> {
+    pub(super) key: Option<Cow<'r, [u8]>>,
+    pub(super) value: Option<Cow<'r, [u8]>>,
+    pub(super) headers: Option<OwnedHeaders>,
+    pub(super) bytes: usize,
+}
+
+impl RecordSerializer {
+    pub(super) fn serialize<'r>(
+        &self,
+        record: &'r ProducerRecord,
+    ) -> Result<RecordParts<'r>, RecordError> {
         if let Some(partition) = record
             .partition
             .filter(|at| at.get() >= self.partition_count)
         {
-            return Err(RecordError::PartitionNotFound(partition).into());
+            return Err(RecordError::PartitionNotFound(partition));
         }
         // The copy of another record may have neither, as that one.
         let is_copy = matches!(record.headers, ProducerHeaders::Copied(_));
         if record.key.is_none() && record.value.is_none() && !is_copy {
-            return Err(RecordError::Invalid("a record needs a key or a value".into()).into());
+            return Err(RecordError::Invalid(
+                "a record needs a key or a value".into(),
+            ));
         }
         let key = record.key.as_deref();
         let key = key
@@ -98,8 +119,25 @@ impl Enqueuer {
         let bytes = lengths.iter().sum::<usize>() + header_bytes;
         if bytes > self.max_record_bytes {
             let limit = Some(self.max_record_bytes);
-            return Err(RecordError::TooLarge { limit }.into());
+            return Err(RecordError::TooLarge { limit });
         }
+        Ok(RecordParts {
+            key,
+            value,
+            headers,
+            bytes,
+        })
+    }
+}
+
+impl Enqueuer {
+    fn enqueue_record(&self, record: &ProducerRecord) -> Result<(), EnqueueError> {
+        let RecordParts {
+            key,
+            value,
+            headers,
+            bytes,
+        } = self.serializer.serialize(record)?;
         let encoded = SerializedRecord {
             key: key.as_deref(),
             value: value.as_deref(),
@@ -153,12 +191,6 @@ enum EnqueueError {
 impl From<RecordError> for EnqueueError {
     fn from(error: RecordError) -> Self {
         Self::Refused(error)
-    }
-}
-
-impl From<SerializeError> for EnqueueError {
-    fn from(error: SerializeError) -> Self {
-        Self::Refused(error.into())
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) struct ProducerMetrics {
     pub(super) buffered_bytes: IntGauge,
     /// Records written
     #[metric(name = "sluice_producer_records_total")]
-    records: IntCounter,
+    pub(super) records: IntCounter,
     /// Bytes of keys, values and headers handed to the producers
     #[metric(name = "sluice_producer_record_bytes_total")]
     pub(super) record_bytes: IntCounter,

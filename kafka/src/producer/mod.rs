@@ -15,6 +15,8 @@
 //!   outcomes, in the order of the request <------- Delivery --------------+
 //! ```
 //!
+//! Transactions have producers of their own (transaction/).
+//!
 //! Blocking calls run on the blocking pool, never on an async thread.
 
 mod account_producers;
@@ -30,6 +32,7 @@ mod single_retry;
 #[cfg(test)]
 mod tests;
 mod topic_cache;
+pub mod transaction;
 
 pub(crate) use account_producers::AccountProducers;
 pub use config::ProducerConfig;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::config::{Linger, ProducerConfig};
 use super::delivery::{Delivery, DeliveryTracker};
-use super::enqueue::{EnqueueProgress, Enqueuer};
+use super::enqueue::{EnqueueProgress, Enqueuer, RecordSerializer};
 use super::kafka_producer::{KafkaProducer, ProducerResources};
 use super::metrics::ProducerMetrics;
 use super::record::{Compression, ProduceRequest};
@@ -20,8 +20,8 @@ use crate::{Config, Error, Kafka};
 
 /// If a request has more bytes or more records than this, they are put into the queue on the
 /// blocking pool, because it takes longer.
-const LARGE_BYTES: u64 = 256 * 1024;
-const LARGE_RECORDS: usize = 500;
+pub(super) const LARGE_BYTES: u64 = 256 * 1024;
+pub(super) const LARGE_RECORDS: usize = 500;
 
 /// How long a producer may take to fetch the partitions of a topic.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,18 +29,18 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 /// Writes records to Kafka, with two producers for each Kafka account and codec. A producer is
 /// created when it is first used. This type is cheap to clone.
 #[derive(Clone)]
-pub struct Producers(Arc<ProducersInner>);
+pub struct Producers(pub(super) Arc<ProducersInner>);
 
-struct ProducersInner {
-    kafka: Config,
-    config: ProducerConfig,
+pub(super) struct ProducersInner {
+    pub(super) kafka: Config,
+    pub(super) config: ProducerConfig,
     /// Whether the operator has set `linger.ms`.
     has_own_linger: bool,
-    accounts: Arc<KafkaAccounts>,
-    schemas: Option<CachedSchemaRegistry>,
+    pub(super) accounts: Arc<KafkaAccounts>,
+    pub(super) schemas: Option<CachedSchemaRegistry>,
     budget: BufferBudget,
-    blocking: BlockingPool,
-    metrics: Arc<ProducerMetrics>,
+    pub(super) blocking: BlockingPool,
+    pub(super) metrics: Arc<ProducerMetrics>,
 }
 
 impl Producers {
@@ -160,11 +160,13 @@ impl Producers {
         let mut enqueuer = Enqueuer {
             tracker: DeliveryTracker::new(request.records.len(), partitions, charge, open_request),
             request,
-            key_serializer: key,
-            value_serializer: value,
-            partition_count: partitions,
+            serializer: RecordSerializer {
+                key_serializer: key,
+                value_serializer: value,
+                partition_count: partitions,
+                max_record_bytes: inner.config.max_record_bytes,
+            },
             producer,
-            max_record_bytes: inner.config.max_record_bytes,
             metrics: Arc::clone(&inner.metrics),
             has_refreshed_metadata: false,
             next: 0,
@@ -295,7 +297,7 @@ impl Producers {
 
 /// Returns the number of partitions of the topic. It is refreshed if a record names a higher
 /// partition.
-async fn partition_count(
+pub(super) async fn partition_count(
     topics: &TopicCache,
     request: &ProduceRequest,
     deadline: Deadline,

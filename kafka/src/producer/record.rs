@@ -98,7 +98,7 @@ impl ProducerRecord {
     /// Returns how many bytes of the budget the record uses until Kafka has acknowledged it. Only
     /// a schema can make the record longer than its text, by numbers of fixed size and by defaults.
     /// For that, librdkafka's queue has its own limit.
-    fn buffer_cost(&self) -> u64 {
+    pub(super) fn buffer_cost(&self) -> u64 {
         let texts = [&self.key, &self.value].into_iter().flatten();
         let bytes = texts.map(Bytes::len).sum::<usize>() + self.headers.bytes();
         bytes as u64 + RECORD_OVERHEAD + HEADER_OVERHEAD * self.headers.count() as u64

@@ -19,7 +19,8 @@ use sluice_actors::Sessions;
 use sluice_cluster::ownership::{ClusterSessionRegistry, LocalHost, Ownership};
 use sluice_cluster::queues::ClusterQueues;
 use sluice_cluster::{
-    ClusterMember, NodeAdmin, NodeHealth, NodeInfo, RaftMembership, UNUSED_ADDRESS,
+    ClusterMember, NodeAdmin, NodeHealth, NodeInfo, RaftMembership, TransactionRecovery,
+    UNUSED_ADDRESS,
 };
 use sluice_config::Config;
 use sluice_formats::RecordEncoder;
@@ -41,6 +42,7 @@ use sluice_http::request_record::RequestRecorder;
 use sluice_http::route::PortKind;
 use sluice_http::state::{AppState, ShutdownFlag};
 use sluice_http::tls::{PortSecurity, TlsMetrics};
+use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Kafka, Producers, TopicTail};
 use sluice_raft::NodeAddress;
 use sluice_raft::agent::Gauges;
@@ -193,6 +195,16 @@ impl App {
         .map_err(StartError::Peers)?;
         let producers = Producers::start(&kafka, config.producer_config(), &metrics)
             .map_err(StartError::Producers)?;
+        let prefix = &config.kafka.transaction_prefix;
+        let transactions = Transactions::start(&kafka, &producers, prefix, &metrics)
+            .map_err(StartError::Producers)?;
+        let transaction_recovery = TransactionRecovery::default();
+        let recovering = transaction_recovery.clone().run(
+            transactions.clone(),
+            registry.clone(),
+            identity.clone(),
+            peers.clone(),
+        );
         let queues = ClusterQueues::start(
             &config.limits,
             capacity.max_queue_members,
@@ -251,6 +263,8 @@ impl App {
             record_encoder: RecordEncoder::new(kafka.schemas.clone()),
             topic_tail: Guarded::new(TopicTail::new(&kafka, &answer_budget)),
             producers: Guarded::new(producers.clone()),
+            transactions: Guarded::new(transactions),
+            transaction_recovery,
             request_log,
             peers: peers.clone(),
             peer_auth,
@@ -346,7 +360,9 @@ impl App {
         let kafka_watcher = tokio::spawn(kafka_watcher);
         let watcher = ownership.clone();
         let lose_answers = move |node: &_| pending_acks.lose_answers_through(node);
-        let death_watcher = tokio::spawn(async move { watcher.watch_deaths(lose_answers).await });
+        let death_watcher = tokio::spawn(async move {
+            tokio::join!(watcher.watch_deaths(lose_answers), recovering);
+        });
         log_listening(
             &http_addresses,
             admin_address,

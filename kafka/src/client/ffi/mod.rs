@@ -7,6 +7,7 @@
 //!                  they never wait behind unread records
 //! client.rs        brokers, token, membership, positions, and the write status of a record
 //! topic_ids.rs     the ids of topics
+//! writer_offsets.rs  offsets of groups without members, and the topic for them
 //! poll_wrapper.rs  replaces `poll` of the C library, so that librdkafka does not busy-wait
 //! process.rs       returns freed memory to the system, and ends the process
 //! conversion.rs    copies values for the others. The metadata of a partition may not be UTF-8
@@ -20,6 +21,7 @@ mod poll_wrapper;
 mod process;
 mod record_queue;
 mod topic_ids;
+mod writer_offsets;
 
 #[cfg(test)]
 pub(crate) use client::raise_fatal_error;
@@ -34,3 +36,4 @@ pub use process::exit_without_cleanup;
 pub(crate) use process::trim_memory;
 pub(crate) use record_queue::{NativeRecord, RecordQueue};
 pub(crate) use topic_ids::topic_ids;
+pub(crate) use writer_offsets::{create_topic, send_offsets, stable_offsets};

@@ -1,7 +1,6 @@
 //! Asks Kafka for the ids of topics.
 
 use std::ffi::{CString, c_char};
-use std::ptr;
 use std::time::Duration;
 
 use rdkafka::bindings as sys;
@@ -9,6 +8,7 @@ use rdkafka::error::RDKafkaErrorCode;
 use sluice_types::TopicId;
 
 use super::conversion::{copy_text, error_code};
+use super::writer_offsets::admin_request;
 
 /// *Blocking.* Returns the ids of those topics that exist; `None` if Kafka reports no id.
 ///
@@ -19,31 +19,20 @@ pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
     topics: &[CString],
     wait: Duration,
 ) -> Result<Vec<(String, Option<TopicId>)>, RDKafkaErrorCode> {
-    let millis = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
     let mut names: Vec<*const c_char> = topics.iter().map(|topic| topic.as_ptr()).collect();
-    // SAFETY: the client and the names live through the calls. Collection, options, queue and event
-    // belong to this function. They are destroyed once, after everything was copied out of the
-    // event. The request keeps no reference to them. The descriptions in the result are valid, and
-    // so are their names and ids.
+    let op = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
+    // SAFETY: the client and the names live through the calls. The collection belongs to this
+    // function and is destroyed once. The request keeps no reference to it.
     unsafe {
-        let rk = client.native_ptr();
         let asked = sys::rd_kafka_TopicCollection_of_topic_names(names.as_mut_ptr(), names.len());
-        let op = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
-        let options = sys::rd_kafka_AdminOptions_new(rk, op);
-        sys::rd_kafka_AdminOptions_set_request_timeout(options, millis, ptr::null_mut(), 0);
-        let queue = sys::rd_kafka_queue_new(rk);
-        sys::rd_kafka_DescribeTopics(rk, asked, options, queue);
-        // The request has its own timeout.
-        let event = sys::rd_kafka_queue_poll(queue, -1);
-        let result = match error_code(sys::rd_kafka_event_error(event)) {
-            Some(error) => Err(error),
-            None => Ok(copy_topic_ids(sys::rd_kafka_event_DescribeTopics_result(
-                event,
-            ))),
+        let send = |options, queue| {
+            sys::rd_kafka_DescribeTopics(client.native_ptr(), asked, options, queue);
         };
-        sys::rd_kafka_event_destroy(event);
-        sys::rd_kafka_queue_destroy(queue);
-        sys::rd_kafka_AdminOptions_destroy(options);
+        let result = admin_request(client, op, wait, send, |event| {
+            Ok(copy_topic_ids(sys::rd_kafka_event_DescribeTopics_result(
+                event,
+            )))
+        });
         sys::rd_kafka_TopicCollection_destroy(asked);
         result
     }

@@ -32,9 +32,10 @@ impl SubscriptionState {
         self.last_answer_number += 1;
         let positions = self
             .partition_states
-            .iter()
+            .iter_mut()
             .filter(|partition| partition.answered_position != partition.position)
             .map(|partition| {
+                partition.last_answer_end = partition.answered_position;
                 (
                     partition.topic_partition.clone(),
                     partition.answered_position,

@@ -10,7 +10,7 @@ use sluice_types::{
 };
 
 use super::{PartitionState, SubscriptionState};
-use crate::member::cursor::{Cursor, CursorPosition};
+use crate::member::cursor::{AnswerStart, Cursor, CursorPosition};
 
 impl SubscriptionState {
     /// Continues after the answer that this cursor came with. The cursor's position in a partition
@@ -73,7 +73,20 @@ impl SubscriptionState {
 
     /// Returns the cursor after all records that are in answers.
     pub fn next_cursor(&self) -> Cursor {
-        self.build_cursor(|partition| partition.answered_position)
+        let mut cursor = self.build_cursor(|partition| partition.answered_position);
+        for partition in &self.partition_states {
+            if partition.answered_position != partition.position {
+                let (start, answer) = (partition.position, &mut cursor.answer);
+                answer.starts.extend(self.cursor_position(partition, start));
+                if !self.uses_cursors {
+                    let end = partition.last_answer_end.min(start);
+                    answer
+                        .previous_ends
+                        .extend(self.cursor_position(partition, end));
+                }
+            }
+        }
+        cursor
     }
 
     /// Returns the cursor after all records that were delivered.
@@ -81,19 +94,21 @@ impl SubscriptionState {
         self.build_cursor(|partition| partition.position)
     }
 
+    fn cursor_position(
+        &self,
+        partition: &PartitionState,
+        offset: Offset,
+    ) -> Option<CursorPosition> {
+        let TopicPartition { topic, partition } = &partition.topic_partition;
+        Some(CursorPosition {
+            topic: u32::try_from(self.topics.binary_search(topic).ok()?).ok()?,
+            partition: *partition,
+            offset,
+        })
+    }
+
     fn build_cursor(&self, offset: impl Fn(&PartitionState) -> Offset) -> Cursor {
-        let position = |partition: &PartitionState| {
-            let topic = self
-                .topics
-                .binary_search(&partition.topic_partition.topic)
-                .ok()?;
-            let topic = u32::try_from(topic).ok()?;
-            Some(CursorPosition {
-                topic,
-                partition: partition.topic_partition.partition,
-                offset: offset(partition),
-            })
-        };
+        let position = |partition| self.cursor_position(partition, offset(partition));
         // A partition that has yet to start may start elsewhere, unless a cursor has moved it.
         let has_start = |partition: &PartitionState| {
             !partition.start_uncommitted || partition.client_position != partition.read_start
@@ -113,6 +128,10 @@ impl SubscriptionState {
             seek_seq: self.seek_seq,
             generation: self.generation,
             positions,
+            answer: AnswerStart {
+                follows_cursor: self.uses_cursors,
+                ..AnswerStart::default()
+            },
         }
     }
 
@@ -145,6 +164,7 @@ impl SubscriptionState {
                 continue;
             };
             partition.delivered = Some(*offset);
+            partition.last_answer_end = *offset;
             if let Some(position) = client_positions.get(&topic_partition) {
                 partition.client_position = *position;
                 partition.read_start = *position;

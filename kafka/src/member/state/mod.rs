@@ -10,6 +10,7 @@ mod acknowledging;
 mod answers;
 mod cursors;
 mod partition_state;
+mod transaction_input;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -21,6 +22,8 @@ use sluice_types::{
 use tokio::time::Instant;
 
 pub(crate) use partition_state::{OutOfRange, PartitionState};
+pub(crate) use transaction_input::Decision;
+pub use transaction_input::{PolledRange, TransactionInput};
 
 /// Tracks the partitions of a session and its positions in them.
 #[derive(Debug)]

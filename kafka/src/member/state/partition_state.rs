@@ -23,6 +23,9 @@ pub struct PartitionState {
     pub(super) position: Offset,
     /// The next offset that goes into an answer.
     pub(super) answered_position: Offset,
+    /// The offset after the last answer with records, without a gap that was found later. It is 0
+    /// if there was none since reading last started.
+    pub(super) last_answer_end: Offset,
     /// The next offset that the Kafka consumer returns.
     pub(super) fetch_position: Offset,
     /// The last known position of a client that sends `after`: the start, or the last valid cursor.
@@ -63,6 +66,7 @@ impl PartitionState {
             last_seek: SeekSeq::NONE,
             position: start,
             answered_position: start,
+            last_answer_end: Offset::ZERO,
             fetch_position: start,
             client_position: start,
             read_start: start,
@@ -84,6 +88,7 @@ impl PartitionState {
     pub(super) fn set_positions(&mut self, offset: Offset) {
         self.position = offset;
         self.answered_position = offset;
+        self.last_answer_end = Offset::ZERO;
         self.fetch_position = offset;
         self.client_position = offset;
     }

@@ -1,0 +1,93 @@
+//! Writes records and commits a cursor in one transaction.
+
+use sluice_kafka::transaction::TransactionOutcome;
+use sluice_kafka::{Cursor, Error};
+use sluice_runtime::Deadline;
+use sluice_types::IsolationLevel;
+
+use super::actor::SessionActor;
+use super::mailbox::SessionReply;
+use super::ops::{ClientOp, OpFuture, then};
+use crate::{EndReason, WriteAndCommit};
+
+/// Holds a client's transaction over all its attempts.
+pub(crate) struct ClientTransaction {
+    pub(crate) what: WriteAndCommit,
+    pub(crate) deadline: Deadline,
+    pub(crate) reply: SessionReply<TransactionOutcome>,
+}
+
+impl SessionActor {
+    /// Runs a transaction for the client, and retries until the deadline if the group rebalances.
+    pub(super) fn transact(&mut self, transaction: ClientTransaction) -> Option<OpFuture> {
+        let (
+            WriteAndCommit {
+                cursor: text,
+                records,
+                node,
+            },
+            deadline,
+        ) = (transaction.what.clone(), transaction.deadline);
+        let cursor = match self.transaction_cursor(&text, records.has_records()) {
+            Ok(cursor) => cursor,
+            Err(error) => {
+                let _ = transaction.reply.send(Err(error));
+                return None;
+            }
+        };
+        let state = &mut self.member.state;
+        let input = state.input_of_cursor(&cursor, &text);
+        if records.has_records() && !input.has_records() {
+            // The cursor is from an earlier session with this id, and with other topics.
+            let _ = transaction.reply.send(Ok(TransactionOutcome::Superseded));
+            return None;
+        }
+        state.apply_client_commit(&state.valid_positions(&cursor));
+        let write = move |offsets| records.write(node, Some(offsets), deadline);
+        let running = self.member.transact(input, write, deadline);
+        Some(Box::pin(async move {
+            let result = running.await;
+            then(move |actor, ctx| match result {
+                Ok(result) => {
+                    actor.member.note_transaction(&result);
+                    let _ = transaction.reply.send(Ok(result.outcome));
+                }
+                Err(Error::Rebalancing) => {
+                    actor.retry_client_op(ClientOp::Transaction(transaction), ctx)
+                }
+                Err(error) => {
+                    let is_fenced = error == Error::NotOnThisNode;
+                    let _ = transaction.reply.send(Err(error));
+                    if is_fenced {
+                        actor.stop(EndReason::Fenced, ctx);
+                    }
+                }
+            })
+        }))
+    }
+
+    /// Checks that the session can commit this cursor in a transaction, and decodes it.
+    fn transaction_cursor(&self, text: &str, has_output: bool) -> Result<Cursor, Error> {
+        let spec = &self.open_request.spec;
+        let needs = |what| Err(Error::NotTransactional(what));
+        if spec.auto_commit {
+            return needs("auto_commit=false, or input would be committed without its output");
+        }
+        if spec.isolation_level != IsolationLevel::ReadCommitted {
+            return needs("isolation_level=read_committed, or a repetition could go unnoticed");
+        }
+        if self.member.state.is_manual() {
+            return needs(
+                "partitions that the group assigns, because Kafka fences only its members",
+            );
+        }
+        let cursor =
+            Cursor::decode(text, &self.open_request.claim.id).map_err(Error::InvalidCursor)?;
+        if has_output && cursor.answer.starts.is_empty() {
+            return Err(Error::InvalidCursor(
+                "cannot be committed with records: its answer must have records, from at most 200 partitions",
+            ));
+        }
+        Ok(cursor)
+    }
+}

@@ -1,0 +1,157 @@
+//! Parses a request that writes records to several topics in one transaction.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use sluice_http::input::RequestType;
+use sluice_http::input::body::parse_body;
+use sluice_kafka::ProduceRequest;
+use sluice_kafka::transaction::{PreparedTransaction, TransactionRequest};
+use sluice_runtime::BufferedBytes;
+use utoipa::PartialSchema;
+use utoipa::openapi::{RefOr, Schema};
+
+use super::body::{BodyShape, NewRecord, ParsedBody, parse_as};
+use super::records::ApiCompression;
+use crate::prelude::*;
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+pub(super) struct TransactionQuery {
+    /// The format of all keys; by default `json`
+    key_format: ProduceFormat,
+    /// The format of all values; by default `json`
+    value_format: ProduceFormat,
+    /// How batches are compressed; by default `none`
+    compression: ApiCompression,
+    /// Only with a `key_format` that has schemas: the schema of all keys, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-key` of each record
+    key_schema: Option<SchemaName>,
+    /// Only with a `value_format` that has schemas: the schema of all values, as a subject, whose latest version is used, or as an id; by default the subject `<topic>-value` of each record
+    value_schema: Option<SchemaName>,
+}
+
+/// Describes a record of a transaction: that of a produce request, and its topic.
+pub(super) struct TopicRecord;
+
+impl PartialSchema for TopicRecord {
+    fn schema() -> RefOr<Schema> {
+        let mut schema = NewRecord::schema();
+        if let RefOr::T(Schema::Object(record)) = &mut schema {
+            record
+                .properties
+                .insert("topic".to_owned(), ApiTopicName::schema());
+            record.required.push("topic".to_owned());
+        }
+        schema
+    }
+}
+
+impl ToSchema for TopicRecord {
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        NewRecord::schemas(schemas);
+    }
+}
+
+/// Holds the records of a transaction, and their memory.
+pub(super) struct TransactionRecords {
+    pub(super) request: Arc<TransactionRequest>,
+    buffered_bytes: BufferedBytes,
+}
+
+impl TransactionRecords {
+    /// Parses query and body. `T` has the members of the body besides `records`.
+    pub(super) async fn parse<T: RequestType>(
+        request: &mut RequestContext,
+        shape: BodyShape,
+        check_members: fn(&mut Fields<T>),
+    ) -> Result<(Self, T), Problem> {
+        let (query, errors) = request.query();
+        let mut fields = Fields::<TransactionQuery>::from_query(query, errors);
+        SchemaName::require_schema_format(&mut fields);
+        let (query, mut errors) = fields.parse_and_continue();
+        let (body, buffered_bytes) = request.read_records_to_forward().await?;
+        let max_records = request.state().produce_records;
+        let parse = move |body: &_| {
+            let mut parsed = parse_as(shape, body, max_records, &mut errors)?;
+            let members = Value::Object(std::mem::take(&mut parsed.members));
+            let records = query.map(|query| group_by_topic(parsed, &query, &mut errors));
+            Ok((records, members, errors))
+        };
+        let (records, members, errors) = parse_body(body, parse).await?;
+        let mut fields = Fields::<T>::from_body(Some(members), errors);
+        check_members(&mut fields);
+        let members = fields.parse()?;
+        let records = records.ok_or_else(|| Problem::internal("an error of the query was lost"))?;
+        let request = Arc::new(records);
+        Ok((
+            Self {
+                request,
+                buffered_bytes,
+            },
+            members,
+        ))
+    }
+
+    pub(super) fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            write: self
+                .request
+                .topics
+                .iter()
+                .map(|topic| &topic.topic)
+                .collect(),
+            ..RequiredRights::default()
+        }
+    }
+
+    /// Checks and serializes the records.
+    pub(super) async fn prepare(
+        &self,
+        request: &RequestContext,
+    ) -> Result<Result<PreparedTransaction, sluice_kafka::Error>, Problem> {
+        let transactions = request.transactions(&self.required_rights().write)?;
+        let (caller, deadline) = (request.caller(), request.times().work_deadline);
+        let (identity, principal) = (caller.kafka_identity(), caller.sharing_principal());
+        let body = &self.buffered_bytes;
+        Ok(transactions
+            .prepare(&self.request, body, &identity, principal, deadline)
+            .await)
+    }
+}
+
+fn group_by_topic(
+    parsed: ParsedBody,
+    query: &TransactionQuery,
+    errors: &mut FieldErrors,
+) -> TransactionRequest {
+    let TransactionRequest {
+        mut topics,
+        mut order,
+    } = TransactionRequest::default();
+    for (record, topic) in parsed.records.into_iter().zip(parsed.topics) {
+        let known = topics.iter().position(|known| known.topic == topic);
+        let index = known.unwrap_or(topics.len());
+        if index == MAX_TOPICS {
+            errors.add(
+                "records",
+                format!("must have at most {MAX_TOPICS} different topics"),
+            );
+            break;
+        }
+        if known.is_none() {
+            topics.push(ProduceRequest {
+                topic,
+                key_format: query.key_format.0,
+                value_format: query.value_format.0,
+                key_schema: query.key_schema.as_ref().map(|schema| schema.0.clone()),
+                value_schema: query.value_schema.as_ref().map(|schema| schema.0.clone()),
+                compression: query.compression.0,
+                is_async: false,
+                records: Vec::new(),
+            });
+        }
+        order.push((index, topics[index].records.len()));
+        topics[index].records.push(record);
+    }
+    TransactionRequest { topics, order }
+}

@@ -1,0 +1,402 @@
+//! Writes records in transactions: to several topics, as a writer, or together with a commit.
+
+use serde_json::{Value, json};
+use sluice_actors::ResumeFrom;
+use sluice_actors::WriteAndCommit;
+use sluice_cluster::ownership::{Error, LocalSession};
+use sluice_http::error::{Code, FieldError, invalid_fields};
+use sluice_http::openapi::fields_absent;
+use sluice_kafka::Error as KafkaError;
+use sluice_kafka::transaction::{TransactionOutcome, Writer};
+use sluice_types::{ConsumerId, WriterName};
+
+use super::body::BodyShape;
+use super::transaction_input::{TopicRecord, TransactionQuery, TransactionRecords};
+use crate::prelude::*;
+
+const TRANSACTION_ERRORS: &[Code] = &[
+    Code::SchemaRegistryNotConfigured,
+    Code::SchemaNotFound,
+    Code::SchemaMismatch,
+    Code::TopicNotFound,
+    Code::PartitionNotFound,
+    Code::RecordTooLarge,
+    Code::InvalidRecord,
+    Code::InvalidBase64,
+    Code::SchemaRegistryUnavailable,
+    Code::UnsupportedByDevBroker,
+    Code::TransactionsUnavailable,
+    Code::OutcomeUnknown,
+];
+
+operation! {
+    /// Writes records to several topics, all or none.
+    ///
+    /// The records are one Kafka transaction. If one of them is wrong, none is written, and the error
+    /// has its index as `record`.
+    ///
+    /// With `writer` and `sequence`, the request is safe to repeat at any node after any failure.
+    /// Without them, a repetition writes the records again.
+    TRANSACTION: POST "/api/transactions" => serve_at_owner(write),
+    access: Principals,
+    effect: Write,
+    audit: Transaction,
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, TRANSACTION_ERRORS, &[OutOfSequence]],
+    query: TransactionQuery,
+    body_rules: json!({"anyOf": [
+        fields_absent(&["writer", "sequence"]),
+        {"required": ["writer", "sequence"], "properties": {"writer": {"type": "string"}, "sequence": {"type": "integer"}}},
+    ]}),
+    openapi: {
+        operation_id = "transaction",
+        request_body = ApiTransaction,
+        responses((status = 200, description = "The records were written, by this request or an earlier one", body = TransactionAnswer)),
+    }
+}
+
+operation! {
+    /// Writes records and commits a cursor, both or neither.
+    ///
+    /// `records` is the output for the answer that had this `cursor`. Send one such request for each
+    /// answer, repeat it at any node until it succeeds, and poll with the returned `cursor` as `after`.
+    /// Then each input has its output exactly once (KIP-447).
+    WRITE_AND_COMMIT: POST "/api/consumers/{id}/transaction" => serve_at_owner(write_and_commit),
+    access: Principals,
+    effect: Write,
+    audit: Transaction,
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, TRANSACTION_ERRORS, &[
+        ConsumerNotFound, SessionFailed, PartitionUnavailable, SessionNotTransactional,
+        InconsistentGroupProtocol, NoCommittedOffset, RebalanceInProgress,
+    ]],
+    query: TransactionQuery,
+    openapi: {
+        operation_id = "write_and_commit",
+        params(("id" = ApiConsumerId, Path, description = "The session")),
+        request_body = ApiWriteAndCommit,
+        responses((status = 200, description = "The outcome, and where to continue", body = TransactionAnswer)),
+    }
+}
+
+operation! {
+    /// Returns the last sequence number of a writer.
+    ///
+    /// A writer that has crashed continues with the next number. The answer waits for a transaction of
+    /// the writer that is being committed.
+    WRITER: GET "/api/writers/{writer}" => serve_here(describe_writer),
+    access: Principals,
+    effect: Read,
+    audit: View,
+    errors: &[KAFKA_ERRORS, &[UnsupportedByDevBroker]],
+    openapi: {
+        operation_id = "writer",
+        params(("writer" = ApiWriterName, Path, description = "The writer")),
+        responses((status = 200, description = "The last sequence number", body = WriterAnswer)),
+    }
+}
+
+/// The name of a writer: 1 to 64 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`. Each
+/// principal has its own writers.
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
+#[schema(as = WriterName, value_type = String, example = "billing-1", min_length = 1, max_length = 64)]
+#[schema(pattern = "^(\\.{0,2}[A-Za-z0-9_-]|\\.{3})[A-Za-z0-9._-]*$")]
+struct ApiWriterName(WriterName);
+
+impl ApiWriterName {
+    fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            "." | ".." => Err("cannot be . or ..".to_owned()),
+            _ => parse_text(text).map(Self),
+        }
+    }
+
+    fn of_caller(self, request: &RequestContext) -> Writer {
+        let principal = request.caller().principal();
+        Writer {
+            principal: principal.map(|principal| principal.name.clone()),
+            name: self.0,
+        }
+    }
+}
+
+/// The highest integer that every JSON parser reads exactly.
+const MAX_SEQUENCE: i64 = (1 << 53) - 1;
+
+/// The records of a transaction.
+#[derive(ToSchema)]
+#[schema(as = TransactionRequest)]
+#[serde(deny_unknown_fields)]
+#[schema(example = json!({"records": [{"topic": "orders", "key": "order-123", "value": {"total": 20}}, {"topic": "events", "value": {"event": "ordered"}}]}))]
+#[allow(dead_code, reason = "the parser is written by hand")]
+struct ApiTransaction {
+    /// 1 to 10,000 records, for at most 100 topics. Those for the same partition are stored in this
+    /// order.
+    #[schema(min_items = 1, max_items = 10000)]
+    records: Vec<TopicRecord>,
+    /// Names the sender, so that a repetition is recognised. Needs `sequence`.
+    writer: Option<ApiWriterName>,
+    /// 1 for the first transaction of the writer, then one more for each.
+    #[schema(minimum = 1, maximum = 9007199254740991i64)]
+    sequence: Option<i64>,
+}
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+struct WriterFields {
+    writer: Option<ApiWriterName>,
+    sequence: Option<Integer<1, MAX_SEQUENCE>>,
+}
+
+/// The output for one answer of a session.
+#[derive(ToSchema)]
+#[schema(as = WriteAndCommitRequest)]
+#[serde(deny_unknown_fields)]
+#[schema(example = json!({"cursor": "…", "records": [{"topic": "events", "key": "order-123", "value": {"event": "billed"}}]}))]
+#[allow(dead_code, reason = "the parser is written by hand")]
+struct ApiWriteAndCommit {
+    /// The `cursor` of the answer.
+    #[schema(min_length = 1, max_length = 16384)]
+    cursor: String,
+    /// 0 to 10,000 records, for at most 100 topics.
+    #[schema(max_items = 10000)]
+    records: Vec<TopicRecord>,
+}
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+struct CursorField {
+    cursor: String,
+}
+
+/// The result of a transaction.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"outcome": "written", "offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
+struct TransactionAnswer {
+    /// `written`: this request has written the records. `repeated`: an earlier one has, and this one
+    /// has written nothing. `superseded`, only for a session: this request has written nothing,
+    /// because other requests or other members of the group process its input.
+    #[schema(value_type = String, pattern = "^(written|repeated|superseded)$")]
+    outcome: &'static str,
+    /// Only with `written`: the position of each record, in the order of the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    offsets: Option<Vec<ProducedRecord>>,
+    /// Only for a session: send it as `after` in the next poll. After `superseded`, it continues at
+    /// the committed offsets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    cursor: Option<String>,
+}
+
+/// The state of a writer.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"sequence": 41}))]
+struct WriterAnswer {
+    /// The number of the writer's last transaction. 0 if there was none, or if Kafka has forgotten it
+    /// after `offsets.retention.minutes`.
+    sequence: u64,
+}
+
+/// Holds a request to write records to several topics.
+struct Write {
+    records: TransactionRecords,
+    writer: Option<(Writer, u64)>,
+}
+
+impl Input for Write {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let shape = BodyShape {
+            members: &["writer", "sequence"],
+            min_records: 1,
+            has_topics: true,
+        };
+        let check = |fields: &mut Fields<WriterFields>| {
+            for (given, needed) in [("writer", "sequence"), ("sequence", "writer")] {
+                if fields.has(given) && !fields.has(needed) {
+                    fields.add_error(needed, format!("is required together with {given}"));
+                }
+            }
+        };
+        let (records, fields) = TransactionRecords::parse(request, shape, check).await?;
+        let writer = fields.writer.map(|name| name.of_caller(request));
+        let sequence = fields
+            .sequence
+            .map(|sequence| sequence.get().unsigned_abs());
+        let writer = writer.zip(sequence);
+        Ok(Self { records, writer })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        self.records.required_rights()
+    }
+}
+
+impl RoutedInput for Write {
+    type Target = ();
+
+    /// Only the requests of writers are forwarded, which are safe to repeat.
+    async fn find_target(&self, request: &mut RequestContext) -> Result<(), Error> {
+        let Some((writer, _)) = &self.writer else {
+            return Ok(());
+        };
+        let ownership = &request.state().ownership;
+        ownership.find_preferred_node(&writer.routing_key(), request.routed())
+    }
+}
+
+async fn write(request: &RequestContext, input: &Write, (): &()) -> Result<Reply, HandlerError> {
+    let deadline = request.times().work_deadline;
+    let result = match (input.records.prepare(request).await?, &input.writer) {
+        (Ok(records), Some((writer, sequence))) => {
+            let checksum = input.records.request.checksum();
+            records
+                .write_once(writer, *sequence, checksum, deadline)
+                .await
+        }
+        (Ok(records), None) => {
+            let written = records.write(request.state().identity.node(), None, deadline);
+            written.await.map(TransactionOutcome::Written)
+        }
+        (Err(error), _) => Err(error),
+    };
+    request.transactions(&[])?.count(result.as_ref());
+    Ok(answer(
+        &result.map_err(Problem::from)?,
+        &input.records,
+        None,
+    )?)
+}
+
+/// Holds a request to write records and to commit a cursor.
+struct WriteAndCommitInput {
+    id: ConsumerId,
+    cursor: String,
+    records: TransactionRecords,
+}
+
+impl Input for WriteAndCommitInput {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let id = request.path_consumer_id()?;
+        let shape = BodyShape {
+            members: &["cursor"],
+            min_records: 0,
+            has_topics: true,
+        };
+        let (records, CursorField { cursor }) =
+            TransactionRecords::parse(request, shape, |_| {}).await?;
+        Ok(Self {
+            id,
+            cursor,
+            records,
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        self.records.required_rights()
+    }
+}
+
+impl RoutedInput for WriteAndCommitInput {
+    type Target = LocalSession;
+
+    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
+        let deadline = request.times().wait_deadline;
+        request.find_session(&self.id, deadline).await
+    }
+}
+
+async fn write_and_commit(
+    request: &RequestContext,
+    input: &WriteAndCommitInput,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let (session, deadline) = (session.handle(), request.times().work_deadline);
+    let result = match input.records.prepare(request).await? {
+        Ok(records) => {
+            let (cursor, node) = (input.cursor.clone(), request.state().identity.node());
+            let what = WriteAndCommit {
+                cursor,
+                records,
+                node,
+            };
+            session.write_and_commit(what, deadline).await
+        }
+        Err(error) => Err(error),
+    };
+    let result = match result.map_err(|error| (HandlerError::from(error.clone()), error)) {
+        // The request continues at the next owner.
+        Err((left @ HandlerError::SessionLeft(_), _)) => return Err(left),
+        result => result.map_err(|(_, error)| error),
+    };
+    request.transactions(&[])?.count(result.as_ref());
+    let outcome = result.map_err(|error| match error {
+        KafkaError::InvalidCursor(fault) => invalid_fields(vec![FieldError::new(
+            "cursor",
+            format!("has a cursor that {fault}"),
+        )]),
+        error => error.into(),
+    })?;
+    let cursor = match outcome {
+        // The input may have had records that nobody else has processed.
+        TransactionOutcome::Superseded => {
+            let rewinding = session.wait_until_ready(ResumeFrom::Committed, deadline);
+            rewinding.await?.cursor
+        }
+        _ => input.cursor.clone(),
+    };
+    Ok(answer(&outcome, &input.records, Some(cursor))?)
+}
+
+fn answer(
+    outcome: &TransactionOutcome,
+    records: &TransactionRecords,
+    cursor: Option<String>,
+) -> Result<Reply, Problem> {
+    let offsets = match outcome {
+        TransactionOutcome::Written(written) => {
+            let request = &records.request;
+            let topics = request
+                .order
+                .iter()
+                .map(|(index, _)| &request.topics[*index].topic);
+            let entry = |(written, topic): (&_, _)| ProducedRecord::new(&Ok(*written), topic);
+            Some(written.iter().zip(topics).map(entry).collect::<Vec<_>>())
+        }
+        TransactionOutcome::Repeated | TransactionOutcome::Superseded => None,
+    };
+    let record_count = offsets.as_ref().map_or(0, Vec::len);
+    let outcome = outcome.as_str();
+    let reply = Reply::json(&TransactionAnswer {
+        outcome,
+        offsets,
+        cursor,
+    })?;
+    Ok(reply.with_record_count(record_count))
+}
+
+struct WriterInput(Writer);
+
+impl Input for WriterInput {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let mut errors = request.query_errors();
+        let name = Value::from(request.path_param("writer"));
+        let name = errors.parse::<ApiWriterName>("writer", name);
+        Ok(Self(errors.into_result(name)?.of_caller(request)))
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+async fn describe_writer(request: &RequestContext, input: WriterInput) -> Result<Reply, Problem> {
+    let (identity, deadline) = (
+        request.caller().kafka_identity(),
+        request.times().work_deadline,
+    );
+    let reading = request
+        .transactions(&[])?
+        .last_sequence(&input.0, &identity, deadline);
+    let sequence = reading.await?;
+    Reply::json(&WriterAnswer { sequence })
+}

@@ -1,0 +1,48 @@
+//! Writes records in Kafka transactions (KIP-98). A transaction begins and ends within one call.
+//!
+//! ```text
+//!   transactions.rs  checks and serializes all records first; has a pool for each Kafka user
+//!   writer.rs        stores the sequence number of a writer together with its records
+//!   pool.rs          lends a producer to each transaction, repeats it, replaces failed producers
+//!   producer.rs      runs one transaction with librdkafka
+//! ```
+//! `member/transaction.rs` decides whether a group member may commit its offsets in a transaction.
+//!
+//! The transactional ids of a node are `<prefix>:node:<Kafka user>:<node>:<number>`. Those of
+//! writers are `<prefix>:writers:<principal>:<number>`, and belong to no node.
+
+mod pool;
+mod producer;
+mod transactions;
+mod writer;
+
+pub use pool::{ProducerPool, TransactionalId};
+pub(crate) use producer::OffsetGroup;
+pub use producer::{GroupOffsets, TransactionRecord};
+pub use transactions::{PreparedTransaction, TransactionRequest, Transactions, UsedId};
+pub use writer::Writer;
+
+use super::RecordMetadata;
+
+/// Tells how a transaction has ended that is safe to repeat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TransactionOutcome {
+    /// This call has written the records. It has the position of each, in their order.
+    Written(Vec<RecordMetadata>),
+    /// An earlier call has written the records, and this one has written nothing.
+    Repeated,
+    /// Nothing was written: the input was committed by another call, or its partitions have moved
+    /// to another member. Reading continues at the committed offsets.
+    Superseded,
+}
+
+impl TransactionOutcome {
+    /// Returns the name of the outcome in answers and metrics.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Self::Written(_) => "written",
+            Self::Repeated => "repeated",
+            Self::Superseded => "superseded",
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! Runs transactions with one producer of librdkafka. All functions *block*.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+use rdkafka::client::ClientContext;
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::ConsumerGroupMetadata;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
+use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
+use rdkafka::{ClientConfig, TopicPartitionList};
+use sluice_runtime::Deadline;
+use sluice_types::{Offset, Partition, Timestamp, TopicName};
+
+use crate::client::{self, Closer, LibrdkafkaClient, RefusedLogins};
+use crate::producer::delivery_error::{WriteStatus, may_concern_other_record, record_error};
+use crate::{Error, RecordMetadata};
+
+/// How long Kafka may take to initialize a producer, or to acknowledge the records and offsets of a
+/// transaction.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The properties in which these producers differ from the others, whatever the operator has set.
+const PROPERTIES: &[(&str, &str)] = &[
+    ("transaction.timeout.ms", "15000"),
+    ("delivery.timeout.ms", "10000"),
+    ("socket.timeout.ms", "10000"),
+    ("linger.ms", "0"),
+    // The coordinator refuses a transaction until it has completed the previous one with the same
+    // id. That takes a few milliseconds, and the default would wait for 100.
+    ("retry.backoff.ms", "5"),
+    ("statistics.interval.ms", "0"),
+];
+
+/// Holds a record of a transaction, with the bytes that Kafka gets.
+#[derive(Clone, Debug)]
+pub struct TransactionRecord {
+    /// The topic, which must exist.
+    pub topic: TopicName,
+    /// The key; `None` is a Kafka null.
+    pub key: Option<Vec<u8>>,
+    /// The value; `None` is a Kafka null.
+    pub value: Option<Vec<u8>>,
+    /// The partition. Without it, the key decides, in the same way as in Java producers.
+    pub partition: Option<Partition>,
+    /// The timestamp. Without it, the time of writing.
+    pub timestamp: Option<Timestamp>,
+    pub(super) headers: Option<OwnedHeaders>,
+}
+
+impl TransactionRecord {
+    /// Creates a record with a value, and without key and headers.
+    pub fn new(topic: TopicName, value: impl Into<Vec<u8>>) -> Self {
+        Self {
+            topic,
+            key: None,
+            value: Some(value.into()),
+            partition: None,
+            timestamp: None,
+            headers: None,
+        }
+    }
+
+    /// Sets the key.
+    #[must_use]
+    pub fn with_key(mut self, key: impl Into<Vec<u8>>) -> Self {
+        self.key = Some(key.into());
+        self
+    }
+
+    /// Appends a header. A value of `None` is a Kafka null.
+    #[must_use]
+    pub fn with_header(mut self, key: &str, value: Option<&[u8]>) -> Self {
+        let headers = self.headers.unwrap_or_default();
+        self.headers = Some(headers.insert(Header { key, value }));
+        self
+    }
+}
+
+/// Holds the offsets that a transaction commits to a consumer group.
+pub struct GroupOffsets {
+    pub(crate) group: OffsetGroup,
+    pub(crate) offsets: TopicPartitionList,
+}
+
+/// Names the group to which a transaction commits.
+pub(crate) enum OffsetGroup {
+    /// Kafka refuses the offsets if this is no longer a member in this generation (KIP-447).
+    Member(ConsumerGroupMetadata),
+    WithoutMembers(String),
+}
+
+/// Tells why a transaction has failed, and whether another attempt can succeed.
+#[derive(Debug)]
+pub(super) enum Failure {
+    Final(Error),
+    /// Nothing was committed, and a new producer may succeed.
+    Temporary(Error),
+    /// Kafka has refused a batch. The named record may not be the cause.
+    Batch(Error),
+    /// Kafka did not confirm the commit.
+    Unknown(Error),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::KafkaUnavailable(_) | Error::KafkaTimeout => Self::Temporary(error),
+            error => Self::Final(error),
+        }
+    }
+}
+
+/// Runs transactions one after the other. After a failure it must not be used again: librdkafka
+/// cannot always abort, and a refused record would fail the next transaction too. A new producer
+/// with the same id aborts the open transaction.
+pub(super) struct TransactionalProducer {
+    client: Option<LibrdkafkaClient<ThreadedProducer<ReportContext>>>,
+    id: String,
+    closer: Closer,
+    /// The last sequence number that this producer has committed for each writer, by its group.
+    pub(super) sequences: HashMap<String, u64>,
+}
+
+impl Drop for TransactionalProducer {
+    fn drop(&mut self) {
+        if let Some(client) = self.client.take() {
+            self.closer.close(Box::new(client));
+        }
+    }
+}
+
+impl TransactionalProducer {
+    /// Creates a producer. This fences the earlier one with this id, and ends its transaction.
+    pub(super) fn open(
+        mut config: ClientConfig,
+        id: String,
+        closer: Closer,
+        deadline: Deadline,
+    ) -> Result<Self, Failure> {
+        config.remove("message.timeout.ms");
+        config.remove("queue.buffering.max.ms");
+        for (key, value) in PROPERTIES {
+            config.set(*key, *value);
+        }
+        config.set("transactional.id", &id);
+        let context = |refused_logins| ReportContext {
+            refused_logins,
+            reports: Mutex::default(),
+            completed: Condvar::new(),
+        };
+        let producer = Self {
+            client: Some(LibrdkafkaClient::create(&config, context)?),
+            id,
+            closer,
+            sequences: HashMap::new(),
+        };
+        let wait = deadline.remaining().min(STEP_TIMEOUT);
+        match producer.client().init_transactions(wait).map_err(cause) {
+            Ok(()) => Ok(producer),
+            Err((Code::OperationTimedOut, _)) => {
+                producer.client().check_token()?;
+                Err(Failure::Temporary(Error::TransactionsUnavailable(
+                    "no transaction coordinator answers. If Kafka has fewer than three brokers, \
+                     lower its transaction.state.log.replication.factor and \
+                     transaction.state.log.min.isr"
+                        .to_owned(),
+                )))
+            }
+            Err(cause) => Err(producer.classify(cause)),
+        }
+    }
+
+    fn client(&self) -> &LibrdkafkaClient<ThreadedProducer<ReportContext>> {
+        self.client.as_ref().expect("taken only by drop")
+    }
+
+    /// Writes the records and commits the offsets, all or nothing. No commit begins after the
+    /// deadline.
+    pub(super) fn run(
+        &self,
+        records: &[TransactionRecord],
+        offsets: Option<&GroupOffsets>,
+        deadline: Deadline,
+    ) -> Result<Vec<RecordMetadata>, Failure> {
+        let client = self.client();
+        let step = Deadline::after(deadline.remaining().min(STEP_TIMEOUT));
+        let began = client.begin_transaction().map_err(cause);
+        began.map_err(|cause| self.classify(cause))?;
+        self.send_records(records);
+        let sent = offsets.map_or(Ok(()), |offsets| self.send_offsets(offsets, step));
+        let reports = client.context().wait_for_reports(step);
+        // The error of a call can hide its cause, so the records are looked at first.
+        if let Some(refusal) = find_refusal(records, &reports) {
+            return Err(refusal);
+        }
+        sent.map_err(|cause| self.classify(cause))?;
+        let written: Option<Vec<_>> = reports.into_iter().map(|report| report?.ok()).collect();
+        let Some(written) = written else {
+            // This call fails, and returns the error that has ended the transaction, if any.
+            return Err(match client.begin_transaction().map_err(cause) {
+                Err((Code::State, _)) | Ok(()) => Failure::Temporary(Error::KafkaTimeout),
+                Err(cause) => self.classify(cause),
+            });
+        };
+        // The polling thread is about to release the last report. If rdkafka's commit finds one, it
+        // waits for 100 ms.
+        while client.flush(Duration::ZERO).is_err() && !deadline.remaining().is_zero() {
+            std::thread::yield_now();
+        }
+        if deadline.remaining().is_zero() {
+            return Err(Failure::Temporary(Error::KafkaTimeout));
+        }
+        match client.commit_transaction(deadline.remaining()) {
+            Ok(()) => Ok(written),
+            // Even a producer that is fenced now may have committed.
+            Err(error) => Err(Failure::Unknown(Error::OutcomeUnknown(format!(
+                "Kafka did not confirm the transaction, which is either complete or has no effect: {}",
+                cause(error).0
+            )))),
+        }
+    }
+
+    /// Puts records into the producer's queue, up to the first one that it refuses.
+    fn send_records(&self, records: &[TransactionRecord]) {
+        let context = self.client().context();
+        *context.reports.lock() = Reports {
+            all: vec![None; records.len()],
+            pending: records.len(),
+        };
+        for (index, record) in records.iter().enumerate() {
+            let mut sent = BaseRecord::with_opaque_to(record.topic.as_str(), index);
+            sent.key = record.key.as_deref();
+            sent.payload = record.value.as_deref();
+            sent.partition = record.partition.map(Partition::get);
+            sent.timestamp = record.timestamp.map(Timestamp::as_millis);
+            sent.headers = record.headers.clone();
+            if let Err((error, _)) = self.client().send(sent) {
+                context.reports.lock().pending -= records.len() - index - 1;
+                return context.report(index, Err(cause(error).0));
+            }
+        }
+    }
+
+    fn send_offsets(&self, offsets: &GroupOffsets, step: Deadline) -> Result<(), (Code, String)> {
+        let (producer, wait) = (self.client(), step.remaining());
+        match &offsets.group {
+            OffsetGroup::Member(member) => producer
+                .send_offsets_to_transaction(&offsets.offsets, member, wait)
+                .map_err(cause),
+            OffsetGroup::WithoutMembers(group) => {
+                client::send_offsets(producer.client(), group, &offsets.offsets, wait)
+            }
+        }
+    }
+
+    /// Converts the error of a call before the commit.
+    fn classify(&self, (code, reason): (Code, String)) -> Failure {
+        Failure::Final(match code {
+            Code::TransactionalIdAuthorizationFailed | Code::ClusterAuthorizationFailed => {
+                let prefix = self.id.split(':').next().unwrap_or_default();
+                Error::AccessDenied(format!(
+                    "it may not use the transactional id {}; give its Kafka user the ACL Write \
+                     on transactional ids with the prefix {prefix}",
+                    self.id
+                ))
+            }
+            Code::TopicAuthorizationFailed | Code::GroupAuthorizationFailed => {
+                Error::AccessDenied(format!(
+                    "{reason}; a transaction needs the ACL Write on the topics of its records, \
+                     and Read on the group and the topics of its offsets"
+                ))
+            }
+            Code::UnsupportedFeature
+            | Code::UnsupportedVersion
+            | Code::InvalidTransactionTimeout => Error::TransactionsUnavailable(format!(
+                "{reason}. They need Kafka 2.5 or newer, with a transaction.max.timeout.ms of at \
+                 least 15000"
+            )),
+            Code::IllegalGeneration | Code::UnknownMemberId | Code::RebalanceInProgress => {
+                Error::Rebalancing
+            }
+            Code::FencedInstanceId => Error::NotOnThisNode,
+            _ => return Failure::Temporary(Error::KafkaUnavailable(format!("{code}: {reason}"))),
+        })
+    }
+}
+
+fn cause(error: KafkaError) -> (Code, String) {
+    match error {
+        KafkaError::Transaction(error) => (error.code(), error.string()),
+        error => (
+            error.rdkafka_error_code().unwrap_or(Code::Fail),
+            error.to_string(),
+        ),
+    }
+}
+
+/// Finds the first record that Kafka has refused. The others fail with it, with other errors.
+fn find_refusal(records: &[TransactionRecord], reports: &[Option<Report>]) -> Option<Failure> {
+    let mut all = records.iter().zip(reports).enumerate();
+    all.find_map(|(index, (record, report))| {
+        let code = (*report)?.err()?;
+        let failure = match code {
+            _ if may_concern_other_record(code) && records.len() > 1 => Failure::Batch,
+            // A new producer knows partitions that were added recently.
+            Code::UnknownPartition | Code::UnknownTopic => Failure::Batch,
+            _ if may_concern_other_record(code) => Failure::Final,
+            Code::UnknownTopicOrPartition
+            | Code::InvalidTopic
+            | Code::TopicAuthorizationFailed
+            | Code::PolicyViolation
+            | Code::UnsupportedCompressionType
+            | Code::UnsupportedForMessageFormat => Failure::Final,
+            _ => return None,
+        };
+        let partition = record.partition.map_or(-1, Partition::get);
+        let error = record_error(
+            code,
+            WriteStatus::NotWritten,
+            partition,
+            record.key.is_some(),
+        );
+        Some(failure(Error::RecordRefused {
+            index,
+            topic: record.topic.clone(),
+            error: Box::new(error),
+        }))
+    })
+}
+
+type Report = Result<RecordMetadata, Code>;
+
+/// Holds the delivery reports of the open transaction, in the order of its records.
+#[derive(Default)]
+struct Reports {
+    all: Vec<Option<Report>>,
+    pending: usize,
+}
+
+/// Handles the callbacks of librdkafka.
+struct ReportContext {
+    refused_logins: RefusedLogins,
+    reports: Mutex<Reports>,
+    completed: Condvar,
+}
+
+impl ReportContext {
+    fn report(&self, index: usize, report: Report) {
+        let mut reports = self.reports.lock();
+        if let Some(slot) = reports.all.get_mut(index) {
+            *slot = Some(report);
+            reports.pending -= 1;
+        }
+        if reports.pending == 0 {
+            self.completed.notify_one();
+        }
+    }
+
+    fn wait_for_reports(&self, deadline: Deadline) -> Vec<Option<Report>> {
+        let mut reports = self.reports.lock();
+        let is_pending = |reports: &mut Reports| reports.pending > 0;
+        self.completed
+            .wait_while_for(&mut reports, is_pending, deadline.remaining());
+        std::mem::take(&mut reports.all)
+    }
+}
+
+impl ClientContext for ReportContext {
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        match facility {
+            // The caller gets these errors, and fencing is normal for the ids of writers.
+            "FATAL" | "TXNERR" => tracing::debug!(facility, message, "a transaction has failed"),
+            _ => client::forward_log(level as i32, facility, message),
+        }
+    }
+
+    fn error(&self, error: KafkaError, _reason: &str) {
+        self.refused_logins.note(&error);
+    }
+}
+
+impl ProducerContext for ReportContext {
+    type DeliveryOpaque = usize;
+
+    fn delivery(&self, result: &DeliveryResult<'_>, index: usize) {
+        let report = match result {
+            Ok(message) => Partition::new(message.partition())
+                .map(|partition| RecordMetadata {
+                    partition,
+                    offset: Offset::new(message.offset()).ok(),
+                    timestamp: message.timestamp().to_millis().map(Timestamp::from_millis),
+                })
+                .map_err(|_| Code::Fail),
+            Err((error, _)) => Err(error.rdkafka_error_code().unwrap_or(Code::Fail)),
+        };
+        self.report(index, report);
+    }
+}

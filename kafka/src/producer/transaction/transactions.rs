@@ -1,0 +1,342 @@
+//! Runs the transactions of a node.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use prometheus::{Histogram, IntCounter, IntCounterVec};
+use prometheus_metric_storage::MetricStorage;
+use serde::{Deserialize, Serialize};
+use sluice_runtime::{BufferedBytes, Deadline};
+use sluice_types::{KafkaIdentity, KafkaUserName, NodeId, PrincipalName};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::TransactionOutcome;
+use super::pool::{KeyedLimit, POOL_SIZE, ProducerPool, ProducerSettings, TransactionalId};
+use super::producer::{Failure, GroupOffsets, TransactionRecord, TransactionalProducer};
+use crate::accounts::KafkaAccount;
+use crate::client::{AccountLogin, Closer};
+use crate::producer::enqueue::RecordSerializer;
+use crate::producer::producers::{LARGE_BYTES, LARGE_RECORDS, ProducersInner, partition_count};
+use crate::{Compression, Error, Kafka, ProduceRequest, Producers, RecordError, RecordMetadata};
+
+/// Holds the records of a transaction as their client sent them.
+#[derive(Debug, Default)]
+pub struct TransactionRequest {
+    /// The records for each topic. All have the same compression.
+    pub topics: Vec<ProduceRequest>,
+    /// For each record, in the client's order: its index in `topics`, and among the records there.
+    pub order: Vec<(usize, usize)>,
+}
+
+/// Names a transactional id that a node uses, and the Kafka user that may use it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct UsedId {
+    pub user: Option<KafkaUserName>,
+    pub id: String,
+}
+
+/// The id that each slot of each pool has used last.
+type UsedIds = BTreeMap<(Option<KafkaUserName>, usize), UsedId>;
+
+#[derive(MetricStorage)]
+struct TransactionMetrics {
+    /// Requests with a transaction, by outcome
+    #[metric(name = "sluice_transactions_total", labels("outcome"))]
+    outcomes: IntCounterVec,
+    /// Time from the wait for a producer to the commit of a transaction
+    #[metric(
+        name = "sluice_transaction_seconds",
+        buckets(0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5, 30)
+    )]
+    seconds: Histogram,
+    /// Transactional ids of dead nodes that this node has fenced
+    #[metric(name = "sluice_transaction_fenced_ids_total")]
+    fenced: IntCounter,
+}
+
+/// Runs the transactions of a node. Nothing is sent to Kafka before the first one, so a node needs
+/// no ACLs for them otherwise. This type is cheap to clone.
+#[derive(Clone)]
+pub struct Transactions(Arc<TransactionsInner>);
+
+struct TransactionsInner {
+    producers: Producers,
+    prefix: String,
+    closer: Closer,
+    pools: Mutex<HashMap<Option<KafkaUserName>, Arc<ProducerPool>>>,
+    /// Leaves half of a pool to the other principals.
+    shares: KeyedLimit,
+    used_ids: watch::Sender<UsedIds>,
+    metrics: TransactionMetrics,
+}
+
+impl Transactions {
+    /// Prepares for transactions whose ids begin with `prefix`. They share the memory and the
+    /// properties of `producers`.
+    ///
+    /// # Errors
+    /// [`Error::Internal`]: the name of a metric is already registered.
+    pub fn start(
+        kafka: &Kafka,
+        producers: &Producers,
+        prefix: &str,
+        metrics: &prometheus::Registry,
+    ) -> Result<Self, Error> {
+        let metrics = TransactionMetrics::new(metrics);
+        Ok(Self(Arc::new(TransactionsInner {
+            producers: producers.clone(),
+            prefix: prefix.to_owned(),
+            closer: kafka.closer.clone(),
+            pools: Mutex::default(),
+            shares: KeyedLimit::new(POOL_SIZE / 2),
+            used_ids: watch::Sender::default(),
+            metrics: metrics.map_err(|error| Error::Internal(error.to_string()))?,
+        })))
+    }
+
+    pub(super) fn shared(&self) -> &ProducersInner {
+        &self.0.producers.0
+    }
+
+    pub(super) fn prefix(&self) -> &str {
+        &self.0.prefix
+    }
+
+    /// Returns the Kafka account of an identity, if Kafka can run transactions now.
+    pub(super) async fn account(&self, of: &KafkaIdentity) -> Result<Arc<KafkaAccount>, Error> {
+        // Its consumers would get the records of aborted transactions.
+        if self.shared().kafka.has_embedded_broker {
+            return Err(Error::Unsupported("run transactions"));
+        }
+        self.shared().accounts.breaker().check()?;
+        self.shared().accounts.get(of).await
+    }
+
+    /// Checks and serializes all records, and writes none. They count in the same budget as `body`.
+    /// `principal` is the one whose share of the producers the transaction uses, if they are divided.
+    ///
+    /// # Errors
+    /// [`Error::RecordRefused`], [`Error::Unsupported`], and those of [`Producers::enqueue`].
+    pub async fn prepare(
+        &self,
+        request: &Arc<TransactionRequest>,
+        body: &BufferedBytes,
+        identity: &KafkaIdentity,
+        principal: Option<&PrincipalName>,
+        deadline: Deadline,
+    ) -> Result<PreparedTransaction, Error> {
+        let shared = self.shared();
+        let account = self.account(identity).await?;
+        let mut charge = body.begin_more();
+        let cost = request.topics.iter().map(ProduceRequest::buffer_cost).sum();
+        charge.grow(cost).map_err(|_| Error::QueueFull)?;
+        let mut serializers = Vec::new();
+        for topic in &request.topics {
+            let partition_count = partition_count(&account.producers.topics, topic, deadline);
+            let partition_count = partition_count.await?;
+            let (key, value) = topic.serializers(shared.schemas.as_ref(), deadline).await?;
+            serializers.push(RecordSerializer {
+                key_serializer: key,
+                value_serializer: value,
+                partition_count,
+                max_record_bytes: shared.config.max_record_bytes,
+            });
+        }
+        let is_large = cost > LARGE_BYTES || request.order.len() > LARGE_RECORDS;
+        let compression = request.topics.first().map(|topic| topic.compression);
+        let request = Arc::clone(request);
+        let serialize = move || serialize(&request, &serializers, charge);
+        let records = match is_large {
+            true => shared.blocking.run(serialize).await??,
+            false => serialize()?,
+        };
+        Ok(PreparedTransaction {
+            transactions: self.clone(),
+            records: Arc::new(records),
+            compression: compression.unwrap_or_default(),
+            account,
+            user: identity.user.clone(),
+            principal: principal.cloned(),
+        })
+    }
+
+    fn pool(&self, user: Option<&KafkaUserName>) -> Result<Arc<ProducerPool>, Error> {
+        let (mut pools, user) = (self.0.pools.lock(), user.cloned());
+        if let Some(pool) = pools.get(&user) {
+            return Ok(Arc::clone(pool));
+        }
+        let (used_ids, owner) = (self.0.used_ids.clone(), user.clone());
+        let on_open = move |slot, id: &str| {
+            let (user, id) = (owner.clone(), id.to_owned());
+            used_ids.send_modify(|all| drop(all.insert((user.clone(), slot), UsedId { user, id })));
+        };
+        let (shared, closer) = (self.shared(), self.0.closer.clone());
+        let pool = ProducerPool::new(&shared.kafka, &shared.config, closer, on_open)?;
+        pools.insert(user, Arc::clone(&pool));
+        Ok(pool)
+    }
+
+    /// Counts a request in the metrics.
+    pub fn count(&self, result: Result<&TransactionOutcome, &Error>) {
+        let outcome = match result {
+            Ok(outcome) => outcome.as_str(),
+            Err(Error::OutcomeUnknown(_)) => "unknown",
+            Err(_) => "failed",
+        };
+        self.0.metrics.outcomes.with_label_values(&[outcome]).inc();
+    }
+
+    /// Returns the transactional ids with which this node may have an open transaction. An id is
+    /// added before it is used.
+    pub fn used_ids(&self) -> watch::Receiver<UsedIds> {
+        self.0.used_ids.subscribe()
+    }
+
+    /// Ends the open transaction with an id that a dead node has used, if there is one.
+    ///
+    /// # Errors
+    /// Those of a transaction. Kafka then aborts it after its timeout.
+    pub async fn fence(&self, used: UsedId, deadline: Deadline) -> Result<(), Error> {
+        let UsedId { user, id } = used;
+        let accounts = &self.shared().accounts;
+        let login = AccountLogin {
+            user: user.as_ref().map(|user| accounts.login(user)).transpose()?,
+            client_id: None,
+        };
+        let pool = self.pool(user.as_ref())?;
+        pool.fence(id, &login, deadline).await?;
+        self.0.metrics.fenced.inc();
+        Ok(())
+    }
+
+    /// Closes the producers that have not been used for some minutes. Call this from time to time.
+    pub fn close_idle(&self) {
+        let pools = self.0.pools.lock();
+        pools.values().for_each(|pool| pool.close_idle());
+    }
+}
+
+/// Holds serialized records, and their bytes in the budget.
+pub(super) struct SerializedRecords {
+    pub(super) all: Vec<TransactionRecord>,
+    bytes: u64,
+    _charge: BufferedBytes,
+}
+
+fn serialize(
+    request: &TransactionRequest,
+    serializers: &[RecordSerializer],
+    mut charge: BufferedBytes,
+) -> Result<SerializedRecords, Error> {
+    let (mut all, mut bytes) = (Vec::with_capacity(request.order.len()), 0);
+    for (index, &(of_topic, in_topic)) in request.order.iter().enumerate() {
+        let ProduceRequest { topic, records, .. } = &request.topics[of_topic];
+        let record = &records[in_topic];
+        let parts = serializers[of_topic].serialize(record);
+        let parts = parts.map_err(|error| Error::RecordRefused {
+            index,
+            topic: topic.clone(),
+            error: Box::new(error),
+        })?;
+        // A schema can make a record much longer than its text.
+        let added = (parts.bytes as u64).saturating_sub(record.buffer_cost());
+        charge.grow(added).map_err(|_| Error::QueueFull)?;
+        bytes += parts.bytes as u64;
+        all.push(TransactionRecord {
+            topic: topic.clone(),
+            key: parts.key.map(Into::into),
+            value: parts.value.map(Into::into),
+            partition: record.partition,
+            timestamp: record.timestamp,
+            headers: parts.headers,
+        });
+    }
+    Ok(SerializedRecords {
+        all,
+        bytes,
+        _charge: charge,
+    })
+}
+
+/// Holds records that are ready to be written in a transaction. This type is cheap to clone.
+#[derive(Clone)]
+pub struct PreparedTransaction {
+    pub(super) transactions: Transactions,
+    pub(super) records: Arc<SerializedRecords>,
+    compression: Compression,
+    pub(super) account: Arc<KafkaAccount>,
+    user: Option<KafkaUserName>,
+    principal: Option<PrincipalName>,
+}
+
+impl PreparedTransaction {
+    pub fn has_records(&self) -> bool {
+        !self.records.all.is_empty()
+    }
+
+    /// Writes the records with an id of `node`, and commits the offsets, all or nothing. Returns
+    /// where the records are.
+    ///
+    /// # Errors
+    /// As [`ProducerPool::write`].
+    pub async fn write(
+        self,
+        node: NodeId,
+        offsets: Option<GroupOffsets>,
+        deadline: Deadline,
+    ) -> Result<Vec<RecordMetadata>, Error> {
+        let user = self.user.as_ref().map_or("", KafkaUserName::as_str);
+        let id = format!("{}:node:{user}:{node}:", self.transactions.prefix());
+        let (records, offsets) = (Arc::clone(&self.records), Mutex::new(offsets));
+        let work = move |producer: &mut TransactionalProducer| {
+            producer.run(&records.all, offsets.lock().as_ref(), deadline)
+        };
+        let started_at = Instant::now();
+        let written = self
+            .run(TransactionalId::Numbered(id), deadline, work)
+            .await?;
+        self.count_written(started_at);
+        Ok(written)
+    }
+
+    /// Runs `work` in the pool of the Kafka user, within the share of the principal.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        id: TransactionalId,
+        deadline: Deadline,
+        work: impl Fn(&mut TransactionalProducer) -> Result<T, Failure> + Send + Sync + 'static,
+    ) -> Result<T, Error> {
+        let _share = match &self.principal {
+            Some(principal) => {
+                let waiting = self.transactions.0.shares.acquire(principal.as_str());
+                let share = timeout_at(deadline.instant(), waiting).await;
+                Some(share.map_err(|_| Error::KafkaTimeout)??)
+            }
+            None => None,
+        };
+        let settings = ProducerSettings {
+            id,
+            login: self.account.login.clone(),
+            compression: self.compression,
+            is_unbatched: false,
+        };
+        let pool = self.transactions.pool(self.user.as_ref())?;
+        let result = pool.run(settings, deadline, work).await;
+        if let Err(Error::RecordRefused { topic, error, .. }) = &result
+            && **error == RecordError::TopicNotFound
+        {
+            self.account.producers.topics.forget(topic);
+        }
+        result
+    }
+
+    pub(super) fn count_written(&self, started_at: Instant) {
+        let seconds = &self.transactions.0.metrics.seconds;
+        seconds.observe(started_at.elapsed().as_secs_f64());
+        let producers = &self.transactions.shared().metrics;
+        producers.records.inc_by(self.records.all.len() as u64);
+        producers.record_bytes.inc_by(self.records.bytes);
+    }
+}

@@ -5,7 +5,7 @@ CARGO ?= cargo
 TOOLS := .cache/tools
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help verify fix config-page test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-failover bench-forward bench-subscribe bench-queue bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help verify fix config-page test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -43,6 +43,9 @@ bench-idle: ## measure the cost of idle sessions, compared with librdkafka; opti
 
 bench-produce: ## measure how fast records are written, compared with librdkafka; options in ARGS
 	$(BENCH) produce $(ARGS)
+
+bench-transaction: ## measure reading and writing in transactions, compared with librdkafka; options in ARGS
+	$(BENCH) transaction $(ARGS)
 
 bench-failover: ## measure how long clients wait when a node ends; options in ARGS
 	$(BENCH) failover $(ARGS)

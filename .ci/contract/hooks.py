@@ -30,6 +30,7 @@ REFUSALS = {
     "schema_registry_not_configured": "these nodes have no schema registry",
     "invalid_record": "the formats in the query define what a record must be",
     "invalid_base64": "the formats in the query define what a record must be",
+    "out_of_sequence": "only the writer's next number is allowed",
     "no_committed_offset": "the group has committed nothing",
 }
 
@@ -37,6 +38,7 @@ REFUSALS = {
 REFUSED_FIELDS = {
     "ack": "a receipt cannot be invented",
     "receipts": "a receipt cannot be invented",
+    "cursor": "a cursor cannot be invented",
     "dead_letter_topic": "it depends on the topics",
     "request": "the other errors are not listed, because there are too many",
 }
@@ -52,8 +54,10 @@ def before_call(context, case, kwargs):
         if case.query and case.query.get(f"{part}_format") != "avro":
             case.query.pop(f"{part}_schema", None)
     if isinstance(case.body, dict):
+        # A transaction requires its cursor.
+        invented = () if case.path.endswith("/transaction") else ("after", "cursor")
         case.body = {name: value for name, value in case.body.items()
-                     if not (name in ("after", "cursor") and isinstance(value, str) and value)}
+                     if not (name in invented and isinstance(value, str) and value)}
         if isinstance(case.body.get("ack"), str) and case.body["ack"]:
             case.body = {**case.body, "ack": "none"}
         if case.body.get("consumer_id") == SESSION["consumer_id"]:
@@ -68,6 +72,12 @@ def before_call(context, case, kwargs):
     if (case.path_parameters or {}).get("id") == SESSION["consumer_id"] and not is_stateful:
         base = case.operation.schema.get_base_url().rstrip("/")
         requests.post(f"{base}/api/consumers/subscribe", json=SESSION, timeout=40).raise_for_status()
+        if case.path.endswith("/transaction") and isinstance(case.body, dict) and case.body.get("cursor") == "…":
+            # The example gets the cursor of an answer with records.
+            session = f"{base}/api/consumers/{SESSION['consumer_id']}"
+            requests.post(f"{session}/seek", json={"topic": "orders", "offset": "earliest"}, timeout=40)
+            polled = requests.post(f"{session}/consume", json={"max_records": 1}, timeout=40)
+            case.body = {**case.body, "cursor": polled.json().get("cursor", "…")}
 
 
 def give_time(case):

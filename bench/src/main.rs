@@ -26,6 +26,7 @@ mod latency;
 mod produce;
 mod queue;
 mod subscribe;
+mod transaction;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use sluice_tests::{Error, TestKafka};
@@ -52,6 +53,7 @@ enum Benchmark {
     Latency(latency::Options),
     Idle(idle::Options),
     Produce(produce::Options),
+    Transaction(transaction::Options),
     Failover(failover::Options),
     Forward(forward::Options),
     Subscribe(subscribe::Options),
@@ -77,6 +79,7 @@ async fn main() -> Result<(), Error> {
         Benchmark::Latency(options) => latency::run(kafka, options).await,
         Benchmark::Idle(options) => idle::run(kafka, options).await,
         Benchmark::Produce(options) => produce::run(kafka, options).await,
+        Benchmark::Transaction(options) => transaction::run(kafka, options).await,
         Benchmark::Failover(options) => failover::run(kafka, options).await,
         Benchmark::Forward(options) => forward::run(kafka, options).await,
         Benchmark::Subscribe(options) => subscribe::run(kafka, options).await,

@@ -22,6 +22,7 @@ mod operations;
 mod produce;
 mod queues;
 mod sessions;
+mod transactions;
 
 /// Cargo does not look for further programs in this folder, so a file that is not listed above, or
 /// in the `mod.rs` of its feature, would never run.

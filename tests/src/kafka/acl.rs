@@ -12,6 +12,7 @@ use crate::{Error, wait};
 // The numbers of Kafka's `ResourceType`, `PatternType` and `AclPermissionType`.
 const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
+const TRANSACTIONAL_ID: i8 = 5;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 const ALLOW: i8 = 3;
@@ -25,6 +26,8 @@ pub enum Resource<'a> {
     Group(&'a str),
     /// All consumer groups whose ids have this prefix.
     GroupsWithPrefix(&'a str),
+    /// All transactional ids with this prefix.
+    TransactionalIdsWithPrefix(&'a str),
 }
 
 /// Names the operation that an ACL allows, with its number in Kafka's protocol.
@@ -108,6 +111,7 @@ fn acls(user: &str, operations: &[AclOperation], resource: Resource<'_>) -> Vec<
         Resource::TopicsWithPrefix(prefix) => (TOPIC, PREFIXED, prefix),
         Resource::Group(name) => (GROUP, LITERAL, name),
         Resource::GroupsWithPrefix(prefix) => (GROUP, PREFIXED, prefix),
+        Resource::TransactionalIdsWithPrefix(prefix) => (TRANSACTIONAL_ID, PREFIXED, prefix),
     };
     let acl = |operation: &AclOperation| {
         AclCreation::default()

@@ -4,6 +4,7 @@ mod committing;
 mod reading;
 mod recreated;
 mod starting;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,11 +7,13 @@ use sluice_tests::kafka::TestRecord;
 use sluice_tests::queue::ReceiptOutcome::Confirmed;
 use sluice_tests::{CursorReader, TestKafka, TestNode, TestQueue, eventually, unique};
 
+use crate::transactions::{transaction, write_and_commit};
+
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn sessions_and_producers_work_on_kafka_2_8() {
+async fn sessions_producers_and_transactions_work_on_kafka_2_8() {
     let kafka = TestKafka::builder().version("2.8.0").start().await;
     let (topic, group) = (unique("orders"), unique("group"));
     kafka.create_topic(&topic, 1).await.unwrap();
@@ -30,6 +32,25 @@ async fn sessions_and_producers_work_on_kafka_2_8() {
     reader.commit().await;
     let committed = kafka.committed(&group, &topic).await.unwrap();
     assert_eq!(committed, [(0, 2)].into());
+
+    let spec =
+        json!({"group_id": unique("group"), "topics": [topic], "auto_offset_reset": "earliest"});
+    let session = client.subscribe(spec).await.expect(200);
+    let id = session.str_field("consumer_id");
+    let polled = client.consume(id, json!({})).await.expect(200);
+    let records = json!([{"topic": topic, "value": 1}]);
+    for outcome in ["written", "repeated"] {
+        let numbered = json!({"writer": "w", "sequence": 1, "records": records});
+        assert_eq!(
+            transaction(&client, numbered).await.expect(200)["outcome"],
+            outcome
+        );
+        let output = json!({"cursor": polled["cursor"], "records": records});
+        assert_eq!(
+            write_and_commit(&client, id, output).await.expect(200)["outcome"],
+            outcome
+        );
+    }
 
     let refused = TestQueue::new(&client, &[&topic])
         .configure(json!({}))

@@ -25,7 +25,7 @@ pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
     // function and is destroyed once. The request keeps no reference to it.
     unsafe {
         let asked = sys::rd_kafka_TopicCollection_of_topic_names(names.as_mut_ptr(), names.len());
-        let send = |options, queue| {
+        let send = |options: *mut _, queue| {
             sys::rd_kafka_DescribeTopics(client.native_ptr(), asked, options, queue);
         };
         let result = admin_request(client, op, wait, send, |event| {

@@ -60,7 +60,7 @@ pub(crate) fn stable_offsets<C: ClientContext>(
     unsafe {
         let mut asked =
             sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions.ptr());
-        let send = |options, queue| {
+        let send = |options: *mut _, queue| {
             sys::rd_kafka_AdminOptions_set_require_stable_offsets(options, 1);
             sys::rd_kafka_ListConsumerGroupOffsets(
                 client.native_ptr(),
@@ -97,7 +97,7 @@ pub(crate) fn create_topic<C: ClientContext>(
     // destroyed once. A successful event has a result for the one topic.
     unsafe {
         let mut topic = sys::rd_kafka_NewTopic_new(name.as_ptr(), 1, -1, ptr::null_mut(), 0);
-        let send = |options, queue| {
+        let send = |options: *mut _, queue| {
             sys::rd_kafka_CreateTopics(client.native_ptr(), &mut topic, 1, options, queue);
         };
         let result = admin_request(client, op, wait, send, |event| {

@@ -4,6 +4,7 @@
 mod kafka_users;
 mod tokens;
 mod topics;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -47,6 +47,13 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
         ("GET", "/api/whoami" | "/api/queues" | "/topics") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/consumers/subscribe") => (WithRights, 200, billing_session(topic)),
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
+        ("POST", "/api/transactions") => (
+            WithRights,
+            200,
+            json!({"records": [{"topic": topic, "value": 1}]}),
+        ),
+        ("GET", "/api/writers/{writer}") => (EveryPrincipal, 200, json!(null)),
+        ("POST", "/api/consumers/{id}/transaction") => (Owner, 200, json!({"records": []})),
         ("POST", "/produce") => (WithRights, 200, json!({"topic": topic, "message": 1})),
         ("GET", "/messages/{topic}") => (WithRights, 200, json!(null)),
         ("POST", "/consume") => {
@@ -90,10 +97,17 @@ async fn call_of(node: &NodeWithRules, method: &str, path: &str, topic: &str) ->
         ("POST", "/api/cluster/nodes/{name}/undrain") => (Admin("operator"), 204, json!(null)),
         _ => panic!("add {method} {path} to this function: who can use it, and how"),
     };
-    let mut path = path.replace("{topic}", topic).replace("{name}", NODE_NAME);
+    let mut path = path
+        .replace("{topic}", topic)
+        .replace("{name}", NODE_NAME)
+        .replace("{writer}", "w");
     if path.contains("{id}") {
         let session = subscribe(&billing, &billing_session(topic)).await;
         path = path.replace("{id}", &session);
+        if path.ends_with("/transaction") {
+            let polled = billing.consume(&session, json!({"timeout_ms": 0})).await;
+            body["cursor"] = polled.expect(200)["cursor"].clone();
+        }
     }
     if path.contains("{queue}") {
         let queue = TestQueue::named(&billing, &unique("billing-queue"), &[topic]);

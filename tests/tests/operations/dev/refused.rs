@@ -64,7 +64,13 @@ async fn what_the_embedded_broker_cannot_do_is_refused_before_it_is_asked() {
     client.delete(&id).await.expect(204);
     let queue = TestQueue::new(&client, &["orders"]);
     let receive = queue.post("receive", queue.receive_body(&json!({})));
-    for refused in [queue.configure(json!({})).await, receive.await] {
+    let records = json!({"records": [{"topic": "orders", "value": 1}]});
+    let transaction = crate::transactions::transaction(&client, records);
+    for refused in [
+        queue.configure(json!({})).await,
+        receive.await,
+        transaction.await,
+    ] {
         refused.expect_problem(501, "unsupported_by_dev_broker");
     }
     check_node_works(&client).await;

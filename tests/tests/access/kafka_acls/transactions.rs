@@ -1,0 +1,62 @@
+//! Tests the ACLs that transactions need. They are those of the role's Kafka user.
+
+use serde_json::{Value, json};
+use sluice_tests::kafka::AclOperation::{Create, Read, Write};
+use sluice_tests::kafka::Resource;
+use sluice_tests::{AccessFile, unique};
+
+use super::{PASSWORD, expect_denied, kafka, node_builder};
+use crate::transactions::{expect_values, transaction};
+
+// INV-474
+#[tokio::test]
+async fn each_missing_acl_is_named() {
+    let (kafka, prefix, topic) = (kafka().await, unique("sluice"), unique("orders"));
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let password = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&password, "bob-secret").unwrap();
+    let rules = format!(
+        "[kafka.bob]\nusername = \"bob\"\npassword_file = {:?}\n[role.shop]\nwrite = [\"*\"]\nkafka = \"bob\"",
+        password.path()
+    );
+    let access = AccessFile::create(&["shop"], &rules).unwrap();
+    let node = node_builder(kafka, PASSWORD)
+        .access(&access)
+        .env("SLUICE_LOG", "info");
+    let node = node
+        .env("SLUICE_KAFKA__TRANSACTION_PREFIX", &prefix)
+        .start()
+        .await;
+    let client = access.client("shop", &node.client());
+    let allow =
+        async |user, operation, resource| kafka.allow(user, &[operation], resource).await.unwrap();
+    let expect_missing = async |body: &Value, what: &str| {
+        let denied = expect_denied(transaction(&client, body.clone()).await);
+        assert!(denied.str_field("detail").contains(what), "{}", denied.text);
+    };
+
+    let plain = json!({"records": [{"topic": topic, "value": 1}]});
+    allow("bob", Read, Resource::Topic(&topic)).await;
+    expect_missing(
+        &plain,
+        &format!("Write on transactional ids with the prefix {prefix}"),
+    )
+    .await;
+    allow("bob", Write, Resource::TransactionalIdsWithPrefix(&prefix)).await;
+    expect_missing(&plain, "topic").await;
+    allow("bob", Write, Resource::Topic(&topic)).await;
+    transaction(&client, plain).await.expect(200);
+
+    let numbered = json!({"writer": "w", "sequence": 1, "records": [{"topic": topic, "value": 2}]});
+    let writers = Resource::Topic("__sluice-writers");
+    for (user, operation, resource) in [
+        ("bob", Read, writers),
+        ("alice", Create, writers),
+        ("bob", Read, Resource::GroupsWithPrefix(&prefix)),
+    ] {
+        expect_missing(&numbered, "__sluice-writers").await;
+        allow(user, operation, resource).await;
+    }
+    transaction(&client, numbered).await.expect(200);
+    expect_values(kafka, &topic, &["1", "2"]).await;
+}

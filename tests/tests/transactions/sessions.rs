@@ -1,0 +1,184 @@
+//! Tests that a session writes the output of each input once.
+
+use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{ApiAnswer, ApiResult, TestSession, TestTopic, eventually};
+
+use super::{DEADLINE, expect_values, write_and_commit};
+
+/// A session that reads the values 0 to 9, and a topic for their copies.
+struct Copying {
+    input: TestTopic,
+    output: TestTopic,
+    session: TestSession,
+}
+
+impl Copying {
+    async fn start(options: Value) -> Self {
+        let (input, output) = (TestTopic::create(1).await, TestTopic::create(1).await);
+        input
+            .produce((0..10).map(|n| TestRecord::value(n.to_string())))
+            .await;
+        let session = input.subscribe(options).await;
+        Self {
+            input,
+            output,
+            session,
+        }
+    }
+
+    /// Polls until an answer has records.
+    async fn poll(&self, after: Option<&ApiAnswer>, max_records: usize) -> ApiAnswer {
+        let after = after.map(|answer| answer.str_field("cursor"));
+        eventually(DEADLINE, "there are records", async || {
+            let polled = self
+                .session
+                .poll(json!({"max_records": max_records, "after": after}))
+                .await;
+            (!polled.records().is_empty()).then_some(polled)
+        })
+        .await
+    }
+
+    async fn send(&self, polled: &ApiAnswer) -> ApiResult {
+        let copy = |record: &Value| json!({"topic": self.output.name(), "value": record["value"]});
+        let records: Vec<_> = polled.records().iter().map(copy).collect();
+        let body = json!({"cursor": polled["cursor"], "records": records});
+        write_and_commit(self.input.client(), self.session.id(), body).await
+    }
+
+    async fn copy(&self, polled: &ApiAnswer, outcome: &str) -> ApiAnswer {
+        let answer = self.send(polled).await.expect(200);
+        assert_eq!(answer["outcome"], outcome);
+        answer
+    }
+
+    async fn expect(&self, values: &[&str], committed: i64) {
+        expect_values(self.output.kafka(), self.output.name(), values).await;
+        self.session.wait_for_commits([(0, committed)]).await;
+    }
+}
+
+// INV-471
+#[tokio::test]
+async fn a_repeated_request_writes_nothing() {
+    let copying = Copying::start(json!({})).await;
+    let first = copying
+        .poll(Some(&copying.session.subscribe_answer), 1)
+        .await;
+    let written = copying.copy(&first, "written").await;
+    assert_eq!(written["offsets"][0]["offset"], 0);
+    let repeated = copying.copy(&first, "repeated").await;
+    assert_eq!(
+        (&repeated["cursor"], &repeated["offsets"]),
+        (&first["cursor"], &Value::Null)
+    );
+
+    // Input without output.
+    let second = copying.poll(Some(&repeated), 1).await;
+    let body = json!({"cursor": second["cursor"], "records": []});
+    let skipped = write_and_commit(copying.input.client(), copying.session.id(), body).await;
+    assert_eq!(skipped.expect(200)["outcome"], "written");
+    let late = copying.copy(&first, "superseded").await;
+    copying
+        .copy(&copying.poll(Some(&late), 1).await, "written")
+        .await;
+    copying.expect(&["0", "2"], 3).await;
+}
+
+// INV-471
+#[tokio::test]
+async fn two_clients_of_one_session_write_each_output_once() {
+    let copying = Copying::start(json!({})).await;
+    let start = Some(&copying.session.subscribe_answer);
+    // The answers overlap, and the longer one comes second.
+    let (short, long) = (copying.poll(start, 1).await, copying.poll(start, 3).await);
+    assert_eq!(long.records().len(), 3);
+    copying.copy(&short, "written").await;
+    copying.copy(&long, "superseded").await;
+
+    // Without `after`, each client gets other records. The later ones must not be committed first.
+    let (earlier, later) = (copying.poll(None, 1).await, copying.poll(None, 1).await);
+    copying.copy(&later, "superseded").await;
+    copying.copy(&earlier, "written").await;
+    copying.expect(&["0", "1"], 2).await;
+}
+
+#[tokio::test]
+async fn records_are_processed_again_after_a_seek() {
+    let copying = Copying::start(json!({})).await;
+    copying.copy(&copying.poll(None, 1).await, "written").await;
+    let before = copying.poll(None, 1).await;
+    let seek = json!({"topic": copying.input.name(), "offset": "earliest"});
+    copying.session.seek(seek).await.expect(200);
+    copying.copy(&before, "superseded").await;
+    let again = copying.poll(None, 1).await;
+    copying.copy(&again, "written").await;
+    copying.copy(&again, "repeated").await;
+    copying.expect(&["0", "0"], 1).await;
+}
+
+// INV-471
+#[tokio::test]
+async fn input_from_before_a_rebalance_is_read_again() {
+    let copying = Copying::start(json!({"assignment_strategy": "range"})).await;
+    let polled = copying.poll(None, 1).await;
+    let other = json!({"assignment_strategy": "range", "group_id": copying.session.group()});
+    copying.input.subscribe(other).await.delete().await;
+    let superseded = copying.copy(&polled, "superseded").await;
+    eventually(DEADLINE, "the group is stable", async || {
+        let polled = copying.poll(Some(&superseded), 1).await;
+        copying.send(&polled).await.expect(200)["outcome"] == "written"
+    })
+    .await;
+    copying.expect(&["0"], 1).await;
+}
+
+// INV-471
+#[tokio::test]
+async fn a_refused_record_commits_nothing() {
+    let mut copying = Copying::start(json!({})).await;
+    let polled = copying.poll(None, 1).await;
+    let compacted = TestTopic::create_with(1, &[("cleanup.policy", "compact")]).await;
+    let output = std::mem::replace(&mut copying.output, compacted);
+    copying
+        .send(&polled)
+        .await
+        .expect_problem(422, "invalid_record");
+    copying.output = output;
+    copying.copy(&polled, "written").await;
+    copying.expect(&["0"], 1).await;
+}
+
+#[tokio::test]
+async fn what_could_break_the_promise_is_refused_with_the_setting() {
+    for (options, setting) in [
+        (json!({"auto_commit": true}), "auto_commit=false"),
+        (
+            json!({"isolation_level": "read_uncommitted"}),
+            "read_committed",
+        ),
+        (json!({}), "partitions that the group assigns"),
+    ] {
+        let copying = Copying::start(options.clone()).await;
+        let (client, id) = (copying.input.client(), copying.session.id());
+        if options == json!({}) {
+            let records = json!([{"topic": copying.output.name(), "value": 1}]);
+            for cursor in [&copying.session.subscribe_answer["cursor"], &json!("x")] {
+                let refused =
+                    write_and_commit(client, id, json!({"cursor": cursor, "records": records}));
+                let refused = refused.await.expect_problem(422, "invalid_field");
+                assert_eq!(refused["errors"][0]["field"], "cursor");
+            }
+            let partitions = json!({"topics": {copying.input.name(): [0]}});
+            client.assign(id, partitions).await.expect(200);
+        }
+        let refused = copying.send(&copying.poll(None, 1).await).await;
+        let refused = refused.expect_problem(409, "session_not_transactional");
+        assert!(
+            refused.str_field("detail").contains(setting),
+            "{}",
+            refused.text
+        );
+    }
+}

@@ -1,0 +1,278 @@
+//! Moves money between accounts while nodes and brokers fail, and answers are lost.
+//!
+//! ```text
+//!   writers ──▶ transfers, journal        sessions: transfers ──▶ debits, credits
+//! ```
+//! Two clients believe that they are the same consumer, and a third one keeps joining and leaving
+//! their group. In the end, each of the four topics must have each transfer once, and in order.
+//! `SLUICE_FAULT_MINUTES` and `SLUICE_TEST_SEED` work as for the other tests with random faults.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::{ApiAnswer, SeededRng, TestCluster, TestKafka, eventually};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::failover::fault_duration;
+
+const TOPICS: [&str; 4] = ["transfers", "journal", "debits", "credits"];
+const WRITERS: usize = 4;
+/// How long the clients may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
+/// The pause between two transfers of a writer, and before a retry.
+const PAUSE: Duration = Duration::from_millis(100);
+
+struct Bank<'a> {
+    cluster: &'a TestCluster,
+    rng: RefCell<SeededRng>,
+    is_closing: Cell<bool>,
+    /// How often each outcome was answered to writers and to sessions.
+    outcomes: RefCell<BTreeMap<String, u64>>,
+}
+
+/// Returns a transfer. All its fields follow from its writer and number.
+fn transfer(writer: usize, number: u64) -> Value {
+    json!({"writer": writer, "number": number, "from": number % 7, "to": number % 5, "cents": number * 3})
+}
+
+fn record(topic: &str, transfer: &Value) -> Value {
+    json!({"topic": topic, "key": transfer["writer"], "value": transfer})
+}
+
+impl Bank<'_> {
+    fn random(&self, bound: u64) -> u64 {
+        self.rng.borrow_mut().below(bound)
+    }
+
+    /// Sends a request to any node until it is answered with 200 or 404. Some attempts are
+    /// abandoned while they run, and some answers are ignored.
+    async fn insist(&self, method: Method, path: &str, body: &Value) -> ApiAnswer {
+        loop {
+            let client = self.cluster.client(self.random(3) as usize);
+            let patience = match self.random(6) {
+                0 => self.random(30),
+                _ => 8000,
+            };
+            let sending = timeout(
+                Duration::from_millis(patience),
+                client.call(method.clone(), path, body),
+            );
+            match sending.await.map(|sent| sent.into_result()) {
+                Ok(Ok(answer)) if matches!(answer.status, 200 | 204 | 404) => {
+                    if self.random(8) != 0 {
+                        return answer;
+                    }
+                }
+                Ok(Ok(answer)) => {
+                    let is_temporary =
+                        matches!(answer.status, 503 | 504) || answer["code"] == "superseded";
+                    assert!(is_temporary, "{path}: {}", answer.text);
+                    sleep(PAUSE).await;
+                }
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+    }
+
+    fn count(&self, client: &str, answer: &ApiAnswer) {
+        let outcome = format!("{client} {}", answer.str_field("outcome"));
+        *self.outcomes.borrow_mut().entry(outcome).or_default() += 1;
+    }
+
+    fn outcome_count(&self, outcome: &str) -> u64 {
+        self.outcomes.borrow().get(outcome).copied().unwrap_or(0)
+    }
+
+    /// Orders transfers until the bank closes. Returns their number.
+    async fn order_transfers(&self, writer: usize) -> u64 {
+        let mut number = 0;
+        while !self.is_closing.get() {
+            number += 1;
+            let records =
+                ["transfers", "journal"].map(|topic| record(topic, &transfer(writer, number)));
+            let body =
+                json!({"writer": format!("w{writer}"), "sequence": number, "records": records});
+            self.count(
+                "writer",
+                &self.insist(Method::POST, "/api/transactions", &body).await,
+            );
+            sleep(PAUSE).await;
+        }
+        number
+    }
+
+    /// Books transfers forever. After `polls` answers it deletes its session and begins again.
+    async fn book_transfers(&self, id: &str, polls: usize) {
+        let path = format!("/api/consumers/{id}");
+        let spec = json!({"consumer_id": id, "group_id": "bank", "topics": ["transfers"],
+                          "auto_offset_reset": "earliest", "session_timeout_ms": 120_000});
+        loop {
+            let mut last = self
+                .insist(Method::POST, "/api/consumers/subscribe", &spec)
+                .await;
+            for _ in 0..polls {
+                let poll = json!({"after": last["cursor"], "timeout_ms": 300, "max_records": 1 + self.random(40)});
+                let polled = self
+                    .insist(Method::POST, &format!("{path}/consume"), &poll)
+                    .await;
+                if polled.status == 404 {
+                    break;
+                }
+                let book =
+                    |it: &Value| ["debits", "credits"].map(|topic| record(topic, &it["value"]));
+                let records: Vec<_> = polled.records().iter().flat_map(book).collect();
+                let body = json!({"cursor": polled["cursor"], "records": records});
+                last = self
+                    .insist(Method::POST, &format!("{path}/transaction"), &body)
+                    .await;
+                if last.status == 404 {
+                    break;
+                }
+                if !records.is_empty() {
+                    self.count("session", &last);
+                }
+                sleep(PAUSE / 2).await;
+            }
+            if polls != usize::MAX {
+                self.insist(Method::DELETE, &path, &Value::Null).await;
+            }
+        }
+    }
+
+    /// Waits until writers and sessions have both written again.
+    async fn wait_for_progress(&self) {
+        let counts = || ["writer written", "session written"].map(|it| self.outcome_count(it));
+        let before = counts();
+        eventually(STALL_TIMEOUT, "the clients make progress", async || {
+            counts()
+                .iter()
+                .zip(before)
+                .all(|(now, before)| *now >= before + 10)
+        })
+        .await;
+    }
+
+    /// Kills and freezes the owner of the shared session and the coordinator of the group, which
+    /// also coordinates some of the transactions.
+    async fn inject_faults(&self, kafka: &TestKafka) {
+        let cluster = self.cluster;
+        let owner = async || {
+            eventually(STALL_TIMEOUT, "the session has an owner", async || {
+                cluster.owner("twins").await
+            })
+            .await
+        };
+        let coordinator = async || {
+            eventually(STALL_TIMEOUT, "the group has a coordinator", async || {
+                kafka.coordinator("bank").await
+            })
+            .await
+        };
+        self.wait_for_progress().await;
+        let node = owner().await;
+        cluster.kill(node).await;
+        self.wait_for_progress().await;
+        cluster.restart(node).await;
+
+        let (node, broker) = (owner().await, coordinator().await);
+        cluster.freeze(node);
+        broker.freeze();
+        cluster.wait_until_moved("twins", node).await;
+        broker.unfreeze();
+        self.wait_for_progress().await;
+        cluster.unfreeze(node);
+
+        let broker = coordinator().await;
+        broker.kill();
+        self.wait_for_progress().await;
+        broker.restart().await.unwrap();
+        kafka.wait_until_serving().await.unwrap();
+
+        join_all((0..3).map(|node| cluster.kill(node))).await;
+        join_all((0..3).map(|node| cluster.restart(node))).await;
+        self.wait_for_progress().await;
+    }
+}
+
+/// Returns whether the topic has all transfers. Panics if one is repeated, skipped or changed.
+async fn is_complete(kafka: &TestKafka, topic: &str, ordered: &[u64]) -> bool {
+    let mut found = [0; WRITERS];
+    for record in kafka.read_all(topic).await.unwrap() {
+        let stored: Value = serde_json::from_str(record.text()).unwrap();
+        let writer = stored["writer"].as_u64().unwrap() as usize;
+        found[writer] += 1;
+        assert_eq!(
+            stored,
+            transfer(writer, found[writer]),
+            "in {topic} at {}",
+            record.offset
+        );
+    }
+    found == ordered
+}
+
+async fn run_bank(faults: Duration) {
+    let kafka = TestKafka::start_cluster(3).await;
+    for topic in TOPICS {
+        kafka.create_topic(topic, 3).await.unwrap();
+    }
+    let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
+    let bank = Bank {
+        cluster: &cluster,
+        rng: RefCell::new(SeededRng::from_env()),
+        is_closing: Cell::new(false),
+        outcomes: RefCell::default(),
+    };
+    let sessions = [
+        ("twins", usize::MAX),
+        ("twins", usize::MAX),
+        ("visitor", 30),
+    ];
+    let booking = join_all(sessions.map(|(id, polls)| bank.book_transfers(id, polls)));
+    let breaking = async {
+        let end = Instant::now() + faults;
+        bank.inject_faults(&kafka).await;
+        while Instant::now() < end {
+            bank.inject_faults(&kafka).await;
+        }
+        bank.is_closing.set(true);
+    };
+    let checking = async {
+        let ordering = join_all((0..WRITERS).map(|writer| bank.order_transfers(writer)));
+        let (ordered, ()) = tokio::join!(ordering, breaking);
+        for topic in TOPICS {
+            let what = format!("{topic} has {ordered:?} transfers");
+            eventually(STALL_TIMEOUT, &what, async || {
+                is_complete(&kafka, topic, &ordered).await
+            })
+            .await;
+        }
+        println!(
+            "transfers: {ordered:?}, outcomes: {:?}",
+            bank.outcomes.borrow()
+        );
+    };
+    tokio::select! {
+        () = checking => {}
+        _ = booking => unreachable!(),
+    }
+    for outcome in ["writer repeated", "session repeated", "session superseded"] {
+        assert!(bank.outcome_count(outcome) > 0, "no answer was {outcome}");
+    }
+}
+
+// INV-471, INV-472
+#[tokio::test]
+async fn each_transfer_is_booked_once_and_in_order() {
+    run_bank(fault_duration(0.0)).await;
+}
+
+#[tokio::test]
+#[ignore = "takes ten minutes: make soak"]
+async fn soak_each_transfer_is_booked_once_and_in_order() {
+    run_bank(fault_duration(10.0)).await;
+}

@@ -1,0 +1,126 @@
+//! Tests that a transaction with a writer and a sequence number is written once.
+
+use futures::future::join_all;
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::{AccessFile, ApiClient, TestKafka, TestNode, TestTopic, unique};
+
+use super::{expect_values, transaction};
+
+fn numbered(topic: &TestTopic, writer: &str, sequence: u64) -> Value {
+    let records = json!([{"topic": topic.name(), "value": sequence}]);
+    json!({"writer": writer, "sequence": sequence, "records": records})
+}
+
+async fn outcome(client: &ApiClient, body: Value) -> String {
+    let answer = transaction(client, body).await.expect(200);
+    answer.str_field("outcome").to_owned()
+}
+
+async fn last_sequence(client: &ApiClient, writer: &str) -> Value {
+    let answer = client
+        .call(Method::GET, &format!("/api/writers/{writer}"), ())
+        .await;
+    answer.expect(200)["sequence"].clone()
+}
+
+// INV-472
+#[tokio::test]
+async fn only_the_next_sequence_number_is_written() {
+    let (topic, writer) = (TestTopic::create(1).await, unique("writer"));
+    let (client, body) = (topic.client(), |sequence| {
+        numbered(&topic, &writer, sequence)
+    });
+    assert_eq!(last_sequence(client, &writer).await, 0);
+    for (sequence, expected) in [
+        (1, "written"),
+        (1, "repeated"),
+        (2, "written"),
+        (1, "repeated"),
+    ] {
+        assert_eq!(outcome(client, body(sequence)).await, expected);
+    }
+    let mut other_records = body(2);
+    other_records["records"][0]["value"] = json!(0);
+    for wrong in [body(4), other_records] {
+        let refused = transaction(client, wrong).await;
+        assert_eq!(
+            refused.expect_problem(409, "out_of_sequence")["sequence"],
+            2
+        );
+    }
+    // A request that is refused does not use its number up.
+    let mut invalid = body(3);
+    invalid["records"][0]["partition"] = json!(1);
+    transaction(client, invalid).await.expect(404);
+    assert_eq!(outcome(client, body(3)).await, "written");
+    assert_eq!(last_sequence(client, &writer).await, 3);
+    expect_values(topic.kafka(), topic.name(), &["1", "2", "3"]).await;
+}
+
+/// These nodes know nothing of each other, and keep nothing when they end.
+// INV-472
+#[tokio::test]
+async fn kafka_alone_recognises_a_repetition() {
+    let (kafka, prefix) = (TestKafka::shared().await, unique("sluice"));
+    let start = || {
+        TestNode::builder()
+            .kafka(kafka)
+            .env("SLUICE_KAFKA__TRANSACTION_PREFIX", &prefix)
+            .start()
+    };
+    let (a, b) = tokio::join!(start(), start());
+    let topic = TestTopic::create(1).await;
+    let body = |sequence| numbered(&topic, "w", sequence);
+    // The producer of `a` remembers 1 when the number is 2.
+    for (node, sequence, expected) in [(&a, 1, "written"), (&b, 2, "written"), (&a, 2, "repeated")]
+    {
+        assert_eq!(outcome(&node.client(), body(sequence)).await, expected);
+    }
+    let racing = [&a, &b, &a, &b].map(async |node| transaction(&node.client(), body(3)).await);
+    for answer in join_all(racing).await {
+        assert!(
+            matches!(answer.code(), None | Some("outcome_unknown")),
+            "{:?}",
+            answer.code()
+        );
+    }
+    outcome(&b.client(), body(3)).await;
+    a.kill();
+    b.kill();
+    a.restart().await.unwrap();
+    assert_eq!(last_sequence(&a.client(), "w").await, 3);
+    assert_eq!(outcome(&a.client(), body(3)).await, "repeated");
+    assert_eq!(outcome(&a.client(), body(4)).await, "written");
+    expect_values(kafka, topic.name(), &["1", "2", "3", "4"]).await;
+}
+
+// INV-474
+#[tokio::test]
+async fn each_principal_has_its_own_writers_and_is_audited() {
+    let rules = "[role.a]\nwrite = [\"*\"]\n[role.b]\nwrite = [\"*\"]";
+    let access = AccessFile::create(&["a", "b"], rules).unwrap();
+    let (topic, writer) = (TestTopic::create(1).await, unique("writer"));
+    let node = TestNode::builder().kafka(topic.kafka()).access(&access);
+    let node = node.env("SLUICE_AUDIT__FILE", "audit.log").start().await;
+    for principal in ["a", "b"] {
+        let client = access.client(principal, &node.client());
+        assert_eq!(last_sequence(&client, &writer).await, 0);
+        assert_eq!(
+            outcome(&client, numbered(&topic, &writer, 1)).await,
+            "written"
+        );
+    }
+    node.sigterm();
+    node.wait_exit(super::DEADLINE).await.unwrap();
+    let text = std::fs::read_to_string(node.folder().join("audit.log")).unwrap();
+    let mut lines: Vec<Value> = text
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    lines.retain(|line| line["action"] == "transaction" && line["principal"] == "b");
+    assert_eq!(
+        (&lines[0]["topics"], &lines[0]["records"]),
+        (&json!([topic.name()]), &json!(1))
+    );
+}

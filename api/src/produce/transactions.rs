@@ -119,9 +119,6 @@ impl ApiWriterName {
     }
 }
 
-/// The highest integer that every JSON parser reads exactly.
-const MAX_SEQUENCE: i64 = (1 << 53) - 1;
-
 /// The records of a transaction.
 #[derive(ToSchema)]
 #[schema(as = TransactionRequest)]
@@ -144,7 +141,8 @@ struct ApiTransaction {
 #[deserr(error = FieldErrors)]
 struct WriterFields {
     writer: Option<ApiWriterName>,
-    sequence: Option<Integer<1, MAX_SEQUENCE>>,
+    /// Up to the highest integer that every JSON parser reads exactly.
+    sequence: Option<Integer<1, 9_007_199_254_740_991>>,
 }
 
 /// The output for one answer of a session.

@@ -58,9 +58,11 @@ pub struct ProducerPool {
     fixed_ids: KeyedLimit,
     blocking: BlockingPool,
     closer: Closer,
-    /// Is told the slot and the id before a producer is created.
-    on_open: Box<dyn Fn(usize, &str) + Send + Sync>,
+    on_open: OnOpen,
 }
+
+/// Is told the slot and the id before a producer is created.
+type OnOpen = Box<dyn Fn(usize, &str) + Send + Sync>;
 
 struct Slot {
     number: usize,

@@ -19,7 +19,7 @@ async fn readers_continue_when_another_node_has_fenced_a_killed_one() {
     let client = cluster.client(victim);
     let writing = futures::future::join_all([0; 4].map(async |_| {
         loop {
-            transaction(&client, body.clone()).await;
+            drop(transaction(&client, body.clone()).await);
         }
     }));
     // A record behind an open transaction is not visible.

@@ -3,7 +3,7 @@
 //! ```text
 //! sessions/    consumer sessions: subscribe, consume, commit, seek …
 //! queues/      queues: receive, acknowledge, release …
-//! produce/     writes records
+//! produce/     writes records, also in transactions
 //! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
@@ -57,6 +57,7 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &queues::API,
     &produce::API,
+    &produce::TRANSACTIONS_API,
     &schemas::API,
     &streams::API,
     &whoami::API,

@@ -118,7 +118,8 @@ pub fn parse_text<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
 /// 404 if the name is not valid, because no topic can have it.
 pub fn parse_path_topic(name: &str) -> Result<TopicName, Problem> {
     let not_found = || Problem::from(sluice_kafka::Error::TopicNotFound(Vec::new()));
-    name.parse().map_err(|_| not_found().with("topics", vec![name]))
+    name.parse()
+        .map_err(|_| not_found().with("topics", vec![name]))
 }
 
 /// Parses a JSON value of a request as an integer. `10.0` is an integer too.

@@ -308,7 +308,10 @@ mod tests {
     fn pull(buffer: &mut Buffer, subscriber: &Subscriber, from: i64) -> Option<(Vec<i64>, i64)> {
         let batch = buffer.pull(subscriber, [(0, from)].into_iter())?;
         let offsets = batch.records.iter().map(|record| record.offset());
-        Some((offsets.collect(), batch.ends.first().map_or(from, |end| end.1)))
+        Some((
+            offsets.collect(),
+            batch.ends.first().map_or(from, |end| end.1),
+        ))
     }
 
     #[test]
@@ -337,7 +340,10 @@ mod tests {
         assert_eq!(pull(&mut buffer, &keyed, 0), Some((vec![], 0)));
         assert!(buffer.append(batch(&[(0, "x"), (1, "y")])).is_empty());
         buffer.trim(0);
-        assert_eq!(buffer.append(batch(&[(2, "b"), (3, "x"), (4, "a")])).len(), 1);
+        assert_eq!(
+            buffer.append(batch(&[(2, "b"), (3, "x"), (4, "a")])).len(),
+            1
+        );
         buffer.append(batch(&[(5, "x")]));
         assert_eq!(pull(&mut buffer, &keyed, 0), Some((vec![2, 4], 6)));
 

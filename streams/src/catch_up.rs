@@ -81,14 +81,16 @@ impl CatchUp {
 
     fn turns_of(&self, principal: &PrincipalName) -> Arc<Semaphore> {
         let mut all = self.turns_by_principal.lock();
-        all.get(principal).and_then(Weak::upgrade).unwrap_or_else(|| {
-            if all.len() == all.capacity() {
-                all.retain(|_, turns| turns.strong_count() > 0);
-            }
-            let turns = Arc::new(Semaphore::new(MAX_READERS_OF_PRINCIPAL));
-            all.insert(principal.clone(), Arc::downgrade(&turns));
-            turns
-        })
+        all.get(principal)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                if all.len() == all.capacity() {
+                    all.retain(|_, turns| turns.strong_count() > 0);
+                }
+                let turns = Arc::new(Semaphore::new(MAX_READERS_OF_PRINCIPAL));
+                all.insert(principal.clone(), Arc::downgrade(&turns));
+                turns
+            })
     }
 
     pub(crate) fn close_idle_readers(&self) {

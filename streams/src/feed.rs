@@ -106,7 +106,10 @@ impl TopicStreams {
         if let Some(feed) = open.find(|feed| feed.topic == *topic && feed.identity == *identity) {
             return Ok(feed);
         }
-        let (mut place, limit) = (self.0.places.begin_buffering(principal), self.0.config.max_topics);
+        let (mut place, limit) = (
+            self.0.places.begin_buffering(principal),
+            self.0.config.max_topics,
+        );
         place.grow(1).map_err(|_| Error::TooManyTopics { limit })?;
         let feed = Arc::new(Feed {
             shared: Arc::clone(&self.0),

@@ -58,7 +58,10 @@ impl TopicStreams {
         for (index, topic) in spec.selection.topics.iter().enumerate() {
             let feed = self.feed(topic, &spec.identity, spec.principal.as_ref())?;
             let description = feed.describe().await?;
-            positions.push(self.position(&spec, index, &description.log, deadline).await?);
+            positions.push(
+                self.position(&spec, index, &description.log, deadline)
+                    .await?,
+            );
             feeds.push((feed, description));
         }
         let mut cursor = Cursor::new(&spec.selection, positions);

@@ -211,7 +211,8 @@ impl TopicStream {
 
     fn notify(&mut self, notice: Notice) {
         self.has_moved = false;
-        self.notices.push_back((self.cursor.text().to_vec(), notice));
+        self.notices
+            .push_back((self.cursor.text().to_vec(), notice));
     }
 
     async fn wait(&mut self) {
@@ -429,7 +430,13 @@ fn encode(feed: &Feed, record: &Record, payloads: PayloadWriter<'_>, spec: &Stre
         let record = record.borrow(feed.topic.as_str());
         write_record(json, &record, payloads, spec.headers);
         // A value that is JSON is copied as it is. Its line breaks are only white space.
-        let one_line = |byte: &u8| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte };
+        let one_line = |byte: &u8| {
+            if matches!(byte, b'\n' | b'\r') {
+                b' '
+            } else {
+                *byte
+            }
+        };
         json.iter().map(one_line).collect::<Vec<_>>().into()
     })
 }

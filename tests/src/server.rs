@@ -35,7 +35,11 @@ impl TestServer {
         };
         let (file, log) = (folder.path().join("config"), folder.path().join("log"));
         std::fs::write(file, fill(config)).expect("the folder can be written");
-        let arguments = arguments.iter().copied().chain(["{folder}/config"]).map(fill);
+        let arguments = arguments
+            .iter()
+            .copied()
+            .chain(["{folder}/config"])
+            .map(fill);
         let process = ChildProcess::spawn(program, path.as_os_str(), arguments, &log, None, |_| {});
         let mut process = process.expect("the server can be started");
         eventually(Duration::from_secs(60), "the server listens", async || {

@@ -23,6 +23,7 @@ mod produce;
 mod queues;
 mod sessions;
 mod streams;
+mod transactions;
 
 /// Cargo does not look for further programs in this folder, so a file that is not listed above, or
 /// in the `mod.rs` of its feature, would never run.

@@ -12,14 +12,14 @@ use std::fmt;
 use bytes::Bytes;
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::Value;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 use sluice_formats::SchemaDefinition;
 use sluice_http::input::json::{
     AnyJson, JsonVisitor, NULL, parse_headers, parse_scalar, unreadable_body,
 };
 use sluice_kafka::{ProduceRequest, ProducerHeaders, ProducerRecord};
-use sluice_types::{Partition, Timestamp};
+use sluice_types::{Partition, Timestamp, TopicName};
 
 use super::new_schema::{self, NewSchema};
 use crate::prelude::*;
@@ -45,7 +45,7 @@ pub(super) struct ApiProduceRequest {
 /// A record to write. It needs a key or a value.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct NewRecord {
+pub(super) struct NewRecord {
     /// The key, in the format that `key_format` names. `null` or absent is a Kafka null.
     #[schema(required = false)]
     key: Value,
@@ -74,14 +74,6 @@ struct NewRecord {
     value_encoding: Base64,
 }
 
-/// Holds the body of a produce request.
-#[derive(Debug)]
-pub(super) struct ProduceBody {
-    pub(super) records: Vec<ProducerRecord>,
-    /// The schemas to register, of the keys and of the values.
-    pub(super) new_schemas: [Option<SchemaDefinition>; 2],
-}
-
 /// Parses the body of a produce request. Returns the records in their order.
 ///
 /// # Errors
@@ -90,15 +82,61 @@ pub(super) fn parse(
     body: &Bytes,
     max_records: usize,
     mut errors: FieldErrors,
-) -> Result<ProduceBody, Problem> {
+) -> Result<ParsedBody, Problem> {
+    let parsed = parse_as(BodyShape::PRODUCE, body, max_records, &mut errors)?;
+    errors.into_result(Some(parsed))
+}
+
+/// Describes how the body of a request with records differs from others.
+#[derive(Clone, Copy)]
+pub(super) struct BodyShape {
+    /// The members besides `records`. Apart from schemas, their values are not arrays or objects.
+    pub(super) members: &'static [&'static str],
+    pub(super) min_records: usize,
+    /// Whether each record names its topic.
+    pub(super) has_topics: bool,
+}
+
+impl BodyShape {
+    const PRODUCE: Self = Self {
+        members: &new_schema::FIELDS,
+        min_records: 1,
+        has_topics: false,
+    };
+}
+
+/// Holds the parts of a body. They are complete only if the parser has added no error.
+#[derive(Debug)]
+pub(super) struct ParsedBody {
+    pub(super) records: Vec<ProducerRecord>,
+    /// The topic of each record, if records name one.
+    pub(super) topics: Vec<TopicName>,
+    pub(super) members: Map<String, Value>,
+    /// The schemas to register, of the keys and of the values.
+    pub(super) new_schemas: [Option<SchemaDefinition>; 2],
+}
+
+/// Parses a body with this shape, and adds the errors of its fields to `errors`.
+///
+/// # Errors
+/// 400 if the body is not JSON.
+pub(super) fn parse_as(
+    shape: BodyShape,
+    body: &Bytes,
+    max_records: usize,
+    errors: &mut FieldErrors,
+) -> Result<ParsedBody, Problem> {
     let mut parser = ProduceBodyParser {
+        shape,
         body,
         max_records,
-        errors: &mut errors,
+        errors,
         has_errors: false,
         header_count: 0,
         records: None,
         new_schemas: [None, None],
+        topics: Vec::new(),
+        members: Map::new(),
     };
     let mut json = serde_json::Deserializer::from_slice(body);
     let read = AnyJson(&mut parser).deserialize(&mut json);
@@ -107,15 +145,17 @@ pub(super) fn parse(
     if parser.records.is_none() && !parser.has_errors {
         parser.add_error("records", "is required");
     }
-    let (records, new_schemas) = (parser.records, parser.new_schemas);
-    errors.into_result(records.map(|records| ProduceBody {
-        records,
-        new_schemas,
-    }))
+    Ok(ParsedBody {
+        records: parser.records.unwrap_or_default(),
+        topics: parser.topics,
+        members: parser.members,
+        new_schemas: parser.new_schemas,
+    })
 }
 
 /// Parses the body, and has the records that were read so far.
 struct ProduceBodyParser<'b> {
+    shape: BodyShape,
     body: &'b Bytes,
     max_records: usize,
     errors: &'b mut FieldErrors,
@@ -123,6 +163,8 @@ struct ProduceBodyParser<'b> {
     header_count: usize,
     records: Option<Vec<ProducerRecord>>,
     new_schemas: [Option<SchemaDefinition>; 2],
+    topics: Vec<TopicName>,
+    members: Map<String, Value>,
 }
 
 impl ProduceBodyParser<'_> {
@@ -143,20 +185,27 @@ impl<'de> JsonVisitor<'de> for &mut ProduceBodyParser<'_> {
         while let Some(name) = map.next_key_seed(FieldNameSeed)? {
             if let FieldName::Records = name {
                 self.records = None;
+                self.topics.clear();
                 map.next_value_seed(AnyJson(RecordsParser(self)))?;
                 continue;
             }
-            let name = name.into_text();
-            if let Some(at) = new_schema::FIELDS.iter().position(|field| *field == name) {
-                match new_schema::parse(map.next_value()?) {
+            let (name, text) = (name.into_text(), map.next_value()?);
+            if !self.shape.members.contains(&name.as_str()) {
+                let known = [&["records"], self.shape.members].concat().join(", ");
+                self.add_error(
+                    name,
+                    format!("is not a field of this request, which has {known}"),
+                );
+            } else if let Some(at) = new_schema::FIELDS.iter().position(|field| *field == name) {
+                match new_schema::parse(text) {
                     Ok(schema) => self.new_schemas[at] = schema,
                     Err(message) => self.add_error(name, message),
                 }
-                continue;
+            } else if let Ok(value) = parse_scalar(text) {
+                self.members.insert(name, value);
+            } else {
+                self.add_error(name, "is not a valid text or number");
             }
-            map.next_value::<IgnoredAny>()?;
-            let message = "is not a field of this request, which has records, register_key_schema, register_value_schema";
-            self.add_error(name, message);
         }
         Ok(())
     }
@@ -193,11 +242,11 @@ impl<'de> JsonVisitor<'de> for RecordsParser<'_, '_> {
         while count >= parser.max_records && seq.next_element::<IgnoredAny>()?.is_some() {
             count += 1;
         }
-        if !(1..=parser.max_records).contains(&count) {
-            let max_records = parser.max_records;
+        let (min_records, max_records) = (parser.shape.min_records, parser.max_records);
+        if !(min_records..=max_records).contains(&count) {
             parser.add_error(
                 "records",
-                format!("must have 1 to {max_records} records, not {count}"),
+                format!("must have {min_records} to {max_records} records, not {count}"),
             );
         }
         if parser.header_count > ProduceRequest::MAX_HEADERS {
@@ -246,13 +295,37 @@ impl RecordParser<'_, '_> {
         let parsed = text.map(|text| Base64::parse(&parse_scalar(text).unwrap_or_default()));
         parsed.is_some_and(|it| it.map_err(|message| self.add_error(path, message)).is_ok())
     }
+
+    fn parse_topic(&mut self, text: Option<&RawValue>) {
+        let Some(text) = text.filter(|text| text.get() != NULL) else {
+            return self.add_error(".topic", "is required");
+        };
+        let parser = &mut *self.body_parser;
+        let name = text
+            .get()
+            .strip_prefix('"')
+            .and_then(|name| name.strip_suffix('"'));
+        // Most records have the topic of the one before.
+        let same = parser
+            .topics
+            .last()
+            .filter(|last| Some(last.as_str()) == name);
+        let topic = same.cloned().or_else(|| {
+            let path = format!("records[{}].topic", self.index);
+            let value = parse_scalar(text).unwrap_or_default();
+            Some(parser.errors.parse::<ApiTopicName>(&path, value)?.0)
+        });
+        parser.topics.extend(topic);
+    }
 }
 
 impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
     fn visit_object<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         let (mut headers, mut binary_headers) = (None, None);
+        let (has_topics, mut topic) = (self.body_parser.shape.has_topics, None);
         while let Some(name) = map.next_key_seed(FieldNameSeed)? {
             match name {
+                FieldName::Topic if has_topics => topic = Some(map.next_value()?),
                 FieldName::Key => self.record.key = self.body_parser.body_slice(map.next_value()?),
                 FieldName::Value => {
                     self.record.value = self.body_parser.body_slice(map.next_value()?)
@@ -280,9 +353,12 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
                     self.record.is_value_base64 =
                         self.parse_encoding(".value_encoding", map.next_value()?);
                 }
-                name @ (FieldName::Records | FieldName::Other(_)) => {
+                name @ (FieldName::Records | FieldName::Topic | FieldName::Other(_)) => {
                     map.next_value::<IgnoredAny>()?;
-                    let message = "is not a field of a record, which has key, value, partition, timestamp, headers, binary_headers, key_encoding, value_encoding";
+                    let topic = if has_topics { "topic, " } else { "" };
+                    let message = format!(
+                        "is not a field of a record, which has {topic}key, value, partition, timestamp, headers, binary_headers, key_encoding, value_encoding"
+                    );
                     self.add_error(&format!(".{}", name.into_text()), message);
                 }
             }
@@ -292,6 +368,9 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
         });
         self.body_parser.header_count += headers.len();
         self.record.headers = ProducerHeaders::of(headers);
+        if has_topics {
+            self.parse_topic(topic);
+        }
         Ok(())
     }
 
@@ -302,6 +381,7 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
 
 enum FieldName {
     Records,
+    Topic,
     Key,
     Value,
     Partition,
@@ -314,6 +394,7 @@ impl FieldName {
     fn into_text(self) -> String {
         match self {
             Self::Records => "records".to_owned(),
+            Self::Topic => "topic".to_owned(),
             Self::Key => "key".to_owned(),
             Self::Value => "value".to_owned(),
             Self::Partition => "partition".to_owned(),
@@ -344,6 +425,7 @@ impl Visitor<'_> for FieldNameSeed {
     fn visit_str<DeError: Error>(self, name: &str) -> Result<FieldName, DeError> {
         Ok(match name {
             "records" => FieldName::Records,
+            "topic" => FieldName::Topic,
             "key" => FieldName::Key,
             "value" => FieldName::Value,
             "partition" => FieldName::Partition,

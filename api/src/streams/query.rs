@@ -49,9 +49,18 @@ impl StartPoint {
     fn parse(text: &str) -> Result<Self, String> {
         let millis = || {
             let time = humantime::parse_rfc3339(text).ok()?;
-            time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+            time.duration_since(UNIX_EPOCH)
+                .ok()?
+                .as_millis()
+                .try_into()
+                .ok()
         };
-        let millis = || text.parse().ok().filter(|millis| *millis >= 0).or_else(millis);
+        let millis = || {
+            text.parse()
+                .ok()
+                .filter(|millis| *millis >= 0)
+                .or_else(millis)
+        };
         Ok(Self(match text {
             "end" | "latest" => Start::End,
             "beginning" | "earliest" => Start::Beginning,
@@ -77,10 +86,15 @@ impl StartOffsets {
     fn parse(text: &str) -> Result<Self, String> {
         let pairs = text.split(',').map(|pair| {
             let (partition, offset) = pair.split_once(':')?;
-            Some((parse_partition(partition)?, Offset::new(digits(offset)?).ok()?))
+            Some((
+                parse_partition(partition)?,
+                Offset::new(digits(offset)?).ok()?,
+            ))
         });
         let pairs = pairs.collect::<Option<_>>().map(Self);
-        pairs.ok_or_else(|| format!("must be partitions with offsets, such as 0:15,2:7, not {text:?}"))
+        pairs.ok_or_else(|| {
+            format!("must be partitions with offsets, such as 0:15,2:7, not {text:?}")
+        })
     }
 }
 
@@ -126,7 +140,8 @@ impl Input for StreamRequest {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topics = path_topics(request)?;
         let (query, errors) = request.query();
-        let (mut fields, filter) = Fields::<TopicStreamQuery>::from_query_with_filter(query, errors);
+        let (mut fields, filter) =
+            Fields::<TopicStreamQuery>::from_query_with_filter(query, errors);
         for other in ["from", "offsets", "partitions"] {
             if fields.has("last") && fields.has(other) {
                 fields.add_error("last", format!("cannot be used together with {other}"));
@@ -184,6 +199,7 @@ fn path_topics(request: &RequestContext) -> Result<Vec<TopicName>, Problem> {
 }
 
 fn bad_cursor(field: &str) -> Problem {
-    let message = "has a cursor that is damaged, or is not from a stream of the same topics and partitions";
+    let message =
+        "has a cursor that is damaged, or is not from a stream of the same topics and partitions";
     invalid_fields(vec![FieldError::new(field, message)])
 }

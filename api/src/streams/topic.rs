@@ -48,12 +48,15 @@ async fn open(
     let (framing, spec) = (request.framing(), input.0);
     let is_file = framing == Framing::Ndjson && spec.stops_at_end;
     let opened = streams.open(spec, request.times().work_deadline).await?;
-    Ok(stream::try_unfold(Box::new(opened), move |mut opened| async move {
-        let events = Events::new(framing);
-        let mut writer = Writer { events, is_file };
-        let has_events = opened.next(&mut writer).await?;
-        Ok(has_events.then_some((writer.events, opened)))
-    }))
+    Ok(stream::try_unfold(
+        Box::new(opened),
+        move |mut opened| async move {
+            let events = Events::new(framing);
+            let mut writer = Writer { events, is_file };
+            let has_events = opened.next(&mut writer).await?;
+            Ok(has_events.then_some((writer.events, opened)))
+        },
+    ))
 }
 
 struct Writer {

@@ -55,7 +55,11 @@ impl Clients {
             assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200");
             socket
         };
-        let sockets: Vec<_> = stream::iter(0..count).map(connect).buffered(100).collect().await;
+        let sockets: Vec<_> = stream::iter(0..count)
+            .map(connect)
+            .buffered(100)
+            .collect()
+            .await;
         let (received, mut tasks) = (Arc::<Received>::default(), JoinSet::new());
         for (number, socket) in sockets.into_iter().enumerate() {
             let is_timed = number % count.div_ceil(TIMED_CLIENTS) == 0;
@@ -90,7 +94,10 @@ async fn read(mut socket: TcpStream, is_timed: bool, received: Arc<Received>) {
             let now = EPOCH.elapsed().as_micros() as f64;
             let values = bytes.split(|byte| *byte == MARK).skip(1);
             let delays = values.filter_map(|value| {
-                let written: f64 = str::from_utf8(value.get(..TIME_DIGITS)?).ok()?.parse().ok()?;
+                let written: f64 = str::from_utf8(value.get(..TIME_DIGITS)?)
+                    .ok()?
+                    .parse()
+                    .ok()?;
                 Some((now - written) / 1000.0)
             });
             received.delays_ms.lock().expect("no panic").extend(delays);

@@ -72,7 +72,11 @@ impl Work {
         drop(first);
         let memory_before = threads_and_memory(pid).1;
         let clients = Clients::connect(&url, self.clients, path).await;
-        let each = if self.has_keys { 1 } else { self.clients as u64 };
+        let each = if self.has_keys {
+            1
+        } else {
+            self.clients as u64
+        };
         let write_for = async |seconds: u32| {
             let (began, records) = (Instant::now(), self.rate * seconds);
             let expected = clients.deliveries() + u64::from(records) * each;
@@ -90,9 +94,16 @@ impl Work {
         let micros = 1e6 * (CpuTime::of(pid) - before).seconds();
         let memory = threads_and_memory(pid).1.saturating_sub(memory_before) as f64;
         let delays = clients.take_delays_ms();
-        let keys = if self.has_keys { " with a key each" } else { "" };
+        let keys = if self.has_keys {
+            " with a key each"
+        } else {
+            ""
+        };
         vec![
-            format!("{side}: {} clients{keys}, {} records/s", self.clients, self.rate),
+            format!(
+                "{side}: {} clients{keys}, {} records/s",
+                self.clients, self.rate
+            ),
             format!("{:.1}", micros / records / each as f64),
             format!("{:.1}", percentile(&delays, 0.5)),
             format!("{:.1}", percentile(&delays, 0.99)),
@@ -125,7 +136,9 @@ impl Work {
             let queued = producer.send_result(FutureRecord::to(&topic).key(&key).payload(&value));
             assert!(queued.is_ok(), "the producer has room");
         };
-        Ok(self.measure(("Sluice", node.url(), node.pid()), path, write).await)
+        Ok(self
+            .measure(("Sluice", node.url(), node.pid()), path, write)
+            .await)
     }
 
     async fn on_nchan(self) -> Vec<String> {
@@ -136,7 +149,11 @@ impl Work {
         let publisher = ApiClient::new(nginx.url());
         let write = async |_| {
             let sent = publisher.request(Method::POST, "/pub").body(timed_value());
-            assert!(sent.send().await.is_ok_and(|sent| sent.status().is_success()));
+            assert!(
+                sent.send()
+                    .await
+                    .is_ok_and(|sent| sent.status().is_success())
+            );
         };
         let server = ("nchan", nginx.url(), nginx.pid());
         self.measure(server, |_| "/sub".to_owned(), write).await
@@ -155,7 +172,13 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         has_keys,
         seconds,
     };
-    let mut table = Table::new(["work", "CPU µs a delivery", "p50 ms", "p99 ms", "kB a client"]);
+    let mut table = Table::new([
+        "work",
+        "CPU µs a delivery",
+        "p50 ms",
+        "p99 ms",
+        "kB a client",
+    ]);
     for work in [work(many / 10, 100, false), work(many, 2, false)] {
         table.row(work.on_sluice(kafka).await?);
         table.row(work.on_nchan().await);

@@ -188,6 +188,8 @@ pub enum AuditedAction {
     DeleteQueue,
     /// Writes records.
     Produce,
+    /// Writes records in a transaction, which may also commit.
+    Transaction,
     /// Reads the newest records of a topic.
     Messages,
     CreateTicket,
@@ -241,6 +243,7 @@ impl AuditedAction {
             | Self::Produce
             | Self::Stream
             | Self::EndStream
+            | Self::Transaction
             | Self::Messages => ActionKind::Records,
             Self::View => ActionKind::View,
         }

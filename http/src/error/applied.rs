@@ -60,6 +60,7 @@ impl Code {
             | Self::RateLimited
             | Self::RequestTimeout
             | Self::KafkaUnavailable
+            | Self::TransactionsUnavailable
             | Self::PartitionUnavailable
             | Self::KafkaUserUnavailable
             | Self::SchemaRegistryUnavailable
@@ -91,6 +92,8 @@ impl Code {
             | Self::GroupHasMembers
             | Self::InconsistentGroupProtocol
             | Self::OffsetOutOfRange
+            | Self::OutOfSequence
+            | Self::SessionNotTransactional
             | Self::NodeDead
             | Self::NodeNotDead
             | Self::NodeAlone

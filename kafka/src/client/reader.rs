@@ -152,7 +152,10 @@ impl PartitionReader {
         mut each: impl FnMut(usize, &NativeRecord<'_>),
     ) -> Result<(), Error> {
         let starts = ranges.iter();
-        self.assign(topic, starts.map(|range| (range.partition.get(), range.from)))?;
+        self.assign(
+            topic,
+            starts.map(|range| (range.partition.get(), range.from)),
+        )?;
         let places = ranges.iter().enumerate();
         let mut unread: HashMap<i32, usize> = places
             .map(|(index, range)| (range.partition.get(), index))

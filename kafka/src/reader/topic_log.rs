@@ -50,7 +50,10 @@ impl TopicLog {
         let (cluster, partitions) = (Arc::clone(&account.cluster), all_of(topic, *count));
         let bounds = account.blocking.run(move || {
             let lookup = cluster.offset_lookup();
-            require_all(lookup.bounds(&partitions, deadline.remaining())?, &partitions)
+            require_all(
+                lookup.bounds(&partitions, deadline.remaining())?,
+                &partitions,
+            )
         });
         let bounds = bounds.await??;
         Ok(Self {
@@ -84,7 +87,9 @@ impl TopicLog {
             let targets: PartitionMap<_> = targets
                 .map(|partition| (partition, SeekTarget::Timestamp(time)))
                 .collect();
-            let found = cluster.offset_lookup().resolve(&targets, deadline.remaining());
+            let found = cluster
+                .offset_lookup()
+                .resolve(&targets, deadline.remaining());
             require_all(found?, &partitions)
         });
         let found = found.await??;
@@ -138,7 +143,10 @@ pub struct LogReader {
 pub enum LogEvent<R> {
     Record(R),
     /// The partition has no more records before this offset, which is its end for now.
-    End { partition: usize, offset: i64 },
+    End {
+        partition: usize,
+        offset: i64,
+    },
     /// The log does not have a position any more. The partition is not read further.
     OutOfRange,
 }
@@ -196,7 +204,10 @@ impl LogReader {
                 (Code::AutoOffsetReset | Code::OffsetOutOfRange | Code::LogTruncation, _) => {
                     Some(LogEvent::OutOfRange)
                 }
-                (Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition, _) => {
+                (
+                    Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition,
+                    _,
+                ) => {
                     return Err(Error::TopicNotFound(vec![self.topic.clone()]));
                 }
                 (Code::TopicAuthorizationFailed, _) => return Err(code_to_error(error)),

@@ -11,7 +11,11 @@ async fn removed_records_are_reported_as_a_gap() {
     let topic = TestTopic::create(1).await;
     let (_, start) = open(topic.client(), topic.name(), "until=end").await;
     topic.produce((0..5).map(|n| number(0, n))).await;
-    topic.kafka().delete_records(topic.name(), 0, 3).await.unwrap();
+    topic
+        .kafka()
+        .delete_records(topic.name(), 0, 3)
+        .await
+        .unwrap();
     let (mut stream, _) = open(topic.client(), topic.name(), &format!("after={start}")).await;
     let gap = next(&mut stream).await;
     let expected = json!({"topic": topic.name(), "partition": 0, "from": 0, "to": 3});
@@ -27,7 +31,11 @@ async fn removed_records_are_reported_as_a_gap() {
 #[tokio::test]
 async fn records_that_are_removed_while_a_client_reads_are_reported_too() {
     let topic = TestTopic::create(1).await;
-    topic.kafka().fill(topic.name(), 300, 100_000).await.unwrap();
+    topic
+        .kafka()
+        .fill(topic.name(), 300, 100_000)
+        .await
+        .unwrap();
     let (mut stream, _) = open(topic.client(), topic.name(), "from=beginning").await;
     let deleting = topic.kafka().delete_records(topic.name(), 0, 299);
     deleting.await.unwrap();
@@ -35,7 +43,10 @@ async fn records_that_are_removed_while_a_client_reads_are_reported_too() {
     while expected < 300 {
         let event = next(&mut stream).await;
         if event.name == "gap" {
-            assert_eq!((&event.data["from"], &event.data["to"]), (&json!(expected), &json!(299)));
+            assert_eq!(
+                (&event.data["from"], &event.data["to"]),
+                (&json!(expected), &json!(299))
+            );
             (expected, gaps) = (299, gaps + 1);
         } else {
             assert_eq!(event.data["offset"], expected, "{}", event.name);

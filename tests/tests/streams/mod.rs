@@ -61,7 +61,10 @@ async fn export(client: &ApiClient, topic: &str, query: &str) -> Vec<i64> {
     let answer = client.send(request.header("accept", "application/x-ndjson"));
     let lines = answer.await.expect(200).text;
     let value = |line| serde_json::from_str::<Value>(line).unwrap()["value"].as_i64();
-    let values = lines.trim_end().lines().map(|line| value(line).expect(line));
+    let values = lines
+        .trim_end()
+        .lines()
+        .map(|line| value(line).expect(line));
     let mut values: Vec<_> = values.collect();
     values.sort_unstable();
     values
@@ -75,5 +78,7 @@ async fn metric(node: &TestNode, name: &str) -> u64 {
     let metrics = node.admin().call(Method::GET, "/metrics", ()).await;
     let metrics = metrics.expect(200).text;
     let mut values = metrics.lines().filter_map(|line| line.strip_prefix(name));
-    values.find_map(|rest| rest.trim().parse().ok()).expect(name)
+    values
+        .find_map(|rest| rest.trim().parse().ok())
+        .expect(name)
 }

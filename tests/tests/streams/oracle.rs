@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde_json::json;
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{ApiClient, SeededRng, TestCluster, TestKafka, TestServer, TestTopic, eventually};
+use sluice_tests::{
+    ApiClient, SeededRng, TestCluster, TestKafka, TestServer, TestTopic, eventually,
+};
 use tokio::time::{sleep, timeout};
 
 use super::{DEADLINE, export, request};
@@ -49,13 +51,22 @@ impl Client {
         let (key, tenth) = (index % KEYS, index / 8 % 10);
         let (query, wants): (_, Box<dyn Fn(u64) -> bool>) = match index % 8 {
             0 => (String::new(), Box::new(|_| true)),
-            1 => ("partitions=1,3".to_owned(), Box::new(|n| partition_of(n) % 2 == 1)),
-            2 => (format!("header=tenth={tenth}"), Box::new(move |n| n % 10 == tenth)),
+            1 => (
+                "partitions=1,3".to_owned(),
+                Box::new(|n| partition_of(n) % 2 == 1),
+            ),
+            2 => (
+                format!("header=tenth={tenth}"),
+                Box::new(move |n| n % 10 == tenth),
+            ),
             3 => (
                 "key_prefix=k1&value=/odd=true".to_owned(),
                 Box::new(|n| n % 2 == 1 && (n % KEYS == 1 || n % KEYS >= 10)),
             ),
-            4 => (format!("key=k{key}&key=k7"), Box::new(move |n| [key, 7].contains(&(n % KEYS)))),
+            4 => (
+                format!("key=k{key}&key=k7"),
+                Box::new(move |n| [key, 7].contains(&(n % KEYS))),
+            ),
             _ => (format!("key=k{key}"), Box::new(move |n| n % KEYS == key)),
         };
         Self {
@@ -75,7 +86,12 @@ impl Client {
     }
 
     /// Reads one connection up to a random byte, or until the client has `total` records' share.
-    async fn read(&mut self, node: &ApiClient, topic: &str, is_done: &mut impl FnMut(&Self) -> bool) {
+    async fn read(
+        &mut self,
+        node: &ApiClient,
+        topic: &str,
+        is_done: &mut impl FnMut(&Self) -> bool,
+    ) {
         let mut request = request(node, topic, &format!("from=beginning&{}", self.query));
         if let Some(cursor) = &self.cursor {
             request = request.header("last-event-id", cursor);
@@ -100,7 +116,9 @@ impl Client {
             left -= taken;
             unread.push_str(std::str::from_utf8(&chunk[..taken]).unwrap());
             let separator = if self.is_ndjson { "\n" } else { "\n\n" };
-            let whole = unread.rfind(separator).map_or(0, |end| end + separator.len());
+            let whole = unread
+                .rfind(separator)
+                .map_or(0, |end| end + separator.len());
             for event in unread[..whole].split_terminator(separator) {
                 self.take(event);
             }
@@ -141,7 +159,9 @@ async fn check_oracle(cluster: &TestCluster, entries: &[ApiClient]) {
             written.set(first + 25);
             if first % 500 == 250 {
                 let records = (1_000_000..1_000_030).map(record);
-                let aborted = topic.kafka().produce_in_transaction(topic.name(), records, false);
+                let aborted = topic
+                    .kafka()
+                    .produce_in_transaction(topic.name(), records, false);
                 aborted.await.unwrap();
             }
             sleep(Duration::from_millis(150)).await;
@@ -150,7 +170,10 @@ async fn check_oracle(cluster: &TestCluster, entries: &[ApiClient]) {
     };
     let let_records_flow = async || {
         let goal = written.get() + 250;
-        eventually(DEADLINE, "records are written", async || written.get() >= goal).await;
+        eventually(DEADLINE, "records are written", async || {
+            written.get() >= goal
+        })
+        .await;
     };
     let breaking = async {
         let_records_flow().await;

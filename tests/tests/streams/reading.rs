@@ -37,10 +37,16 @@ async fn a_stream_begins_at_the_end_and_resumes_on_another_node() {
 async fn a_stream_can_begin_anywhere_and_stop_at_the_end() {
     let topic = TestTopic::create(2).await;
     let (client, name) = (topic.client(), topic.name());
-    let record = |n: i64| number(n as i32 % 2, n).timestamp(n * 1000).key(["a", "b", "c"][n as usize % 3]);
+    let record = |n: i64| {
+        number(n as i32 % 2, n)
+            .timestamp(n * 1000)
+            .key(["a", "b", "c"][n as usize % 3])
+    };
     topic.produce((1..=6).map(record)).await;
     // The log ends with offsets that have no record.
-    let aborted = topic.kafka().produce_in_transaction(name, [number(0, -1)], false);
+    let aborted = topic
+        .kafka()
+        .produce_in_transaction(name, [number(0, -1)], false);
     aborted.await.unwrap();
     for (query, expected) in [
         ("", &[][..]),
@@ -59,7 +65,10 @@ async fn a_stream_can_begin_anywhere_and_stop_at_the_end() {
 
     let (stream, _) = open(client, name, "from=beginning&until=end").await;
     let end = stream.last().await;
-    assert_eq!((&*end.name, &end.data), ("end", &json!({"reason": "complete"})));
+    assert_eq!(
+        (&*end.name, &end.data),
+        ("end", &json!({"reason": "complete"}))
+    );
     topic.produce([number(0, 7)]).await;
     let after = format!("after={}", end.id.unwrap());
     assert_eq!(export(client, name, &after).await, [7]);
@@ -105,7 +114,11 @@ async fn the_answer_is_not_held_back_and_repeats_the_id_of_the_client() {
     assert!(lines[0].starts_with("retry: "), "{lines:?}");
     assert_eq!(lines[1], format!("id: {id}"));
     let path = format!("/api/topics/{}/stream", topic.name());
-    topic.client().call(Method::HEAD, &path, ()).await.expect(200);
+    topic
+        .client()
+        .call(Method::HEAD, &path, ())
+        .await
+        .expect(200);
 }
 
 // INV-442
@@ -134,13 +147,21 @@ async fn bad_input_is_refused_before_the_stream_begins() {
         ("a,,b", "", 404, "topic_not_found"),
         (name, "partitions=1", 404, "partition_not_found"),
         (name, "offsets=0:1", 409, "offset_out_of_range"),
-        (name, "value_format=avro", 422, "schema_registry_not_configured"),
+        (
+            name,
+            "value_format=avro",
+            422,
+            "schema_registry_not_configured",
+        ),
     ] {
         let refused = client.send(request(client, topic, query)).await;
         refused.expect_problem(status, code);
     }
     let as_json = request(client, name, "").header("accept", "application/json");
-    client.send(as_json).await.expect_problem(406, "not_acceptable");
+    client
+        .send(as_json)
+        .await
+        .expect_problem(406, "not_acceptable");
 }
 
 #[tokio::test]

@@ -33,7 +33,10 @@ async fn a_record_is_fetched_once_and_encoded_once_for_each_format() {
     join_all(streams.iter_mut().map(|stream| values(stream, 20))).await;
     assert_eq!(metric(&node, CATCH_UP).await, 10);
     assert_eq!(metric(&node, SHARED).await, 20);
-    assert_eq!(metric(&node, "sluice_streams_encoded_records_total").await, 60);
+    assert_eq!(
+        metric(&node, "sluice_streams_encoded_records_total").await,
+        60
+    );
     assert_eq!(metric(&node, "sluice_streams_records_total").await, 1200);
 
     drop(streams);
@@ -103,7 +106,9 @@ async fn a_principal_has_its_own_records_and_a_share_of_the_streams() {
     third.expect_problem(429, "too_many_streams");
     let (mut all, _) = open(&bob, name, "").await;
 
-    topic.produce([number(0, 1).key("bob"), number(0, 2).key("alice")]).await;
+    topic
+        .produce([number(0, 1).key("bob"), number(0, 2).key("alice")])
+        .await;
     assert_eq!(values(&mut all, 2).await.0, [1, 2]);
     assert_eq!(values(&mut hers, 1).await.0, [2]);
     assert_eq!(values(&mut prying, 1).await.0, [2]);
@@ -115,7 +120,10 @@ async fn a_principal_has_its_own_records_and_a_share_of_the_streams() {
     let mut lines = node.log_lines().into_iter();
     let ended = lines.find(|line| line["action"] == "end_stream" && line["principal"] == "bob");
     let ended = ended.expect("the audit log has the stream");
-    assert_eq!((&ended["topics"], &ended["records"]), (&json!([name]), &json!(2)));
+    assert_eq!(
+        (&ended["topics"], &ended["records"]),
+        (&json!([name]), &json!(2))
+    );
 }
 
 // INV-444
@@ -128,7 +136,10 @@ async fn a_node_that_stops_ends_its_streams_one_after_another() {
     cluster.terminate(0);
     let ends = streams.into_iter().map(|(stream, _)| async {
         let end = stream.last().await;
-        assert_eq!((&*end.name, &end.data), ("end", &json!({"reason": "shutting_down"})));
+        assert_eq!(
+            (&*end.name, &end.data),
+            ("end", &json!({"reason": "shutting_down"}))
+        );
         Instant::now()
     });
     let ends = join_all(ends).await;

@@ -56,8 +56,17 @@ async fn call_of(
         ("POST", "/api/tickets") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/consumers/subscribe") => (WithRights, 200, billing_session(topic)),
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
+        ("POST", "/api/transactions") => (
+            WithRights,
+            200,
+            json!({"records": [{"topic": topic, "value": 1}]}),
+        ),
+        ("GET", "/api/writers/{writer}") => (EveryPrincipal, 200, json!(null)),
+        ("POST", "/api/consumers/{id}/transaction") => (Owner, 200, json!({"records": []})),
         ("POST", "/produce") => (WithRights, 200, json!({"topic": topic, "message": 1})),
-        ("GET", "/messages/{topic}" | "/api/topics/{topic}/stream") => (WithRights, 200, json!(null)),
+        ("GET", "/messages/{topic}" | "/api/topics/{topic}/stream") => {
+            (WithRights, 200, json!(null))
+        }
         // The node has no schema registry.
         ("GET", "/api/schemas") => (WithRights, 422, json!(null)),
         ("POST", "/consume") => {
@@ -102,7 +111,10 @@ async fn call_of(
         ("POST", "/api/cluster/nodes/{name}/undrain") => (Admin("operator"), 204, json!(null)),
         _ => panic!("add {method} {path} to this function: who can use it, and how"),
     };
-    let mut path = path.replace("{topic}", topic).replace("{name}", NODE_NAME);
+    let mut path = path
+        .replace("{topic}", topic)
+        .replace("{name}", NODE_NAME)
+        .replace("{writer}", "w");
     if path.starts_with("/api/topics/") && path.ends_with("/stream") {
         path.push_str("?from=beginning");
     }
@@ -112,6 +124,10 @@ async fn call_of(
     if path.contains("{id}") {
         let session = subscribe(&node.client(owner), &billing_session(topic)).await;
         path = path.replace("{id}", &session);
+        if path.ends_with("/transaction") {
+            let polled = billing.consume(&session, json!({"timeout_ms": 0})).await;
+            body["cursor"] = polled.expect(200)["cursor"].clone();
+        }
     }
     if path.contains("{queue}") {
         let queue = TestQueue::named(&billing, &unique("billing-queue"), &[topic]);

@@ -115,7 +115,7 @@ async fn fetch(
     (id, schemas)
 }
 
-// INV-381, INV-382
+// INV-386, INV-382
 #[tokio::test]
 async fn the_records_of_real_serializers_are_read_and_written() {
     let corpus: Value = serde_json::from_str(include_str!("../tests/corpus.json")).unwrap();

@@ -355,7 +355,7 @@ mod tests {
         let production = read(body).unwrap();
         let formats = (production.key_format, production.value_format);
         assert_eq!(formats, (Format::Avro, Format::String));
-        assert_eq!(production.key_schema, Some("7".parse().unwrap()));
+        assert_eq!(production.key_schema.schema, Some("7".parse().unwrap()));
         let record = &production.records[0];
         assert_eq!(record.key.as_deref(), Some(&br#"{"a":1}"#[..]));
         assert_eq!(record.value.as_deref(), Some(&br#""text""#[..]));

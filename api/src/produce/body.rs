@@ -189,7 +189,7 @@ impl<'de> JsonVisitor<'de> for &mut ProduceBodyParser<'_> {
                 map.next_value_seed(AnyJson(RecordsParser(self)))?;
                 continue;
             }
-            let (name, text) = (name.into_text(), map.next_value()?);
+            let (name, text) = (name.into_text(), map.next_value::<&RawValue>()?);
             if !self.shape.members.contains(&name.as_str()) {
                 let known = [&["records"], self.shape.members].concat().join(", ");
                 self.add_error(
@@ -197,7 +197,7 @@ impl<'de> JsonVisitor<'de> for &mut ProduceBodyParser<'_> {
                     format!("is not a field of this request, which has {known}"),
                 );
             } else if let Some(at) = new_schema::FIELDS.iter().position(|field| *field == name) {
-                match new_schema::parse(text) {
+                match new_schema::parse(Some(text).filter(|text| text.get() != NULL)) {
                     Ok(schema) => self.new_schemas[at] = schema,
                     Err(message) => self.add_error(name, message),
                 }

@@ -35,6 +35,10 @@ pub(super) struct TopicStreamQuery {
     key_format: Option<ApiFormat>,
     /// How values are returned; by default as JSON, or as text if they are not JSON
     value_format: Option<ApiFormat>,
+    /// The names of the fields of Protobuf messages; by default `json`
+    protobuf_names: ApiProtobufNames,
+    /// Whether fields of Protobuf messages that have their default value are returned too; by default `false`
+    protobuf_defaults: Option<Flag>,
     /// How headers are returned; by default as an object
     headers_format: Option<ApiHeadersFormat>,
 }
@@ -167,13 +171,15 @@ impl Input for StreamRequest {
             (None, None, from) => from.map_or(Start::End, |from| from.0),
         };
         let [key, value] = [query.key_format, query.value_format].map(|format| Some(format?.0));
+        let defaults = query.protobuf_defaults.is_some_and(|flag| flag.0);
+        let protobuf = query.protobuf_names.with_defaults(defaults);
         Ok(Self(StreamSpec {
             selection,
             start,
             offsets: query.offsets.map(|offsets| offsets.0).unwrap_or_default(),
             stops_at_end: query.until.is_some(),
             filter,
-            format: MessageFormat::new(key, value),
+            format: MessageFormat::new(key, value).with(protobuf),
             headers: (query.headers_format).map_or(HeadersFormat::Object, |format| format.0),
             identity: caller.kafka_identity(),
             principal: caller.sharing_principal().cloned(),

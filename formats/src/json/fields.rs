@@ -45,7 +45,9 @@ impl<'a> RecordFields<'a> {
     pub fn key(&mut self) -> Option<&[u8]> {
         let (record, payloads) = (&self.record, self.payloads);
         let decoded = self.decoded_key.get_or_insert_with(|| {
-            let json = decode(payloads, record.key?, payloads.format.key)?;
+            record.key?;
+            let json = decode(payloads.format.key, |out| payloads.write_key(out, record))?;
+
             Some(text_of(serde_json::from_slice(&json).ok()?))
         });
         decoded.as_ref().map(String::as_bytes).or(record.key)
@@ -72,9 +74,12 @@ impl<'a> RecordFields<'a> {
     fn value_text(&mut self, pointer: &JsonPointer) -> Option<&str> {
         if !self.value_texts.contains_key(pointer) {
             let (record, payloads) = (&self.record, self.payloads);
-            let decoded = self
-                .decoded_value
-                .get_or_insert_with(|| decode(payloads, record.value?, payloads.format.value?));
+            let decoded = self.decoded_value.get_or_insert_with(|| {
+                record.value?;
+                decode(payloads.format.value?, |out| {
+                    payloads.write_value(out, record)
+                })
+            });
             let json = decoded.as_deref().or(record.value);
             let text = json.and_then(|json| scalar_at(json, pointer));
             self.value_texts.insert(pointer.clone(), text);
@@ -83,9 +88,9 @@ impl<'a> RecordFields<'a> {
     }
 }
 
-fn decode(payloads: PayloadWriter<'_>, bytes: &[u8], format: Format) -> Option<Vec<u8>> {
+fn decode(format: Format, write: impl FnOnce(&mut Vec<u8>) -> bool) -> Option<Vec<u8>> {
     let mut json = Vec::new();
-    (needs_schema(format) && payloads.schemas.write(&mut json, bytes, format)).then_some(json)
+    (needs_schema(format) && write(&mut json)).then_some(json)
 }
 
 fn is_among(bytes: Option<&[u8]>, texts: &BTreeSet<String>) -> bool {

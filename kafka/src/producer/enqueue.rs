@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
-use sluice_formats::{SerializeError, Serializer};
+use sluice_formats::Serializer;
 use sluice_types::RecordHeaders;
 
 use super::delivery::{DeliveryTracker, PendingRecord};

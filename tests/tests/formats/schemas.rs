@@ -198,7 +198,7 @@ async fn schemas_are_registered_once_looked_up_and_enforced() {
     assert_eq!(all(&read, "value"), json!([{"cents": "1"}, null]));
 }
 
-// INV-381, INV-382
+// INV-386, INV-382
 #[tokio::test]
 async fn records_with_ids_in_headers_are_read_and_copied() {
     let (client, kafka) = (node().await.client(), TestKafka::shared().await);
@@ -259,7 +259,7 @@ async fn records_with_ids_in_headers_are_read_and_copied() {
     assert_eq!(stored(&one_by_one).await, original);
 }
 
-// INV-380
+// INV-468
 #[tokio::test]
 async fn a_session_keeps_its_format_when_its_node_is_killed() {
     let (kafka, registry) = (

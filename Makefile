@@ -3,12 +3,18 @@
 CARGO ?= cargo
 # Where the tools for the checks are installed.
 TOOLS := .cache/tools
+DEBUG = $(or $(CARGO_TARGET_DIR),target)/debug
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help dev-kafka verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
+
+dev-kafka: ## run a node with a real Kafka, to try queues and transactions (Java 17 and Maven); options of the node in ARGS
+	$(CARGO) build-tested --locked --bin sluice --bin kafka
+	$(DEBUG)/kafka --topic orders:3 --topic events:2 --records 1000 -- \
+		$(DEBUG)/sluice serve --kafka 127.0.0.1:9092 --http 127.0.0.1:8080 $(ARGS)
 
 verify: fmt links logs deny clippy doc ## run all checks that do not start Sluice
 

@@ -52,8 +52,13 @@ impl Rules {
                 let names = CertificateNames {
                     uris: vec![name.to_string()],
                     dns: vec![name.to_string()],
+                    common_names: Vec::new(),
                 };
-                find_principal(self.certificates.iter(), &names).is_some()
+                match name.as_str().split_once('/') {
+                    // The scheme of a URI ends with a colon.
+                    Some((rule, _)) if !rule.ends_with(':') => self.has_common_names_of(rule),
+                    _ => find_principal(self.certificates.iter(), &names).is_some(),
+                }
             }
             CredentialKind::Anonymous => self.anonymous().is_some(),
             CredentialKind::Ticket => false,

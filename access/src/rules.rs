@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sluice_types::{KafkaUserName, Principal, PrincipalName, RoleName, Timestamp, TokenClaims};
 
-use crate::certificate::{CertificateRule, MeshHeader, find_principal};
+use crate::certificate::{CertificateRule, MeshHeader, NamePattern, find_principal};
 use crate::filter_rule::FilterRule;
 use crate::rights::RoleRights;
 use crate::token::{self, VerifiedToken};
@@ -33,6 +33,8 @@ pub struct Rules {
     pub(crate) roles: BTreeMap<RoleName, Arc<RoleRights>>,
     pub(crate) kafka_users: BTreeMap<KafkaUserName, KafkaUser>,
     pub(crate) principals: BTreeMap<PrincipalName, Vec<RoleName>>,
+    /// The roles of all principals whose names begin with a text.
+    pub(crate) principal_prefixes: Vec<(String, Vec<RoleName>)>,
     pub(crate) keys: HashMap<KeyHash, KeyEntry>,
     pub(crate) issuers: Vec<Issuer>,
     pub(crate) certificates: Vec<CertificateRule>,
@@ -234,8 +236,26 @@ impl Rules {
         &'a self,
         principal: &'a Principal,
     ) -> impl Iterator<Item = (&'a RoleName, &'a Arc<RoleRights>)> {
-        let configured = self.principals.get(&principal.name).into_iter().flatten();
+        let configured = self.configured_roles(&principal.name);
         let names = principal.roles.iter().chain(configured);
         names.filter_map(|name| self.roles.get_key_value(name))
+    }
+
+    /// Returns the roles that the file has for a name, or for its beginning.
+    pub(crate) fn configured_roles<'a>(
+        &'a self,
+        name: &'a PrincipalName,
+    ) -> impl Iterator<Item = &'a RoleName> {
+        let prefixes = self.principal_prefixes.iter();
+        let by_prefix = prefixes.filter(|(prefix, _)| name.as_str().starts_with(prefix));
+        let exact = self.principals.get(name).into_iter();
+        exact.chain(by_prefix.map(|(_, roles)| roles)).flatten()
+    }
+
+    /// Returns whether the certificate rule with this name accepts common names.
+    pub(crate) fn has_common_names_of(&self, name: &str) -> bool {
+        self.certificates.iter().any(|rule| {
+            matches!(&rule.pattern, NamePattern::CommonNames(own) if own.as_str() == name)
+        })
     }
 }

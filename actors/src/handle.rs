@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
+use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_kafka::transaction::TransactionOutcome;
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
@@ -135,6 +136,7 @@ impl SessionHandle {
     /// [`Error::OffsetOutOfRange`], [`Error::KafkaUnavailable`] if no broker could be reached, and
     /// the reasons why a session gets no partitions.
     pub async fn poll(&self, poll: PollRequest, deadline: Deadline) -> Result<PollAnswer, Error> {
+        let _span = self.kafka_span("poll");
         self.send_request(deadline, |reply| SessionRequest::Poll {
             poll,
             deadline,
@@ -151,6 +153,7 @@ impl SessionHandle {
     /// [`Error::GroupHasMembers`], [`Error::InvalidCursor`], [`Error::Rebalancing`],
     /// [`Error::OutcomeUnknown`] if the broker did not answer in time.
     pub async fn commit(&self, what: Commit, deadline: Deadline) -> Result<Committed, Error> {
+        let _span = self.kafka_span("commit");
         self.send_request(deadline, |reply| {
             SessionRequest::Op(ClientOp::Commit(ClientCommit::new(what, deadline, reply)))
         })
@@ -366,6 +369,13 @@ impl SessionHandle {
             Ok(answer) => answer.unwrap_or_else(|_| Err(self.no_reply_error())),
             Err(_) => Err(Error::KafkaTimeout),
         }
+    }
+
+    fn kafka_span(&self, operation: &str) -> TraceSpan {
+        let span = TraceSpan::current().kafka(SpanKind::Client, operation, None);
+        span.set_text("messaging.consumer.group.name", &self.spec().group_id);
+        span.set_text("sluice.consumer_id", &self.claim().id);
+        span
     }
 
     /// Returns why there was no reply.

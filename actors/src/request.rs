@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_kafka::transaction::PreparedTransaction;
 use sluice_kafka::{Cursor, SeekTarget};
 use sluice_types::{
@@ -60,6 +61,8 @@ pub struct PollRequest {
     pub body_chunks: Option<BodyChunks>,
     /// The principal whose share of the node's limits the poll uses. `None` if they are not divided.
     pub principal: Option<PrincipalName>,
+    /// The span of the request. It is linked to the spans that have written the records.
+    pub trace: TraceSpan,
 }
 
 /// The maximum number of chunks that were sent and not yet taken.

@@ -4,6 +4,7 @@
 //! sessions/    consumer sessions: subscribe, consume, commit, seek …
 //! queues/      queues: receive, acknowledge, release …
 //! produce/     writes records, also in transactions
+//! ingest/      writes bodies as they are: webhooks, logs, CloudEvents
 //! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
 //! admin/       for operators: metrics, the list of sessions, the nodes
@@ -30,6 +31,7 @@ mod docs;
 #[cfg(test)]
 mod docs_page;
 mod health;
+mod ingest;
 mod one_call;
 mod prelude;
 mod produce;
@@ -57,6 +59,7 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &queues::API,
     &produce::API,
+    &ingest::API,
     &produce::TRANSACTIONS_API,
     &schemas::API,
     &streams::API,

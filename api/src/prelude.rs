@@ -15,4 +15,5 @@ pub(crate) use sluice_http::input::{ApiFilter, FieldErrors, Fields, FilterParame
 pub(crate) use sluice_http::reply::Reply;
 pub(crate) use sluice_http::route::{BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS};
 pub(crate) use sluice_http::{choice, inline_schema, operation};
+pub(crate) use sluice_runtime::telemetry::traces::TraceSpan;
 pub(crate) use utoipa::ToSchema;

@@ -269,7 +269,7 @@ fn check_text(name: &str, text: Option<&str>) -> Result<(), String> {
     sluice_kafka::check_property(name, text)
 }
 
-/// Reports the first property with which a kind of client could not log in with tokens.
+/// Reports the first property with which a kind of client could not log in.
 fn check_login(section: &mut SectionParser<'_>, kafka: &KafkaSettings) {
     for (key, own) in kafka.property_sections() {
         let mut all = kafka.properties.0.clone();

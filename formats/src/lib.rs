@@ -29,7 +29,7 @@ pub use input::{
 };
 pub use json::{
     KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordFields, RecordParts,
-    write_headers_object, write_integer, write_position, write_record, write_string,
+    json_at, write_headers_object, write_integer, write_position, write_record, write_string,
 };
 pub use output_format::{HeadersFormat, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema};

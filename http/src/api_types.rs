@@ -15,7 +15,7 @@ use deserr::Deserr;
 use serde::Serialize;
 use serde_json::{Value, json};
 use sluice_formats::{HeadersFormat, SchemaChoice, SchemaRef};
-use sluice_kafka::RecordOutcome;
+use sluice_kafka::{Compression, RecordOutcome};
 use sluice_types::{
     AssignmentMode, AssignmentStrategy, ConsumerId, Format, GroupId, IsolationLevel, Offset,
     OffsetReset, Offsets, Partition, Partitions, ProtobufJson, ProtobufNames, TopicName,
@@ -402,6 +402,13 @@ pub struct ApiOffsets(pub Offsets);
 #[schema(as = Partitions, value_type = BTreeMap<ApiTopicName, Vec<ApiPartition>>)]
 #[schema(example = json!({"orders": [0, 1]}))]
 pub struct ApiPartitions(pub Partitions);
+
+choice! {
+    /// How batches of records are compressed.
+    pub ApiCompression(Compression) as "Compression" default "none" {
+        None = "none", Gzip = "gzip", Snappy = "snappy", Lz4 = "lz4", Zstd = "zstd",
+    }
+}
 
 choice! {
     /// Selects where reading starts in a partition for which the group has no committed offset:

@@ -15,6 +15,7 @@ use serde_json::Value;
 use sluice_access::{AccessDenied, Caller, RequiredRights};
 use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::{self, LocalSession, RoutedRequest};
+use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_runtime::{BufferedBytes, Deadline};
 use sluice_types::{ConsumerId, TopicName};
 use tokio::time::{Instant, timeout_at};
@@ -24,6 +25,7 @@ use super::api_definition::Dialect;
 use super::api_types::parse_path_topic;
 use super::error::{Code, FieldError, Problem, invalid_fields, kafka_timeout, queue_full};
 use super::input::body::{check_content_type, parse_json_body, read_body_reserving};
+use super::input::decompress::BodyCodec;
 use super::input::{FieldErrors, Fields, NoFields, json};
 use super::memory::BodyReservation;
 use super::request_record::RequestDetails;
@@ -396,6 +398,24 @@ impl RequestContext {
                 message,
             )]));
         }
+        let (body, buffered_bytes) = self.read_counted_body(None).await?;
+        if !body.is_empty() {
+            check_content_type(self.http.headers(), self.dialect)?;
+        }
+        Ok((body, buffered_bytes))
+    }
+
+    /// Reads a body of any type like [`read_records`](Self::read_records), and decompresses it. All
+    /// limits count the decompressed bytes.
+    pub async fn read_any_body(&mut self) -> Result<(Bytes, BufferedBytes), Problem> {
+        let codec = BodyCodec::of(self.http.headers())?;
+        self.read_counted_body(codec).await
+    }
+
+    async fn read_counted_body(
+        &mut self,
+        codec: Option<BodyCodec>,
+    ) -> Result<(Bytes, BufferedBytes), Problem> {
         // The entry node has already counted a forwarded request.
         let counter = match self.routed.is_forwarded() {
             true => None,
@@ -417,10 +437,20 @@ impl RequestContext {
         };
         let limit = self.max_records_bytes();
         let body = self.receive_body(payload, limit, reserve).await?;
-        if !body.is_empty() {
-            check_content_type(self.http.headers(), self.dialect)?;
-        }
-        Ok((body, buffered_bytes))
+        let Some(codec) = codec else {
+            return Ok((body, buffered_bytes));
+        };
+        let sent_bytes = body.len();
+        let decompressing = actix_web::web::block(move || {
+            let mut charge = buffered_bytes.begin_more();
+            (codec.decompress(&body, limit, &mut charge), charge)
+        });
+        let decompressed = decompressing.await;
+        let (body, charge) = decompressed.map_err(|error| Problem::internal(error.to_string()))?;
+        // Also if it has failed: the work is done.
+        let added = (charge.bytes() as usize).saturating_sub(sent_bytes);
+        counter.iter().for_each(|counter| counter.add(added));
+        Ok((body?, charge))
     }
 
     /// Reads the body like [`read_records`](Self::read_records), and keeps it for another node.
@@ -447,7 +477,8 @@ impl RequestContext {
         Ok(body)
     }
 
-    pub(crate) fn headers(&self) -> &HeaderMap {
+    /// Returns the headers as the client has sent them, with its credential.
+    pub fn headers(&self) -> &HeaderMap {
         self.http.headers()
     }
 
@@ -476,6 +507,10 @@ impl RequestContext {
             if let Some(value) = self.http.headers().get(&name) {
                 headers.insert(name, value.clone());
             }
+        }
+        let trace = TraceSpan::current().context();
+        if let Some(parent) = trace.and_then(|trace| trace.to_string().parse().ok()) {
+            headers.insert(TRACEPARENT, parent);
         }
         let sender = self.caller().sender();
         if let Some((name, value)) = sender.as_ref().and_then(sender_header) {

@@ -1,11 +1,16 @@
-//! Gives each request an id, and a tracing span with this id and the client's trace.
+//! Gives each request an id, a span for the log, and a span for the export of traces.
 
 use actix_http::{HttpMessage, Request};
 use actix_web::http::header::{HeaderMap, HeaderValue};
+use sluice_runtime::telemetry::traces::{TraceContext, TraceSpan};
 use tracing::{Span, field};
 use uuid::Uuid;
 
 use super::context::{REQUEST_ID, TRACEPARENT};
+use super::reply::Reply;
+use super::route::{PortKind, RouteAccess};
+use super::route_table::PathRoutes;
+use super::service::RequestSource;
 use super::state::AppState;
 use crate::unique_id::unique_id;
 
@@ -25,12 +30,13 @@ pub(crate) fn request_id(headers: &HeaderMap) -> HeaderValue {
     })
 }
 
-/// Creates the span of a request.
+/// Creates the span that gives the log lines of a request their fields.
 pub(crate) fn request_span(
     state: &AppState,
     http: &Request,
     template: &str,
     request_id: &HeaderValue,
+    trace: &TraceSpan,
 ) -> Span {
     let span = tracing::info_span!(
         "request",
@@ -44,27 +50,62 @@ pub(crate) fn request_span(
         group = field::Empty,
         epoch = field::Empty,
     );
-    if let Some((trace, parent)) = parse_traceparent(http.headers()) {
-        span.record("trace_id", trace);
-        span.record("parent_id", parent);
+    let parent = parent_context(http.headers());
+    if let Some(context) = trace.context().or(parent) {
+        span.record("trace_id", format_args!("{:032x}", context.trace_id));
+    }
+    if let Some(parent) = parent {
+        span.record("parent_id", format_args!("{:016x}", parent.span_id));
     }
     span
 }
 
-/// Returns the trace id and the parent id of a W3C `traceparent` header, if it is valid.
-fn parse_traceparent(headers: &HeaderMap) -> Option<(&str, &str)> {
-    let value = headers.get(TRACEPARENT)?.to_str().ok()?;
-    let mut parts = value.split('-');
-    let (version, trace) = (parts.next()?, parts.next()?);
-    let (parent, flags) = (parts.next()?, parts.next()?);
-    let hex = |text: &str, length: usize| {
-        text.len() == length && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+/// Begins the exported span of a request, with the attributes of OpenTelemetry's conventions for
+/// HTTP. Probes, the documentation and the admin port have none.
+pub(crate) fn begin_trace(
+    state: &AppState,
+    http: &Request,
+    path: &PathRoutes,
+    source: RequestSource,
+    request_id: &HeaderValue,
+) -> TraceSpan {
+    let parent = parent_context(http.headers());
+    let is_traced = match source {
+        RequestSource::Clients(port) => port == PortKind::Client,
+        // The entry node has decided.
+        RequestSource::Peers => parent.is_some(),
     };
-    let is_complete = parts.next().is_none() || version != "00";
-    let is_nonzero = |id: &str| id.bytes().any(|b| b != b'0');
-    let is_valid = hex(version, 2) && version != "ff" && hex(trace, 32) && hex(parent, 16);
-    (is_valid && hex(flags, 2) && is_complete && is_nonzero(trace) && is_nonzero(parent))
-        .then_some((trace, parent))
+    let route = path.route(http.method());
+    let Some(route) = route.filter(|route| is_traced && route.access != RouteAccess::Public) else {
+        return TraceSpan::default();
+    };
+    let trace = TraceSpan::of_request(format_args!("{} {}", route.method, route.path), parent);
+    if trace.context().is_some() {
+        trace.set_text("http.request.method", http.method());
+        trace.set_text("http.route", route.path);
+        trace.set_text("url.path", format_args!("{:.512}", http.path()));
+        trace.set_text("sluice.node", &state.node_name);
+        trace.set_text("sluice.request_id", request_id.to_str().unwrap_or_default());
+    }
+    trace
+}
+
+/// Adds the outcome of a request to its exported span.
+pub(crate) fn note_outcome(trace: &TraceSpan, reply: &Reply) {
+    trace.set_integer("http.response.status_code", reply.status().as_u16());
+    if let Some(records) = reply.record_count {
+        trace.set_integer("sluice.records", records);
+    }
+    if let Some(code) = reply.code {
+        trace.set_text("error.type", code.info().code);
+    }
+    if reply.status().is_server_error() {
+        trace.fail();
+    }
+}
+
+fn parent_context(headers: &HeaderMap) -> Option<TraceContext> {
+    TraceContext::parse(headers.get(TRACEPARENT)?.as_bytes())
 }
 
 #[cfg(test)]
@@ -91,28 +132,5 @@ mod tests {
         assert!(!echoed("a b"));
         assert!(!echoed("é"));
         assert_ne!(request_id(&HeaderMap::new()), request_id(&HeaderMap::new()));
-    }
-
-    #[test]
-    fn a_traceparent_is_taken_only_if_it_is_right() {
-        let good = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-        let headers = header_map("traceparent", good);
-        let ids = parse_traceparent(&headers).unwrap();
-        assert_eq!(
-            ids,
-            ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7")
-        );
-        for bad in [
-            "",
-            "00-0-0-0",
-            &good.replace("4bf92f", "xbf92f"),
-            &good.replacen("00", "ff", 1),
-            "00-00000000000000000000000000000000-00f067aa0ba902b7-01",
-        ] {
-            assert!(
-                parse_traceparent(&header_map("traceparent", bad)).is_none(),
-                "{bad}"
-            );
-        }
     }
 }

@@ -16,6 +16,7 @@ use futures::future::LocalBoxFuture;
 use sluice_access::{Caller, RequiredRights};
 use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::RoutedRequest;
+use sluice_runtime::telemetry::traces::TraceSpan;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -31,7 +32,7 @@ use super::peer_endpoints;
 use super::reply::content_negotiation::{ContentEncoding, accepts};
 use super::reply::{Reply, streamed_body};
 use super::request_record::RequestRecord;
-use super::request_span::{request_id, request_span};
+use super::request_span::{begin_trace, note_outcome, request_id, request_span};
 use super::request_times::{RequestTimes, received_at_entry};
 use super::route::{PortKind, ResponseType, Route, RouteAccess};
 use super::route_table::{PathRoutes, RouteTable, decoded_path};
@@ -58,6 +59,7 @@ struct ReceivedRequest<'a> {
     request_id: &'a HeaderValue,
     started_at: Instant,
     place: &'a RequestPlace,
+    trace: &'a TraceSpan,
 }
 
 /// Tells whether the requests on a port come from clients or from other nodes.
@@ -99,7 +101,8 @@ impl PortService {
         let path = self
             .routes
             .find(decoded_path.as_deref().unwrap_or(http.path()));
-        let span = request_span(state, &http, path.template, &request_id);
+        let trace = begin_trace(state, &http, path, self.source, &request_id);
+        let span = request_span(state, &http, path.template, &request_id, &trace);
         let is_from_client = self.source != RequestSource::Peers;
         let closes_connection = has_outdated_certificate(&http, &*state.clock)
             || is_from_client && !allows_keep_alive(&http);
@@ -112,6 +115,7 @@ impl PortService {
             request_id: &request_id,
             started_at,
             place: &place,
+            trace: &trace,
         };
         let mut response = match self.source {
             RequestSource::Clients(port) => {
@@ -139,7 +143,7 @@ impl PortService {
         let state = &self.state;
         let (http, path) = (&received.http, received.path);
         let (request_id, started_at) = (received.request_id, received.started_at);
-        let place = received.place;
+        let (place, trace) = (received.place, received.trace);
         let rules = state.browser_rules.of(port);
         let encoding = match *http.method() {
             // A HEAD answer has no body to compress, and its length is that of the uncompressed
@@ -154,11 +158,12 @@ impl PortService {
         let reply = {
             // Pinned here, because a future that is passed on by value is copied.
             let answering = pin!(self.answer_client(port, received, &record));
-            catch_panic(answering, path.dialect).await
+            trace.scope(catch_panic(answering, path.dialect)).await
         };
         let reply = reply.unwrap_or_else(|refused| *refused);
         measured.finish(reply.status(), reply.code.map(|code| code.info().code));
         record.finish(&reply);
+        note_outcome(trace, &reply);
         let is_stream = reply.is_stream();
         if is_stream {
             place.release_for_stream();
@@ -267,7 +272,7 @@ impl PortService {
                 answered => answered.map_err(problem_reply),
             }
         };
-        let mut answering = Box::pin(catch_panic(answering, dialect).in_current_span());
+        let mut answering = Box::pin(received.trace.scope(catch_panic(answering, dialect)).in_current_span());
         let answered = tokio::select! {
             biased;
             answered = &mut answering => answered,
@@ -284,6 +289,7 @@ impl PortService {
             // Another node owns the session by now.
             reply = Reply::misdirected(None);
         }
+        note_outcome(received.trace, &reply);
         let mut response = reply.into_peer_response(&pending_acks);
         let served_micros = received.started_at.elapsed().as_micros();
         if let Ok(served_micros) = served_micros.to_string().parse() {

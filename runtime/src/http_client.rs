@@ -21,7 +21,8 @@ pub fn http_client_builder() -> ClientBuilder {
         // This fails if the program has selected an implementation itself, which is then used.
         let _ = CryptoProvider::install_default(Arc::unwrap_or_clone(crypto_provider()));
     });
-    Client::builder()
+    // Some firewalls refuse requests without it.
+    Client::builder().user_agent(concat!("sluice/", env!("CARGO_PKG_VERSION")))
 }
 
 /// Returns the text of the innermost cause of an HTTP client's error. The outer ones repeat the

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sluice_types::PrincipalName;
+use sluice_types::{IssuerName, PrincipalName};
 
 use super::{CertificateNames, TrustedHeader};
 
@@ -23,6 +23,9 @@ pub(crate) enum NamePattern {
     UrisUnder(String),
     /// DNS names below this domain, which is in lower case.
     DnsUnder(String),
+    /// All common names. Their principals are called `NAME/…`, so that a certificate cannot have
+    /// the name of a principal with other credentials.
+    CommonNames(IssuerName),
 }
 
 impl NamePattern {
@@ -45,18 +48,31 @@ impl NamePattern {
                 let names = names.dns.iter().map(|name| name.to_ascii_lowercase());
                 names.filter(is_under).collect()
             }
+            Self::CommonNames(rule) => {
+                let names = names.common_names.iter().filter(|name| !name.is_empty());
+                names.map(|name| format!("{rule}/{name}")).collect()
+            }
         }
     }
 }
 
 /// Returns the principal that the names in a client certificate identify. If several names match,
-/// it is not clear which one is meant, so none is.
+/// it is not clear which one is meant, so none is. The common name counts only if no other name
+/// matches.
 pub(crate) fn find_principal<'a>(
     rules: impl Iterator<Item = &'a CertificateRule>,
     names: &CertificateNames,
 ) -> Option<PrincipalName> {
-    let matching = rules.flat_map(|rule| rule.pattern.matching(names));
-    let mut matching: BTreeSet<String> = matching.collect();
+    let (mut matching, mut common) = (BTreeSet::new(), BTreeSet::new());
+    for CertificateRule { pattern, .. } in rules {
+        match pattern {
+            NamePattern::CommonNames(_) => common.extend(pattern.matching(names)),
+            _ => matching.extend(pattern.matching(names)),
+        }
+    }
+    if matching.is_empty() {
+        matching = common;
+    }
     let name = matching.pop_first()?;
     if !matching.is_empty() {
         return None;
@@ -76,6 +92,7 @@ mod tests {
         let names = CertificateNames {
             uris: uris.iter().map(ToString::to_string).collect(),
             dns: dns.iter().map(ToString::to_string).collect(),
+            common_names: Vec::new(),
         };
         find_principal([&rule].into_iter(), &names).map(String::from)
     }

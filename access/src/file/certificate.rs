@@ -3,17 +3,19 @@
 use std::str::FromStr;
 
 use super::reader::TableReader;
+use crate::Issuer;
 use crate::certificate::{CertificateRule, NamePattern, TrustedHeader};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NameKind {
     Uri,
     Dns,
+    CommonName,
 }
 
 /// The text is not a kind of names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("\"uri\" or \"dns\"")]
+#[error("\"uri\", \"dns\" or \"cn\"")]
 struct UnknownNameKind;
 
 impl FromStr for NameKind {
@@ -23,6 +25,7 @@ impl FromStr for NameKind {
         match text {
             "uri" => Ok(Self::Uri),
             "dns" => Ok(Self::Dns),
+            "cn" => Ok(Self::CommonName),
             _ => Err(UnknownNameKind),
         }
     }
@@ -30,8 +33,26 @@ impl FromStr for NameKind {
 
 /// Reads which names in client certificates are principals. Returns `None` if something required is
 /// missing or invalid.
-pub(super) fn parse(mut certificate: TableReader<'_>) -> Option<CertificateRule> {
+pub(super) fn parse(
+    name: &str,
+    mut certificate: TableReader<'_>,
+    issuers: &[Issuer],
+) -> Option<CertificateRule> {
     let kind = certificate.required_text("name", "uri");
+    if kind == Some(NameKind::CommonName) {
+        let is_taken = issuers.iter().any(|issuer| issuer.name.as_str() == name);
+        let name = name.parse().ok().filter(|_| !is_taken);
+        if name.is_none() {
+            certificate.report_table(
+                "needs a name of A-Z a-z 0-9 . _ - that no issuer has: its principals begin with it",
+            );
+        }
+        certificate.finish();
+        return Some(CertificateRule {
+            pattern: NamePattern::CommonNames(name?),
+            header: None,
+        });
+    }
     let under: Option<String> = certificate.required_text("under", "spiffe://prod.example.com/");
     let pattern = kind.zip(under).and_then(|(kind, under)| {
         let pattern = pattern(kind, &under);
@@ -67,7 +88,7 @@ fn pattern(kind: NameKind, under: &str) -> Result<NamePattern, &'static str> {
             Ok(NamePattern::UrisUnder(under.to_owned()))
         }
         NameKind::Uri => Err("the beginning of the URIs, with a slash at the end"),
-        NameKind::Dns => {
+        NameKind::Dns | NameKind::CommonName => {
             let domain = under.trim_start_matches('.').to_ascii_lowercase();
             let is_domain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
             match !domain.is_empty() && domain.chars().all(is_domain) {

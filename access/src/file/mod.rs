@@ -145,7 +145,7 @@ fn read(text: &str, mut file: TableReader<'_>, log: &MistakeLog) -> Rules {
     }
     let certificates = file.named_tables::<String>("certificate").into_iter();
     rules.certificates = certificates
-        .filter_map(|(_, table)| certificate::parse(table))
+        .filter_map(|(name, table)| certificate::parse(&name, table, &rules.issuers))
         .collect();
     kafka_user::parse_all(&mut file, &mut rules, log);
     let principals = file.named_tables::<PrincipalName>("principal");
@@ -155,10 +155,17 @@ fn read(text: &str, mut file: TableReader<'_>, log: &MistakeLog) -> Rules {
         .collect();
     file.finish();
     for (name, entry) in &principals {
-        check_roles(&rules, name, entry, log);
+        check_roles(&rules, &format!("principal.{name}.roles"), &entry.roles, log);
         check_name(&rules, name, entry, log);
-        kafka_user::check_principal(&rules, name, &entry.roles, log);
-        rules.principals.insert(name.clone(), entry.roles.clone());
+        let roles = entry.roles.clone();
+        match name.as_str().strip_suffix('*') {
+            Some(prefix) => rules.principal_prefixes.push((prefix.to_owned(), roles)),
+            None => drop(rules.principals.insert(name.clone(), roles)),
+        }
+    }
+    for (name, _) in &principals {
+        let roles: Vec<_> = rules.configured_roles(name).cloned().collect();
+        kafka_user::check_principal(&rules, name, &roles, log);
     }
     // The keys come last, because each of them refers to all rights of its principal.
     for (name, entry) in principals {
@@ -176,14 +183,10 @@ fn mode(value: &Value) -> Option<Mode> {
 }
 
 /// Reports roles that the file does not define.
-fn check_roles(rules: &Rules, name: &PrincipalName, entry: &PrincipalEntry, log: &MistakeLog) {
-    for role in entry
-        .roles
-        .iter()
-        .filter(|role| !rules.roles.contains_key(role))
-    {
+fn check_roles(rules: &Rules, key: &str, roles: &[RoleName], log: &MistakeLog) {
+    for role in roles.iter().filter(|role| !rules.has_role(role)) {
         let message = format!("there is no role {role}: define it as [role.{role}]");
-        log.add(format!("principal.{name}.roles"), message);
+        log.add(key, message);
     }
 }
 
@@ -194,6 +197,10 @@ fn add_issuer(rules: &mut Rules, issuer: Issuer, log: &MistakeLog) {
         let message = format!("is also the url of issuer.{}", other.name);
         log.add(format!("issuer.{}.url", issuer.name), message);
     }
+    for (value, roles) in &issuer.role_map {
+        let key = format!("issuer.{}.role_map.{value}", issuer.name);
+        check_roles(rules, &key, roles, log);
+    }
     rules.issuers.push(issuer);
 }
 
@@ -203,9 +210,22 @@ fn check_name(rules: &Rules, name: &PrincipalName, entry: &PrincipalEntry, log: 
         let message = "must be empty: this principal is everybody who sends no credential";
         log.add(format!("principal.{name}.keys"), message);
     }
+    if let Some((prefix, rest)) = name.as_str().split_once('*') {
+        if !rest.is_empty() || !prefix.contains('/') {
+            let message = "can have * only at its end, and after a slash, such as \"corp/team-*\"";
+            log.add(format!("principal.{name}"), message);
+        }
+        if !entry.keys.is_empty() {
+            let message = "must be empty: a key belongs to one principal, and * stands for many";
+            log.add(format!("principal.{name}.keys"), message);
+        }
+    }
     let issuer = name.as_str().split_once('/');
     let issuer = issuer.and_then(|(issuer, _)| issuer.parse::<IssuerName>().ok());
-    let is_unknown = |name: &IssuerName| rules.issuers.iter().all(|issuer| issuer.name != *name);
+    let is_unknown = |name: &IssuerName| {
+        rules.issuers.iter().all(|issuer| issuer.name != *name)
+            && !rules.has_common_names_of(name.as_str())
+    };
     if let Some(issuer) = issuer.filter(|name| entry.keys.is_empty() && is_unknown(name)) {
         let message = format!("has no keys, and there is no issuer {issuer}");
         log.add(format!("principal.{name}"), message);

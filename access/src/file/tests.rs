@@ -256,6 +256,7 @@ fn issuers_and_certificates_are_read() {
     let billing = CertificateNames {
         uris: vec!["spiffe://prod.example.com/billing".to_owned()],
         dns: vec!["billing.example.com".to_owned()],
+common_names: Vec::new(),
     };
     let identity = rules.identify_certificate(&billing).unwrap();
     assert_eq!(identity.principal().name.as_str(), billing.uris[0]);
@@ -359,4 +360,58 @@ fn mistakes_in_issuers_and_certificates_are_reported() {
         let is_reported = reported.lines().any(|line| line.starts_with(key));
         assert!(is_reported, "{key}\n{reported}");
     }
+}
+
+// INV-514
+#[test]
+fn names_and_keys_that_could_match_too_much_are_mistakes() {
+    let issuer = "[issuer.corp]\nurl = 'corp'\naudience = 's'\nkeys_url = 'http://id/keys'\n";
+    let reported = Rules::parse(issuer).unwrap_err().to_string();
+    assert!(reported.starts_with("issuer.corp.keys_url:"), "{reported}");
+    let issuer = format!("{issuer}allow_http = true\n");
+    assert!(Rules::parse(&issuer).is_ok());
+    let with_key = format!("[principal.'corp/*']\nkeys = ['{}']", crate::KeyHash::of("k"));
+    for (text, key) in [
+        ("[principal.'*']", "principal.*:"),
+        ("[principal.'*.example.com']", "principal.*.example.com:"),
+        ("[principal.'corp/*:x']", "principal.corp/*:x:"),
+        ("[principal.'other/*']", "principal.other/*:"),
+        (&with_key, "principal.corp/*.keys:"),
+        ("[certificate.corp]\nname = 'cn'", "certificate.corp:"),
+        ("roles = 'r'\nrole_map.x = 'y'", "issuer.corp.role_map.x:"),
+    ] {
+        let reported = Rules::parse(&format!("{issuer}{text}")).unwrap_err();
+        assert!(reported.to_string().starts_with(key), "{reported}");
+    }
+}
+
+// INV-514
+#[test]
+fn a_common_name_counts_if_no_other_name_does_and_as_long_as_its_rule_exists() {
+    let dns = "[certificate.hosts]\nname = 'dns'\nunder = 'example.com'\n";
+    let text = format!("{dns}[certificate.tills]\nname = 'cn'\n[principal.'tills/*']");
+    let rules = Rules::parse(&text).unwrap();
+    let principal = |dns: &[&str], common: &[&str]| {
+        let names = CertificateNames {
+            uris: Vec::new(),
+            dns: dns.iter().map(ToString::to_string).collect(),
+            common_names: common.iter().map(ToString::to_string).collect(),
+        };
+        Some(rules.identify_certificate(&names)?.principal().clone())
+    };
+    let host = principal(&["a.example.com"], &["b"]).unwrap();
+    assert_eq!(host.name.as_str(), "a.example.com");
+    assert_eq!(principal(&[], &["a", "b"]), None);
+    let till = principal(&[], &["b.example.com"]).unwrap();
+    assert_eq!(till.name.as_str(), "tills/b.example.com");
+
+    let sender = crate::IdentifiedSender {
+        principal: till,
+        credential: crate::CredentialKind::Certificate,
+        claims: Default::default(),
+    };
+    let validity = Default::default();
+    let (grant, now) = (crate::Grant { sender, validity }, sluice_types::Timestamp::from_millis(0));
+    assert!(rules.renew(&grant, now).is_some());
+    assert!(Rules::parse(dns).unwrap().renew(&grant, now).is_none());
 }

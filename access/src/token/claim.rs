@@ -20,6 +20,18 @@ impl TokenClaimPath {
         Self("sub".to_owned())
     }
 
+    pub(crate) fn audience() -> Self {
+        Self("aud".to_owned())
+    }
+
+    /// Returns whether the claim, or an item of it, is one of these texts, numbers or booleans.
+    pub(super) fn has_any(&self, claims: &Value, texts: &[String]) -> bool {
+        match self.find(claims) {
+            Some(Value::Bool(flag)) => texts.contains(&flag.to_string()),
+            _ => self.texts(claims).iter().any(|text| texts.contains(text)),
+        }
+    }
+
     /// Returns the claim, if the token has it.
     pub(super) fn find<'a>(&self, claims: &'a Value) -> Option<&'a Value> {
         find(claims, &self.0)

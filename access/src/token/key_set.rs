@@ -42,11 +42,16 @@ impl KeySet {
         }
     }
 
-    /// Returns the key that a token names. A token can leave the name out if there is only one.
+    /// Returns the key that a token names: by its id, or by the thumbprint of its certificate. A
+    /// token can leave the name out if there is only one key.
     pub(super) fn find(&self, header: &Header) -> Option<&DecodingKey> {
         let fits = |key: &&IssuerKey| {
-            let id = header.kid.as_ref();
-            let is_named = id.is_none_or(|id| key.jwk.common.key_id.as_ref() == Some(id));
+            let known = &key.jwk.common;
+            let is_named = match (&header.kid, &header.x5t, &known.x509_sha1_fingerprint) {
+                (Some(id), ..) => known.key_id.as_ref() == Some(id),
+                (None, Some(thumbprint), Some(known)) => thumbprint == known,
+                (None, ..) => true,
+            };
             is_named && key.algorithms.contains(&header.alg)
         };
         let mut keys = self.0.iter().filter(fits);
@@ -63,7 +68,13 @@ impl PartialEq for KeySet {
     }
 }
 
-fn parse_key(value: Value) -> Option<IssuerKey> {
+fn parse_key(mut value: Value) -> Option<IssuerKey> {
+    // Some issuers write padding, or the standard alphabet, against RFC 7518.
+    for number in ["n", "e", "x", "y"] {
+        if let Some(Value::String(text)) = value.get_mut(number) {
+            *text = text.replace('=', "").replace('+', "-").replace('/', "_");
+        }
+    }
     let jwk: Jwk = serde_json::from_value(value).ok()?;
     let is_for_signatures = match &jwk.common.public_key_use {
         None | Some(PublicKeyUse::Signature) => true,

@@ -10,20 +10,16 @@ use serde_json::{Value, json};
 use sluice_types::Timestamp;
 
 use super::{CLOCK_LEEWAY, InvalidToken, Issuer, KeySet, VerifiedToken, verify};
+use crate::Rules;
 
 /// A time within the validity of the tokens, in seconds.
 const NOW: i64 = 1_800_000_000;
 
+const ISSUER: &str = "[issuer.corp]\nurl = 'https://id.example.com'\n";
+
 fn issuer() -> Issuer {
-    Issuer {
-        name: "corp".parse().unwrap(),
-        url: "https://id.example.com".parse().unwrap(),
-        audience: "sluice".to_owned(),
-        name_claim: "sub".parse().unwrap(),
-        roles_claim: Some("realm_access.roles".parse().unwrap()),
-        ca_file: None,
-        token_file: None,
-    }
+    let file = format!("{ISSUER}audience = 'sluice'\nroles = 'realm_access.roles'");
+    Rules::parse(&file).unwrap().issuers()[0].clone()
 }
 
 fn claims() -> Value {
@@ -223,4 +219,79 @@ fn rsa_signatures_are_checked() {
     keys[0]["alg"] = json!("RS256");
     let other_algorithm = check(tokens["PS256"].as_str().unwrap(), &key_set(&keys));
     assert_eq!(other_algorithm, Err(InvalidToken::UnknownKey));
+}
+
+/// Returns the roles of a token with these claims and no audience. `settings` are those of its
+/// issuer, and further sections.
+fn roles_of(settings: &str, mut claims: Value) -> Result<String, InvalidToken> {
+    let file = format!("[role.a]\n[role.b]\n{ISSUER}{settings}");
+    let (rules, signer) = (Rules::parse(&file).unwrap(), Signer::new());
+    (claims["iss"], claims["exp"]) = (json!("https://id.example.com"), json!(NOW + 600));
+    let (token, keys) = (signer.token_with(&claims), key_set(&[signer.jwk("one")]));
+    let now = Timestamp::from_millis(NOW * 1000);
+    let (identity, _) = rules.identify_token(&token, &rules.issuers()[0], &keys, now)?;
+    let roles = rules.role_names(identity.principal());
+    Ok(roles.iter().map(|role| role.as_str()).collect())
+}
+
+// INV-513
+#[test]
+fn the_audience_can_be_in_another_claim_and_further_claims_can_be_required() {
+    let cognito = "audience = ['web', 'batch']\naudience_claim = 'client_id'\n\
+                   require.token_use = 'access'\nrequire.verified = 'true'";
+    let good = json!({"sub": "x", "client_id": "batch", "token_use": "access", "verified": true});
+    assert!(roles_of(cognito, good.clone()).is_ok());
+    for (claim, value) in [
+        ("client_id", json!("other")),
+        ("client_id", json!(null)),
+        ("token_use", json!("id")),
+        ("verified", json!(false)),
+    ] {
+        let mut wrong = good.clone();
+        (wrong["aud"], wrong[claim]) = (json!("web"), value);
+        let expected = Err(InvalidToken::WrongClaim(claim.to_owned()));
+        assert_eq!(roles_of(cognito, wrong), expected);
+    }
+}
+
+// INV-513
+#[test]
+fn with_a_role_map_only_its_values_give_roles() {
+    let settings = "audience = 's'\nroles = ['scope', 'groups']\n[issuer.corp.role_map]\n\
+                    'read:orders' = 'a'\n'/team/billing' = ['a', 'b']\n'Domain Admins' = 'b'";
+    for (claim, value, roles) in [
+        ("scope", json!("openid read:orders"), "a"),
+        ("groups", json!(["/team/billing", "read:orders"]), "ab"),
+        ("groups", json!("Domain Admins"), "b"),
+        ("groups", json!({"read:orders": {"1": "example.com"}}), "a"),
+        ("groups", json!({"read:orders": false}), ""),
+        ("groups", json!("not read:orders"), ""),
+        ("groups", json!(["a", "/team"]), ""),
+    ] {
+        let claims = json!({"sub": "x", "aud": "s", claim: value});
+        assert_eq!(roles_of(settings, claims).unwrap(), roles, "{value}");
+    }
+}
+
+// INV-514
+#[test]
+fn a_principal_with_a_star_gives_its_roles_to_all_names_that_begin_like_it() {
+    let settings = "audience = 's'\n[principal.'corp/sa:shop:*']\nroles = ['a']\n\
+                    [principal.'corp/sa:shop:till']\nroles = ['b']";
+    for (name, roles) in [("sa:shop:till", "ba"), ("sa:shop:x", "a"), ("sa:shop2:x", "")] {
+        let claims = json!({"sub": name, "aud": "s"});
+        assert_eq!(roles_of(settings, claims).unwrap(), roles, "{name}");
+    }
+}
+
+#[test]
+fn a_key_can_have_padding_and_be_named_by_its_thumbprint() {
+    let (signer, other) = (Signer::new(), Signer::new());
+    let mut keys = [other.jwk("old"), signer.jwk("one")];
+    for key in &mut keys {
+        key["x5t"] = key["kid"].clone();
+        key["x"] = json!(format!("{}=", key["x"].as_str().unwrap()));
+    }
+    let token = signer.token(&json!({"alg": "ES256", "x5t": "one"}), &claims());
+    assert!(check(&token, &key_set(&keys)).is_ok());
 }

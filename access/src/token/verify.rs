@@ -1,5 +1,6 @@
 //! Checks a token, and returns its principal.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jsonwebtoken::dangerous::insecure_decode_claims;
@@ -27,9 +28,12 @@ pub enum InvalidToken {
     /// The token's signing key is not among the known keys of its issuer. It may be a new key.
     #[error("the issuer of the token has no key with this id and algorithm")]
     UnknownKey,
-    /// The signature, the audience or another claim is wrong.
+    /// The signature or the issuer is wrong.
     #[error("the token is refused: {0}")]
     Refused(jsonwebtoken::errors::Error),
+    /// The audience or another required claim is missing or wrong.
+    #[error("the claim {0} of the token has no value that the access file lists for it")]
+    WrongClaim(String),
     /// The token is no longer valid.
     #[error("the token has expired")]
     Expired,
@@ -74,13 +78,19 @@ pub(crate) fn verify(
     let key = keys.find(&header).ok_or(InvalidToken::UnknownKey)?;
     let mut validation = Validation::new(header.alg);
     // Claims are compared only if they are there, so they are also required.
-    validation.set_required_spec_claims(&["aud", "exp", "iss"]);
-    validation.set_audience(&[&issuer.audience]);
+    validation.set_required_spec_claims(&["exp", "iss"]);
+    // The library knows only `aud` as the audience.
+    validation.validate_aud = false;
     validation.set_issuer(&[issuer.url.as_str()]);
     // The library would read the clock of the system.
     validation.validate_exp = false;
     let claims = decode::<Value>(token, key, &validation);
     let claims = claims.map_err(InvalidToken::Refused)?.claims;
+    for (claim, values) in &issuer.required_claims {
+        if !claim.has_any(&claims, values) {
+            return Err(InvalidToken::WrongClaim(claim.as_str().to_owned()));
+        }
+    }
     Ok(VerifiedToken {
         end: check_times(&claims, now)?,
         principal: principal(&claims, issuer)?,
@@ -116,20 +126,33 @@ fn principal(claims: &Value, issuer: &Issuer) -> Result<Principal, InvalidToken>
     let name = name.filter(|name| !name.is_empty());
     let name = name.and_then(|name| format!("{}/{name}", issuer.name).parse().ok());
     let no_name = || InvalidToken::NoName(issuer.name_claim.as_str().to_owned());
-    let roles = issuer.roles_claim.as_ref();
-    let roles = roles.and_then(|roles| roles.find(claims));
     Ok(Principal {
         name: name.ok_or_else(no_name)?,
-        roles: roles.map(role_names).unwrap_or_default(),
+        roles: role_names(claims, issuer),
     })
 }
 
-/// Returns the names in a list, or in a text with spaces between them, as in the claim `scope`.
-fn role_names(claim: &Value) -> Vec<RoleName> {
-    let texts: Vec<&str> = match claim {
-        Value::String(text) => text.split_whitespace().collect(),
-        Value::Array(values) => values.iter().filter_map(Value::as_str).collect(),
-        _ => Vec::new(),
-    };
-    texts.iter().filter_map(|text| text.parse().ok()).collect()
+/// Returns the roles that the claims name, each once.
+fn role_names(claims: &Value, issuer: &Issuer) -> Vec<RoleName> {
+    let has_map = !issuer.role_map.is_empty();
+    let values = issuer.roles_claims.iter().flat_map(|path| {
+        // The name of a group can have spaces, and some issuers write a single one without a list.
+        let is_split = !has_map || matches!(path.as_str(), "scope" | "scp");
+        match path.find(claims) {
+            Some(Value::String(text)) if is_split => text.split_whitespace().collect(),
+            Some(Value::String(text)) => vec![text.as_str()],
+            Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
+            Some(Value::Object(members)) => {
+                let granted = members.iter().filter(|(_, value)| value.is_object());
+                granted.map(|(name, _)| name.as_str()).collect()
+            }
+            _ => Vec::new(),
+        }
+    });
+    let roles = values.flat_map(|value| match has_map {
+        true => issuer.role_map.get(value).cloned().unwrap_or_default(),
+        false => Vec::from_iter(value.parse().ok()),
+    });
+    let mut seen = BTreeSet::new();
+    roles.filter(|role| seen.insert(role.clone())).collect()
 }

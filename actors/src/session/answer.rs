@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_formats::{MessageFormat, PayloadWriter};
 use sluice_kafka::client::trim_memory_soon;
 use sluice_runtime::{BlockingPool, HeldBytes};
@@ -76,6 +77,7 @@ pub struct AnswerSummary<'a> {
 /// Builds the answer to a poll from records. Its records are in no other answer.
 pub(super) struct AnswerBuilder {
     writer: Arc<dyn AnswerWriter>,
+    trace: TraceSpan,
     /// The complete chunks of an answer that is not streamed.
     kept_chunks: Vec<Bytes>,
     kept_bytes: usize,
@@ -101,6 +103,7 @@ impl AnswerBuilder {
         poll.writer.begin(&mut body);
         Self {
             writer: Arc::clone(&poll.writer),
+trace: poll.trace.clone(),
             kept_chunks: Vec::new(),
             kept_bytes: 0,
             body,
@@ -126,6 +129,8 @@ impl AnswerBuilder {
         }
         self.writer
             .write_record(&mut self.body, self.count, record, payloads);
+        let headers = record.headers.iter();
+        self.trace.link_record(headers.map(|it| (it.name, it.value)));
         self.count += 1;
         self.record_bytes += record.size();
         if self.body.len() >= CHUNK_SIZE
@@ -340,9 +345,11 @@ mod tests {
             max_bytes: 1.try_into().unwrap(),
             writer: Arc::new(TestWriter),
             cursor: None,
+trace: TraceSpan::default(),
             shared: None,
             body_chunks,
             principal: None,
+trace: Default::default(),
         };
         let payloads = PayloadWriter {
             format: MessageFormat::new(None, Some(Format::String)),

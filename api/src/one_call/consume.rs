@@ -370,6 +370,7 @@ async fn consume(
         writer: Arc::new(ConsumeWriter {
             format: parameters.format,
             has_ack: input.explicit_ack.is_some(),
+trace: TraceSpan::current(),
         }),
         cursor: None,
         shared: Some(SharedPoll {

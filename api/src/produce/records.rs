@@ -9,7 +9,7 @@ use sluice_http::async_produce::{MAX_PENDING_TIME, PendingRequest};
 use sluice_http::error::{Code, all_records_failed, shutting_down};
 use sluice_http::input::body::parse_body;
 use sluice_http::state::AppState;
-use sluice_kafka::{Compression, ProduceRequest, RecordError, RecordOutcome};
+use sluice_kafka::{ProduceRequest, RecordError, RecordOutcome};
 use sluice_runtime::{BufferedBytes, Deadline};
 use sluice_types::TopicName;
 use tracing::Instrument;
@@ -72,13 +72,6 @@ struct ProduceQuery {
     key_message_type: Option<MessageType>,
     /// Only with `value_format=protobuf`: the full name of the message type of the values; by default the first one of the schema
     value_message_type: Option<MessageType>,
-}
-
-choice! {
-    /// How batches of records are compressed.
-    pub(super) ApiCompression(Compression) as "Compression" default "none" {
-        None = "none", Gzip = "gzip", Snappy = "snappy", Lz4 = "lz4", Zstd = "zstd",
-    }
 }
 
 /// The results of a produce request.

@@ -12,7 +12,6 @@ use utoipa::PartialSchema;
 use utoipa::openapi::{RefOr, Schema};
 
 use super::body::{BodyShape, NewRecord, ParsedBody, parse_as};
-use super::records::ApiCompression;
 use crate::prelude::*;
 
 #[derive(Deserr, ToSchema)]

@@ -285,6 +285,7 @@ async fn write_reply(
     let (state, deadline) = (request.state(), request.times().work_deadline);
     let mut body = b"{\"messages\":[".to_vec();
     let mut turn_end = BYTES_PER_TURN;
+    let trace = TraceSpan::current();
     for (index, (receipt, message)) in messages
         .iter(&state.identity.node(), state.clock.now())
         .enumerate()
@@ -301,6 +302,8 @@ async fn write_reply(
             value: message.value.as_deref(),
             headers: &message.headers,
         };
+        let headers = message.headers.iter();
+        trace.link_record(headers.map(|(name, value)| (&**name, value.as_deref())));
         let format = input.parameters.format;
         let encoder = &state.record_encoder;
         encoder

@@ -1,11 +1,11 @@
 //! Compares records with filters.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 use sluice_types::{Filter, FilterField, Format, JsonPointer, ReadFilter, RecordRef};
 
-use super::PayloadWriter;
+use super::{PayloadWriter, json_at};
 use crate::needs_schema;
 
 /// Compares one record with any number of filters. It decodes key and value at most once, and only
@@ -98,23 +98,9 @@ fn is_among(bytes: Option<&[u8]>, texts: &BTreeSet<String>) -> bool {
     text.is_some_and(|text| texts.contains(text))
 }
 
-/// Numbers are not parsed, so that long ids keep all their digits. Of members with the same name,
-/// the last one counts, as in the parsers of clients.
+/// Numbers are not parsed, so that long ids keep all their digits.
 fn scalar_at(json: &[u8], pointer: &JsonPointer) -> Option<String> {
-    let mut found: &RawValue = serde_json::from_slice(json).ok()?;
-    for name in pointer.names() {
-        let text = found.get();
-        found = if text.starts_with('[') {
-            let index = name.parse::<usize>().ok();
-            let index = index.filter(|index| index.to_string() == name)?;
-            *serde_json::from_str::<Vec<&RawValue>>(text)
-                .ok()?
-                .get(index)?
-        } else {
-            let members = serde_json::from_str::<HashMap<String, &RawValue>>(text);
-            *members.ok()?.get(&name)?
-        };
-    }
+    let found = json_at(serde_json::from_slice(json).ok()?, pointer)?;
     (!found.get().starts_with(['[', '{'])).then(|| text_of(found))
 }
 

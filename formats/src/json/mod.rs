@@ -15,6 +15,7 @@ mod escape;
 mod fields;
 mod headers;
 mod known_schemas;
+mod pointer;
 mod readable;
 
 pub use encode::{PayloadWriter, write_integer, write_position, write_record};
@@ -25,3 +26,4 @@ pub use fields::RecordFields;
 pub use headers::write_headers_object;
 pub use known_schemas::KnownSchemas;
 pub(crate) use readable::{MAX_DEPTH, is_readable, is_readable_name};
+pub use pointer::json_at;

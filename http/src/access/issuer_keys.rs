@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use reqwest::header::ACCEPT;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client};
 use serde::Deserialize;
@@ -226,11 +227,11 @@ pub(super) enum FetchError {
     Request { url: String, cause: String },
     #[error("{0} does not answer with a JSON document that has issuer and jwks_uri")]
     NoDiscovery(String),
-    #[error("the issuer calls itself {0}: write exactly this as its url in the access file")]
+    #[error("the issuer calls itself {0}: write exactly this as its url in the access file, or set keys_url")]
     OtherName(String),
-    #[error("the jwks_uri of the issuer must be {0}")]
+    #[error("the jwks_uri of the issuer must be {0}: set keys_url in the access file")]
     KeysUrl(#[from] InvalidUrl),
-    #[error("the jwks_uri of the issuer has no usable keys: {0}")]
+    #[error("the jwks_uri or keys_url of the issuer has no usable keys: {0}")]
     Keys(#[from] InvalidKeySet),
     #[error("the issuer does not answer in time")]
     Timeout,
@@ -247,7 +248,10 @@ struct Discovery {
 /// renewed, too.
 pub(super) async fn fetch_keys(issuer: Issuer) -> Result<KeySet, FetchError> {
     let source = KeySource::new(&issuer).await?;
-    let base = issuer.url.as_str().trim_end_matches('/');
+    if let Some(url) = &issuer.keys_url {
+        return Ok(KeySet::parse(&source.get(url).await?)?);
+    }
+    let base = issuer.url.trim_end_matches('/');
     let url = format!("{base}{DISCOVERY_PATH}");
     let document = source.get(&url).await?;
     let discovery = serde_json::from_slice(&document);
@@ -277,10 +281,11 @@ impl KeySource {
     fn create(issuer: &Issuer) -> Result<Self, FetchError> {
         // The token must reach only the URLs that the issuer has named.
         let mut http = http_client_builder().redirect(Policy::none());
+        let first_url = issuer.keys_url.as_ref().unwrap_or(&issuer.url);
         if let Some(path) = &issuer.ca_file {
             let certificates = Certificate::from_pem_bundle(&read(path)?);
             http = http.tls_certs_only(certificates.map_err(client_error)?);
-        } else if issuer.url.as_str().starts_with("http:") {
+        } else if first_url.starts_with("http:") {
             // HTTP needs no certificates, and some machines have none.
             http = http.tls_certs_only([]).no_proxy();
         }
@@ -295,7 +300,7 @@ impl KeySource {
             url: url.to_owned(),
             cause,
         };
-        let mut request = self.http.get(url);
+        let mut request = self.http.get(url).header(ACCEPT, "application/json, */*");
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);
         }

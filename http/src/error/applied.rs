@@ -19,8 +19,8 @@ pub enum Applied {
     CutOff,
     /// The request may have been applied. Another node may be able to find out.
     Unknown,
-    /// The request may have been applied. A bug has ended this attempt, and could end the next one
-    /// too.
+    /// The request may have been applied. A bug or a refused record has ended this attempt, and
+    /// could end the next one too.
     Failed,
 }
 
@@ -49,7 +49,7 @@ impl Code {
             Self::ShuttingDown => Applied::NotHere,
             Self::NoQuorum => Applied::CutOff,
             Self::OutcomeUnknown => Applied::Unknown,
-            Self::Internal | Self::SessionFailed => Applied::Failed,
+            Self::Internal | Self::SessionFailed | Self::PartlyWritten => Applied::Failed,
             // The session may have lost its partitions since an earlier attempt.
             Self::PartitionNotAssigned
             | Self::Superseded

@@ -92,6 +92,8 @@ pub enum Code {
     InvalidRecord,
     /// A key or a value should be base64, but is not.
     InvalidBase64,
+    /// Some records of a body were written, and the others never can be.
+    PartlyWritten,
     /// The node has reached its limit of sessions.
     TooManySessions,
     /// The node has reached a limit of streams, in all or for the principal.
@@ -165,7 +167,7 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 67] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,
@@ -208,6 +210,7 @@ impl Code {
         Self::SchemaMismatch,
         Self::InvalidRecord,
         Self::InvalidBase64,
+        Self::PartlyWritten,
         Self::TooManySessions,
         Self::TooManyStreams,
         Self::TooManyKafkaClients,
@@ -360,6 +363,7 @@ impl Code {
             ),
             Self::InvalidRecord => ("invalid_record", 422, "A record is invalid", 0, Client),
             Self::InvalidBase64 => ("invalid_base64", 422, "Not base64", 0, Client),
+            Self::PartlyWritten => ("partly_written", 422, "Some records were refused", 0, Client),
             Self::TooManySessions => ("too_many_sessions", 429, "Too many sessions", 5, Node),
             Self::TooManyStreams => ("too_many_streams", 429, "Too many streams", 5, Node),
             Self::TooManyKafkaClients => (

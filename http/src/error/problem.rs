@@ -299,7 +299,7 @@ impl From<SessionError> for Problem {
             SessionError::NoQuorum => no_quorum(),
             SessionError::Unsupported(what) => Self::new(
                 Code::UnsupportedByDevBroker,
-                format!("The embedded broker cannot {what}: use a real Kafka."),
+                format!("The embedded broker cannot {what}: stop sluice dev, and use a real Kafka. In Sluice's source folder, `make dev-kafka` starts one with a node; it needs Java 17 and Maven. If you have a Kafka: `sluice serve --kafka HOST:PORT --http 127.0.0.1:8080`."),
             ),
             // Only the Rust API `Consumer` returns these errors, never a session.
             SessionError::NoGroup | SessionError::InvalidSetting(_) | SessionError::Fatal(_) => {

@@ -138,7 +138,7 @@ async fn discard_rest(payload: &mut Payload, limit: usize) {
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, rest).await;
 }
 
-fn body_too_large(limit: usize) -> Problem {
+pub(super) fn body_too_large(limit: usize) -> Problem {
     Problem::new(
         Code::BodyTooLarge,
         format!("The body is larger than the {limit} bytes that this request can have: send less."),

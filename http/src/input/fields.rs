@@ -146,6 +146,15 @@ impl<T: RequestType> Fields<T> {
         (fields, filter)
     }
 
+    /// Returns the parameters of the query that have one of these names, and can be repeated. `T`
+    /// does not declare them.
+    pub fn repeated(&mut self, query: &str, names: &'static [&str]) -> Vec<(String, String)> {
+        self.undeclared = names;
+        let parameters = form_urlencoded::parse(query.as_bytes()).into_owned();
+        let repeated = parameters.filter(|(name, _)| names.contains(&name.as_str()));
+        repeated.collect()
+    }
+
     fn new(sent: Map<String, Value>, source: Source, earlier_errors: FieldErrors) -> Self {
         Self {
             declared: declared_fields::<T>(),

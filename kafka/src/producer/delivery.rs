@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_runtime::{BufferedBytes, Deadline};
 use sluice_types::Timestamp;
 use tokio::sync::Notify;
@@ -131,6 +132,7 @@ pub struct Delivery {
     pub(super) on_topic_missing: Box<dyn FnOnce() + Send>,
     pub(super) metrics: Arc<ProducerMetrics>,
     pub(super) started_at: Instant,
+    pub(super) span: TraceSpan,
 }
 
 impl Delivery {
@@ -156,6 +158,9 @@ impl Delivery {
             self.metrics.acknowledged.observe(took);
         }
         let outcomes = std::mem::take(&mut self.tracker.lock().all);
+        if !outcomes.iter().all(|it| matches!(it, Some(Ok(_)))) {
+            self.span.fail();
+        }
         let is_gone = |outcome: &Option<RecordOutcome>| {
             matches!(outcome, Some(Err(RecordError::TopicNotFound)))
         };
@@ -211,6 +216,7 @@ mod tests {
             on_topic_missing: Box::new(|| ()),
             metrics: Arc::new(ProducerMetrics::register(&Registry::new()).unwrap()),
             started_at: Instant::now(),
+span: TraceSpan::default(),
         }
     }
 

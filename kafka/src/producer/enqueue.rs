@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
 use sluice_formats::Serializer;
+use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceSpan};
 use sluice_types::RecordHeaders;
 
 use super::delivery::{DeliveryTracker, PendingRecord};
@@ -68,6 +69,13 @@ pub(super) struct RecordSerializer {
     pub(super) value_serializer: Serializer,
     pub(super) partition_count: i32,
     pub(super) max_record_bytes: usize,
+    /// The header `traceparent` for records that have none.
+    pub(super) traceparent: Option<String>,
+}
+
+/// Returns the header `traceparent` for the records of a span.
+pub(super) fn traceparent(span: &TraceSpan) -> Option<String> {
+    span.context().map(|context| context.to_string())
 }
 
 /// Holds the serialized parts of a record, and their number of bytes.
@@ -113,7 +121,7 @@ impl RecordSerializer {
             Some(serializer.serialize(text, is_base64, sent_headers, self.max_record_bytes))
         });
         let (key, value) = (key.transpose()?, value.transpose()?);
-        let (headers, header_bytes) = match &record.headers {
+        let (mut headers, header_bytes) = match &record.headers {
             ProducerHeaders::None => (None, 0),
             ProducerHeaders::Sent(headers) => {
                 to_owned_headers(headers.iter().map(|it| (it.name, it.value)))
@@ -125,10 +133,19 @@ impl RecordSerializer {
             ),
         };
         let lengths = [&key, &value].map(|part| part.as_ref().map_or(0, |bytes| bytes.len()));
-        let bytes = lengths.iter().sum::<usize>() + header_bytes;
+        let mut bytes = lengths.iter().sum::<usize>() + header_bytes;
         if bytes > self.max_record_bytes {
             let limit = Some(self.max_record_bytes);
             return Err(RecordError::TooLarge { limit });
+        }
+        if let Some(traceparent) = &self.traceparent {
+            let has_own = sent_headers.iter().any(|it| it.name == TRACEPARENT.as_bytes());
+            let with_header = bytes + TRACEPARENT.len() + traceparent.len();
+            if !is_copy && !has_own && with_header <= self.max_record_bytes {
+                let (key, value) = (TRACEPARENT, Some(traceparent));
+                headers = Some(headers.unwrap_or_default().insert(Header { key, value }));
+                bytes = with_header;
+            }
         }
         Ok(RecordParts {
             key,

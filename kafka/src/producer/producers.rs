@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_formats::CachedSchemaRegistry;
+use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_runtime::{BlockingPool, BufferBudget, BufferedBytes, Deadline};
 use sluice_types::{KafkaIdentity, TopicName};
 use tokio::time::Instant;
 
 use super::config::{Linger, ProducerConfig};
 use super::delivery::{Delivery, DeliveryTracker};
-use super::enqueue::{EnqueueProgress, Enqueuer, RecordSerializer};
+use super::enqueue::{EnqueueProgress, Enqueuer, RecordSerializer, traceparent};
 use super::kafka_producer::{KafkaProducer, ProducerResources};
 use super::metrics::ProducerMetrics;
 use super::record::{Compression, ProduceRequest};
@@ -138,7 +139,10 @@ impl Producers {
         }
         inner.accounts.breaker().check()?;
         let mut charge = body.begin_more();
-        let cost = request.buffer_cost();
+        let topic = Some(request.topic.as_str());
+        let span = TraceSpan::current().kafka(SpanKind::Producer, "send", topic);
+        span.set_integer("messaging.batch.message_count", request.records.len());
+        let cost = request.buffer_cost() + request.trace_cost(&span);
         charge.grow(cost).map_err(|_| Error::QueueFull)?;
         let account = inner.accounts.get(identity).await?;
         let topics = &account.producers.topics;
@@ -168,6 +172,7 @@ impl Producers {
                 value_serializer: value,
                 partition_count: partitions,
                 max_record_bytes: inner.config.max_record_bytes,
+traceparent: traceparent(&span),
             },
             producer,
             metrics: Arc::clone(&inner.metrics),
@@ -222,6 +227,7 @@ impl Producers {
             on_topic_missing: Box::new(move || account.producers.topics.forget(&topic)),
             metrics: enqueuer.metrics,
             started_at: began,
+span,
         })
     }
 

@@ -9,6 +9,7 @@ use sluice_formats::{
     needs_schema,
 };
 use sluice_runtime::Deadline;
+use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_types::{Format, Offset, Partition, RecordHeaders, Timestamp, TopicName};
 
 /// The memory that librdkafka needs for a record in addition to its bytes, rounded up.
@@ -152,6 +153,13 @@ impl ProduceRequest {
     /// records.
     pub(super) fn buffer_cost(&self) -> u64 {
         self.records.iter().map(ProducerRecord::buffer_cost).sum()
+    }
+
+    /// Returns how many bytes of the budget the header `traceparent` adds to the records.
+    pub(super) fn trace_cost(&self, span: &TraceSpan) -> u64 {
+        const NAME_AND_VALUE: u64 = 66;
+        let count = span.context().map_or(0, |_| self.records.len());
+        (HEADER_OVERHEAD + NAME_AND_VALUE) * count as u64
     }
 
     /// Returns the smallest budget that is enough for the body of a request with this many bytes

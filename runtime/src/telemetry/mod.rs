@@ -7,11 +7,14 @@
 //! Logging never blocks, because a thread writes the lines (`output.rs`). Repeated warnings are
 //! limited (`repeat_limiter.rs`). Lines that are left out are counted.
 //! `span_fields.rs` keeps the fields of requests and sessions for the lines about them.
+//!
+//! `traces/` exports OpenTelemetry traces.
 
 mod dropped_lines;
 mod output;
 mod repeat_limiter;
 mod span_fields;
+pub mod traces;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -57,12 +60,13 @@ static OUTPUT: OnceLock<LogOutput> = OnceLock::new();
 /// time, because the output may not be read.
 pub fn write_plain_text(text: &str) {
     output().push(format!("{text}\n").as_bytes());
-    flush();
+    output().flush(EXIT_FLUSH_TIMEOUT);
 }
 
-/// Waits a short time until the last lines of the node's log are written. Call it before the
-/// process ends.
+/// Waits a short time until the last spans are sent, and the last lines of the node's log are
+/// written. Call it before the process ends.
 pub fn flush() {
+    traces::flush();
     if let Some(output) = OUTPUT.get() {
         output.flush(EXIT_FLUSH_TIMEOUT);
     }
@@ -81,7 +85,7 @@ fn output() -> &'static LogOutput {
     })
 }
 
-/// Starts the log of the process. Later calls do nothing.
+/// Starts the log of the process, and the export of traces. Later calls do nothing.
 pub fn init(env: &BTreeMap<String, String>) {
     let requested = env.get("SLUICE_LOG").map_or("", String::as_str);
     let (filter, wrong) = match filter(requested) {
@@ -128,6 +132,7 @@ pub fn init(env: &BTreeMap<String, String>) {
     if unknown {
         tracing::warn!(form, "unknown SLUICE_LOG_FORMAT, use json or text");
     }
+    traces::start(env);
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string);
         let cause = panic.payload_as_str().unwrap_or("without a message");

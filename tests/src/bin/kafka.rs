@@ -2,12 +2,15 @@
 
 #![forbid(unsafe_code)]
 
+use std::io;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use sluice_tests::{Error, TestKafka};
 use tokio::net::TcpStream;
+use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, timeout};
 
@@ -32,6 +35,12 @@ struct BrokerArgs {
     /// A topic to create. Can be repeated
     #[arg(long = "topic", value_name = "NAME:PARTITIONS", value_parser = parse_topic)]
     topics: Vec<(String, i32)>,
+    /// The number of records that each of these topics gets
+    #[arg(long, default_value_t = 0)]
+    records: u64,
+    /// A program to run with its arguments. Kafka ends when it does
+    #[arg(last = true)]
+    program: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -100,23 +109,43 @@ async fn main() -> ExitCode {
 async fn run_broker(run: BrokerArgs) -> Result<(), Error> {
     let mut interrupt = signal(SignalKind::interrupt()).expect("SIGINT can be caught");
     let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be caught");
-    let serve = async {
+    let stop = async {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    let start = async {
         let kafka = TestKafka::builder().port(run.port).try_start().await?;
         for (name, partitions) in &run.topics {
             kafka.create_topic(name, *partitions).await?;
+            if run.records > 0 {
+                kafka.fill(name, run.records, 0).await?;
+            }
             println!("topic {name} with {partitions} partitions");
         }
-        println!("Kafka runs at {}, Ctrl-C ends it", kafka.bootstrap());
-        // The process waits for a signal here; the broker writes to its own log.
-        std::future::pending::<()>().await;
-        drop(kafka);
-        Ok(())
+        Ok::<_, Error>(kafka)
     };
-    tokio::select! {
-        served = serve => served,
-        _ = interrupt.recv() => Ok(()),
-        _ = terminate.recv() => Ok(()),
-    }
+    let mut stop = pin!(stop);
+    let kafka = tokio::select! {
+        kafka = start => kafka?,
+        () = &mut stop => return Ok(()),
+    };
+    println!("Kafka runs at {}, Ctrl-C ends it", kafka.bootstrap());
+    let Some((program, arguments)) = run.program.split_first() else {
+        stop.await;
+        return Ok(());
+    };
+    // Ctrl-C reaches the program too, and it needs Kafka until it has ended.
+    let ended = Command::new(program).args(arguments).status().await;
+    let checked = ended.and_then(|status| match status.success() {
+        true => Ok(()),
+        false => Err(io::Error::other(status.to_string())),
+    });
+    checked.map_err(|source| Error::Io {
+        what: program.clone(),
+        source,
+    })
 }
 
 /// Connects to a Kafka that runs. The harness alone would wait for it for a minute.

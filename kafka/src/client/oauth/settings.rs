@@ -29,7 +29,7 @@ const OWN_PROPERTIES: [&str; 9] = [
     CA_PEM,
 ];
 
-/// Reports a property with which Kafka clients cannot get tokens.
+/// Reports a property with which Kafka clients cannot log in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} {reason}")]
 pub struct InvalidProperty {
@@ -65,12 +65,38 @@ pub(in crate::client) fn is_own_property(name: &str) -> bool {
     OWN_PROPERTIES.contains(&name)
 }
 
-/// Checks whether clients with these properties of librdkafka can get tokens, if they need any.
+/// Checks whether clients with these properties of librdkafka can log in, if they use SASL.
 ///
 /// # Errors
 /// The first property that is missing or has a wrong value.
 pub fn check_login(properties: &BTreeMap<String, String>) -> Result<(), InvalidProperty> {
-    TokenSettings::read(properties).map(drop)
+    TokenSettings::read(properties)?;
+    let value = |name| properties.get(name).filter(|value| !value.is_empty());
+    let protocol = value("security.protocol").map(|name| name.to_ascii_lowercase());
+    if !protocol.is_some_and(|protocol| protocol.starts_with("sasl_")) {
+        return Ok(());
+    }
+    let mut names = ["sasl.mechanisms", "sasl.mechanism"].into_iter();
+    let mechanism = names.find_map(|name| Some((name, value(name)?.as_str())));
+    let (name, mechanism) = mechanism.unwrap_or(("sasl.mechanisms", ""));
+    let reason = match mechanism {
+        "OAUTHBEARER" => return Ok(()),
+        "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" => {
+            let mut names = ["sasl.username", "sasl.password"].into_iter();
+            let reason = "is missing: PLAIN and SCRAM need it";
+            let missing = names.find(|name| value(name).is_none());
+            return missing.map_or(Ok(()), |name| Err(InvalidProperty { name, reason }));
+        }
+        "AWS_MSK_IAM" => {
+            "cannot be AWS_MSK_IAM, which only Java's clients have: set it to OAUTHBEARER, \
+             sasl.oauthbearer.method to aws_msk_iam, and sasl.oauthbearer.aws.region"
+        }
+        _ => {
+            "must be SCRAM-SHA-512, SCRAM-SHA-256, PLAIN or OAUTHBEARER, because \
+             security.protocol uses SASL. Kerberos (GSSAPI) is not supported"
+        }
+    };
+    Err(InvalidProperty { name, reason })
 }
 
 impl TokenSettings {

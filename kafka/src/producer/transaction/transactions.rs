@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter, IntCounterVec};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
+use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_runtime::{BufferedBytes, Deadline};
 use sluice_types::{KafkaIdentity, KafkaUserName, NodeId, PrincipalName};
 use tokio::sync::watch;
@@ -17,7 +18,7 @@ use super::pool::{KeyedLimit, POOL_SIZE, ProducerPool, ProducerSettings, Transac
 use super::producer::{Failure, GroupOffsets, TransactionRecord, TransactionalProducer};
 use crate::accounts::KafkaAccount;
 use crate::client::{AccountLogin, Closer};
-use crate::producer::enqueue::RecordSerializer;
+use crate::producer::enqueue::{RecordSerializer, traceparent};
 use crate::producer::producers::{LARGE_BYTES, LARGE_RECORDS, ProducersInner, partition_count};
 use crate::{Compression, Error, Kafka, ProduceRequest, Producers, RecordError, RecordMetadata};
 
@@ -130,7 +131,10 @@ impl Transactions {
         let shared = self.shared();
         let account = self.account(identity).await?;
         let mut charge = body.begin_more();
-        let cost = request.topics.iter().map(ProduceRequest::buffer_cost).sum();
+        let span = TraceSpan::current().kafka(SpanKind::Producer, "transaction", None);
+        span.set_integer("messaging.batch.message_count", request.order.len());
+        let cost_of = |topic: &ProduceRequest| topic.buffer_cost() + topic.trace_cost(&span);
+        let cost = request.topics.iter().map(cost_of).sum();
         charge.grow(cost).map_err(|_| Error::QueueFull)?;
         let mut serializers = Vec::new();
         for topic in &request.topics {
@@ -142,6 +146,7 @@ impl Transactions {
                 value_serializer: value,
                 partition_count,
                 max_record_bytes: shared.config.max_record_bytes,
+traceparent: traceparent(&span),
             });
         }
         let is_large = cost > LARGE_BYTES || request.order.len() > LARGE_RECORDS;
@@ -159,6 +164,7 @@ impl Transactions {
             account,
             user: identity.user.clone(),
             principal: principal.cloned(),
+_span: span,
         })
     }
 
@@ -269,6 +275,7 @@ pub struct PreparedTransaction {
     pub(super) account: Arc<KafkaAccount>,
     user: Option<KafkaUserName>,
     principal: Option<PrincipalName>,
+    _span: TraceSpan,
 }
 
 impl PreparedTransaction {

@@ -109,6 +109,7 @@ its role needs read = ["orders"] and groups = ["demo"].
 
 This broker is not Apache Kafka: it is a single process, and it forgets everything when it stops.
 For a real Kafka: sluice serve --kafka HOST:PORT --http 127.0.0.1:8080
+Queues and transactions need one. In the source folder, `make dev-kafka` starts both (Java, Maven).
 
 Press Ctrl-C to stop.
 

@@ -55,6 +55,7 @@ async fn call_of(
         ("GET", "/api/whoami" | "/api/queues" | "/topics") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/tickets") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/consumers/subscribe") => (WithRights, 200, billing_session(topic)),
+        ("POST", "/api/topics/{topic}/ingest") => (WithRights, 200, json!({"any": "body"})),
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
         ("POST", "/api/transactions") => (
             WithRights,

@@ -1,0 +1,75 @@
+//! Decompresses the body of a request, within the limits of its size and of the node's memory.
+
+use std::io::{self, Read};
+
+use actix_web::http::header::{CONTENT_ENCODING, HeaderMap};
+use bytes::Bytes;
+use flate2::bufread::MultiGzDecoder;
+use sluice_runtime::BufferedBytes;
+
+use super::body::body_too_large;
+use crate::error::{Code, Problem, queue_full};
+
+/// How many bytes are decompressed before the limits are checked again.
+const STEP_BYTES: u64 = 64 << 10;
+
+/// Limits the window of zstd to the 8 MiB that HTTP allows (RFC 9659).
+const MAX_WINDOW_LOG: u32 = 23;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BodyCodec {
+    Gzip,
+    Zstd,
+}
+
+impl BodyCodec {
+    /// Returns the codec in `Content-Encoding`; `None` if the body is not compressed.
+    pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
+        let values: Vec<_> = headers.get_all(CONTENT_ENCODING).map(|it| it.as_bytes()).collect();
+        match &values.join(&b',').to_ascii_lowercase()[..] {
+            b"" | b"identity" => Ok(None),
+            b"gzip" | b"x-gzip" => Ok(Some(Self::Gzip)),
+            b"zstd" => Ok(Some(Self::Zstd)),
+            _ => Err(Problem::new(
+                Code::UnsupportedMediaType,
+                "The Content-Encoding of the body is not supported: send gzip or zstd, or none.",
+            )),
+        }
+    }
+
+    /// Decompresses at most `limit` bytes, and adds them to `charge`. Blocks.
+    pub(crate) fn decompress(
+        self,
+        body: &[u8],
+        limit: usize,
+        charge: &mut BufferedBytes,
+    ) -> Result<Bytes, Problem> {
+        let damaged = |error| {
+            let detail = format!("The body cannot be decompressed ({error}): correct it, or its Content-Encoding.");
+            Problem::new(Code::MalformedJson, detail)
+        };
+        let (mut decoder, mut plain) = (self.decoder(body).map_err(damaged)?, Vec::new());
+        loop {
+            let step = (&mut decoder).take(STEP_BYTES).read_to_end(&mut plain);
+            let added = plain.len() as u64 - charge.bytes();
+            charge.grow(added).map_err(|_| queue_full())?;
+            if plain.len() > limit {
+                return Err(body_too_large(limit));
+            }
+            if step.map_err(damaged)? == 0 {
+                return Ok(plain.into());
+            }
+        }
+    }
+
+    fn decoder(self, body: &[u8]) -> io::Result<Box<dyn Read + '_>> {
+        Ok(match self {
+            Self::Gzip => Box::new(MultiGzDecoder::new(body)),
+            Self::Zstd => {
+                let mut decoder = zstd::Decoder::with_buffer(body)?;
+                decoder.window_log_max(MAX_WINDOW_LOG)?;
+                Box::new(decoder)
+            }
+        })
+    }
+}

@@ -38,6 +38,9 @@ REFUSALS = {
 REFUSED_FIELDS = {
     "ack": "a receipt cannot be invented",
     "receipts": "a receipt cannot be invented",
+    "array_pointer": "it needs split=array",
+    "key_header": "it excludes other parameters",
+    "key_pointer": "it excludes other parameters",
     "cursor": "a cursor cannot be invented",
     "dead_letter_topic": "it depends on the topics",
     "last": "it excludes other parameters",
@@ -160,12 +163,16 @@ def excuse(failure, case, response):
             return "HTTP servers ignore unknown headers"
     if isinstance(failure, RejectedPositiveData):
         code = code_of(response)
+        if case.path.endswith("/ingest") and case.query and code == "malformed_json":
+            return f"{code}: pointers and split=array need JSON"
         if code in REFUSALS:
             return f"{code}: {REFUSALS[code]}"
         fields = {error["field"].partition("[")[0] for error in errors_of(response)
                   if not error["message"].startswith("must be base64")}
         if errors_of(response) and not fields:
             return f"{code}: other members say which headers are base64"
+        if fields == {"body"} and case.path.endswith("/ingest"):
+            return f"{code}: split=array needs an array"
         if fields and fields <= REFUSED_FIELDS.keys():
             return f"{code}: {', '.join(sorted(REFUSED_FIELDS[field] for field in fields))}"
     return None

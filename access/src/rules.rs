@@ -254,8 +254,8 @@ impl Rules {
 
     /// Returns whether the certificate rule with this name accepts common names.
     pub(crate) fn has_common_names_of(&self, name: &str) -> bool {
-        self.certificates.iter().any(|rule| {
-            matches!(&rule.pattern, NamePattern::CommonNames(own) if own.as_str() == name)
-        })
+        self.certificates.iter().any(
+            |rule| matches!(&rule.pattern, NamePattern::CommonNames(own) if own.as_str() == name),
+        )
     }
 }

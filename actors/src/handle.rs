@@ -4,10 +4,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
-use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_kafka::transaction::TransactionOutcome;
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
+use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_types::{Claim, CreationStamp, Handover, Partitions, SessionSpec, Timestamp};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
-use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_kafka::transaction::PreparedTransaction;
 use sluice_kafka::{Cursor, SeekTarget};
+use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_types::{
     AssignmentMode, Claim, NodeId, Offsets, Partitions, PrincipalName, SessionSpec, Timestamp,
     TopicName, TopicPartition,

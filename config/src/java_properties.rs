@@ -46,7 +46,10 @@ const REMEDIES: &[(&str, &str)] = &[
         "sasl.login.callback.handler.class",
         "leave it out: Sluice gets the tokens for OAUTHBEARER itself",
     ),
-    ("sasl.client.callback.handler.class", "leave it out"),
+    (
+        "sasl.client.callback.handler.class",
+        "leave it out. For Amazon MSK with IAM, set sasl.oauthbearer.method to aws_msk_iam",
+    ),
     ("fetch.max.wait.ms", "set fetch.wait.max.ms instead"),
     ("max.request.size", "set limits.record_bytes instead"),
     ("buffer.memory", "set limits.produce_buffer_bytes instead"),

@@ -28,8 +28,8 @@ pub use input::{
     HeadersError, MissingSchema, SchemaChoice, SerializeError, Serializer, read_headers,
 };
 pub use json::{
-    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordFields, RecordParts,
-    json_at, write_headers_object, write_integer, write_position, write_record, write_string,
+    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordFields, RecordParts, json_at,
+    write_headers_object, write_integer, write_position, write_record, write_string,
 };
 pub use output_format::{HeadersFormat, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema};

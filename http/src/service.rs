@@ -272,7 +272,12 @@ impl PortService {
                 answered => answered.map_err(problem_reply),
             }
         };
-        let mut answering = Box::pin(received.trace.scope(catch_panic(answering, dialect)).in_current_span());
+        let mut answering = Box::pin(
+            received
+                .trace
+                .scope(catch_panic(answering, dialect))
+                .in_current_span(),
+        );
         let answered = tokio::select! {
             biased;
             answered = &mut answering => answered,

@@ -4,6 +4,8 @@ use std::error::Error;
 use std::iter;
 use std::sync::{Arc, Once};
 
+use bytes::Bytes;
+use http::{Request, Response};
 use reqwest::{Client, ClientBuilder};
 use rustls::crypto::{CryptoProvider, ring};
 
@@ -23,6 +25,26 @@ pub fn http_client_builder() -> ClientBuilder {
     });
     // Some firewalls refuse requests without it.
     Client::builder().user_agent(concat!("sluice/", env!("CARGO_PKG_VERSION")))
+}
+
+/// Sends a request that a library has built, and reads an answer of at most 1 MiB.
+///
+/// # Errors
+/// The cause, without the URL, which can have a secret.
+pub async fn send_request(
+    client: &Client,
+    request: Request<Bytes>,
+) -> Result<Response<Bytes>, String> {
+    let cause = |error: reqwest::Error| root_cause(&error.without_url());
+    let sending = client.execute(request.try_into().map_err(cause)?);
+    let (mut answer, mut body) = (sending.await.map_err(cause)?, Vec::new());
+    while let Some(chunk) = answer.chunk().await.map_err(cause)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > 1 << 20 {
+            return Err("the answer is too large".to_owned());
+        }
+    }
+    Ok(Response::from(answer).map(|_| body.into()))
 }
 
 /// Returns the text of the innermost cause of an HTTP client's error. The outer ones repeat the

@@ -14,4 +14,4 @@ pub use answer_budget::{AnswerBudget, HeldBytes, StreamedAnswer};
 pub use blocking_pool::{BlockingError, BlockingPool};
 pub use buffer_budget::{BufferBudget, BufferExhausted, BufferedBytes};
 pub use deadline::Deadline;
-pub use http_client::{crypto_provider, http_client_builder, root_cause};
+pub use http_client::{crypto_provider, http_client_builder, root_cause, send_request};

@@ -168,6 +168,10 @@ impl State {
 
     /// Returns the status and the document with which the issuer answers a request.
     fn answer(&mut self, url: &str, request: &str) -> (&'static str, Value) {
+        // Like a firewall with the usual rules.
+        if header(request, "user-agent").is_none() {
+            return ("403 Forbidden", json!({}));
+        }
         match request.split(' ').nth(1) {
             Some("/.well-known/openid-configuration") => {
                 let document = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});

@@ -58,6 +58,9 @@ pub enum KafkaTokenError {
     /// The identity provider cannot be reached, or its answer has no token.
     #[error("there is no token from sasl.oauthbearer.token.endpoint.url: {0}")]
     Unavailable(String),
+    /// The node has no credentials of AWS with which it could sign a token.
+    #[error("there are no credentials of AWS: {0}")]
+    NoAwsCredentials(String),
 }
 
 #[cfg(test)]

@@ -195,7 +195,7 @@ mod tests {
         Some(CertificateNames {
             uris: owned(uris),
             dns: owned(dns),
-common_names: Vec::new(),
+            common_names: Vec::new(),
         })
     }
 

@@ -55,7 +55,7 @@ fn der_values(mut der: &[u8]) -> Option<Vec<(u8, &[u8])>> {
     let mut values = Vec::new();
     while let [tag, rest @ ..] = der {
         let (length, rest) = match rest {
-            [length @ ..0x80, rest @ ..] | [0x81, length, rest @ ..] => (u16::from(*length), rest),
+            [length @ ..=0x7f, rest @ ..] | [0x81, length, rest @ ..] => (u16::from(*length), rest),
             [0x82, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]), rest),
             _ => return None,
         };

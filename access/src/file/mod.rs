@@ -155,7 +155,12 @@ fn read(text: &str, mut file: TableReader<'_>, log: &MistakeLog) -> Rules {
         .collect();
     file.finish();
     for (name, entry) in &principals {
-        check_roles(&rules, &format!("principal.{name}.roles"), &entry.roles, log);
+        check_roles(
+            &rules,
+            &format!("principal.{name}.roles"),
+            &entry.roles,
+            log,
+        );
         check_name(&rules, name, entry, log);
         let roles = entry.roles.clone();
         match name.as_str().strip_suffix('*') {

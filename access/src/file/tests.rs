@@ -256,7 +256,7 @@ fn issuers_and_certificates_are_read() {
     let billing = CertificateNames {
         uris: vec!["spiffe://prod.example.com/billing".to_owned()],
         dns: vec!["billing.example.com".to_owned()],
-common_names: Vec::new(),
+        common_names: Vec::new(),
     };
     let identity = rules.identify_certificate(&billing).unwrap();
     assert_eq!(identity.principal().name.as_str(), billing.uris[0]);
@@ -370,7 +370,10 @@ fn names_and_keys_that_could_match_too_much_are_mistakes() {
     assert!(reported.starts_with("issuer.corp.keys_url:"), "{reported}");
     let issuer = format!("{issuer}allow_http = true\n");
     assert!(Rules::parse(&issuer).is_ok());
-    let with_key = format!("[principal.'corp/*']\nkeys = ['{}']", crate::KeyHash::of("k"));
+    let with_key = format!(
+        "[principal.'corp/*']\nkeys = ['{}']",
+        crate::KeyHash::of("k")
+    );
     for (text, key) in [
         ("[principal.'*']", "principal.*:"),
         ("[principal.'*.example.com']", "principal.*.example.com:"),
@@ -411,7 +414,10 @@ fn a_common_name_counts_if_no_other_name_does_and_as_long_as_its_rule_exists() {
         claims: Default::default(),
     };
     let validity = Default::default();
-    let (grant, now) = (crate::Grant { sender, validity }, sluice_types::Timestamp::from_millis(0));
+    let (grant, now) = (
+        crate::Grant { sender, validity },
+        sluice_types::Timestamp::from_millis(0),
+    );
     assert!(rules.renew(&grant, now).is_some());
     assert!(Rules::parse(dns).unwrap().renew(&grant, now).is_none());
 }

@@ -278,7 +278,11 @@ fn with_a_role_map_only_its_values_give_roles() {
 fn a_principal_with_a_star_gives_its_roles_to_all_names_that_begin_like_it() {
     let settings = "audience = 's'\n[principal.'corp/sa:shop:*']\nroles = ['a']\n\
                     [principal.'corp/sa:shop:till']\nroles = ['b']";
-    for (name, roles) in [("sa:shop:till", "ba"), ("sa:shop:x", "a"), ("sa:shop2:x", "")] {
+    for (name, roles) in [
+        ("sa:shop:till", "ba"),
+        ("sa:shop:x", "a"),
+        ("sa:shop2:x", ""),
+    ] {
         let claims = json!({"sub": name, "aud": "s"});
         assert_eq!(roles_of(settings, claims).unwrap(), roles, "{name}");
     }

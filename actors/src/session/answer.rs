@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_formats::{MessageFormat, PayloadWriter};
 use sluice_kafka::client::trim_memory_soon;
+use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_runtime::{BlockingPool, HeldBytes};
 use sluice_types::{RecordRef, SessionSpec, Timestamp};
 use tokio::time::Instant;
@@ -103,7 +103,7 @@ impl AnswerBuilder {
         poll.writer.begin(&mut body);
         Self {
             writer: Arc::clone(&poll.writer),
-trace: poll.trace.clone(),
+            trace: poll.trace.clone(),
             kept_chunks: Vec::new(),
             kept_bytes: 0,
             body,
@@ -130,7 +130,8 @@ trace: poll.trace.clone(),
         self.writer
             .write_record(&mut self.body, self.count, record, payloads);
         let headers = record.headers.iter();
-        self.trace.link_record(headers.map(|it| (it.name, it.value)));
+        self.trace
+            .link_record(headers.map(|it| (it.name, it.value)));
         self.count += 1;
         self.record_bytes += record.size();
         if self.body.len() >= CHUNK_SIZE
@@ -345,11 +346,10 @@ mod tests {
             max_bytes: 1.try_into().unwrap(),
             writer: Arc::new(TestWriter),
             cursor: None,
-trace: TraceSpan::default(),
+            trace: TraceSpan::default(),
             shared: None,
             body_chunks,
             principal: None,
-trace: Default::default(),
         };
         let payloads = PayloadWriter {
             format: MessageFormat::new(None, Some(Format::String)),

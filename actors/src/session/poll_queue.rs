@@ -224,7 +224,7 @@ mod tests {
             shared: None,
             body_chunks: None,
             principal: None,
-trace: Default::default(),
+            trace: Default::default(),
         };
         let (reply, answer) = SessionReply::new();
         let poll = queue.create(request, Deadline::after(Duration::from_secs(60)), reply);

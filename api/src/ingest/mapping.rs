@@ -15,7 +15,12 @@ use crate::prelude::*;
 const MAX_HEADER_POINTERS: usize = 4;
 
 /// The headers that must not be copied, because all readers of the topic would get the credential.
-const SECRET_HEADERS: [&str; 4] = ["authorization", "proxy-authorization", "cookie", "x-api-key"];
+const SECRET_HEADERS: [&str; 4] = [
+    "authorization",
+    "proxy-authorization",
+    "cookie",
+    "x-api-key",
+];
 
 const NDJSON_TYPES: [&str; 4] = [
     "application/x-ndjson",
@@ -99,7 +104,9 @@ impl Pointer {
 #[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
 struct CopiedHeader(HeaderName);
 
-inline_schema!(CopiedHeader = json!({"type": "string", "pattern": "^[A-Za-z0-9!#$%&'*+.^_`|~-]+$"}));
+inline_schema!(
+    CopiedHeader = json!({"type": "string", "pattern": "^[A-Za-z0-9!#$%&'*+.^_`|~-]+$"})
+);
 
 impl CopiedHeader {
     fn parse(text: &str) -> Result<Self, String> {
@@ -227,7 +234,8 @@ impl Mapping {
         let mut attributes: Vec<_> = attributes.collect();
         attributes.sort();
         for (name, value) in attributes {
-            self.headers.push(format!("ce_{name}").as_bytes(), Some(&value));
+            self.headers
+                .push(format!("ce_{name}").as_bytes(), Some(&value));
             if name == "partitionkey" {
                 self.key = Some(value.into());
             }

@@ -112,7 +112,10 @@ impl Input for Ingest {
 
 async fn ingest(request: &RequestContext, input: Ingest) -> Result<Reply, Problem> {
     let (topic, written) = (input.records.topic.clone(), input.records.records.len());
-    let (identity, deadline) = (request.caller().kafka_identity(), request.times().work_deadline);
+    let (identity, deadline) = (
+        request.caller().kafka_identity(),
+        request.times().work_deadline,
+    );
     let producers = request.producers(&topic)?;
     let delivery = producers.enqueue(input.records, input.buffered_bytes, &identity, deadline);
     check_all_written(&delivery.await?.outcomes(deadline).await, &topic)?;
@@ -145,7 +148,9 @@ fn check_all_written(outcomes: &[RecordOutcome], topic: &TopicName) -> Result<()
     let failures = failures.map(|(index, error)| {
         json!({"index": index, "code": record_problem(error, topic).code.info().code})
     });
-    Err(problem.with("written", written).with("failures", Vec::from_iter(failures)))
+    Err(problem
+        .with("written", written)
+        .with("failures", Vec::from_iter(failures)))
 }
 
 #[cfg(test)]

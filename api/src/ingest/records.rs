@@ -120,6 +120,8 @@ fn text_at(json: &RawValue, pointer: &JsonPointer) -> Option<String> {
 }
 
 fn too_large(limit: usize, unit: &str) -> Problem {
-    let detail = format!("The records of the body exceed the limit of {limit} {unit}: send smaller batches.");
+    let detail = format!(
+        "The records of the body exceed the limit of {limit} {unit}: send smaller batches."
+    );
     Problem::new(Code::BodyTooLarge, detail).with("limit", limit)
 }

@@ -370,8 +370,8 @@ async fn consume(
         writer: Arc::new(ConsumeWriter {
             format: parameters.format,
             has_ack: input.explicit_ack.is_some(),
-trace: TraceSpan::current(),
         }),
+        trace: TraceSpan::current(),
         cursor: None,
         shared: Some(SharedPoll {
             idle_gap: IDLE_GAP,

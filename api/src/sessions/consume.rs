@@ -72,7 +72,7 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<PollRequ
         shared: None,
         body_chunks: None,
         principal: None,
-trace: TraceSpan::current(),
+        trace: TraceSpan::current(),
     })
 }
 

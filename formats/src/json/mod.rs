@@ -25,5 +25,5 @@ pub use escape::write_string;
 pub use fields::RecordFields;
 pub use headers::write_headers_object;
 pub use known_schemas::KnownSchemas;
-pub(crate) use readable::{MAX_DEPTH, is_readable, is_readable_name};
 pub use pointer::json_at;
+pub(crate) use readable::{MAX_DEPTH, is_readable, is_readable_name};

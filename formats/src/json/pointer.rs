@@ -11,7 +11,9 @@ use sluice_types::JsonPointer;
 /// one counts, as in the parsers of clients.
 pub fn json_at<'j>(json: &'j RawValue, pointer: &JsonPointer) -> Option<&'j RawValue> {
     let mut names = pointer.names();
-    names.try_fold(json, |outer, name| outer.deserialize_any(Child(name)).ok()?)
+    names.try_fold(json, |outer, name| {
+        outer.deserialize_any(Child(name)).ok()?
+    })
 }
 
 /// Finds the member with this name, or the item with this index.

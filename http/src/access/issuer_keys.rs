@@ -227,7 +227,9 @@ pub(super) enum FetchError {
     Request { url: String, cause: String },
     #[error("{0} does not answer with a JSON document that has issuer and jwks_uri")]
     NoDiscovery(String),
-    #[error("the issuer calls itself {0}: write exactly this as its url in the access file, or set keys_url")]
+    #[error(
+        "the issuer calls itself {0}: write exactly this as its url in the access file, or set keys_url"
+    )]
     OtherName(String),
     #[error("the jwks_uri of the issuer must be {0}: set keys_url in the access file")]
     KeysUrl(#[from] InvalidUrl),

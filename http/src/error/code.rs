@@ -363,7 +363,13 @@ impl Code {
             ),
             Self::InvalidRecord => ("invalid_record", 422, "A record is invalid", 0, Client),
             Self::InvalidBase64 => ("invalid_base64", 422, "Not base64", 0, Client),
-            Self::PartlyWritten => ("partly_written", 422, "Some records were refused", 0, Client),
+            Self::PartlyWritten => (
+                "partly_written",
+                422,
+                "Some records were refused",
+                0,
+                Client,
+            ),
             Self::TooManySessions => ("too_many_sessions", 429, "Too many sessions", 5, Node),
             Self::TooManyStreams => ("too_many_streams", 429, "Too many streams", 5, Node),
             Self::TooManyKafkaClients => (

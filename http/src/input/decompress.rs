@@ -25,7 +25,10 @@ pub(crate) enum BodyCodec {
 impl BodyCodec {
     /// Returns the codec in `Content-Encoding`; `None` if the body is not compressed.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
-        let values: Vec<_> = headers.get_all(CONTENT_ENCODING).map(|it| it.as_bytes()).collect();
+        let values: Vec<_> = headers
+            .get_all(CONTENT_ENCODING)
+            .map(|it| it.as_bytes())
+            .collect();
         match &values.join(&b',').to_ascii_lowercase()[..] {
             b"" | b"identity" => Ok(None),
             b"gzip" | b"x-gzip" => Ok(Some(Self::Gzip)),
@@ -45,7 +48,9 @@ impl BodyCodec {
         charge: &mut BufferedBytes,
     ) -> Result<Bytes, Problem> {
         let damaged = |error| {
-            let detail = format!("The body cannot be decompressed ({error}): correct it, or its Content-Encoding.");
+            let detail = format!(
+                "The body cannot be decompressed ({error}): correct it, or its Content-Encoding."
+            );
             Problem::new(Code::MalformedJson, detail)
         };
         let (mut decoder, mut plain) = (self.decoder(body).map_err(damaged)?, Vec::new());

@@ -58,7 +58,9 @@ impl From<KafkaTokenError> for Error {
         let text = error.to_string();
         match error {
             KafkaTokenError::Refused(_) => Self::AccessDenied(text),
-            KafkaTokenError::Unavailable(_) => Self::KafkaUnavailable(text),
+            KafkaTokenError::Unavailable(_) | KafkaTokenError::NoAwsCredentials(_) => {
+                Self::KafkaUnavailable(text)
+            }
         }
     }
 }

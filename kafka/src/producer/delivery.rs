@@ -216,7 +216,7 @@ mod tests {
             on_topic_missing: Box::new(|| ()),
             metrics: Arc::new(ProducerMetrics::register(&Registry::new()).unwrap()),
             started_at: Instant::now(),
-span: TraceSpan::default(),
+            span: TraceSpan::default(),
         }
     }
 

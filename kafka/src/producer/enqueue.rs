@@ -139,7 +139,9 @@ impl RecordSerializer {
             return Err(RecordError::TooLarge { limit });
         }
         if let Some(traceparent) = &self.traceparent {
-            let has_own = sent_headers.iter().any(|it| it.name == TRACEPARENT.as_bytes());
+            let has_own = sent_headers
+                .iter()
+                .any(|it| it.name == TRACEPARENT.as_bytes());
             let with_header = bytes + TRACEPARENT.len() + traceparent.len();
             if !is_copy && !has_own && with_header <= self.max_record_bytes {
                 let (key, value) = (TRACEPARENT, Some(traceparent));

@@ -172,7 +172,7 @@ impl Producers {
                 value_serializer: value,
                 partition_count: partitions,
                 max_record_bytes: inner.config.max_record_bytes,
-traceparent: traceparent(&span),
+                traceparent: traceparent(&span),
             },
             producer,
             metrics: Arc::clone(&inner.metrics),
@@ -227,7 +227,7 @@ traceparent: traceparent(&span),
             on_topic_missing: Box::new(move || account.producers.topics.forget(&topic)),
             metrics: enqueuer.metrics,
             started_at: began,
-span,
+            span,
         })
     }
 

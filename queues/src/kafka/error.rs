@@ -121,7 +121,9 @@ impl From<KafkaTokenError> for Error {
         let text = error.to_string();
         match error {
             KafkaTokenError::Refused(_) => Self::LoginRefused(text),
-            KafkaTokenError::Unavailable(_) => Self::NoToken(text),
+            KafkaTokenError::Unavailable(_) | KafkaTokenError::NoAwsCredentials(_) => {
+                Self::NoToken(text)
+            }
         }
     }
 }

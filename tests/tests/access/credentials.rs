@@ -146,6 +146,35 @@ async fn a_key_counts_before_the_name_in_a_client_certificate() {
     }
 }
 
+// INV-514
+#[tokio::test]
+async fn a_common_name_and_an_issuer_with_keys_at_another_address_identify_principals() {
+    let (files, issuer) = (
+        PortFiles::create(&TestCa::new()),
+        TestTokenIssuer::start().await.unwrap(),
+    );
+    let rules = format!(
+        "[certificate.tills]\nname = 'cn'\n[issuer.pool]\nurl = 'https://id.invalid'\n\
+         keys_url = '{}/keys'\naudience = ['web', 'batch']\naudience_claim = 'client_id'",
+        issuer.url()
+    );
+    let builder = TestNode::builder()
+        .bootstrap("127.0.0.1:1")
+        .tls(&files)
+        .env(
+            "SLUICE_HTTP__TLS__CLIENT_CA_FILE",
+            files.path("ca.crt").display(),
+        );
+    let node = NodeWithAccessFile::start(builder, &rules).await;
+    let own = files.ca().issue_for(&[]);
+    let client = ApiClient::with_tls(node.node.url(), files.ca().client(Some(&own)));
+    assert_principal(ask(&client, &[]).await, "tills/rcgen self signed cert");
+    let claims =
+        json!({"iss": "https://id.invalid", "aud": null, "client_id": "batch", "sub": "a"});
+    let token = issuer.token(claims);
+    assert_principal(ask(&client, &[("x-api-key", &token)]).await, "pool/a");
+}
+
 /// The rules for the tokens of an issuer. `corp/billing` has a key, too.
 fn token_rules(issuer: &TestTokenIssuer, key: &str) -> String {
     let (url, hash) = (issuer.url(), KeyHash::of(key));

@@ -12,6 +12,7 @@ mod metrics;
 mod openapi;
 mod probes;
 mod readme;
+mod traces;
 
 use std::time::Duration;
 

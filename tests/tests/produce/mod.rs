@@ -3,6 +3,7 @@
 //! ```text
 //! formats.rs          how keys, values and headers are stored
 //! records.rs          order, partitions, timestamps, and invalid records among valid ones
+//! ingest.rs           bodies without an envelope: webhooks, logs, CloudEvents
 //! codecs.rs           compression, as the broker stores it on disk
 //! refused_records.rs  records that Kafka refuses
 //! requests.rs         invalid requests
@@ -13,6 +14,7 @@
 
 mod codecs;
 mod formats;
+mod ingest;
 mod memory_limits;
 mod outages;
 mod records;

@@ -233,7 +233,7 @@ fn poll() -> PollRequest {
         shared: None,
         body_chunks: None,
         principal: None,
-trace: Default::default(),
+        trace: Default::default(),
     }
 }
 

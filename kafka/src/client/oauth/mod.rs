@@ -1,7 +1,7 @@
 //! Logs Kafka clients in with tokens of an identity provider (SASL mechanism OAUTHBEARER).
 //!
 //! ```text
-//!   TokenSettings          read from librdkafka's properties
+//!   TokenSettings          read from librdkafka's properties: OIDC, or Amazon MSK with IAM
 //!        │
 //!        ▼
 //!   TokenSource            one for all clients with the same settings. It renews the token in time
@@ -16,6 +16,7 @@
 //! are not polled between two requests, and would lose their connections. So every client gets each
 //! new token at once.
 
+mod aws_msk;
 mod request;
 mod settings;
 mod source;

@@ -12,11 +12,12 @@ use sluice_runtime::{http_client_builder, root_cause};
 use sluice_types::{Clock, KafkaTokenError, SystemClock};
 use tokio::time::Instant;
 
-use super::settings::{TokenSettings, TrustedIssuers};
+use super::aws_msk;
+use super::settings::{OidcSettings, TokenSettings, TrustedIssuers};
 
 /// How long the identity provider has for an answer. A client that logs in waits for longer, so
 /// that its error says what has failed.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a token is taken to be valid if the identity provider does not say it.
 const DEFAULT_LIFETIME: Duration = Duration::from_secs(60);
@@ -84,6 +85,10 @@ impl OauthToken {
 
 /// Requests a token from the identity provider.
 pub(super) async fn request_token(settings: TokenSettings) -> Result<OauthToken, KafkaTokenError> {
+    let settings = match settings {
+        TokenSettings::Oidc(settings) => *settings,
+        TokenSettings::AwsMsk { region } => return aws_msk::create_token(&region).await,
+    };
     let requested_at = Instant::now();
     // Its certificates may have been renewed since the last request.
     let client = http_client(&settings).map_err(KafkaTokenError::Unavailable)?;
@@ -115,7 +120,7 @@ pub(super) async fn request_token(settings: TokenSettings) -> Result<OauthToken,
     })
 }
 
-fn http_client(settings: &TokenSettings) -> Result<Client, String> {
+fn http_client(settings: &OidcSettings) -> Result<Client, String> {
     // The secret must reach only the configured URL.
     let mut http = http_client_builder()
         .redirect(Policy::none())
@@ -138,12 +143,12 @@ fn http_client(settings: &TokenSettings) -> Result<Client, String> {
 
 /// Returns the client and its secret as the header has them. Both are encoded (RFC 6749, section
 /// 2.3.1), because a colon separates them.
-fn credentials(settings: &TokenSettings) -> (String, String) {
+fn credentials(settings: &OidcSettings) -> (String, String) {
     let encode = |text: &str| byte_serialize(text.as_bytes()).collect();
     (encode(&settings.client_id), encode(&settings.client_secret))
 }
 
-fn form(settings: &TokenSettings) -> String {
+fn form(settings: &OidcSettings) -> String {
     let mut form = form_urlencoded::Serializer::new(String::new());
     form.append_pair("grant_type", "client_credentials");
     if let Some(scope) = &settings.scope {
@@ -174,7 +179,7 @@ mod tests {
 
     #[test]
     fn the_client_and_its_secret_can_have_any_character() {
-        let settings = TokenSettings::of_client("a:b", "50 %");
+        let settings = OidcSettings::of_client("a:b", "50 %");
         let expected = ("a%3Ab".to_owned(), "50+%25".to_owned());
         assert_eq!(credentials(&settings), expected);
     }

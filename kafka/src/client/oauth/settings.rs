@@ -12,12 +12,14 @@ const CLIENT_ID: &str = "sasl.oauthbearer.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.secret";
 const SCOPE: &str = "sasl.oauthbearer.scope";
 const EXTENSIONS: &str = "sasl.oauthbearer.extensions";
+const AWS_REGION: &str = "sasl.oauthbearer.aws.region";
 const CA_FILE: &str = "https.ca.location";
 const CA_PEM: &str = "https.ca.pem";
 
 /// The properties that Sluice uses in place of librdkafka, which refuses them if it is built
 /// without libcurl.
-const OWN_PROPERTIES: [&str; 9] = [
+const OWN_PROPERTIES: [&str; 10] = [
+    AWS_REGION,
     METHOD,
     GRANT_TYPE,
     URL,
@@ -38,10 +40,20 @@ pub struct InvalidProperty {
     pub reason: &'static str,
 }
 
+/// Says how a Kafka client gets its tokens.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum TokenSettings {
+    Oidc(Box<OidcSettings>),
+    /// It signs them with its credentials of AWS.
+    AwsMsk {
+        region: String,
+    },
+}
+
 /// Holds the address and the credentials with which a Kafka client requests tokens from the
 /// identity provider. It has no `Debug`, because it contains a secret.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct TokenSettings {
+pub(super) struct OidcSettings {
     pub(super) url: Url,
     pub(super) client_id: String,
     pub(super) client_secret: String,
@@ -129,10 +141,20 @@ impl TokenSettings {
         if !has_sasl || mechanism != Some("OAUTHBEARER") {
             let reason = "is used only with security.protocol = \"SASL_SSL\" (or SASL_PLAINTEXT) and \
                           sasl.mechanisms = \"OAUTHBEARER\"";
-            return value(URL).map_or(Ok(None), |_| Err(invalid(URL, reason)));
+            let unused = [URL, AWS_REGION]
+                .into_iter()
+                .find(|name| value(name).is_some());
+            return unused.map_or(Ok(None), |name| Err(invalid(name, reason)));
+        }
+        if value(METHOD) == Some("aws_msk_iam") {
+            let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+            let region = value(AWS_REGION).filter(|region| region.chars().all(is_valid));
+            let reason = "must be the region of the cluster, such as eu-central-1";
+            let region = region.ok_or(invalid(AWS_REGION, reason))?.to_owned();
+            return Ok(Some(Self::AwsMsk { region }));
         }
         if value(METHOD).is_some_and(|method| method != "oidc") {
-            return Err(invalid(METHOD, "must be oidc"));
+            return Err(invalid(METHOD, "must be oidc or aws_msk_iam"));
         }
         if value(GRANT_TYPE).is_some_and(|grant_type| grant_type != "client_credentials") {
             return Err(invalid(GRANT_TYPE, "must be client_credentials"));
@@ -154,7 +176,7 @@ impl TokenSettings {
         let extensions = read_extensions(value(EXTENSIONS).unwrap_or_default());
         let file = value(CA_FILE).filter(|path| *path != "probe");
         let pem = value(CA_PEM).map(|pem| TrustedIssuers::Pem(pem.to_owned()));
-        Ok(Some(Self {
+        Ok(Some(Self::Oidc(Box::new(OidcSettings {
             url: url.ok_or(invalid(URL, "must begin with https:// or http://"))?,
             client_id: client_id.to_owned(),
             client_secret: client_secret.to_owned(),
@@ -164,7 +186,7 @@ impl TokenSettings {
                 "must be name=value,name=value, with names of letters only",
             ))?,
             trusted: pem.or_else(|| file.map(|path| TrustedIssuers::File(path.to_owned()))),
-        }))
+        }))))
     }
 }
 
@@ -185,7 +207,7 @@ fn read_extensions(text: &str) -> Option<Vec<(String, String)>> {
 }
 
 #[cfg(test)]
-impl TokenSettings {
+impl OidcSettings {
     /// Returns the settings of a client at an identity provider that does not exist.
     pub(super) fn of_client(client_id: &str, client_secret: &str) -> Self {
         Self {
@@ -226,6 +248,7 @@ mod tests {
             ("security.protocol", "ssl", URL, "is used only with"),
             ("sasl.mechanisms", "PLAIN", URL, "is used only with"),
             (METHOD, "default", METHOD, "must be oidc"),
+            (METHOD, "aws_msk_iam", AWS_REGION, "must be the region"),
             (GRANT_TYPE, "password", GRANT_TYPE, "client_credentials"),
             (URL, "", URL, "is missing"),
             (URL, "id.example.com", URL, "must begin with"),
@@ -242,10 +265,28 @@ mod tests {
     }
 
     #[test]
+    fn a_mechanism_that_cannot_be_used_is_refused() {
+        for (mechanism, message) in [
+            ("", "sasl.mechanisms must be SCRAM"),
+            ("GSSAPI", "sasl.mechanism must be SCRAM"),
+            ("plain", "sasl.mechanism must be SCRAM"),
+            ("AWS_MSK_IAM", "sasl.mechanism cannot be AWS_MSK_IAM"),
+            ("PLAIN", "sasl.username is missing"),
+        ] {
+            let mut all = properties("sasl.mechanism", mechanism);
+            all.remove(URL);
+            let refused = check_login(&all).unwrap_err().to_string();
+            assert!(refused.starts_with(message), "{refused}");
+        }
+    }
+
+    #[test]
     fn librdkafka_accepts_the_rest_of_the_properties() {
         let all = properties(EXTENSIONS, "logicalCluster=lkc-1, identityPoolId=pool");
         let mut client: ClientConfig = all.into_iter().collect();
-        let settings = TokenSettings::take_from(&mut client).unwrap().unwrap();
+        let Ok(Some(TokenSettings::Oidc(settings))) = TokenSettings::take_from(&mut client) else {
+            panic!("these are settings for OIDC");
+        };
         let expected = [("logicalCluster", "lkc-1"), ("identityPoolId", "pool")];
         let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!(settings.extensions, expected);

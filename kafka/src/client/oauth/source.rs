@@ -272,6 +272,7 @@ mod tests {
 
     use tokio::time::{advance, sleep};
 
+    use super::super::settings::OidcSettings;
     use super::*;
 
     const LIFETIME: Duration = Duration::from_secs(300);
@@ -307,7 +308,7 @@ mod tests {
         }
 
         fn start(&self) -> Arc<TokenSource> {
-            let settings = TokenSettings::of_client("sluice", "hunter2");
+            let settings = TokenSettings::Oidc(OidcSettings::of_client("sluice", "hunter2").into());
             let source = Arc::new(TokenSource::new(settings));
             let (renewed, provider) = (Arc::clone(&source), self.clone());
             tokio::spawn(renew(renewed, move || std::future::ready(provider.issue())));

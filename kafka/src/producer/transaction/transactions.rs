@@ -146,7 +146,7 @@ impl Transactions {
                 value_serializer: value,
                 partition_count,
                 max_record_bytes: shared.config.max_record_bytes,
-traceparent: traceparent(&span),
+                traceparent: traceparent(&span),
             });
         }
         let is_large = cost > LARGE_BYTES || request.order.len() > LARGE_RECORDS;
@@ -164,7 +164,7 @@ traceparent: traceparent(&span),
             account,
             user: identity.user.clone(),
             principal: principal.cloned(),
-_span: span,
+            _span: span,
         })
     }
 

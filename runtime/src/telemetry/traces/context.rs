@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
+
 /// Names the header of HTTP requests and Kafka records that has a [`TraceContext`].
 pub const TRACEPARENT: &str = "traceparent";
 
@@ -35,10 +37,32 @@ impl TraceContext {
     }
 }
 
+impl From<TraceContext> for SpanContext {
+    fn from(context: TraceContext) -> Self {
+        let (trace_id, span_id) = (context.trace_id.into(), context.span_id.into());
+        let flags = TraceFlags::default().with_sampled(context.is_sampled);
+        Self::new(trace_id, span_id, flags, true, TraceState::NONE)
+    }
+}
+
+impl From<&SpanContext> for TraceContext {
+    fn from(context: &SpanContext) -> Self {
+        Self {
+            trace_id: u128::from_be_bytes(context.trace_id().to_bytes()),
+            span_id: u64::from_be_bytes(context.span_id().to_bytes()),
+            is_sampled: context.is_sampled(),
+        }
+    }
+}
+
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let flags = u8::from(self.is_sampled);
-        write!(f, "00-{:032x}-{:016x}-{flags:02x}", self.trace_id, self.span_id)
+        write!(
+            f,
+            "00-{:032x}-{:016x}-{flags:02x}",
+            self.trace_id, self.span_id
+        )
     }
 }
 
@@ -50,7 +74,10 @@ mod tests {
     fn a_traceparent_is_taken_only_if_it_is_right() {
         let good = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let context = TraceContext::parse(good.as_bytes()).unwrap();
-        assert_eq!((context.span_id, context.is_sampled), (0xf067aa0ba902b7, true));
+        assert_eq!(
+            (context.span_id, context.is_sampled),
+            (0xf067aa0ba902b7, true)
+        );
         assert_eq!(context.to_string(), good);
         for bad in [
             "",

@@ -1,54 +1,69 @@
-//! Sends spans to a collector, in batches and on a thread of its own. A request never waits for the
-//! collector: if the queue is full, its spans are dropped.
+//! Starts the export of spans. OpenTelemetry's SDK sends them in batches, on a thread of its own. A
+//! request never waits for the collector: if the SDK's queue is full, its spans are dropped.
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::io::Write;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{OnceLock, mpsc as blocking};
+use std::fs;
+use std::sync::OnceLock;
 use std::time::Duration;
-use std::{fs, mem, thread};
 
-use flate2::Compression;
-use flate2::write::GzEncoder;
-use prost::Message;
-use reqwest::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use opentelemetry::KeyValue;
+use opentelemetry::trace::TracerProvider;
+use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
+use opentelemetry_otlp::{SpanExporter, WithHttpConfig};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector};
+use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, Identity};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::runtime;
 
-use super::otlp::{self, ExportRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans};
-use super::settings::{Sampler, Settings};
-use crate::{http_client_builder, root_cause};
+use crate::{http_client_builder, root_cause, send_request};
 
 /// How long the end of the process waits until the last spans are sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pauses before a batch is sent again. After the last attempt, it is dropped.
-const RETRY_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
-
 /// Is set if export is on.
-pub(super) static EXPORTER: OnceLock<Exporter> = OnceLock::new();
+pub(super) static EXPORT: OnceLock<Export> = OnceLock::new();
 
-/// How many spans had no room in the queue since this was last logged.
-static DROPPED_SPANS: AtomicU64 = AtomicU64::new(0);
-
-pub(super) struct Exporter {
-    pub(super) sampler: Sampler,
-    queue: mpsc::Sender<Queued>,
+pub(super) struct Export {
+    provider: SdkTracerProvider,
+    pub(super) tracer: SdkTracer,
 }
 
-enum Queued {
-    Span(otlp::Span),
-    /// Is dropped when all spans before it are sent.
-    Flush(blocking::Sender<()>),
-}
+struct Variables<'a>(&'a BTreeMap<String, String>);
 
-impl Exporter {
-    pub(super) fn push(&self, span: otlp::Span) {
-        if self.queue.try_send(Queued::Span(span)).is_err() {
-            DROPPED_SPANS.fetch_add(1, Ordering::Relaxed);
+impl Variables<'_> {
+    fn get(&self, name: &str) -> Option<&str> {
+        let value = self.0.get(name).map(|value| value.trim());
+        value.filter(|value| !value.is_empty())
+    }
+
+    /// Returns a setting of the exporter: that for traces, or else that for all signals.
+    fn otlp(&self, name: &str) -> Option<&str> {
+        let general = || self.get(&format!("OTEL_EXPORTER_OTLP_{name}"));
+        self.get(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
+            .or_else(general)
+    }
+
+    fn ask_for_export(&self) -> Result<bool, String> {
+        let disabled = self.get("OTEL_SDK_DISABLED");
+        let is_on = match self.get("OTEL_TRACES_EXPORTER") {
+            _ if disabled.is_some_and(|value| value.eq_ignore_ascii_case("true")) => false,
+            None => self.otlp("ENDPOINT").is_some(),
+            Some("otlp") => true,
+            Some("none") => false,
+            Some(other) => {
+                return Err(format!(
+                    "OTEL_TRACES_EXPORTER must be otlp or none, not {other}"
+                ));
+            }
+        };
+        match self.otlp("PROTOCOL") {
+            Some(other) if is_on && other != "http/protobuf" => Err(format!(
+                "OTEL_EXPORTER_OTLP_PROTOCOL must be http/protobuf (port 4318), not {other}"
+            )),
+            _ => Ok(is_on),
         }
     }
 }
@@ -56,124 +71,103 @@ impl Exporter {
 /// Starts the export, if the variables ask for it. A mistake in them is only logged, as
 /// OpenTelemetry's specification says.
 pub(in crate::telemetry) fn start(env: &BTreeMap<String, String>) {
-    if let Err(error) = try_start(env) {
+    if let Err(error) = try_start(&Variables(env)) {
         tracing::warn!(%error, "traces are not exported");
     }
 }
 
-fn try_start(env: &BTreeMap<String, String>) -> Result<(), Box<dyn Error>> {
-    let Some(settings) = Settings::read(env)? else {
+fn try_start(env: &Variables<'_>) -> Result<(), Box<dyn Error>> {
+    if !env.ask_for_export()? {
         return Ok(());
-    };
-    let (client, sampler) = (http_client(&settings)?, settings.sampler);
-    let collector = settings.url.origin().ascii_serialization();
-    let (queue, queued) = mpsc::channel(settings.max_queued_spans);
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_all().build()?;
-    thread::Builder::new()
-        .name("sluice-traces".to_owned())
-        .spawn(move || runtime.block_on(export(&client, &settings, queued)))?;
-    EXPORTER.get_or_init(|| Exporter { sampler, queue });
-    tracing::info!(collector, "traces are exported");
+    }
+    let exporter = SpanExporter::builder().with_http();
+    let exporter = exporter
+        .with_http_client(CollectorClient::new(env)?)
+        .build()?;
+    let name = env.get("OTEL_SERVICE_NAME");
+    let resource = Resource::builder_empty()
+        .with_service_name("sluice")
+        .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
+        .with_detector(Box::new(TelemetryResourceDetector))
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(name.map(|name| KeyValue::new("service.name", name.to_owned())));
+    let provider = SdkTracerProvider::builder().with_resource(resource.build());
+    let provider = provider.with_batch_exporter(exporter).build();
+    let tracer = provider.tracer("sluice");
+    EXPORT.get_or_init(|| Export { provider, tracer });
+    tracing::info!("traces are exported");
     Ok(())
 }
 
-/// Waits a short time until the spans in the queue are sent.
+/// Waits a short time until the last spans are sent. Later ones are dropped.
 pub(in crate::telemetry) fn flush() {
-    let (sender, sent) = blocking::channel();
-    let queued = EXPORTER.get().map(|it| it.queue.try_send(Queued::Flush(sender)));
-    if matches!(queued, Some(Ok(()))) {
-        let _ = sent.recv_timeout(FLUSH_TIMEOUT);
+    let ended = EXPORT
+        .get()
+        .map(|it| it.provider.shutdown_with_timeout(FLUSH_TIMEOUT));
+    if let Some(Err(error)) = ended {
+        tracing::warn!(%error, "the last spans are not exported");
     }
 }
 
-fn http_client(settings: &Settings) -> Result<Client, Box<dyn Error>> {
-    let read = |path| fs::read(path).map_err(|error| format!("{path} cannot be read: {error}"));
-    // The headers must reach only the configured URL.
-    let mut http = http_client_builder()
-        .redirect(Policy::none())
-        .default_headers(settings.headers.clone())
-        .timeout(settings.timeout);
-    if let Some(path) = &settings.ca_file {
-        http = http.tls_certs_only(Certificate::from_pem_bundle(&read(path)?)?);
-    } else if settings.url.scheme() == "http" {
-        // HTTP needs no certificates, and some machines have none.
-        http = http.tls_certs_only([]);
-    }
-    if let Some((certificate, key)) = &settings.identity_files {
-        let pem = [read(certificate)?, read(key)?].join(&b'\n');
-        http = http.identity(Identity::from_pem(&pem)?);
-    }
-    Ok(http.build().map_err(|error| root_cause(&error))?)
-}
+/// Sends the requests of the SDK, whose thread has no runtime for them.
+#[derive(Debug)]
+struct CollectorClient(Client);
 
-async fn export(client: &Client, settings: &Settings, mut queued: mpsc::Receiver<Queued>) {
-    let mut spans = Vec::new();
-    let mut send_at = Instant::now();
-    loop {
-        let next = match spans.is_empty() {
-            true => queued.recv().await,
-            false => timeout_at(send_at, queued.recv()).await.unwrap_or_default(),
-        };
-        let _flushed = match next {
-            Some(Queued::Span(span)) => {
-                if spans.is_empty() {
-                    send_at = Instant::now() + settings.delay;
-                }
-                spans.push(span);
-                if spans.len() < settings.max_batch_spans {
-                    continue;
-                }
-                None
-            }
-            Some(Queued::Flush(flushed)) => Some(flushed),
-            None => None,
-        };
-        let count = spans.len();
-        if count > 0
-            && let Err(error) = send(client, settings, mem::take(&mut spans)).await
+impl CollectorClient {
+    fn new(env: &Variables<'_>) -> Result<Self, Box<dyn Error>> {
+        let read = |path| fs::read(path).map_err(|error| format!("{path} cannot be read: {error}"));
+        let timeout = env.otlp("TIMEOUT").and_then(|millis| millis.parse().ok());
+        // The headers must reach only the configured URL. A connection ends with its runtime.
+        let mut http = http_client_builder()
+            .redirect(Policy::none())
+            .pool_max_idle_per_host(0)
+            .timeout(Duration::from_millis(timeout.unwrap_or(10_000)));
+        if let Some(path) = env.otlp("CERTIFICATE") {
+            http = http.tls_certs_only(Certificate::from_pem_bundle(&read(path)?)?);
+        } else if env
+            .otlp("ENDPOINT")
+            .is_none_or(|url| url.starts_with("http:"))
         {
-            tracing::warn!(spans = count, %error, "the collector has not taken spans");
+            // HTTP needs no certificates, and some machines have none.
+            http = http.tls_certs_only([]);
         }
-        if let spans @ 1.. = DROPPED_SPANS.swap(0, Ordering::Relaxed) {
-            tracing::warn!(spans, "spans are dropped, because their queue is full");
+        if let Some((certificate, key)) = env.otlp("CLIENT_CERTIFICATE").zip(env.otlp("CLIENT_KEY"))
+        {
+            let pem = [read(certificate)?, read(key)?].join(&b'\n');
+            http = http.identity(Identity::from_pem(&pem)?);
         }
+        Ok(Self(http.build().map_err(|error| root_cause(&error))?))
     }
 }
 
-async fn send(
-    client: &Client,
-    settings: &Settings,
-    spans: Vec<otlp::Span>,
-) -> Result<(), Box<dyn Error>> {
-    let attributes = settings.resource.iter();
-    let attributes = attributes.map(|(key, it)| KeyValue::new(key, otlp::Value::Text(it.clone())));
-    let name = "sluice".to_owned();
-    let resource_spans = ResourceSpans {
-        resource: Resource { attributes: attributes.collect() },
-        scope_spans: ScopeSpans { scope: Scope { name }, spans },
-    };
-    let mut body = ExportRequest { resource_spans }.encode_to_vec();
-    if settings.uses_gzip {
-        let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
-        gzip.write_all(&body)?;
-        body = gzip.finish()?;
+#[async_trait::async_trait]
+impl HttpClient for CollectorClient {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let runtime = runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        Ok(runtime.block_on(send_request(&self.0, request))?)
     }
-    let mut delays = RETRY_DELAYS.into_iter();
-    loop {
-        let mut request = client.post(settings.url.clone());
-        if settings.uses_gzip {
-            request = request.header(CONTENT_ENCODING, "gzip");
-        }
-        let request = request.header(CONTENT_TYPE, "application/x-protobuf");
-        let (error, can_retry) = match request.body(body.clone()).send().await {
-            Ok(answer) if answer.status().is_success() => return Ok(()),
-            Ok(answer) => (
-                format!("the answer has the status {}", answer.status()),
-                matches!(answer.status().as_u16(), 429 | 502..=504),
-            ),
-            Err(error) => (root_cause(&error.without_url()), true),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn export_is_on_with_an_endpoint_unless_it_is_turned_off() {
+        let is_on = |variables: &str| {
+            let variables = variables.split(' ').filter_map(|it| it.split_once('='));
+            let env = variables.map(|(name, value)| (format!("OTEL_{name}"), value.to_owned()));
+            Variables(&env.collect()).ask_for_export()
         };
-        sleep(delays.next().filter(|_| can_retry).ok_or(error)?).await;
+        assert_eq!(is_on("EXPORTER_OTLP_PROTOCOL=grpc"), Ok(false));
+        assert_eq!(is_on("TRACES_EXPORTER=otlp"), Ok(true));
+        let on = "EXPORTER_OTLP_TRACES_ENDPOINT=http://a";
+        assert_eq!(is_on(on), Ok(true));
+        assert_eq!(is_on(&format!("{on} SDK_DISABLED=TRUE")), Ok(false));
+        assert_eq!(is_on(&format!("{on} TRACES_EXPORTER=none")), Ok(false));
+        let refused = is_on(&format!("{on} EXPORTER_OTLP_PROTOCOL=grpc"));
+        assert!(refused.unwrap_err().contains("must be http/protobuf"));
     }
 }

@@ -1,14 +1,13 @@
 //! Records one operation of a trace.
 
 use std::fmt::Display;
-use std::mem;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use opentelemetry::trace::{Span, SpanBuilder, SpanKind, Status, TraceContextExt, Tracer};
+use opentelemetry::{Context, KeyValue};
 use parking_lot::Mutex;
 
-use super::export::EXPORTER;
-use super::otlp::{self, KeyValue, Link, SpanKind, Status, Value};
+use super::export::EXPORT;
 use super::{TRACEPARENT, TraceContext};
 
 /// The most links of a span, which is the default of OpenTelemetry's SDKs.
@@ -27,26 +26,24 @@ pub struct TraceSpan(Option<Arc<OpenSpan>>);
 struct OpenSpan {
     context: TraceContext,
     /// `None` if the span is not sampled, and only passes the context of its parent on.
-    recorded: Option<Mutex<otlp::Span>>,
+    recorded: Option<Mutex<RecordedSpan>>,
+}
+
+#[derive(Debug)]
+struct RecordedSpan {
+    span: opentelemetry_sdk::trace::Span,
+    links: Vec<TraceContext>,
 }
 
 impl TraceSpan {
     /// Begins the span of a request, if export is on. Without a parent, it begins a new trace.
     pub fn of_request(name: impl Display, parent: Option<TraceContext>) -> Self {
-        let Some(exporter) = EXPORTER.get() else {
-            return Self::default();
-        };
-        let trace_id = parent.map_or_else(|| fastrand::u128(1..), |parent| parent.trace_id);
-        if exporter.sampler.samples(trace_id, parent) {
-            return Self::begin(name, SpanKind::Server, trace_id, parent);
-        }
-        let recorded = None;
-        Self(parent.map(|context| Arc::new(OpenSpan { context, recorded })))
+        Self::begin(name, SpanKind::Server, parent)
     }
 
     /// Returns the span of the request that the current task serves.
     pub fn current() -> Self {
-        let current = EXPORTER.get().map(|_| CURRENT.try_with(Clone::clone));
+        let current = EXPORT.get().map(|_| CURRENT.try_with(Clone::clone));
         current.and_then(Result::ok).unwrap_or_default()
     }
 
@@ -58,12 +55,11 @@ impl TraceSpan {
     /// Begins the span of a Kafka operation, such as `send`, within this one. It has the
     /// attributes of OpenTelemetry's conventions for messaging.
     pub fn kafka(&self, kind: SpanKind, operation: &str, topic: Option<&str>) -> Self {
-        let open = self.0.as_ref().filter(|open| open.recorded.is_some());
-        let Some(parent) = open.map(|open| open.context) else {
+        if self.0.as_ref().is_none_or(|open| open.recorded.is_none()) {
             return self.clone();
-        };
+        }
         let name = Vec::from_iter([operation].into_iter().chain(topic)).join(" ");
-        let span = Self::begin(name, kind, parent.trace_id, Some(parent));
+        let span = Self::begin(name, kind, self.context());
         span.set_text("messaging.system", "kafka");
         span.set_text("messaging.operation.name", operation);
         if let Some(topic) = topic {
@@ -72,28 +68,26 @@ impl TraceSpan {
         span
     }
 
-    fn begin(
-        name: impl Display,
-        kind: SpanKind,
-        trace_id: u128,
-        parent: Option<TraceContext>,
-    ) -> Self {
-        let context = TraceContext {
-            trace_id,
-            span_id: fastrand::u64(1..),
-            is_sampled: true,
+    fn begin(name: impl Display, kind: SpanKind, parent: Option<TraceContext>) -> Self {
+        let Some(export) = EXPORT.get() else {
+            return Self::default();
         };
-        let parent = parent.map(|parent| parent.span_id.to_be_bytes().into());
-        let recorded = Some(Mutex::new(otlp::Span {
-            trace_id: trace_id.to_be_bytes().into(),
-            span_id: context.span_id.to_be_bytes().into(),
-            parent_span_id: parent.unwrap_or_default(),
-            name: name.to_string(),
-            kind: kind as i32,
-            start_time_unix_nano: unix_nanos(),
-            ..otlp::Span::default()
-        }));
-        Self(Some(Arc::new(OpenSpan { context, recorded })))
+        let within = parent.map(|parent| Context::new().with_remote_span_context(parent.into()));
+        let builder = SpanBuilder::from_name(name.to_string()).with_kind(kind);
+        let span = export
+            .tracer
+            .build_with_context(builder, &within.unwrap_or_default());
+        let (context, recorded) = match span.is_recording() {
+            true => {
+                let (context, links) = (span.span_context().into(), Vec::new());
+                (
+                    Some(context),
+                    Some(Mutex::new(RecordedSpan { span, links })),
+                )
+            }
+            false => (parent, None),
+        };
+        Self(context.map(|context| Arc::new(OpenSpan { context, recorded })))
     }
 
     /// Returns what requests and records that belong to this span get as their `traceparent`.
@@ -102,63 +96,37 @@ impl TraceSpan {
     }
 
     /// Adds an attribute. Each name must be set only once.
-    pub fn set_text(&self, name: &str, text: impl Display) {
-        let attribute = || KeyValue::new(name, Value::Text(text.to_string()));
-        self.change(|span| span.attributes.push(attribute()));
+    pub fn set_text(&self, name: &'static str, text: impl Display) {
+        self.change(|it| it.span.set_attribute(KeyValue::new(name, text.to_string())));
     }
 
     /// Adds an attribute. Each name must be set only once.
-    pub fn set_integer(&self, name: &str, number: impl TryInto<i64>) {
-        let value = Value::Integer(number.try_into().unwrap_or(i64::MAX));
-        self.change(|span| span.attributes.push(KeyValue::new(name, value)));
+    pub fn set_integer(&self, name: &'static str, number: impl TryInto<i64>) {
+        let number = number.try_into().unwrap_or(i64::MAX);
+        self.change(|it| it.span.set_attribute(KeyValue::new(name, number)));
     }
 
     /// Marks the operation as failed.
     pub fn fail(&self) {
-        self.change(|span| span.status = Some(Status::ERROR));
+        self.change(|it| it.span.set_status(Status::error("")));
     }
 
     /// Links the span to the one that has written a record with these headers, if they name one.
     pub fn link_record<'h>(&self, headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)>) {
-        self.change(|span| {
+        self.change(|RecordedSpan { span, links }| {
             let found = headers.filter(|(name, _)| *name == TRACEPARENT.as_bytes());
-            let Some(context) = found.last().and_then(|(_, it)| TraceContext::parse(it?)) else {
-                return;
-            };
-            let link = Link {
-                trace_id: context.trace_id.to_be_bytes().into(),
-                span_id: context.span_id.to_be_bytes().into(),
-            };
-            if span.links.len() == MAX_LINKS {
-                span.dropped_links_count += 1;
-            } else if !span.links.contains(&link) {
-                span.links.push(link);
+            let writer = found.last().and_then(|(_, it)| TraceContext::parse(it?));
+            if let Some(writer) = writer.filter(|it| links.len() < MAX_LINKS && !links.contains(it))
+            {
+                links.push(writer);
+                span.add_link(writer.into(), Vec::new());
             }
         });
     }
 
-    fn change(&self, change: impl FnOnce(&mut otlp::Span)) {
+    fn change(&self, change: impl FnOnce(&mut RecordedSpan)) {
         if let Some(span) = self.0.as_ref().and_then(|open| open.recorded.as_ref()) {
             change(&mut span.lock());
         }
     }
-}
-
-impl Drop for OpenSpan {
-    fn drop(&mut self) {
-        if let Some((span, exporter)) = self.recorded.as_mut().zip(EXPORTER.get()) {
-            let mut span = mem::take(span.get_mut());
-            span.end_time_unix_nano = unix_nanos().max(span.start_time_unix_nano);
-            exporter.push(span);
-        }
-    }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a Clock has only milliseconds, and no decision depends on this time"
-)]
-fn unix_nanos() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-    since_epoch.unwrap_or_default().as_nanos() as u64
 }

@@ -370,7 +370,7 @@ pub(crate) fn poll_request(max: u32, wait: Duration, after: Option<&str>) -> Pol
         shared: None,
         body_chunks: None,
         principal: None,
-trace: Default::default(),
+        trace: Default::default(),
     }
 }
 

@@ -1,0 +1,244 @@
+//! Creates the tokens of Amazon MSK with IAM. A token is a presigned URL (Signature Version 4) in
+//! base64, with which the broker asks AWS who the client is.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use percent_encoding::utf8_percent_encode;
+use reqsign_aws_core::constants::AWS_QUERY_ENCODE_SET;
+use reqsign_aws_core::{
+    AssumeRoleWithWebIdentityCredentialProvider, Credential, ECSCredentialProvider,
+    EMPTY_STRING_SHA256, EnvCredentialProvider, IMDSv2CredentialProvider,
+    ProfileCredentialProvider,
+};
+use reqsign_core::time::Timestamp;
+use reqsign_core::{Context, Env, FileRead, HttpSend, OsEnv, ProvideCredentialDyn};
+use reqwest::redirect::Policy;
+use ring::{digest, hmac};
+use sluice_runtime::{http_client_builder, root_cause, send_request};
+use sluice_types::KafkaTokenError;
+use tokio::time::{Instant, timeout};
+
+use super::request::{OauthToken, REQUEST_TIMEOUT};
+
+/// How long a token is valid, as with AWS's own signers.
+const LIFETIME_SECONDS: i64 = 900;
+
+pub(super) async fn create_token(region: &str) -> Result<OauthToken, KafkaTokenError> {
+    let found = timeout(REQUEST_TIMEOUT, find_credential(OsEnv)).await;
+    let found = found.unwrap_or_else(|_| Err("their source does not answer in time".to_owned()));
+    let credential = found.map_err(KafkaTokenError::NoAwsCredentials)?;
+    let now = Timestamp::now();
+    let remaining = credential
+        .expires_in
+        .map(|end| end.as_second() - now.as_second());
+    let seconds = remaining.unwrap_or(i64::MAX).clamp(0, LIFETIME_SECONDS);
+    if seconds == 0 {
+        let reason = "they have expired".to_owned();
+        return Err(KafkaTokenError::NoAwsCredentials(reason));
+    }
+    Ok(OauthToken {
+        value: URL_SAFE_NO_PAD.encode(presigned_url(&credential, region, now)),
+        client_id: credential.access_key_id,
+        extensions: Vec::new(),
+        requested_at: Instant::now(),
+        lifetime: Duration::from_secs(seconds.unsigned_abs()),
+    })
+}
+
+/// Returns the credentials of the first source that is configured. If that one fails, the others
+/// are not tried: a pod would get the rights of its machine.
+async fn find_credential(env: impl Env) -> Result<Credential, String> {
+    let session = env
+        .var("AWS_ROLE_SESSION_NAME")
+        .unwrap_or("sluice".to_owned());
+    let context = Context::new()
+        .with_env(env)
+        .with_file_read(Io)
+        .with_http_send(Io);
+    let web_identity = AssumeRoleWithWebIdentityCredentialProvider::new();
+    let sources: [(_, &dyn ProvideCredentialDyn<Credential = Credential>); 5] = [
+        ("environment", &EnvCredentialProvider::new()),
+        (
+            "web identity",
+            &web_identity.with_role_session_name(session),
+        ),
+        ("profile", &ProfileCredentialProvider::new()),
+        ("container", &ECSCredentialProvider::new()),
+        (
+            "none is configured; instance metadata",
+            &IMDSv2CredentialProvider::new(),
+        ),
+    ];
+    for (name, source) in sources {
+        let found = source.provide_credential_dyn(&context).await;
+        if let Some(found) = found.map_err(|error| format!("{name}: {}", root_cause(&error)))? {
+            return Ok(found);
+        }
+    }
+    Err("none is configured".to_owned())
+}
+
+/// Signs `GET /?Action=kafka-cluster:Connect`. reqsign presigns only as S3 wants it, with
+/// `UNSIGNED-PAYLOAD` in place of the hash of the empty body.
+fn presigned_url(credential: &Credential, region: &str, now: Timestamp) -> String {
+    let encode = |text: &str| utf8_percent_encode(text, &AWS_QUERY_ENCODE_SET).to_string();
+    let hex = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+    let (host, time) = (
+        format!("kafka.{region}.amazonaws.com"),
+        now.format_iso8601(),
+    );
+    let scope = format!("{}/{region}/kafka-cluster/aws4_request", now.format_date());
+    let id = encode(&format!("{}/{scope}", credential.access_key_id));
+    let session = credential.session_token.as_deref().map(encode);
+    let session = session.map_or(String::new(), |token| {
+        format!("&X-Amz-Security-Token={token}")
+    });
+    // Sorted by name.
+    let query = format!(
+        "Action=kafka-cluster%3AConnect&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={id}\
+         &X-Amz-Date={time}&X-Amz-Expires={LIFETIME_SECONDS}{session}&X-Amz-SignedHeaders=host"
+    );
+    let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{EMPTY_STRING_SHA256}");
+    let hash = hex(digest::digest(&digest::SHA256, request.as_bytes()).as_ref());
+    let signed = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
+    let secret = format!("AWS4{}", credential.secret_access_key).into_bytes();
+    let signature = scope
+        .split('/')
+        .chain([&*signed])
+        .fold(secret, |key, text| {
+            let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
+            hmac::sign(&key, text.as_bytes()).as_ref().to_vec()
+        });
+    let (signature, version) = (hex(&signature), env!("CARGO_PKG_VERSION"));
+    format!("https://{host}/?{query}&X-Amz-Signature={signature}&User-Agent=sluice%2F{version}")
+}
+
+/// Reads files and sends requests for the sources of credentials.
+#[derive(Debug)]
+struct Io;
+
+impl FileRead for Io {
+    async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
+        let unreadable = |error| reqsign_core::Error::unexpected(format!("{path}: {error}"));
+        tokio::fs::read(path).await.map_err(unreadable)
+    }
+}
+
+impl HttpSend for Io {
+    async fn http_send(
+        &self,
+        request: http::Request<Bytes>,
+    ) -> reqsign_core::Result<http::Response<Bytes>> {
+        let mut http = http_client_builder().redirect(Policy::none());
+        if request.uri().scheme_str() == Some("http") {
+            // The address is on this machine, and a proxy would see the credentials.
+            http = http.tls_certs_only([]).no_proxy();
+        }
+        let failed = reqsign_core::Error::unexpected;
+        let http = http.build().map_err(|error| failed(root_cause(&error)))?;
+        send_request(&http, request).await.map_err(failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use reqsign_core::StaticEnv;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    // INV-517
+    #[test]
+    fn the_signature_is_that_of_the_signer_of_aws() {
+        // Made with aws-msk-iam-sasl-signer-python 1.0.2.
+        for (session_token, signature) in [
+            (
+                None,
+                "4eeb84deff462b22fc38346d34d09f0ad74dea7d9526fe43acbf6ad3b2f55051",
+            ),
+            (
+                Some("a/b+c= d~"),
+                "24f33a378f8d921c5e9e990566923136fb997e4475dffa244d81a1d649d25aad",
+            ),
+        ] {
+            let credential = Credential {
+                access_key_id: "EXAMPLE".to_owned(),
+                secret_access_key: "example/secret".to_owned(),
+                session_token: session_token.map(str::to_owned),
+                expires_in: None,
+            };
+            let now = "2027-01-02T03:04:05Z".parse().unwrap();
+            let url = presigned_url(&credential, "eu-central-1", now);
+            assert!(
+                url.contains(&format!("&X-Amz-Signature={signature}&")),
+                "{url}"
+            );
+        }
+    }
+
+    /// Answers like the endpoints of AWS, each with its own key id. Returns its URL.
+    async fn start_aws() -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let end = "2099-01-01T00:00:00Z";
+        let json = move |id| {
+            format!(
+                r#"{{"Code":"Success","AccessKeyId":"{id}","SecretAccessKey":"s","Token":"t","Expiration":"{end}"}}"#
+            )
+        };
+        tokio::spawn(async move {
+            while let Ok((connection, _)) = listener.accept().await {
+                let (mut connection, mut head) = (BufReader::new(connection), String::new());
+                while connection.read_line(&mut head).await.unwrap() > 2 {}
+                let body = match head.split(' ').nth(1).unwrap() {
+                    "/pod" if head.contains("authorization: pod-token") => json("pod"),
+                    "/latest/api/token" | "/latest/meta-data/iam/security-credentials/" => {
+                        "x".to_owned()
+                    }
+                    "/latest/meta-data/iam/security-credentials/x" => json("instance"),
+                    path if path.contains("RoleSessionName=sluice") => format!(
+                        "<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials>\
+                         <AccessKeyId>role</AccessKeyId><SecretAccessKey>s</SecretAccessKey>\
+                         <SessionToken>t</SessionToken><Expiration>{end}</Expiration>\
+                         </Credentials></AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>"
+                    ),
+                    _ => continue,
+                };
+                let answer = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}");
+                connection.write_all(answer.as_bytes()).await.unwrap();
+            }
+        });
+        url
+    }
+
+    // INV-517
+    #[tokio::test]
+    async fn a_pod_has_its_own_credentials_or_none_and_never_those_of_its_machine() {
+        let url = start_aws().await;
+        let key_id = async |variables: String| {
+            let variables = format!("EC2_METADATA_SERVICE_ENDPOINT={url} {variables}");
+            let envs = variables.split(' ').filter_map(|it| it.split_once('='));
+            let envs = envs.map(|(name, value)| (format!("AWS_{name}"), value.to_owned()));
+            let env = StaticEnv {
+                home_dir: None,
+                envs: envs.collect(),
+            };
+            find_credential(env).await.map(|it| it.access_key_id)
+        };
+        assert_eq!(key_id(String::new()).await.unwrap(), "instance");
+        let pod = format!("CONTAINER_CREDENTIALS_FULL_URI={url}/pod CONTAINER_AUTHORIZATION_TOKEN");
+        assert_eq!(key_id(format!("{pod}=pod-token")).await.unwrap(), "pod");
+        let refused = key_id(format!("{pod}=wrong")).await.unwrap_err();
+        assert!(refused.starts_with("container: "), "{refused}");
+        // Any short file serves as the token.
+        let role = format!(
+            "ROLE_ARN=arn:aws:iam::111122223333:role/r ENDPOINT_URL_STS={url} REGION=eu-central-1 \
+             WEB_IDENTITY_TOKEN_FILE=../rust-toolchain.toml"
+        );
+        assert_eq!(key_id(role).await.unwrap(), "role");
+    }
+}

@@ -1,0 +1,215 @@
+//! Tests bodies without an envelope: webhooks, logs and CloudEvents.
+
+use std::io::Write;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use reqwest::Method;
+use serde_json::json;
+use sluice_tests::kafka::StoredRecord;
+use sluice_tests::{AccessFile, ApiClient, ApiResult, TestKafka, TestNode};
+
+use super::{create_topic, read_all, shared_topic};
+
+const NDJSON: (&str, &str) = ("content-type", "application/x-ndjson");
+const GZIP: (&str, &str) = ("content-encoding", "gzip");
+
+async fn ingest(
+    client: &ApiClient,
+    topic: &str,
+    query: &str,
+    headers: &[(&str, &str)],
+    body: impl Into<Vec<u8>>,
+) -> ApiResult {
+    let mut request = client.request(Method::POST, &format!("/api/topics/{topic}/ingest?{query}"));
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    client.send(request.body(body.into())).await
+}
+
+fn gzip(text: &str) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(text.as_bytes()).unwrap();
+    encoder.finish().unwrap()
+}
+
+/// Returns each record of a topic as `key|name=value,…|value`, with `-` for null.
+async fn stored(kafka: &TestKafka, topic: &str) -> Vec<String> {
+    let text = |bytes: &Option<Vec<u8>>| {
+        let bytes = bytes.as_deref().unwrap_or(b"-");
+        String::from_utf8_lossy(bytes).into_owned()
+    };
+    let line = |record: &StoredRecord| {
+        let headers = record.headers.iter();
+        let headers = Vec::from_iter(headers.map(|(name, it)| format!("{name}={}", text(it))));
+        [text(&record.key), headers.join(","), text(&record.value)].join("|")
+    };
+    read_all(kafka, topic).await.iter().map(line).collect()
+}
+
+// INV-511
+#[tokio::test]
+async fn a_body_is_stored_unchanged_with_key_and_headers_from_the_request() {
+    let (kafka, client, topic) = shared_topic(1).await;
+    let send = async |query, headers: &[_], body: &[u8]| {
+        let answer = ingest(&client, &topic, query, headers, body).await;
+        assert_eq!(answer.expect(200)["written"], 1);
+    };
+    let headers = [
+        ("content-type", "image/png"),
+        ("accept", "text/plain"),
+        ("idempotency-key", "7"),
+        ("x-event", "push"),
+    ];
+    let query = "key_header=Idempotency-Key&header=a=1=2&copy_header=X-Event&copy_header=x-none";
+    send(query, &headers, b"\x89PNG\0").await;
+    let query = "key_pointer=/repo/id&header_pointer=tag=/tags/1&header_pointer=no=/null";
+    let json = r#" {"repo": {"id": 18446744073709551617}, "tags": ["a", "b"], "null": null}"#;
+    send(query, &[], json.as_bytes()).await;
+    send("key=k", &[], b"").await;
+    let event = [
+        ("ce-specversion", "1.0"),
+        ("ce-id", "1"),
+        ("ce-source", "/shop%20%E2%82%AC"),
+        ("ce-type", "paid"),
+        ("ce-partitionkey", "p"),
+        NDJSON,
+    ];
+    send("", &event, b"1\n2").await;
+    let expected = [
+        "7|a=1=2,x-event=push,content-type=image/png|\u{fffd}PNG\0",
+        &format!("18446744073709551617|tag=b|{json}"),
+        "k||",
+        "p|ce_id=1,ce_partitionkey=p,ce_source=/shop €,ce_specversion=1.0,ce_type=paid,content-type=application/x-ndjson|1\n2",
+    ];
+    assert_eq!(stored(kafka, &topic).await, expected);
+    assert_eq!(
+        read_all(kafka, &topic).await[0].value.as_ref().unwrap(),
+        b"\x89PNG\0"
+    );
+}
+
+#[tokio::test]
+async fn lines_and_arrays_become_records_also_if_they_are_compressed() {
+    let (kafka, client, topic) = shared_topic(1).await;
+    let members = [gzip("{\"k\":\"a\"}\r\n\n"), gzip("no json\n")].concat();
+    let zstd = zstd::encode_all(&br#"{"alerts": [{"k": "b"}, 2]}"#[..], 1).unwrap();
+    for (query, headers, body, written) in [
+        ("key_pointer=/k", &[NDJSON, GZIP][..], members, 2),
+        (
+            "key_pointer=/k&array_pointer=/alerts",
+            &[("content-encoding", "zstd")],
+            zstd,
+            2,
+        ),
+        ("split=array&compression=lz4", &[], b"[null]".to_vec(), 1),
+        ("split=lines", &[], b"\n".to_vec(), 0),
+    ] {
+        let answer = ingest(&client, &topic, query, headers, body).await;
+        assert_eq!(answer.expect(200)["written"], written, "{query}");
+    }
+    let expected = [
+        r#"a||{"k":"a"}"#,
+        "-||no json",
+        r#"b||{"k": "b"}"#,
+        "-||2",
+        "-||null",
+    ];
+    assert_eq!(stored(kafka, &topic).await, expected);
+}
+
+// INV-510
+#[tokio::test]
+async fn the_status_is_200_only_if_every_record_is_written() {
+    let (kafka, client, topic) = shared_topic(1).await;
+    let large = "x".repeat(2 << 20);
+    let answer = ingest(&client, &topic, "", &[NDJSON], format!("a\n{large}\nb")).await;
+    let answer = answer.expect_problem(422, "partly_written");
+    assert_eq!(answer["written"], 2);
+    assert_eq!(
+        answer["failures"],
+        json!([{"index": 1, "code": "record_too_large"}])
+    );
+    let answer = ingest(&client, &topic, "", &[], large).await;
+    answer.expect_problem(413, "record_too_large");
+    assert_eq!(stored(kafka, &topic).await, ["-||a", "-||b"]);
+}
+
+// INV-511
+#[tokio::test]
+async fn a_wrong_request_writes_nothing() {
+    let (kafka, client, topic) = shared_topic(1).await;
+    for (query, field) in [
+        ("copy_header=Authorization", "copy_header"),
+        ("key_header=cookie", "key_header"),
+        ("key=a&key_pointer=/b", "key_pointer"),
+        ("key_pointer=b", "key_pointer"),
+        ("header=a", "header"),
+        ("split=lines&array_pointer=/a", "array_pointer"),
+        ("split=array", "body"),
+    ] {
+        let answer = ingest(&client, &topic, query, &[], "{}").await;
+        let answer = answer.expect_problem(422, "invalid_field");
+        assert_eq!(answer["errors"][0]["field"], field, "{query}");
+    }
+    for (query, header, status, code) in [
+        ("key_pointer=/a", ("x", "y"), 400, "malformed_json"),
+        ("", GZIP, 400, "malformed_json"),
+        (
+            "",
+            ("content-encoding", "br"),
+            415,
+            "unsupported_media_type",
+        ),
+        ("", ("ce-specversion", "1.0"), 422, "invalid_field"),
+        (
+            "",
+            ("origin", "https://example.com"),
+            403,
+            "origin_not_allowed",
+        ),
+    ] {
+        let answer = ingest(&client, &topic, query, &[header], "a=b").await;
+        answer.expect_problem(status, code);
+    }
+    let answer = ingest(&client, &topic, "", &[NDJSON], "1\n".repeat(10_001)).await;
+    answer.expect_problem(413, "body_too_large");
+    assert_eq!(stored(kafka, &topic).await, [""; 0]);
+}
+
+// INV-512
+#[tokio::test]
+async fn the_limits_count_what_a_body_becomes() {
+    let rules = "[role.slow]\nwrite = ['*']\nproduce = '10KiB/s'\n[role.shop]\nwrite = ['*']";
+    let access = AccessFile::create(&["slow", "shop"], rules).unwrap();
+    let kafka = TestKafka::shared().await;
+    let builder = TestNode::builder().kafka(kafka).access(&access);
+    let node = builder
+        .env("SLUICE_LIMITS__BODY_BYTES", 2 << 20)
+        .start()
+        .await;
+    let [slow, shop] = ["slow", "shop"].map(|name| access.client(name, &node.client()));
+    let topic = create_topic(kafka, 1).await;
+
+    let answer = ingest(
+        &shop,
+        &topic,
+        "",
+        &[NDJSON, GZIP],
+        gzip(&"\n".repeat(3 << 20)),
+    )
+    .await;
+    answer.expect_problem(413, "body_too_large");
+    let query = format!("header=a={}", "x".repeat(1000));
+    let answer = ingest(&shop, &topic, &query, &[NDJSON], "1\n".repeat(3000)).await;
+    answer.expect_problem(413, "body_too_large");
+
+    // These are the bytes of more than a minute.
+    let body = gzip(&"x".repeat(900 << 10));
+    assert!(body.len() < 10 << 10);
+    ingest(&slow, &topic, "", &[GZIP], body).await.expect(200);
+    let answer = ingest(&slow, &topic, "", &[], "x").await;
+    answer.expect_problem(429, "rate_limited");
+    ingest(&shop, &topic, "", &[], "x").await.expect(200);
+}

@@ -6,7 +6,7 @@ TOOLS := .cache/tools
 DEBUG = $(or $(CARGO_TARGET_DIR),target)/debug
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help dev-kafka verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help dev-kafka senders verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -97,6 +97,9 @@ metrics: ## as dashboards, and scrape three nodes with a real Prometheus (Debian
 balancer: ## drain one node and kill another behind a real haproxy (Debian: haproxy)
 	.ci/check-balancer
 	$(CARGO) test --workspace --locked --test all -- --ignored streams::oracle
+
+senders: ## write with a real Alertmanager and syslog-ng (Debian: prometheus-alertmanager syslog-ng-mod-http)
+	.ci/check-senders
 
 skew: ## upgrade three nodes, one after another, from the last tagged version or from FROM=commit
 	.ci/check-skew $(FROM)

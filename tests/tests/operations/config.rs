@@ -256,3 +256,24 @@ async fn kafka_s_own_variable_is_enough() {
     let body = json!({"group_id": unique("g"), "topics": [topic]});
     client.subscribe(body).await.expect(200);
 }
+
+#[tokio::test]
+async fn the_settings_for_managed_kafka_pass_the_check_and_other_mechanisms_do_not() {
+    let page = include_str!("../../../docs/operate/managed-kafka.md");
+    let blocks = page.split("```toml\n").skip(1);
+    let blocks = Vec::from_iter(blocks.filter_map(|block| block.split("```").next()));
+    assert_eq!(blocks.len(), 5);
+    let check = async |config: &str| {
+        let command = TestNode::builder().subcommand("config").arg("check");
+        command.config(config).run(DEADLINE).await.unwrap()
+    };
+    for block in &blocks {
+        let (status, printed) = check(block).await;
+        assert!(status.success(), "{block}{printed}");
+    }
+    for mechanism in ["GSSAPI", "AWS_MSK_IAM"] {
+        let (status, printed) = check(&blocks[1].replace("PLAIN", mechanism)).await;
+        assert_eq!(status.code(), Some(64), "{printed}");
+        assert!(printed.contains("kafka.properties.sasl.mechanisms"), "{printed}");
+    }
+}

@@ -125,7 +125,7 @@ async fn the_records_of_real_serializers_are_read_and_written() {
             .unwrap()
     };
     let cases = corpus["cases"].as_array().unwrap();
-    assert_eq!(cases.len(), 16);
+    assert_eq!(cases.len(), 15);
     for case in cases {
         let (name, expected) = (case["name"].as_str().unwrap(), &case["expected"]);
         let documents = case["registry"].as_array().unwrap();

@@ -224,7 +224,10 @@ mod tests {
     /// Clients keep cursors across upgrades.
     #[test]
     fn the_text_does_not_change() {
-        assert_eq!(text_of(&mut example().1), "GOLDEN");
+        assert_eq!(
+            text_of(&mut example().1),
+            "sHDAfhgggggggAABn___________feVoZrC"
+        );
     }
 
     // INV-442

@@ -177,14 +177,13 @@ impl RawConnection {
         read.is_ok_and(|count| count > 0)
     }
 
-    /// Returns the body if it is complete.
+    /// Returns the body if it is complete. That of a stream never is.
     fn received_body(&self) -> Option<&[u8]> {
         let end = self.received.windows(4).position(|at| at == b"\r\n\r\n")?;
         let head = String::from_utf8_lossy(&self.received[..end]).to_lowercase();
         let length = head
             .lines()
-            .find_map(|line| line.strip_prefix("content-length:"))
-            .expect("an answer has a content-length")
+            .find_map(|line| line.strip_prefix("content-length:"))?
             .trim();
         let length: usize = length.parse().expect("content-length is a number");
         self.received[end + 4..].get(..length)

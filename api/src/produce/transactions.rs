@@ -71,7 +71,7 @@ operation! {
     query: TransactionQuery,
     openapi: {
         operation_id = "write_and_commit",
-        params(("id" = ApiConsumerId, Path, description = "The session")),
+        params(("id" = inline(ApiConsumerId), Path, description = "The session")),
         request_body = ApiWriteAndCommit,
         responses((status = 200, description = "The outcome, and where to continue", body = TransactionAnswer)),
     }

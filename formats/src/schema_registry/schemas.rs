@@ -431,7 +431,7 @@ impl CachedSchemaRegistryInner {
         let schema_type = SchemaType::named(name).ok_or_else(unknown)?;
         let guid = document.guid().map(SchemaId::Guid);
         let references = document.references.unwrap_or_default();
-        let references = self.fetch_references(references).await?;
+        let references = self.fetch_references(references, schema_type).await?;
         let texts = references.iter().map(|(_, text)| text.len());
         Ok(RegisteredSchema {
             id,
@@ -445,7 +445,9 @@ impl CachedSchemaRegistryInner {
     async fn register(&self, new: &Registration) -> Result<SchemaId, SchemaError> {
         let no_schemas = || SchemaError::Unusable("its format has no schemas".to_owned());
         let schema_type = SchemaType::of(new.format).ok_or_else(no_schemas)?;
-        let references = self.fetch_references(new.schema.references.clone()).await?;
+        let references = self
+            .fetch_references(new.schema.references.clone(), schema_type)
+            .await?;
         let parsed = parse(schema_type, new.schema.text.clone(), references).await?;
         let checked = parsed.and_then(|schema| schema.find_type(None).map(drop));
         checked.map_err(SchemaError::Unusable)?;
@@ -460,6 +462,7 @@ impl CachedSchemaRegistryInner {
     async fn fetch_references(
         &self,
         references: Vec<SchemaReference>,
+        schema_type: &SchemaType,
     ) -> Result<Vec<Reference>, SchemaError> {
         let mut names: HashSet<String> = HashSet::new();
         let (mut fetched, mut bytes) = (Vec::new(), 0);
@@ -490,6 +493,11 @@ impl CachedSchemaRegistryInner {
                 ))),
                 error => error,
             })?;
+            let found_type = response.type_name();
+            if found_type != schema_type.registry_name {
+                let reason = format!("it references {subject}, and its type is {found_type}");
+                return Err(SchemaError::Unusable(shorten(reason)));
+            }
             let references = response.references.unwrap_or_default();
             let names = references
                 .iter()

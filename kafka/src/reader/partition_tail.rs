@@ -86,7 +86,7 @@ impl PartitionTail {
     /// one is dropped.
     pub(super) fn add_record(&mut self, record: &RecordRef<'_>, max_records: usize) {
         self.being_read.push_back(BufferedRecord::new(record));
-        self.bytes += record.size();
+        self.bytes += record.memory_size();
         if self.record_count() > max_records {
             self.drop_oldest();
         }
@@ -142,7 +142,7 @@ impl PartitionTail {
             .pop_front()
             .or_else(|| self.records.pop_front());
         if let Some(oldest) = oldest {
-            self.bytes -= oldest.as_record_ref(&self.topic_partition).size();
+            self.bytes -= oldest.as_record_ref(&self.topic_partition).memory_size();
         }
     }
 }

@@ -439,8 +439,9 @@ impl TailRead {
             |place, message| {
                 let tail = &mut tails[unread[place]];
                 held -= tail.bytes();
-                if let Some(record) = to_record_ref(message) {
-                    match self.matches(record, message, schemas) {
+                let headers = message.headers().collect();
+                if let Some(record) = to_record_ref(message, &headers) {
+                    match self.matches(&record, schemas) {
                         Ok(true) => tail.add_record(&record, self.limit),
                         Ok(false) => {}
                         Err(error) => drop(failure.set(error)),
@@ -458,23 +459,17 @@ impl TailRead {
         failure.into_inner().map_or(Ok(()), Err)
     }
 
-    fn matches(
-        &self,
-        record: RecordRef<'_>,
-        message: &NativeRecord<'_>,
-        schemas: &mut KnownSchemas,
-    ) -> Result<bool, Error> {
+    fn matches(&self, record: &RecordRef<'_>, schemas: &mut KnownSchemas) -> Result<bool, Error> {
         if self.filter.is_empty() {
             return Ok(true);
         }
-        let headers = &message.headers().collect();
-        let (record, format) = (RecordRef { headers, ..record }, self.format);
+        let format = self.format;
         if format.needs_schemas() {
             let registry = self.inner.schemas.as_ref();
-            let fetching = fetch_missing(schemas, &record, registry, format, self.deadline);
+            let fetching = fetch_missing(schemas, record, registry, format, self.deadline);
             self.runtime.block_on(fetching)?;
         }
-        Ok(RecordFields::new(&record, PayloadWriter { format, schemas }).matches(&self.filter))
+        Ok(RecordFields::new(record, PayloadWriter { format, schemas }).matches(&self.filter))
     }
 }
 
@@ -498,7 +493,10 @@ fn truncate_oldest(tails: &mut [PartitionTail]) -> u64 {
     }
 }
 
-fn to_record_ref<'m>(message: &'m NativeRecord<'_>) -> Option<RecordRef<'m>> {
+fn to_record_ref<'m>(
+    message: &'m NativeRecord<'_>,
+    headers: &'m RecordHeaders,
+) -> Option<RecordRef<'m>> {
     Some(RecordRef {
         topic: message.topic(),
         partition: message.partition(),
@@ -506,6 +504,6 @@ fn to_record_ref<'m>(message: &'m NativeRecord<'_>) -> Option<RecordRef<'m>> {
         timestamp: message.timestamp(),
         key: message.key(),
         value: message.value(),
-        headers: RecordHeaders::empty(),
+        headers,
     })
 }

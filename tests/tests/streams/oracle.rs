@@ -102,7 +102,8 @@ impl Client {
         let Ok(Ok(mut response)) = timeout(3 * SILENCE, request.send()).await else {
             return;
         };
-        if response.status().is_server_error() {
+        // A node that was frozen finds that the time for the head of the request is over.
+        if response.status().is_server_error() || response.status() == 408 {
             return;
         }
         assert_eq!(response.status(), 200, "{:?}", response.text().await);

@@ -14,7 +14,8 @@ struct Copying {
 }
 
 impl Copying {
-    async fn start(options: Value) -> Self {
+    async fn start(mut options: Value) -> Self {
+        options["value_format"] = json!("json");
         let (input, output) = (TestTopic::create(1).await, TestTopic::create(1).await);
         input
             .produce((0..10).map(|n| TestRecord::value(n.to_string())))

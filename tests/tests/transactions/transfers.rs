@@ -73,7 +73,8 @@ impl Bank<'_> {
                     assert!(is_temporary, "{path}: {}", answer.text);
                     sleep(PAUSE).await;
                 }
-                Ok(Err(_)) | Err(_) => {}
+                Ok(Err(_)) => sleep(PAUSE).await,
+                Err(_) => {}
             }
         }
     }

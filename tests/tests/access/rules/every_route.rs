@@ -125,7 +125,8 @@ async fn call_of(
         let session = subscribe(&node.client(owner), &billing_session(topic)).await;
         path = path.replace("{id}", &session);
         if path.ends_with("/transaction") {
-            let polled = billing.consume(&session, json!({"timeout_ms": 0})).await;
+            let owner = node.client(owner);
+            let polled = owner.consume(&session, json!({"timeout_ms": 0})).await;
             body["cursor"] = polled.expect(200)["cursor"].clone();
         }
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{ApiAnswer, SeededRng, TestCluster, TestKafka, eventually};
+use sluice_tests::{ApiAnswer, ApiClient, SeededRng, TestCluster, TestKafka, eventually};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::failover::fault_duration;
@@ -28,6 +28,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 struct Bank<'a> {
     cluster: &'a TestCluster,
+    clients: [ApiClient; 3],
     rng: RefCell<SeededRng>,
     is_closing: Cell<bool>,
     /// How often each outcome was answered to writers and to sessions.
@@ -52,7 +53,7 @@ impl Bank<'_> {
     /// abandoned while they run, and some answers are ignored.
     async fn insist(&self, method: Method, path: &str, body: &Value) -> ApiAnswer {
         loop {
-            let client = self.cluster.client(self.random(3) as usize);
+            let client = &self.clients[self.random(3) as usize];
             let patience = match self.random(6) {
                 0 => self.random(30),
                 _ => 8000,
@@ -224,6 +225,7 @@ async fn run_bank(faults: Duration) {
     let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
     let bank = Bank {
         cluster: &cluster,
+        clients: [0, 1, 2].map(|node| cluster.client(node)),
         rng: RefCell::new(SeededRng::from_env()),
         is_closing: Cell::new(false),
         outcomes: RefCell::default(),

@@ -313,6 +313,8 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     assert_eq!(applying, expected);
     // Several clients share the records of these, so none of them can be left out for one.
     let is_shared = |path: &String| path == "/consume" || path.starts_with("/api/queues/");
+    // A schema describes the records of all.
+    refusing.retain(|path| path != "/api/schemas");
     assert!(refusing.iter().all(is_shared), "{refusing:?}");
     for path in [
         "/consume",

@@ -379,7 +379,7 @@ fn names_and_keys_that_could_match_too_much_are_mistakes() {
         ("[principal.'*.example.com']", "principal.*.example.com:"),
         ("[principal.'corp/*:x']", "principal.corp/*:x:"),
         ("[principal.'other/*']", "principal.other/*:"),
-        (&with_key, "principal.corp/*.keys:"),
+        (with_key.as_str(), "principal.corp/*.keys:"),
         ("[certificate.corp]\nname = 'cn'", "certificate.corp:"),
         ("roles = 'r'\nrole_map.x = 'y'", "issuer.corp.role_map.x:"),
     ] {

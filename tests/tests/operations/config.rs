@@ -274,6 +274,9 @@ async fn the_settings_for_managed_kafka_pass_the_check_and_other_mechanisms_do_n
     for mechanism in ["GSSAPI", "AWS_MSK_IAM"] {
         let (status, printed) = check(&blocks[1].replace("PLAIN", mechanism)).await;
         assert_eq!(status.code(), Some(64), "{printed}");
-        assert!(printed.contains("kafka.properties.sasl.mechanisms"), "{printed}");
+        assert!(
+            printed.contains("kafka.properties.sasl.mechanisms"),
+            "{printed}"
+        );
     }
 }

@@ -137,7 +137,7 @@ async fn stored_parents(topic: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers() {
     let (collector, url) = Collector::start().await;
-    let builder = TestCluster::builder(&TestKafka::shared().await.bootstrap());
+    let builder = TestCluster::builder(TestKafka::shared().await.bootstrap());
     let builder = builder.env(ENDPOINT, url).env("SLUICE_LOG", "warn");
     let cluster = builder.env("OTEL_BSP_SCHEDULE_DELAY", 20).start().await;
     let (topic, id, client) = (topic(0).await, unique("session"), cluster.client(0));

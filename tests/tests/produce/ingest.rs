@@ -99,12 +99,17 @@ async fn lines_and_arrays_become_records_also_if_they_are_compressed() {
         ("key_pointer=/k", &[NDJSON, GZIP][..], members, 2),
         (
             "key_pointer=/k&array_pointer=/alerts",
-            &[("content-encoding", "zstd")],
+            &[("content-encoding", "zstd")][..],
             zstd,
             2,
         ),
-        ("split=array&compression=lz4", &[], b"[null]".to_vec(), 1),
-        ("split=lines", &[], b"\n".to_vec(), 0),
+        (
+            "split=array&compression=lz4",
+            &[][..],
+            b"[null]".to_vec(),
+            1,
+        ),
+        ("split=lines", &[][..], b"\n".to_vec(), 0),
     ] {
         let answer = ingest(&client, &topic, query, headers, body).await;
         assert_eq!(answer.expect(200)["written"], written, "{query}");

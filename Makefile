@@ -5,7 +5,7 @@ CARGO ?= cargo
 TOOLS := .cache/tools
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-protobuf bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients serializers contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -25,6 +25,7 @@ test: ## run all tests; they start their own Kafka (Java 17 and Maven)
 soak: ## run the long tests, one after another: 500 sessions, and faults for ten minutes or SLUICE_FAULT_MINUTES
 	$(CARGO) test --workspace --locked --test all -- --ignored --nocapture --test-threads 1
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(CARGO) test --workspace --locked --test all -- failover::random_faults --nocapture --test-threads 1
+	$(MAKE) serializers
 
 examples: ## run the examples against a real Kafka (Python 3, Node 20, Go)
 	examples/run
@@ -34,6 +35,11 @@ bench-compare: ## measure whether this tree is faster or slower than the commit 
 
 bench-drain: ## measure how fast a topic is read, compared with librdkafka; options in ARGS
 	$(BENCH) drain $(ARGS)
+
+bench-protobuf: $(TOOLS)/serializers ## measure how fast Protobuf is read as JSON, compared with confluent-kafka for Python
+	$(CARGO) build --release --locked --bin sluice
+	$(CARGO) build-tested --locked --bin kafka
+	$(TOOLS)/serializers/bin/python .ci/check-serializers --records 100000 --sluice target/release/sluice --kafka target/debug/kafka
 
 bench-latency: ## measure the delay until a record arrives, compared with librdkafka; options in ARGS
 	$(BENCH) latency $(ARGS)
@@ -101,6 +107,9 @@ browser: ## try to use a node from web pages in a real Chromium (Debian: chromiu
 stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium and with SSE libraries, and kill nodes (Debian: chromium nginx-light)
 	$(TOOLS)/python/bin/python .ci/check-stream-clients
 
+serializers: $(TOOLS)/serializers ## exchange records with Confluent's serializers for Python and JavaScript, through a real schema registry
+	$(TOOLS)/serializers/bin/python .ci/check-serializers
+
 contract: $(TOOLS)/python ## test both ports against their /openapi.json, with schemathesis and three nodes
 	$(TOOLS)/python/bin/python .ci/check-contract $(ARGS)
 
@@ -114,6 +123,8 @@ $(TOOLS)/go: .ci/tools/go.mod .ci/tools/go.sum .ci/tools/extensions/main.go
 	touch $@
 
 $(TOOLS)/python: .ci/tools/requirements.txt
+$(TOOLS)/serializers: .ci/serializers/requirements.txt
+$(TOOLS)/python $(TOOLS)/serializers:
 	python3 -m venv --clear $@
 	$@/bin/pip install --quiet --disable-pip-version-check --requirement $<
 	touch $@

@@ -5,6 +5,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import socket
@@ -85,14 +86,18 @@ class Cluster:
         self.nodes = [Node(number) for number in range(3)]
         self.peers = ",".join(f"127.0.0.1:{node.internal}" for node in self.nodes)
 
-    def start(self, topics):
+    def start(self, topics, with_schema_registry=False):
         say("starting Kafka")
         wanted = [part for name, count in topics.items() for part in ("--topic", f"{name}:{count}")]
+        wanted += ["--schema-registry"] if with_schema_registry else []
         port = self.bootstrap.split(":")[1]
         kafka = Process("kafka", [self.programs.kafka, "--port", port, *wanted], self.folder)
         self.cleanup.callback(kafka.stop)
         # The first start downloads Kafka.
         kafka.wait("Kafka runs", lambda: "Kafka runs at" in kafka.output(), seconds=600)
+        if with_schema_registry:
+            self.schema_registry = re.search(r"the schema registry runs at (\S+)", kafka.output())[1]
+            self.env = {"SLUICE_SCHEMA_REGISTRY__URL": self.schema_registry, **self.env}
         say("starting three nodes")
         for node in self.nodes:
             self.start_node(node)

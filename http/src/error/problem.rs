@@ -250,7 +250,7 @@ impl From<SessionError> for Problem {
             SessionError::SchemaRegistryUnavailable(reason) => {
                 let mut problem = Self::new(
                     Code::SchemaRegistryUnavailable,
-                    "The schema registry, which this request needs for Avro, cannot be reached or answers with an error; try again.",
+                    "The schema registry, which this request needs, cannot be reached or answers with an error; try again.",
                 );
                 problem.cause = Some(reason);
                 problem

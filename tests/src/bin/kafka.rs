@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use sluice_tests::{Error, TestKafka};
+use sluice_tests::{Error, TestKafka, TestSchemaRegistry};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, timeout};
@@ -32,6 +32,9 @@ struct BrokerArgs {
     /// A topic to create. Can be repeated
     #[arg(long = "topic", value_name = "NAME:PARTITIONS", value_parser = parse_topic)]
     topics: Vec<(String, i32)>,
+    /// Also runs a schema registry
+    #[arg(long)]
+    schema_registry: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -105,6 +108,10 @@ async fn run_broker(run: BrokerArgs) -> Result<(), Error> {
         for (name, partitions) in &run.topics {
             kafka.create_topic(name, *partitions).await?;
             println!("topic {name} with {partitions} partitions");
+        }
+        if run.schema_registry {
+            let url = TestSchemaRegistry::shared().await.url();
+            println!("the schema registry runs at {url}");
         }
         println!("Kafka runs at {}, Ctrl-C ends it", kafka.bootstrap());
         // The process waits for a signal here; the broker writes to its own log.

@@ -28,7 +28,7 @@ pub use input::{
     HeadersError, MissingSchema, SchemaChoice, SerializeError, Serializer, read_headers,
 };
 pub use json::{
-    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordFields, RecordParts,
+    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordParts, filtered_key,
     write_headers_object, write_integer, write_position, write_record, write_string,
 };
 pub use output_format::{HeadersFormat, MessageFormat};

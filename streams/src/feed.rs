@@ -8,7 +8,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_formats::KnownSchemas;
 use sluice_kafka::{Error as KafkaError, Kafka, LogEvent, TopicLog, TopicTail};
 use sluice_runtime::{AnswerBudget, BufferBudget, BufferedBytes, Deadline};
 use sluice_types::{KafkaIdentity, PrincipalName, TopicName};
@@ -116,7 +115,6 @@ impl TopicStreams {
             topic: topic.clone(),
             identity: identity.clone(),
             state: Mutex::default(),
-            schemas: Mutex::default(),
             described: tokio::sync::Mutex::default(),
             _place: place,
         });
@@ -142,7 +140,6 @@ pub(crate) struct Feed {
     pub(crate) topic: TopicName,
     identity: KafkaIdentity,
     pub(crate) state: Mutex<FeedState>,
-    pub(crate) schemas: Mutex<KnownSchemas>,
     /// When Kafka was last asked, and its answer. Locked while it is asked.
     described: tokio::sync::Mutex<Option<(Instant, Result<Description, KafkaError>)>>,
     _place: BufferedBytes,

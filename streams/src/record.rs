@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sluice_formats::{HeadersFormat, MessageFormat};
+use sluice_formats::{HeadersFormat, MessageFormat, filtered_key};
 use sluice_types::{Offset, RecordHeaders, RecordRef};
 
 /// The memory of a record besides its bytes: this struct, and its entries in the buffer.
@@ -96,6 +96,11 @@ impl Record {
 
 /// Hashes a key for the index. Two keys with the same hash cost only time: the filter decides.
 pub(crate) fn hash_key(key: &[u8]) -> u64 {
+    hash_text(&filtered_key(key))
+}
+
+/// Hashes the text of a filter.
+pub(crate) fn hash_text(text: &[u8]) -> u64 {
     static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    HASHER.hash_one(key)
+    HASHER.hash_one(text)
 }

@@ -3,14 +3,12 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus::IntGauge;
-use sluice_formats::{
-    KnownSchemas, PayloadWriter, RecordFields, SchemaId, needs_schema, write_record,
-};
+use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId, needs_schema, write_record};
 use sluice_kafka::Error as KafkaError;
 use sluice_runtime::Deadline;
 use sluice_types::TopicName;
@@ -21,7 +19,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::buffer::{Batch, Subscriber};
 use crate::cursor::Cursor;
 use crate::feed::{Description, Feed};
-use crate::record::{Record, hash_key};
+use crate::record::{Record, hash_text};
 use crate::start::topic_id;
 use crate::{Error, StreamSpec};
 
@@ -75,6 +73,8 @@ pub struct TopicStream {
     /// The notices that are not sent yet, with the cursor behind each.
     notices: VecDeque<(Vec<u8>, Notice)>,
     has_ended: bool,
+    /// Its own, so that the unknown ids of one client do not limit the lookups of another.
+    schemas: KnownSchemas,
     wake: Arc<Notify>,
     /// Whether the cursor has moved since the last event, and when that was.
     has_moved: bool,
@@ -123,6 +123,7 @@ impl TopicStream {
             first_partition: 0,
             notices: VecDeque::new(),
             has_ended: false,
+            schemas: KnownSchemas::default(),
             wake: Arc::default(),
             has_moved: false,
             sent_at: Instant::now(),
@@ -136,7 +137,7 @@ impl TopicStream {
             let keys = keys.filter(|_| !needs_schema(spec.format.key));
             let subscriber = Subscriber {
                 id: feed.shared.new_id(),
-                keys: keys.map(|keys| keys.iter().map(|key| hash_key(key.as_bytes())).collect()),
+                keys: keys.map(|keys| keys.iter().map(|key| hash_text(key.as_bytes())).collect()),
                 wake: Arc::clone(&stream.wake),
             };
             if !spec.stops_at_end {
@@ -368,27 +369,23 @@ impl TopicStream {
     /// Writes a part of the batch. Returns whether it has written an event, and the schema that it
     /// lacks to go on.
     fn write_batch(&mut self, writer: &mut impl EventWriter) -> (bool, Option<SchemaId>) {
-        static NO_SCHEMAS: LazyLock<KnownSchemas> = LazyLock::new(KnownSchemas::default);
         let (spec, feed) = (&self.spec, &self.topics[self.current].feed);
-        let known = spec.format.needs_schemas().then(|| feed.schemas.lock());
         let payloads = PayloadWriter {
             format: spec.format,
-            schemas: known.as_deref().unwrap_or(&NO_SCHEMAS),
+            schemas: &self.schemas,
         };
         let (mut has_written, mut bytes) = (false, 0);
         while bytes < STEP_BYTES && !self.batch.ends.is_empty() {
             let mut json = None;
             if let Some(record) = self.batch.records.front() {
                 let borrowed = record.borrow(feed.topic.as_str());
-                if let Some(missing) = payloads.missing_schema(&borrowed) {
-                    return (has_written, Some(missing));
-                }
-                if spec.filter.is_empty()
-                    || RecordFields::new(&borrowed, payloads).matches(&spec.filter)
-                {
-                    let encode = || encode(feed, record, payloads, spec);
-                    json = Some(record.json((spec.format, spec.headers), encode));
-                }
+                let encode = || encode(feed, record, payloads, spec);
+                json = match payloads.select(&borrowed, &spec.filter) {
+                    Err(missing) => return (has_written, Some(missing)),
+                    Ok(false) => None,
+                    Ok(true) if !payloads.has_schemas(&borrowed) => Some(encode()),
+                    Ok(true) => Some(record.json((spec.format, spec.headers), encode)),
+                };
                 bytes += record.size;
                 let next = record.offset() + 1;
                 self.has_moved |= self.cursor.advance(self.current, record.partition, next);
@@ -412,7 +409,7 @@ impl TopicStream {
         let registry = feed.shared.kafka.schemas.as_ref();
         let registry = registry.ok_or(KafkaError::SchemaRegistryNotConfigured)?;
         let found = registry.by_id(id, Deadline::after(SCHEMA_TIMEOUT)).await;
-        let stored = feed.schemas.lock().store(id, found);
+        let stored = self.schemas.store(id, found);
         stored.map_err(KafkaError::SchemaRegistryUnavailable)
     }
 }

@@ -35,9 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use sluice_formats::{
-    KnownSchemas, PayloadWriter, RecordFields, RegisteredSchema, SchemaError, SchemaId,
-};
+use sluice_formats::{KnownSchemas, PayloadWriter, RegisteredSchema, SchemaError, SchemaId};
 use sluice_kafka::client::trim_memory_soon;
 use sluice_kafka::member::{
     AssignmentStatus, DrainControl, FetchSummary, GroupConnection, no_broker_error,
@@ -266,11 +264,12 @@ impl SessionActor {
                     is_full = true;
                     return DrainControl::Stop;
                 }
-                missing = payloads.missing_schema(record);
+                let selected = payloads.select(record, filter);
+                missing = selected.err();
                 if missing.is_some() || discarded_bytes >= MAX_DISCARDED_BYTES {
                     return DrainControl::Stop;
                 }
-                if !filter.is_empty() && !RecordFields::new(record, payloads).matches(filter) {
+                if selected == Ok(false) {
                     discarded += 1;
                     discarded_bytes += record.memory_size();
                     return DrainControl::Discard;

@@ -85,7 +85,7 @@ impl SessionActor {
             Cursor::decode(text, &self.open_request.claim.id).map_err(Error::InvalidCursor)?;
         if has_output && cursor.answer.starts.is_empty() {
             return Err(Error::InvalidCursor(
-                "cannot be committed with records: its answer must have records, from at most 200 partitions",
+                "cannot be committed with records: its answer must have records, from at most some hundred partitions: lower max_records",
             ));
         }
         Ok(cursor)

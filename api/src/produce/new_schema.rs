@@ -40,9 +40,16 @@ pub(super) fn parse(text: Option<&RawValue>) -> Result<Option<SchemaDefinition>,
         )
     };
     let new: NewSchema = serde_json::from_str(text).map_err(invalid)?;
+    let references = new.references.unwrap_or_default();
+    if references
+        .iter()
+        .any(|it| matches!(&*it.subject, "" | "." | ".."))
+    {
+        return Err("has a reference whose subject is empty, . or ..".to_owned());
+    }
     Ok(Some(SchemaDefinition {
         text: new.schema,
-        references: new.references.unwrap_or_default(),
+        references,
     }))
 }
 

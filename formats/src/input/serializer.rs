@@ -233,6 +233,8 @@ impl SchemaSerializer {
             Ok(Some((named, selector))) if is_this(named) && selector == codec.selector() => {
                 Ok(Vec::new())
             }
+            // Apicurio's header has no message type, so the data begins with it.
+            Ok(Some((named, []))) if is_this(named) => Ok(codec.selector().to_vec()),
             _ => Err(SerializeError::Invalid(format!(
                 "the record has a header with the schema id of its {0}, which is not that of the \
                  schema {id} and this message type: leave the header out, or correct {0}_schema",

@@ -27,13 +27,25 @@ pub struct PayloadWriter<'s> {
 impl PayloadWriter<'_> {
     /// Returns a schema that must be fetched before this record can be written.
     pub fn missing_schema(&self, record: &RecordRef<'_>) -> Option<SchemaId> {
-        let missing = |part, bytes: Option<&[u8]>, format: Option<Format>| {
+        self.schema_ids(record)
+            .find(|id| self.schemas.is_missing(*id))
+    }
+
+    /// Returns whether all schemas that this record names were found. Otherwise, its JSON may be
+    /// different later.
+    pub fn has_schemas(&self, record: &RecordRef<'_>) -> bool {
+        self.schema_ids(record).all(|id| self.schemas.has(id))
+    }
+
+    fn schema_ids(&self, record: &RecordRef<'_>) -> impl Iterator<Item = SchemaId> {
+        let id = |part, bytes: Option<&[u8]>, format: Option<Format>| {
             let bytes = bytes.filter(|_| format.is_some_and(needs_schema))?;
-            let id = Framed::of(part, bytes, record.headers).ok()??.id;
-            self.schemas.is_missing(id).then_some(id)
+            Some(Framed::of(part, bytes, record.headers).ok()??.id)
         };
-        let of_key = missing(Part::KEY, record.key, Some(self.format.key));
-        of_key.or_else(|| missing(Part::VALUE, record.value, self.format.value))
+        let of_key = id(Part::KEY, record.key, Some(self.format.key));
+        of_key
+            .into_iter()
+            .chain(id(Part::VALUE, record.value, self.format.value))
     }
 
     /// Appends `,"key":…,"value":…`. Bytes that do not have the format are written as base64 and
@@ -42,21 +54,6 @@ impl PayloadWriter<'_> {
         let (key, value) = (Some(self.format.key), self.format.value);
         self.write_member(out, Part::KEY, record.key, record.headers, key);
         self.write_member(out, Part::VALUE, record.value, record.headers, value);
-    }
-
-    /// Appends only the JSON of the key. Returns `false` and appends nothing if
-    /// [`write`](Self::write) would mark it as base64.
-    pub fn write_key(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) -> bool {
-        let format = Some(self.format.key);
-        let written = self.write_part(out, Part::KEY, record.key, record.headers, format);
-        written.is_ok()
-    }
-
-    /// Like [`write_key`](Self::write_key), for the value.
-    pub fn write_value(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) -> bool {
-        let format = self.format.value;
-        let written = self.write_part(out, Part::VALUE, record.value, record.headers, format);
-        written.is_ok()
     }
 
     fn write_member(

@@ -1,96 +1,160 @@
 //! Compares records with filters.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::borrow::Cow;
+use std::collections::{BTreeSet, HashMap};
 
 use serde_json::value::RawValue;
-use sluice_types::{Filter, FilterField, Format, JsonPointer, ReadFilter, RecordRef};
+use sluice_types::{
+    Filter, FilterField, Format, JsonPointer, ProtobufJson, ProtobufNames, ReadFilter, RecordRef,
+};
 
-use super::PayloadWriter;
-use crate::needs_schema;
+use super::{KnownSchemas, PayloadWriter};
+use crate::schema::{Framed, Part};
+use crate::{SchemaId, needs_schema};
 
-/// Compares one record with any number of filters. It decodes key and value at most once, and only
-/// if a filter needs them.
-///
-/// A key or value in a format with schemas is compared as the JSON that the client gets. All others
-/// are compared as their bytes, whatever the format. So a client cannot make a foreign record match
-/// by its choice of format.
-pub struct RecordFields<'a> {
+impl PayloadWriter<'_> {
+    /// Returns whether a record matches the filter. If it does, it can be written.
+    ///
+    /// A key or value with a schema id is compared only as it is decoded, and all others as their
+    /// bytes. So a client cannot make a foreign record match by its choice of format.
+    ///
+    /// # Errors
+    /// A schema that must be fetched first.
+    pub fn select(&self, record: &RecordRef<'_>, filter: &ReadFilter) -> Result<bool, SchemaId> {
+        if !filter.is_empty() && !RecordFields::new(record, *self).matches(filter)? {
+            return Ok(false);
+        }
+        self.missing_schema(record).map_or(Ok(true), Err)
+    }
+}
+
+/// Returns a key without a schema id as filters see it. A JSON string stands for its content,
+/// because keys are written as JSON by default.
+pub fn filtered_key(key: &[u8]) -> Cow<'_, [u8]> {
+    let text = key
+        .starts_with(b"\"")
+        .then(|| serde_json::from_slice::<String>(key).ok());
+    text.flatten()
+        .map_or(key.into(), |text| text.into_bytes().into())
+}
+
+/// Decodes key and value only if a filter needs them, and once for each naming of fields.
+struct RecordFields<'a> {
     record: RecordRef<'a>,
-    payloads: PayloadWriter<'a>,
-    /// Each is `Some` once it was needed.
-    decoded_key: Option<Option<String>>,
-    decoded_value: Option<Option<Vec<u8>>>,
-    value_texts: BTreeMap<JsonPointer, Option<String>>,
+    key: Field<'a>,
+    /// With the JSON names of Protobuf fields, and with their original names.
+    values: [Field<'a>; 2],
+}
+
+struct Field<'a> {
+    schemas: &'a KnownSchemas,
+    part: Part,
+    format: Option<Format>,
+    names: ProtobufNames,
+    /// `Some` once it was needed. The inner `None` matches nothing.
+    content: Option<Option<Cow<'a, [u8]>>>,
+}
+
+impl<'a> Field<'a> {
+    fn content(
+        &mut self,
+        bytes: Option<&'a [u8]>,
+        record: &RecordRef<'a>,
+    ) -> Result<Option<&[u8]>, SchemaId> {
+        let Some(bytes) = bytes else { return Ok(None) };
+        if self.content.is_none() {
+            self.content = Some(match Framed::of(self.part, bytes, record.headers) {
+                Ok(None) => Some(bytes.into()),
+                Ok(Some(framed)) => self.decode(framed)?.map(Cow::Owned),
+                Err(_) => None,
+            });
+        }
+        Ok(self.content.as_ref().and_then(Option::as_deref))
+    }
+
+    fn decode(&self, framed: Framed<'_>) -> Result<Option<Vec<u8>>, SchemaId> {
+        let Some(format) = self.format.filter(|format| needs_schema(*format)) else {
+            return Ok(None);
+        };
+        // Also after many unknown ids: a record that is not decoded would be skipped unnoticed.
+        if !self.schemas.was_looked_up(framed.id) {
+            return Err(framed.id);
+        }
+        let (mut json, names, defaults) = (Vec::new(), self.names, true);
+        let options = ProtobufJson { names, defaults };
+        let written = self.schemas.write(&mut json, framed, format, options);
+        Ok(written.is_ok().then_some(json))
+    }
 }
 
 impl<'a> RecordFields<'a> {
-    /// `payloads` must have the schemas of the record: see [`PayloadWriter::missing_schema`].
-    pub fn new(record: &RecordRef<'a>, payloads: PayloadWriter<'a>) -> Self {
+    fn new(record: &RecordRef<'a>, PayloadWriter { format, schemas }: PayloadWriter<'a>) -> Self {
+        let field = |part, format, names| Field {
+            schemas,
+            part,
+            format,
+            names,
+            content: None,
+        };
         Self {
             record: *record,
-            payloads,
-            decoded_key: None,
-            decoded_value: None,
-            value_texts: BTreeMap::new(),
+            key: field(Part::KEY, Some(format.key), ProtobufNames::Json),
+            values: [ProtobufNames::Json, ProtobufNames::Original]
+                .map(|names| field(Part::VALUE, format.value, names)),
         }
     }
 
-    pub fn matches(&mut self, filter: &ReadFilter) -> bool {
-        let required = filter.required.get(self.record.topic);
-        required.is_none_or(|filters| filters.iter().any(|filter| self.matches_all(filter)))
-            && self.matches_all(&filter.requested)
-    }
-
-    /// Returns the key as filters see it; `None` for a Kafka null.
-    pub fn key(&mut self) -> Option<&[u8]> {
-        let (record, payloads) = (&self.record, self.payloads);
-        let decoded = self.decoded_key.get_or_insert_with(|| {
-            record.key?;
-            let json = decode(payloads.format.key, |out| payloads.write_key(out, record))?;
-
-            Some(text_of(serde_json::from_slice(&json).ok()?))
-        });
-        decoded.as_ref().map(String::as_bytes).or(record.key)
-    }
-
-    fn matches_all(&mut self, filter: &Filter) -> bool {
-        filter.fields().all(|(field, texts)| match field {
-            FilterField::Key => is_among(self.key(), texts),
-            FilterField::KeyPrefix => self
-                .key()
-                .is_some_and(|key| texts.iter().any(|text| key.starts_with(text.as_bytes()))),
-            FilterField::Header(name) => {
-                let headers = self.record.headers.iter();
-                let last = headers.filter(|found| found.name == name.as_bytes()).last();
-                is_among(last.and_then(|header| header.value), texts)
+    fn matches(&mut self, filter: &ReadFilter) -> Result<bool, SchemaId> {
+        let Some(required) = filter.required.get(self.record.topic) else {
+            return self.matches_all(&filter.requested);
+        };
+        for allowed in required {
+            if self.matches_all(allowed)? {
+                return self.matches_all(&filter.requested);
             }
-            FilterField::Value(pointer) => {
-                let found = self.value_text(pointer);
-                found.is_some_and(|text| texts.contains(text))
-            }
-        })
-    }
-
-    fn value_text(&mut self, pointer: &JsonPointer) -> Option<&str> {
-        if !self.value_texts.contains_key(pointer) {
-            let (record, payloads) = (&self.record, self.payloads);
-            let decoded = self.decoded_value.get_or_insert_with(|| {
-                record.value?;
-                decode(payloads.format.value?, |out| {
-                    payloads.write_value(out, record)
-                })
-            });
-            let json = decoded.as_deref().or(record.value);
-            let text = json.and_then(|json| scalar_at(json, pointer));
-            self.value_texts.insert(pointer.clone(), text);
         }
-        self.value_texts[pointer].as_deref()
+        Ok(false)
     }
-}
 
-fn decode(format: Format, write: impl FnOnce(&mut Vec<u8>) -> bool) -> Option<Vec<u8>> {
-    let mut json = Vec::new();
-    (needs_schema(format) && write(&mut json)).then_some(json)
+    /// The fields of the value come last, so a record with another key needs no schema.
+    fn matches_all(&mut self, filter: &Filter) -> Result<bool, SchemaId> {
+        for (field, texts) in filter.fields() {
+            let matches = match field {
+                FilterField::Key => is_among(self.key()?.as_deref(), texts),
+                FilterField::KeyPrefix => (self.key()?)
+                    .is_some_and(|key| texts.iter().any(|text| key.starts_with(text.as_bytes()))),
+                FilterField::Header(name) => {
+                    let headers = self.record.headers.iter();
+                    let last = headers.filter(|found| found.name == name.as_bytes()).last();
+                    is_among(last.and_then(|header| header.value), texts)
+                }
+                FilterField::Value(pointer) => {
+                    (self.value_text(pointer)?).is_some_and(|text| texts.contains(&text))
+                }
+            };
+            if !matches {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn key(&mut self) -> Result<Option<Cow<'_, [u8]>>, SchemaId> {
+        let content = self.key.content(self.record.key, &self.record)?;
+        Ok(content.map(filtered_key))
+    }
+
+    fn value_text(&mut self, pointer: &JsonPointer) -> Result<Option<String>, SchemaId> {
+        let may_be_protobuf =
+            matches!(self.values[0].format, Some(Format::Protobuf | Format::Auto));
+        for field in &mut self.values[..1 + usize::from(may_be_protobuf)] {
+            let json = field.content(self.record.value, &self.record)?;
+            if let Some(text) = json.and_then(|json| scalar_at(json, pointer)) {
+                return Ok(Some(text));
+            }
+        }
+        Ok(None)
+    }
 }
 
 fn is_among(bytes: Option<&[u8]>, texts: &BTreeSet<String>) -> bool {
@@ -128,7 +192,7 @@ mod tests {
     use sluice_types::{Offset, RecordHeaders};
 
     use super::*;
-    use crate::{KnownSchemas, MessageFormat};
+    use crate::MessageFormat;
 
     const VALUE: &str = r#" {"user": {"id": 18446744073709551617, "na\u006de": "Zo\u00eb"},
         "tags": ["a", true], "a/b": null, "twice": 1, "twice": 2}"#;
@@ -160,14 +224,14 @@ mod tests {
             value: value.map(str::as_bytes),
             headers: &RecordHeaders::from_iter(headers),
         };
-        let results = [Format::String, Format::Json, Format::Binary].map(|format| {
+        let results = [Format::String, Format::Json, Format::Binary, Format::Auto].map(|format| {
             let payloads = PayloadWriter {
                 format: MessageFormat::new(Some(format), Some(format)),
                 schemas: &KnownSchemas::default(),
             };
-            RecordFields::new(&record, payloads).matches(filter)
+            payloads.select(&record, filter).unwrap()
         });
-        assert_eq!(results, [results[0]; 3], "the format must not matter");
+        assert_eq!(results, [results[0]; 4], "the format must not matter");
         results[0]
     }
 
@@ -195,6 +259,49 @@ mod tests {
             let matched = matches(&filter(conditions).into(), Some("alice"), Some(VALUE));
             assert_eq!(matched, *expected, "{conditions:?}");
         }
+    }
+
+    #[test]
+    fn a_key_that_is_a_json_string_is_compared_by_its_content() {
+        let by_key = |key| ReadFilter::from(filter(&[("key", key)]));
+        assert!(matches(&by_key("alice"), Some(r#""alice""#), None));
+        assert!(!matches(&by_key(r#""alice""#), Some(r#""alice""#), None));
+    }
+
+    // INV-460, INV-461
+    #[test]
+    fn a_record_with_a_schema_id_is_compared_only_when_it_is_decoded() {
+        let mut schemas = KnownSchemas::default();
+        for unknown in 100..120 {
+            let found = Err(crate::SchemaError::NotFound);
+            schemas.store(SchemaId::Number(unknown), found).unwrap();
+        }
+        let select = |format, header: &str, conditions: &[(&str, &str)]| {
+            let headers = [(header.as_bytes(), Some(&[0u8, 0, 0, 0, 7][..]))];
+            let record = RecordRef {
+                topic: "t",
+                partition: 0,
+                offset: Offset::ZERO,
+                timestamp: 0,
+                key: Some(b"2"),
+                value: Some(b"2"),
+                headers: &RecordHeaders::from_iter(headers),
+            };
+            let (format, schemas) = (MessageFormat::new(Some(format), Some(format)), &schemas);
+            PayloadWriter { format, schemas }.select(&record, &filter(conditions).into())
+        };
+        let (of_key, of_value) = ("__key_schema_id", "__value_schema_id");
+        let missing = Err(SchemaId::Number(7));
+        assert_eq!(select(Format::String, of_key, &[("key", "2")]), Ok(false));
+        assert_eq!(select(Format::Avro, of_key, &[("key", "2")]), missing);
+        assert_eq!(
+            select(Format::Auto, of_value, &[("key", "2"), ("/a", "1")]),
+            missing
+        );
+        assert_eq!(
+            select(Format::Auto, of_value, &[("key", "3"), ("/a", "1")]),
+            Ok(false)
+        );
     }
 
     #[test]

@@ -85,11 +85,19 @@ impl RecordSchema<'_> {
 impl KnownSchemas {
     /// Returns whether this schema must be fetched before a value with it can be written.
     pub(super) fn is_missing(&self, id: SchemaId) -> bool {
-        match self.by_id.get(&id) {
-            Some(KnownSchema::Found(_)) => false,
-            Some(KnownSchema::Missing { since, .. }) if since.elapsed() < MISSING_TTL => false,
-            Some(KnownSchema::Missing { .. }) | None => self.may_exist(id),
-        }
+        !self.was_looked_up(id) && self.may_exist(id)
+    }
+
+    /// Returns whether the registry's answer for this id is known, and still counts.
+    pub(super) fn was_looked_up(&self, id: SchemaId) -> bool {
+        self.by_id.get(&id).is_some_and(|known| match known {
+            KnownSchema::Found(_) => true,
+            KnownSchema::Missing { since, .. } => since.elapsed() < MISSING_TTL,
+        })
+    }
+
+    pub(super) fn has(&self, id: SchemaId) -> bool {
+        matches!(self.by_id.get(&id), Some(KnownSchema::Found(_)))
     }
 
     /// Whether an id is worth a request, after the ids that the schema registry did not have.

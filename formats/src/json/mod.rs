@@ -21,7 +21,7 @@ pub use encode::{PayloadWriter, write_integer, write_position, write_record};
 pub(crate) use encode::{UNREADABLE, write_json};
 pub use encoder::{OutputFormat, RecordEncoder, RecordParts};
 pub use escape::write_string;
-pub use fields::RecordFields;
+pub use fields::filtered_key;
 pub use headers::write_headers_object;
 pub use known_schemas::KnownSchemas;
 pub(crate) use readable::{MAX_DEPTH, is_readable, is_readable_name};

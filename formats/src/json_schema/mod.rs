@@ -82,9 +82,39 @@ impl Codec for JsonCodec {
             let unexplained = || SchemaMismatch::new("is not valid");
             return Err(error.flatten().map_or_else(unexplained, |it| explain(&it)));
         }
+        // The text is stored, and a reader may take another one of two members than was validated.
+        if count_members(&value) != count_colons(json) {
+            return Err(SchemaMismatch::new(
+                "has an object with the same name twice",
+            ));
+        }
         out.extend_from_slice(json);
         Ok(())
     }
+}
+
+fn count_members(value: &Value) -> usize {
+    match value {
+        Value::Object(members) => {
+            members.len() + members.values().map(count_members).sum::<usize>()
+        }
+        Value::Array(items) => items.iter().map(count_members).sum(),
+        _ => 0,
+    }
+}
+
+/// Counts the colons outside strings. Valid JSON has one for each member.
+fn count_colons(json: &[u8]) -> usize {
+    let (mut bytes, mut is_in_string, mut count) = (json.iter(), false, 0);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => drop(bytes.next()),
+            b'"' => is_in_string = !is_in_string,
+            b':' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
 }
 
 fn explain(error: &ValidationError<'_>) -> SchemaMismatch {

@@ -36,6 +36,10 @@ fn a_value_that_does_not_fit_is_refused_with_its_path() {
             r#"{"lines": [{}]}"#,
             "lines[0] is not valid: \"count\" is a required",
         ),
+        (
+            r#"{"lines": ["\":"], "lines": []}"#,
+            "it has an object with the same name twice",
+        ),
         (r#"{"enum": {}}"#, "enum is not valid"),
         (r#"{"size": 1}"#, "it is not valid: Additional properties"),
     ] {

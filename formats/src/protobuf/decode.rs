@@ -19,7 +19,7 @@ const MESSAGE_BYTES: usize = 768;
 /// How deep messages may be nested, as in Google's parsers.
 const MAX_DEPTH: usize = 100;
 
-const ANY: &str = "google.protobuf.Any";
+pub(super) const ANY: &str = "google.protobuf.Any";
 const NO_MATCH: Reason = Reason::Borrowed("does not match its schema");
 
 pub(super) fn decode(

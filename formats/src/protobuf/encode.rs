@@ -1,5 +1,7 @@
 //! Converts JSON to a Protobuf message.
 
+use std::collections::BTreeSet;
+
 use prost_reflect::prost::Message;
 use prost_reflect::{
     Cardinality, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Syntax,
@@ -7,6 +9,7 @@ use prost_reflect::{
 use serde_json::Value;
 use serde_path_to_error::{Deserializer, Segment, Track};
 
+use super::decode::ANY;
 use crate::SchemaMismatch;
 
 /// Above this, a double does not hold every integer.
@@ -39,6 +42,21 @@ pub(super) fn encode(
 
 /// Refuses what the library would write although it is wrong. It reports all other mistakes itself.
 fn check_message(descriptor: &MessageDescriptor, json: &mut Value) -> Result<(), SchemaMismatch> {
+    if descriptor.full_name() == ANY {
+        let name = json["@type"]
+            .as_str()
+            .and_then(|url| url.rsplit('/').next());
+        let inner = name.and_then(|name| descriptor.parent_pool().get_message_by_name(name));
+        return match (inner, json.get_mut("value")) {
+            (Some(inner), Some(value)) if inner.package_name() == "google.protobuf" => {
+                check_message(&inner, value)
+            }
+            (Some(inner), _) if inner.package_name() != "google.protobuf" => {
+                check_message(&inner, json)
+            }
+            _ => Ok(()),
+        };
+    }
     if descriptor.package_name() == "google.protobuf" {
         // These types have JSON forms of their own. That of a wrapper is its field `value`.
         let wrapped = descriptor.get_field_by_name("value");
@@ -56,9 +74,13 @@ fn check_message(descriptor: &MessageDescriptor, json: &mut Value) -> Result<(),
             }
         }
     }
+    let mut numbers = BTreeSet::new();
     for (name, value) in members {
         let field = descriptor.get_field_by_json_name(name);
         if let Some(field) = field.or_else(|| descriptor.get_field_by_name(name)) {
+            if !numbers.insert(field.number()) {
+                return Err(SchemaMismatch::new("is given under both its names").in_field(name));
+            }
             check_field(&field, value).map_err(|inner| inner.in_field(name))?;
         }
     }
@@ -100,6 +122,10 @@ fn check_value(kind: &Kind, json: &mut Value) -> Result<(), SchemaMismatch> {
             let message = "is out of range, or would be rounded: send all its digits";
             return Err(SchemaMismatch::new(message));
         }
+        // The library would write an infinity.
+        Kind::Float if json.as_str().is_some_and(is_beyond_float) => {
+            return Err(SchemaMismatch::new("is out of range"));
+        }
         // The JSON of the largest float is a little larger than that float.
         Kind::Float => {
             if let Some(float) = number.map(|it| it as f32).filter(|it| it.is_finite()) {
@@ -109,4 +135,9 @@ fn check_value(kind: &Kind, json: &mut Value) -> Result<(), SchemaMismatch> {
         _ => {}
     }
     Ok(())
+}
+
+fn is_beyond_float(text: &str) -> bool {
+    text.parse()
+        .is_ok_and(|number: f64| number.is_finite() && (number as f32).is_infinite())
 }

@@ -81,6 +81,17 @@ fn a_value_that_does_not_fit_is_refused_with_its_path() {
             r#"{"email": "", "phone": ""}"#,
             "it is not valid: multiple fields",
         ),
+        (&order, r#"{"weight": "1e39"}"#, "weight is out of range"),
+        (
+            &order,
+            r#"{"orderId": 1, "order_id": 2}"#,
+            "order_id is given under both",
+        ),
+        (
+            &order,
+            r#"{"detail": {"@type": "t/shop.Order", "orderId": 1e19}}"#,
+            "detail.orderId is out of range",
+        ),
         (&order, "[]", "it is not valid"),
         (&old, "{}", "a is required"),
         (&old, r#"{"a": 0, "e": [1, 2]}"#, "e[1] is not a value of E"),

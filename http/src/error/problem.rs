@@ -212,7 +212,7 @@ impl From<SessionError> for Problem {
             .with("partitions", partitions_json(&partitions)),
             SessionError::OffsetOutOfRange { partition, position, first, end } => Self::new(
                 Code::OffsetOutOfRange,
-                format!("The position in {partition} is outside the log or missing, and auto_offset_reset is none: seek to an offset from {first} to {end}."),
+                format!("The position in {partition} is outside the log or missing: start at an offset from {first} to {end}. A session does that with a seek, or by itself unless auto_offset_reset is none."),
             )
             .with("topic", partition.topic.as_str())
             .with("partition", partition.partition.get())

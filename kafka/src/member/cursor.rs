@@ -20,7 +20,7 @@ use sluice_types::{ConsumerId, CreationStamp, Offset, Partition, SeekSeq};
 pub(crate) const MAX_LEN: usize = 16 * 1024;
 const VERSION: u8 = 1;
 const MANUAL_FLAG: u8 = 1;
-const FOLLOWS_CURSOR_FLAG: u8 = 2;
+const ANSWER_START_FLAG: u8 = 2;
 /// What is added to the topic indexes of [`AnswerStart::starts`] and [`AnswerStart::previous_ends`].
 const STARTS_BASE: u32 = 1 << 12;
 const PREVIOUS_ENDS_BASE: u32 = 2 << 12;
@@ -55,17 +55,17 @@ pub struct Cursor {
 /// committed exactly the records before the answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AnswerStart {
-    /// Whether the poll had a cursor, so that its client has all earlier records.
-    pub follows_cursor: bool,
+    /// `false` if the lists did not fit into the cursor, or if it is from an older version.
+    pub is_known: bool,
     /// The position before the answer, in each partition in which the answer has records.
     pub starts: Vec<CursorPosition>,
-    /// Where the previous answer ended in these partitions, unless the poll had a cursor.
+    /// Where the earlier answers ended, in each partition in which they may not be committed.
     pub previous_ends: Vec<CursorPosition>,
 }
 
 impl AnswerStart {
-    /// Returns nothing if that would be more than a quarter of a cursor: some hundred partitions.
-    fn encode(&self) -> Vec<u8> {
+    /// Returns `None` if that would be more than a quarter of a cursor: some hundred partitions.
+    fn encode(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
         for (base, positions) in [
             (STARTS_BASE, &self.starts),
@@ -75,10 +75,7 @@ impl AnswerStart {
                 put_topic(&mut bytes, base, of_topic, usize::MAX);
             }
         }
-        if bytes.len() > MAX_LEN / 4 {
-            bytes.clear();
-        }
-        bytes
+        (self.is_known && bytes.len() <= MAX_LEN / 4).then_some(bytes)
     }
 }
 
@@ -104,13 +101,14 @@ impl Cursor {
         bytes.push(VERSION);
         bytes.extend_from_slice(&crc32fast::hash(id.as_str().as_bytes()).to_be_bytes());
         bytes.extend_from_slice(&self.creation_stamp.get().to_be_bytes());
+        let answer = self.answer.encode();
         bytes.push(
             (u8::from(self.is_manual) * MANUAL_FLAG)
-                | (u8::from(self.answer.follows_cursor) * FOLLOWS_CURSOR_FLAG),
+                | (u8::from(answer.is_some()) * ANSWER_START_FLAG),
         );
         put_varint(&mut bytes, self.seek_seq.get());
         put_varint(&mut bytes, u64::from(self.generation.max(0).unsigned_abs()));
-        let answer = self.answer.encode();
+        let answer = answer.unwrap_or_default();
         let limit = MAX_LEN / 4 * 3 - CRC_LEN - answer.len();
         for of_topic in self.positions.chunk_by(|a, b| a.topic == b.topic) {
             put_topic(&mut bytes, 0, of_topic, limit);
@@ -153,7 +151,7 @@ impl Cursor {
         let generation = i32::try_from(get_varint(rest)?).ok()?;
         let mut positions = Vec::new();
         let mut answer = AnswerStart {
-            follows_cursor: flags & FOLLOWS_CURSOR_FLAG != 0,
+            is_known: flags & ANSWER_START_FLAG != 0,
             ..AnswerStart::default()
         };
         while !rest.is_empty() {
@@ -311,7 +309,7 @@ mod tests {
             let positions: Vec<_> = entries.into_iter().map(|(t, p, o)| position(t, p, o)).collect();
             let (starts, previous_ends) = positions.split_at(positions.len() / 3);
             let (starts, previous_ends) = (starts.to_vec(), previous_ends.to_vec());
-            let answer = AnswerStart { follows_cursor: !is_manual, starts, previous_ends };
+            let answer = AnswerStart { is_known: true, starts, previous_ends };
             let written = Cursor { generation, is_manual, answer, ..cursor(positions) };
             prop_assert_eq!(Cursor::decode(&written.encode(&id()), &id()), Ok(written));
         }

@@ -46,6 +46,10 @@ impl TopicLog {
             return Err(Error::TopicNotFound(topics));
         };
         let id = kafka.topic_ids(topics, identity).await?.remove(topic);
+        // The embedded broker has no ids. With each start, it has new topics and another port.
+        let address = kafka.config.bootstrap_servers.as_bytes();
+        let of_run = || TopicId::new(crc32fast::hash(address).into());
+        let id = id.or_else(|| kafka.config.has_embedded_broker.then(of_run)?);
         let account = kafka.accounts.get(identity).await?;
         let (cluster, partitions) = (Arc::clone(&account.cluster), all_of(topic, *count));
         let bounds = account.blocking.run(move || {

@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sluice_formats::{
-    CachedSchemaRegistry, KnownSchemas, MessageFormat, PayloadWriter, RecordFields,
-};
+use sluice_formats::{CachedSchemaRegistry, KnownSchemas, MessageFormat, PayloadWriter, SchemaId};
 use sluice_runtime::{AnswerBudget, BlockingPool, Deadline, HeldBytes};
 use sluice_types::{
     KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, RecordHeaders,
@@ -121,27 +119,24 @@ impl NewestRecords {
     ) -> Result<KnownSchemas, Error> {
         let mut schemas = KnownSchemas::default();
         for record in self.iter() {
-            fetch_missing(&mut schemas, &record, registry, format, deadline).await?;
+            let missing = |schemas: &_| PayloadWriter { format, schemas }.missing_schema(&record);
+            while let Some(id) = missing(&schemas) {
+                fetch(&mut schemas, id, registry, deadline).await?;
+            }
         }
         Ok(schemas)
     }
 }
 
-async fn fetch_missing(
+async fn fetch(
     schemas: &mut KnownSchemas,
-    record: &RecordRef<'_>,
+    id: SchemaId,
     registry: Option<&CachedSchemaRegistry>,
-    format: MessageFormat,
     deadline: Deadline,
 ) -> Result<(), Error> {
-    let missing = |schemas: &_| PayloadWriter { format, schemas }.missing_schema(record);
-    while let Some(id) = missing(schemas) {
-        let registry = registry.ok_or(Error::SchemaRegistryNotConfigured)?;
-        let found = registry.by_id(id, deadline).await;
-        let stored = schemas.store(id, found);
-        stored.map_err(Error::SchemaRegistryUnavailable)?;
-    }
-    Ok(())
+    let registry = registry.ok_or(Error::SchemaRegistryNotConfigured)?;
+    let stored = schemas.store(id, registry.by_id(id, deadline).await);
+    stored.map_err(Error::SchemaRegistryUnavailable)
 }
 
 impl TopicTail {
@@ -463,13 +458,15 @@ impl TailRead {
         if self.filter.is_empty() {
             return Ok(true);
         }
-        let format = self.format;
-        if format.needs_schemas() {
-            let registry = self.inner.schemas.as_ref();
-            let fetching = fetch_missing(schemas, record, registry, format, self.deadline);
-            self.runtime.block_on(fetching)?;
+        let (registry, format) = (self.inner.schemas.as_ref(), self.format);
+        loop {
+            let id = match (PayloadWriter { format, schemas }).select(record, &self.filter) {
+                Ok(matches) => return Ok(matches),
+                Err(missing) => missing,
+            };
+            self.runtime
+                .block_on(fetch(schemas, id, registry, self.deadline))?;
         }
-        Ok(RecordFields::new(record, PayloadWriter { format, schemas }).matches(&self.filter))
     }
 }
 

@@ -105,6 +105,22 @@ async fn two_clients_of_one_session_write_each_output_once() {
     copying.expect(&["0", "1"], 2).await;
 }
 
+// INV-471
+#[tokio::test]
+async fn a_client_that_polls_ahead_cannot_commit_past_an_answer_without_output() {
+    let copying = Copying::start(json!({})).await;
+    let first = copying.poll(None, 1).await;
+    let second = copying.poll(Some(&first), 1).await;
+    copying.copy(&second, "superseded").await;
+    // The session has gone back, and this cursor moves it ahead again.
+    let third = copying.poll(Some(&second), 1).await;
+    copying.copy(&third, "superseded").await;
+    for polled in [&first, &second, &third] {
+        copying.copy(polled, "written").await;
+    }
+    copying.expect(&["0", "1", "2"], 3).await;
+}
+
 #[tokio::test]
 async fn records_are_processed_again_after_a_seek() {
     let copying = Copying::start(json!({})).await;

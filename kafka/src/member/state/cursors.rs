@@ -31,6 +31,7 @@ impl SubscriptionState {
             if partition.answered_position != resumed_at {
                 seek_to.insert(&partition.topic_partition, resumed_at);
                 partition.fetch_position = resumed_at;
+                partition.last_answer_end = resumed_at;
                 partition.out_of_range = None;
             }
             partition.position = resumed_at;
@@ -73,20 +74,7 @@ impl SubscriptionState {
 
     /// Returns the cursor after all records that are in answers.
     pub fn next_cursor(&self) -> Cursor {
-        let mut cursor = self.build_cursor(|partition| partition.answered_position);
-        for partition in &self.partition_states {
-            if partition.answered_position != partition.position {
-                let (start, answer) = (partition.position, &mut cursor.answer);
-                answer.starts.extend(self.cursor_position(partition, start));
-                if !self.uses_cursors {
-                    let end = partition.last_answer_end.min(start);
-                    answer
-                        .previous_ends
-                        .extend(self.cursor_position(partition, end));
-                }
-            }
-        }
-        cursor
+        self.build_cursor(|partition| partition.answered_position)
     }
 
     /// Returns the cursor after all records that were delivered.
@@ -122,16 +110,30 @@ impl SubscriptionState {
             readable.partition(|partition| offset(partition) != partition.client_position);
         let all = moved.into_iter().chain(rest);
         let positions = all.filter_map(position).collect();
+        let mut answer = AnswerStart {
+            is_known: true,
+            ..AnswerStart::default()
+        };
+        for partition in &self.partition_states {
+            let (start, has_records) =
+                (partition.position, offset(partition) != partition.position);
+            if has_records {
+                answer.starts.extend(self.cursor_position(partition, start));
+            }
+            let end = partition.last_answer_end.min(start);
+            if end != Offset::ZERO && (has_records || partition.committed != Some(end)) {
+                answer
+                    .previous_ends
+                    .extend(self.cursor_position(partition, end));
+            }
+        }
         Cursor {
             creation_stamp: self.creation_stamp,
             is_manual: self.is_manual,
             seek_seq: self.seek_seq,
             generation: self.generation,
             positions,
-            answer: AnswerStart {
-                follows_cursor: self.uses_cursors,
-                ..AnswerStart::default()
-            },
+            answer,
         }
     }
 

@@ -1,15 +1,13 @@
 //! Decides whether a transaction may commit the records that a client has processed.
 //!
 //! Kafka compares no offsets. So a transaction runs only if the group has committed none of its
-//! input, and everything before it that another client may have.
+//! input, and all answers before it. Those may be with another client, or wait for a repetition.
 //!
 //! ```text
-//!   committed offset:   ...before...  |  previous end ..= start  |  ...after...
-//!   the poll had a cursor:   write    |          write           |  repeated, if the commit has the
-//!   it had none:           superseded |          write           |  same key; else superseded
+//!   committed offset:  ...before...  |  previous end ..= start  |  ...after...
+//!                       superseded   |          write           |  repeated, if the commit has the
+//!                                    |                          |  same key; else superseded
 //! ```
-
-use std::ops::RangeInclusive;
 
 use sluice_types::{
     CreationStamp, Offset, OffsetAndMetadata, Offsets, PartitionMap, Partitions, SeekSeq,
@@ -32,9 +30,10 @@ pub struct TransactionInput {
 #[derive(Clone, Debug)]
 struct InputPartition {
     end: Offset,
-    /// The committed offsets with which the transaction may run. `None` if the input has no records
-    /// of the partition.
-    expected: Option<RangeInclusive<Offset>>,
+    /// `None` if the input has no records of the partition.
+    start: Option<Offset>,
+    /// The end of the earlier answers, which must be committed first.
+    previous_end: Offset,
     /// Whether the member has held the partition without a seek since it returned the records.
     is_valid: bool,
     /// Commits from before this seek do not count, so that records can be processed again.
@@ -80,17 +79,17 @@ impl SubscriptionState {
             by_partition(&cursor.positions),
             self.valid_positions(cursor),
         );
-        // Without a cursor in the poll, the other positions may be those of another client.
-        ends.retain(|at, _| starts.contains(at) || answer.follows_cursor);
+        ends.retain(|_, _| answer.is_known);
         for (at, start) in starts.iter() {
             if !ends.contains(&at) {
                 ends.insert(&at, *start);
             }
         }
         let partition = |(at, end): (TopicPartition, &Offset)| {
-            let lowest = previous_ends.get(&at).copied().unwrap_or(Offset::ZERO);
-            let expected = starts.get(&at).map(|start| lowest..=*start);
-            let input = self.input_partition(&at, *end, expected, valid.contains(&at));
+            let input = InputPartition {
+                previous_end: previous_ends.get(&at).copied().unwrap_or(Offset::ZERO),
+                ..self.input_partition(&at, starts.get(&at).copied(), *end, valid.contains(&at))
+            };
             (at, input)
         };
         // FNV-1a, which every version computes in the same way.
@@ -113,8 +112,7 @@ impl SubscriptionState {
         let partition = |(at, range): (TopicPartition, &PolledRange)| {
             let state = self.partition_state(&at);
             let is_valid = state.is_some_and(|state| state.since_generation <= range.generation);
-            let input =
-                self.input_partition(&at, range.end, Some(Offset::ZERO..=range.start), is_valid);
+            let input = self.input_partition(&at, Some(range.start), range.end, is_valid);
             (at, input)
         };
         TransactionInput {
@@ -127,14 +125,15 @@ impl SubscriptionState {
     fn input_partition(
         &self,
         at: &TopicPartition,
+        start: Option<Offset>,
         end: Offset,
-        expected: Option<RangeInclusive<Offset>>,
         is_valid: bool,
     ) -> InputPartition {
         let state = self.partition_state(at);
         InputPartition {
             end,
-            expected,
+            start,
+            previous_end: Offset::ZERO,
             is_valid,
             last_seek: state.map_or(SeekSeq::NONE, |state| state.last_seek),
             log_end: state.and_then(|state| state.is_reset.then_some(state.read_end)),
@@ -147,7 +146,7 @@ impl TransactionInput {
     pub fn has_records(&self) -> bool {
         self.partitions
             .iter()
-            .any(|(_, input)| input.expected.is_some())
+            .any(|(_, input)| input.start.is_some())
     }
 
     pub(crate) fn partitions(&self) -> Partitions {
@@ -169,11 +168,10 @@ impl TransactionInput {
                 last_seek_before >= input.last_seek
                     && input.log_end.is_none_or(|end| *offset <= end)
             });
-            if let Some(expected) = &input.expected {
-                let is_expected = expected.contains(&committed.unwrap_or(Offset::ZERO));
-                is_superseded |= !(input.is_valid && is_expected);
-            }
-            if input.is_valid && committed.is_none_or(|offset| offset < input.end) {
+            let reached = committed.unwrap_or(Offset::ZERO);
+            let is_next = input.is_valid && reached >= input.previous_end;
+            is_superseded |= input.start.is_some_and(|start| !is_next || reached > start);
+            if is_next && committed.is_none_or(|offset| offset < input.end) {
                 offsets.insert(&at, input.end);
             }
         }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use sluice_tests::{Error, TestKafka};
+use sluice_tests::{Error, TestKafka, TestSchemaRegistry};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
@@ -41,6 +41,9 @@ struct BrokerArgs {
     /// A program to run with its arguments. Kafka ends when it does
     #[arg(last = true)]
     program: Vec<String>,
+    /// Also runs a schema registry
+    #[arg(long)]
+    schema_registry: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -124,6 +127,10 @@ async fn run_broker(run: BrokerArgs) -> Result<(), Error> {
             }
             println!("topic {name} with {partitions} partitions");
         }
+        if run.schema_registry {
+ let url = TestSchemaRegistry::shared().await.url();
+ println!("the schema registry runs at {url}");
+ }
         Ok::<_, Error>(kafka)
     };
     let mut stop = pin!(stop);

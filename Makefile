@@ -5,7 +5,7 @@ CARGO ?= cargo
 TOOLS := .cache/tools
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help verify fix reference test soak clients bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -26,8 +26,8 @@ soak: ## run the long tests, one after another: 500 sessions, and faults for ten
 	$(CARGO) test --workspace --locked --test all -- --ignored --nocapture --test-threads 1
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(CARGO) test --workspace --locked --test all -- failover::random_faults --nocapture --test-threads 1
 
-examples: ## run the examples against a real Kafka (Python 3, Node 20, Go)
-	examples/run
+clients: $(TOOLS)/clients ## test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go; Debian: chromium)
+	$(TOOLS)/clients/bin/python .ci/check-clients $(ARGS)
 
 bench-compare: ## measure whether this tree is faster or slower than the commit BASE; options in ARGS
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)
@@ -114,6 +114,8 @@ $(TOOLS)/go: .ci/tools/go.mod .ci/tools/go.sum .ci/tools/extensions/main.go
 	touch $@
 
 $(TOOLS)/python: .ci/tools/requirements.txt
+$(TOOLS)/clients: .ci/clients/requirements.txt
+$(TOOLS)/python $(TOOLS)/clients:
 	python3 -m venv --clear $@
 	$@/bin/pip install --quiet --disable-pip-version-check --requirement $<
 	touch $@

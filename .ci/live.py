@@ -204,8 +204,8 @@ def ask(node, method, path, body=None, seconds=40):
         raise Failure(f"{node.name}: {method} {path}: {error}") from None
 
 
-# The tests of the workspace, and the Kafka that they start, use ports from 15000 on.
-PORTS = range(10_000, 15_000)
+# The tests of the workspace, and the Kafka that they start, use ports from 15000 on. `fetch` refuses 10080.
+PORTS = range(10_100, 15_000)
 GIVEN = set()
 
 

@@ -1,5 +1,6 @@
 # Publishes a release when a tag such as v0.2.0 is pushed: programs for two architectures, an image
-# for both, and the Helm chart. The release stays a draft until everything is published.
+# for both, the Helm chart, and the client libraries. The release stays a draft until everything is
+# published.
 name: release
 
 on:
@@ -66,6 +67,11 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5
+      - name: Add the client libraries to the release
+        run: |
+          mkdir packages
+          deploy/release/clients packages
+          gh release upload "$TAG" packages/*
       - name: Publish the image, the chart and the release
         run: |
           version=$(deploy/release/version "$TAG")

@@ -51,9 +51,11 @@ fn describe_values(schema: &Value) -> String {
         (Value::Array(values), _) | (_, Value::Array(values)) => list(values),
         (_, kind) => kind.as_str().unwrap_or("JSON").to_owned(),
     };
-    let limits = ["minimum", "maximum", "maxItems", "default"].into_iter();
+    let limits = ["minimum", "maximum", "maxItems"].into_iter();
     let limits = limits.filter_map(|keyword| Some(format!("; {keyword} {}", schema.get(keyword)?)));
-    kind + &limits.collect::<String>()
+    let default = schema.get("default").or_else(|| schema.get("x-default"));
+    let default = default.map(|value| format!("; default {value}"));
+    kind + &limits.chain(default).collect::<String>()
 }
 
 /// Returns the first paragraph of a description, as one line of a table.

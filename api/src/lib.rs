@@ -52,17 +52,17 @@ use sluice_http::route::PortKind;
 use sluice_http::service::{PortHandler, PortService, RequestSource};
 use sluice_http::state::AppState;
 
-/// Lists all APIs, in the order in which `/docs` shows them.
+/// Lists all APIs, in the order in which `/docs` shows them. Their tags are the names of the guides.
 static APIS: &[&ApiDefinition] = &[
     &sessions::API,
-    &queues::API,
     &produce::API,
     &produce::TRANSACTIONS_API,
-    &schemas::API,
+    &queues::API,
     &streams::API,
+    &one_call::API,
+    &schemas::API,
     &whoami::API,
     &tickets::API,
-    &one_call::API,
     &admin::API,
     &health::API,
     &docs::API,

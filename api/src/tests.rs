@@ -100,9 +100,40 @@ fn rules_for_whole_bodies_are_described() {
         ("ConsumeOnceRequest", "anyOf"),
         ("ProduceOneRequest", "allOf"),
     ] {
-        assert!(schemas[name][keyword].is_array(), "{name}");
+        assert!(schemas[name]["if"][keyword].is_array(), "{name}");
         assert!(schemas[name]["properties"].is_object(), "{name}");
         assert_eq!(schemas[name]["additionalProperties"], false, "{name}");
+    }
+}
+
+/// Checks a schema and the schemas of its fields, items and alternatives.
+fn assert_fit_for_generators(schema: &Value, path: &str) {
+    assert!(schema["default"].is_null(), "{path} has a default");
+    for keyword in ["anyOf", "oneOf", "allOf"] {
+        for part in schema[keyword].as_array().into_iter().flatten() {
+            let is_alone = schema["properties"].is_null();
+            assert!(is_alone, "{path} has {keyword} beside properties");
+            assert_fit_for_generators(part, path);
+        }
+    }
+    let fields = schema["properties"].as_object().into_iter().flatten();
+    let members = ["items", "additionalProperties"].map(|keyword| ("*", &schema[keyword]));
+    let parts = fields.map(|(name, field)| (name.as_str(), field));
+    for (name, part) in parts.chain(members).filter(|(_, part)| part.is_object()) {
+        assert_fit_for_generators(part, &format!("{path}.{name}"));
+    }
+}
+
+// INV-502
+#[test]
+fn the_openapi_schemas_have_nothing_that_client_generators_misread() {
+    for port in [PortKind::Client, PortKind::Admin] {
+        let schemas = &described_port(port)["components"]["schemas"];
+        for (name, schema) in schemas.as_object().unwrap() {
+            assert_fit_for_generators(schema, name);
+        }
+        let codes = schemas["ErrorCode"]["enum"].as_array().unwrap();
+        assert_eq!(codes.len(), Code::ALL.len());
     }
 }
 
@@ -112,7 +143,7 @@ fn limits_and_defaults_are_described_from_the_types() {
     let poll = &document["components"]["schemas"]["ConsumeRequest"];
     let expected = json!({
         "description": "The most records in the answer: 1 to 10,000, by default 500.",
-        "type": ["integer", "null"], "format": "int64", "minimum": 1, "maximum": 10_000, "default": 500,
+        "type": ["integer", "null"], "format": "int64", "minimum": 1, "maximum": 10_000, "x-default": 500,
     });
     assert_eq!(poll["properties"]["max_records"], expected);
     assert!(poll["required"].is_null());

@@ -9,7 +9,7 @@ sessions=${1:-http://localhost:8080}/api/consumers
 topic=${2:-events} group=${3:-example-curl}
 id=${4:-$group-1} # the consumer_id: keep it over restarts, and use another one for each instance
 answer=$(mktemp)
-trap 'rm "$answer"; request --output /dev/null --request DELETE "$sessions/$id"' EXIT
+trap 'kill ${!:-} 2>/dev/null || :; rm "$answer"; request --output /dev/null --request DELETE "$sessions/$id"' EXIT
 trap exit INT TERM
 
 request() {
@@ -17,7 +17,7 @@ request() {
 }
 
 # Sends a request until it succeeds. All requests here can be repeated: subscribe has a consumer_id,
-# polls and commits have a cursor. curl repeats them after temporary errors (429, 503 and similar).
+# polls have a cursor. curl repeats them after temporary errors (429, 503 and similar).
 # This loop repeats them when the connection fails (any exit status except 22), or when an earlier
 # poll arrives late and ends this one ("superseded"). Any other error is printed and ends the
 # script.
@@ -40,9 +40,11 @@ cursor() {
 post subscribe "{\"consumer_id\":\"$id\",\"group_id\":\"$group\",\"topics\":[\"$topic\"],
 	\"auto_offset_reset\":\"earliest\"}"
 cursor=$(cursor)
+# Keeps the session alive, however long the work takes.
+while sleep 10 && kill -0 $$; do request --max-time 10 "$sessions/$id/position" || :; done >/dev/null 2>&1 &
 while :; do
-	post "$id/consume" "{\"timeout_ms\":5000,\"after\":\"$cursor\"}"
+	# Commits the records of the last answer, and gets the next ones.
+	post "$id/consume" "{\"timeout_ms\":5000,\"after\":\"$cursor\",\"commit\":true}"
 	cat "$answer" # process the records here
 	cursor=$(cursor)
-	post "$id/commit" "{\"cursor\":\"$cursor\"}"
 done

@@ -12,12 +12,16 @@ most=${3:-100}
 
 # Sends the documents in $records as one request. With --retry, curl repeats the request after 429,
 # 503, 504 and similar errors, after the pause in Retry-After. After a 504, records may be stored
-# twice. The script does not repeat single records: look for an "error" in the entries of a 200.
+# twice. If some records fail, the answer is a 200 that begins with "failed", and the script ends.
 send() {
 	[ "$count" -gt 0 ] || return 0
-	printf '{"records":[%s]}' "$records" |
+	status=0
+	answer=$(printf '{"records":[%s]}' "$records" |
 		curl --silent --show-error --fail-with-body --retry 5 --json @- \
-			${SLUICE_API_KEY:+--oauth2-bearer "$SLUICE_API_KEY"} "$url/api/topics/$topic/produce"
+			${SLUICE_API_KEY:+--oauth2-bearer "$SLUICE_API_KEY"} "$url/api/topics/$topic/produce") || status=$?
+	printf '%s\n' "$answer"
+	case $answer in *'{"failed":'*) status=1 ;; esac
+	[ "$status" -eq 0 ] || exit "$status"
 	records='' count=0
 }
 

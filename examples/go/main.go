@@ -59,6 +59,7 @@ type consumer struct {
 func (c *consumer) run(ctx context.Context) error {
 	defer c.close()
 	c.lastRecord = time.Now()
+	go c.keepAlive()
 	for {
 		answer, err := c.open(ctx)
 		if err == nil {
@@ -72,6 +73,15 @@ func (c *consumer) run(ctx context.Context) error {
 		default:
 			return err
 		}
+	}
+}
+
+// keepAlive renews the session, however long a batch takes. The next poll reports a lasting error.
+func (c *consumer) keepAlive() {
+	for range time.Tick(10 * time.Second) {
+		limited, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		_ = c.send(limited, "GET", request{path: c.path("/position")}, nil)
+		cancel()
 	}
 }
 
@@ -143,15 +153,7 @@ func (c *consumer) poll(ctx context.Context, after string) (answer answer, err e
 }
 
 func (c *consumer) commit(ctx context.Context, cursor string) error {
-	body := map[string]any{"cursor": cursor}
-	err := c.call(ctx, request{path: c.path("/commit"), body: body}, nil)
-	var problem *Problem
-	if errors.As(err, &problem) && problem.Code == "partition_not_assigned" {
-		// Other members have all these partitions now, and read the records again.
-		log.Print("not committed, the partitions have moved")
-		return nil
-	}
-	return err
+	return c.call(ctx, request{path: c.path("/commit"), body: map[string]any{"cursor": cursor}}, nil)
 }
 
 func (c *consumer) close() {

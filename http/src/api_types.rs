@@ -629,7 +629,7 @@ pub struct ProducedRecord {
 #[derive(Serialize, ToSchema)]
 #[schema(as = RecordError)]
 struct ApiRecordError {
-    /// One of the error codes of this API.
+    #[schema(value_type = crate::error::Code)]
     code: &'static str,
     /// A text for people: what is wrong, and what to do.
     detail: String,

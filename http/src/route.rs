@@ -122,8 +122,7 @@ impl Route {
 ///   one node can, and `serve_stream` for those whose answer is a stream of events.
 /// - `response_type` is `Json` unless it is given.
 /// - `query` is the struct that declares the query parameters.
-/// - `body_rules` are keywords of JSON Schema for the whole body, which single fields cannot
-///   express.
+/// - `body_rules` is a JSON Schema for the whole body, with rules that single fields cannot express.
 /// - `openapi` has arguments of `utoipa::path`.
 #[macro_export]
 macro_rules! operation {

@@ -24,7 +24,7 @@ use sluice_http::route::PortKind;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Client],
-    tag: "topics",
+    tag: "produce",
     dialect: &Dialect::SLUICE,
     routes: &[&records::PRODUCE, &status::STATUS],
     peer_queries: &[],

@@ -1,7 +1,9 @@
 //! Writes records to a topic.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+use actix_web::http::header::HeaderName;
 use serde_json::json;
 use sluice_access::Caller;
 use sluice_cluster::{LocalId, LocalIdKind};
@@ -24,9 +26,9 @@ operation! {
     /// Writes records to a topic.
     ///
     /// The answer comes when all in-sync replicas have the records. It has one entry for each record,
-    /// in the order of the request. The status is 200 if at least one record was written; the entries
-    /// of the others have their `error`. If no record was written, the answer is an error with the same
-    /// entries.
+    /// in the order of the request. **The status is 200 if at least one record was written.** If others
+    /// were not, the answer begins with `failed` and has the header `x-failed-records`, and their
+    /// entries have an `error`. If no record was written, the answer is an error with the same entries.
     ///
     /// With `async=true`, the answer 202 comes before Kafka has acknowledged the records. Get the
     /// result with `GET /api/produce/status/{requestId}`.
@@ -45,7 +47,9 @@ operation! {
         params(("topic" = ApiTopicName, Path, description = "The topic")),
         request_body = ApiProduceRequest,
         responses(
-            (status = 200, description = "At least one record was written", body = ProduceAnswer),
+            (status = 200, description = "At least one record was written", body = ProduceAnswer, headers(
+                ("x-failed-records" = u32, description = "The number of entries with an `error`. Absent if there are none"),
+            )),
             (status = 202, description = "With `async=true`: the records are queued", body = ProduceAccepted),
         ),
     }
@@ -85,6 +89,10 @@ choice! {
 #[derive(Serialize, ToSchema)]
 #[schema(example = json!({"offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
 struct ProduceAnswer {
+    /// The number of entries with an `error`. Absent if all records were written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u32, required = false, minimum = 1)]
+    failed: Option<NonZeroUsize>,
     /// The result of each record, in the order of the request.
     offsets: Vec<ProducedRecord>,
 }
@@ -187,10 +195,21 @@ fn produce_answer(outcomes: &[RecordOutcome], topic: &TopicName) -> Result<Reply
     let errors: Vec<&RecordError> = outcomes.iter().filter_map(|o| o.as_ref().err()).collect();
     if errors.len() < outcomes.len() {
         let written = outcomes.len() - errors.len();
-        return Ok(Reply::json(&ProduceAnswer { offsets })?.with_record_count(written));
+        let failed = NonZeroUsize::new(errors.len());
+        let answer = Reply::json(&ProduceAnswer { failed, offsets })?;
+        return Ok(with_failed_records(answer, failed).with_record_count(written));
     }
     let offsets = serde_json::to_value(offsets).unwrap_or_else(|_| json!([]));
     Err(all_records_failed(&errors, topic).with("offsets", offsets))
+}
+
+/// Reports records that were not written in a header, for clients that do not parse the body.
+pub(super) fn with_failed_records(answer: Reply, failed: Option<NonZeroUsize>) -> Reply {
+    let name = HeaderName::from_static("x-failed-records");
+    match failed {
+        Some(count) => answer.header(name, count.get().into()),
+        None => answer,
+    }
 }
 
 /// Registers a request that is answered before its result is known.

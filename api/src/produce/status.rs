@@ -1,5 +1,7 @@
 //! Returns the results of asynchronous produce requests.
 
+use std::num::NonZeroUsize;
+
 use serde_json::json;
 use sluice_cluster::ownership::{Error, NodeProcess};
 use sluice_cluster::{LocalId, LocalIdKind};
@@ -7,6 +9,7 @@ use sluice_http::async_produce::{MAX_PENDING_TIME, RETENTION, RequestStatus};
 use sluice_http::error::{Code, all_records_failed};
 use sluice_kafka::RecordError;
 
+use super::records::with_failed_records;
 use crate::prelude::*;
 
 operation! {
@@ -34,6 +37,11 @@ operation! {
 #[schema(example = json!({"requestId": "req_018cded5c27b5d0c4a1f6a7b8c9d5d0c4a1f6a7b8c9d0badc0de_sluice-0", "status": "completed", "offsets": [{"partition": 0, "offset": 42, "timestamp": 1704545600123i64}]}))]
 #[serde(rename_all = "camelCase")]
 struct ProduceOutcome {
+    /// The number of entries with an `error`, also in the header `x-failed-records`. Absent if there
+    /// are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u32, required = false, minimum = 1)]
+    failed: Option<NonZeroUsize>,
     request_id: ApiAsyncRequestId,
     status: ProduceStatus,
     /// The result of each record, in the order of the request. Absent while the status is
@@ -142,6 +150,7 @@ fn request_not_found(id: &str) -> Problem {
 fn lost_request(id: &LocalId) -> Result<Reply, Problem> {
     let error = "The node that accepted the request was lost or has restarted since then, and the outcome is unknown: the records may have been written.";
     Reply::json(&ProduceOutcome {
+        failed: None,
         request_id: ApiAsyncRequestId(id.to_text(LocalIdKind::ProduceRequest)),
         status: ProduceStatus::Failed,
         offsets: Some(Vec::new()),
@@ -151,6 +160,7 @@ fn lost_request(id: &LocalId) -> Result<Reply, Problem> {
 
 fn status_answer(id: &LocalId, status: &RequestStatus) -> Result<Reply, Problem> {
     let mut answer = ProduceOutcome {
+        failed: None,
         request_id: ApiAsyncRequestId(id.to_text(LocalIdKind::ProduceRequest)),
         status: ProduceStatus::Pending,
         offsets: None,
@@ -160,6 +170,7 @@ fn status_answer(id: &LocalId, status: &RequestStatus) -> Result<Reply, Problem>
         let (outcomes, topic) = (&ended.outcomes, &ended.topic);
         let errors: Vec<&RecordError> = outcomes.iter().filter_map(|o| o.as_ref().err()).collect();
         answer.status = ProduceStatus::Completed;
+        answer.failed = NonZeroUsize::new(errors.len());
         answer.offsets = Some(
             outcomes
                 .iter()
@@ -171,5 +182,5 @@ fn status_answer(id: &LocalId, status: &RequestStatus) -> Result<Reply, Problem>
             answer.error = Some(all_records_failed(&errors, topic).detail.into_owned());
         }
     }
-    Reply::json(&answer)
+    Ok(with_failed_records(Reply::json(&answer)?, answer.failed))
 }

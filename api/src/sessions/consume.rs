@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use sluice_actors::PollRequest;
+use sluice_actors::{Commit, PollRequest};
 use sluice_cluster::ownership::{Error, LocalSession};
 use sluice_http::request_times::TimeLimit;
 use sluice_kafka::initial_cursor;
@@ -21,6 +21,9 @@ operation! {
     /// are already there, up to the limits. If `timeout_ms` passes without a record, `records` is
     /// empty.
     ///
+    /// With `after` and `"commit": true`, this is the only request of the reading loop: it commits the
+    /// records that the client has processed, and returns the next ones.
+    ///
     /// A session has one poll at a time: a newer poll ends the older one with 409 `superseded`.
     CONSUME: POST "/api/consumers/{id}/consume" => serve_at_owner(consume),
     access: Principals,
@@ -28,7 +31,8 @@ operation! {
     audit: Consume,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
         TopicNotFound, InconsistentGroupProtocol, Superseded, OffsetOutOfRange,
-        SchemaRegistryUnavailable,
+        SchemaRegistryUnavailable, PartitionNotFound, GroupHasMembers, RebalanceInProgress,
+        OutcomeUnknown,
     ]],
     openapi: {
         operation_id = "consume",
@@ -59,11 +63,25 @@ struct ConsumeRequest {
     /// The `cursor` of the last answer that the client has received. The poll continues exactly
     /// after that answer.
     after: Option<CursorText>,
+    /// Whether `after` is committed first, by default `{default}`. The status is 200 only if the
+    /// commit has succeeded. Requires `after`.
+    #[schema(default = false)]
+    commit: bool,
 }
 
-pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<PollRequest, Problem> {
-    let body: ConsumeRequest = Fields::from_body(body, errors).parse()?;
-    Ok(PollRequest {
+/// Returns the poll, and the commit that precedes it.
+pub(super) fn parse(
+    body: Option<Value>,
+    errors: FieldErrors,
+) -> Result<(PollRequest, Option<Commit>), Problem> {
+    let mut fields = Fields::<ConsumeRequest>::from_body(body, errors);
+    if fields.value("commit") == Some(&Value::Bool(true)) && !fields.has("after") {
+        fields.refuse("commit", "requires after, the cursor that is committed");
+    }
+    let body = fields.parse()?;
+    let committed = body.after.as_ref().filter(|_| body.commit);
+    let commit = committed.map(|cursor| Commit::Cursor(cursor.0.clone()));
+    let poll = PollRequest {
         wait: body.timeout_ms.millis(),
         max_records: body.max_records.non_zero(),
         max_bytes: body.max_bytes_total.non_zero().into(),
@@ -72,7 +90,8 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<PollRequ
         shared: None,
         body_chunks: None,
         principal: None,
-    })
+    };
+    Ok((poll, commit))
 }
 
 // An answer of a running session is written by hand, from the memory of librdkafka.
@@ -101,17 +120,18 @@ struct ConsumeAnswer {
 struct Consume {
     id: ConsumerId,
     poll: PollRequest,
+    commit: Option<Commit>,
 }
 
 impl Input for Consume {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let id = request.path_consumer_id()?;
         let body = request.read_json().await?;
-        let mut poll = parse(body, request.query_errors())?;
+        let (mut poll, commit) = parse(body, request.query_errors())?;
         poll.max_bytes = poll.max_bytes.min(request.max_answer_bytes());
         poll.body_chunks = request.answer_chunks();
         poll.principal = request.caller().sharing_principal().cloned();
-        Ok(Self { id, poll })
+        Ok(Self { id, poll, commit })
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -136,14 +156,14 @@ impl RoutedInput for Consume {
 
     /// Returns an answer without records if the session had no owner for as long as the client
     /// wanted to wait. It has the cursor that the client has sent, and generation 0, because the
-    /// assignment is not known.
+    /// assignment is not known. A poll that commits gets the error, because nothing was committed.
     fn answer_without_target(
         &self,
         error: Error,
         request: &RequestContext,
     ) -> Result<Reply, Problem> {
         let wait_end = request.times().wait_deadline.instant();
-        if !request.is_wait_over(&error, wait_end) {
+        if self.commit.is_some() || !request.is_wait_over(&error, wait_end) {
             return Err(error.into());
         }
         let state = request.state();
@@ -171,6 +191,9 @@ async fn consume(
     session: &LocalSession,
 ) -> Result<Reply, HandlerError> {
     let times = request.times();
+    if let Some(commit) = input.commit.clone() {
+        session.handle().commit(commit, times.work_deadline).await?;
+    }
     let poll = PollRequest {
         wait: times.wait_deadline.remaining(),
         ..input.poll.clone()

@@ -37,7 +37,7 @@ use crate::prelude::*;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Client],
-    tag: "consumers",
+    tag: "consume",
     dialect: &Dialect::SLUICE,
     routes: &[
         &subscribe::SUBSCRIBE,

@@ -116,7 +116,8 @@ fn an_id_that_is_a_path_or_belongs_to_all_clients_cannot_be_chosen() {
 #[test]
 fn a_poll_without_a_body_has_defaults() {
     for body in [None, Some(json!({}))] {
-        let poll = consume::parse(body, FieldErrors::default()).unwrap();
+        let (poll, commit) = consume::parse(body, FieldErrors::default()).unwrap();
+        assert!(commit.is_none());
         assert_eq!(poll.wait.as_millis(), 30_000);
         assert_eq!(poll.max_records.get(), 500);
         assert_eq!(poll.max_bytes.get(), 1_048_576);

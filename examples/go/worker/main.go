@@ -14,18 +14,33 @@ import (
 	"time"
 )
 
+// work processes one message: put your code here. After an error, only this message comes again,
+// and finally becomes a dead letter.
+func work(message Message) error {
+	var job map[string]any
+	if err := json.Unmarshal(message.Value, &job); err != nil {
+		return err
+	}
+	_, err := fmt.Println(message.Partition, message.Offset, job)
+	return err
+}
+
 // Message is a message of the queue.
 type Message struct {
-	Receipt string  `json:"receipt"`
-	Value   *string `json:"value"`
+	Receipt   string          `json:"receipt"`
+	Partition int32           `json:"partition"`
+	Offset    int64           `json:"offset"`
+	Value     json.RawMessage `json:"value"`
 }
 
 // transient has the statuses after which the same request is sent again.
 var transient = map[int]bool{429: true, 500: true, 502: true, 503: true, 504: true}
 
-// receive acknowledges the messages with these receipts, and waits for the next ones.
-func receive(url, topic string, done []string) []Message {
-	body, err := json.Marshal(map[string]any{"topics": []string{topic}, "max_messages": 10, "ack": done})
+var client = http.Client{Timeout: 40 * time.Second}
+
+// call repeats a request until it succeeds, and returns the messages of the answer.
+func call(url string, fields map[string]any) []Message {
+	body, err := json.Marshal(fields)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -55,7 +70,7 @@ func post(url string, body []byte) (int, []byte) {
 	if key := os.Getenv("SLUICE_API_KEY"); key != "" {
 		request.Header.Set("Authorization", "Bearer "+key)
 	}
-	response, err := http.DefaultClient.Do(request)
+	response, err := client.Do(request)
 	if err != nil {
 		return http.StatusServiceUnavailable, []byte(err.Error())
 	}
@@ -67,19 +82,36 @@ func post(url string, body []byte) (int, []byte) {
 	return response.StatusCode, text
 }
 
+// handle works on a message, and keeps it from other workers however long that takes.
+func handle(queue string, message Message) error {
+	result := make(chan error)
+	go func() { result <- work(message) }()
+	for {
+		select {
+		case err := <-result:
+			return err
+		case <-time.After(10 * time.Second):
+			call(queue+"/extend", map[string]any{"receipts": []string{message.Receipt}})
+		}
+	}
+}
+
 func main() {
 	arguments := []string{"http://localhost:8080", "events", "example-go-jobs"}
 	copy(arguments, os.Args[1:])
-	url := fmt.Sprintf("%s/api/queues/%s/receive", arguments[0], arguments[2])
-	done := []string{}
+	queue := fmt.Sprintf("%s/api/queues/%s", arguments[0], arguments[2])
+	var done []string
 	for {
-		messages := receive(url, arguments[1], done)
-		done = done[:0]
-		for _, message := range messages {
-			if message.Value != nil {
-				fmt.Println(*message.Value) // do your work here
+		// One message at a time: a crash counts as a delivery of every message that a worker holds.
+		receive := map[string]any{"topics": arguments[1:2], "value_format": "json", "ack": done}
+		done = nil
+		for _, message := range call(queue+"/receive", receive) {
+			if err := handle(queue, message); err != nil {
+				log.Printf("offset %d has failed: %v", message.Offset, err)
+				call(queue+"/release", map[string]any{"receipts": []string{message.Receipt}, "delay_ms": 1000})
+			} else {
+				done = append(done, message.Receipt)
 			}
-			done = append(done, message.Receipt)
 		}
 	}
 }

@@ -1,15 +1,17 @@
 //! Describes the errors of a route: a response for each status, with an example for each code.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::json;
 use utoipa::ToSchema;
 use utoipa::openapi::example::ExampleBuilder;
 use utoipa::openapi::{
-    ContentBuilder, HeaderBuilder, ObjectBuilder, Ref, Response, ResponseBuilder, Type,
+    ContentBuilder, HeaderBuilder, ObjectBuilder, Ref, RefOr, Response, ResponseBuilder, Schema,
+    Type,
 };
 
-use super::{request_id_header, string_schema};
+use super::{request_id_header, schema_from_json, string_schema};
 use crate::api_definition::Dialect;
 use crate::api_types::ProducedRecord;
 use crate::error::{Code, Problem};
@@ -144,14 +146,29 @@ pub(crate) struct ApiProblem {
     status: u16,
     /// A text for people: what is wrong, and what to do. It can change at any time.
     detail: String,
-    /// The error code. It never changes its meaning.
-    code: String,
+    code: Code,
     /// With `invalid_field`: all errors in the fields of the request, up to a hundred.
     #[schema(required = false)]
     errors: Vec<ApiFieldError>,
     /// If a produce request has written no record: the result of each record.
     #[schema(required = false)]
     offsets: Vec<ProducedRecord>,
+}
+
+impl utoipa::PartialSchema for Code {
+    fn schema() -> RefOr<Schema> {
+        schema_from_json(json!({
+            "type": "string",
+            "description": "An error code. It never changes its meaning. A later version can add codes.",
+            "enum": Self::ALL.map(|code| code.info().code).as_slice(),
+        }))
+    }
+}
+
+impl ToSchema for Code {
+    fn name() -> Cow<'static, str> {
+        "ErrorCode".into()
+    }
 }
 
 /// An invalid field of a request.

@@ -27,7 +27,7 @@ use crate::route::{PortKind, Route, RouteAccess};
 #[derive(utoipa::OpenApi)]
 #[openapi(info(
     title = "Sluice",
-    description = "An HTTP proxy in front of Apache Kafka. Programs read and write topics with HTTP and JSON, alone or in consumer groups. Times are in milliseconds unless a field says otherwise."
+    description = include_str!("introduction.md")
 ))]
 struct ClientApi;
 
@@ -99,7 +99,7 @@ fn complete_operation(
 ) {
     let parameters = operation.parameters.get_or_insert_default();
     parameters.extend(common_headers().map(RefOr::T));
-    schemas.add_body_rules(operation, json!({"additionalProperties": false}));
+    schemas.add_body_keywords(operation, json!({"additionalProperties": false}));
     if let Some(RefOr::T(body)) = &mut operation.request_body
         && let Some(mut content) = body.content.remove(JSON)
     {

@@ -3,6 +3,13 @@
 //! - A type with [`inline_schema!`](crate::inline_schema) is written out at each field.
 //! - A field with a default is not required, and can be `null`.
 //! - In a description, `{min}`, `{max}` and `{default}` stand for those values of the schema.
+//!
+//! Two things are written for the sake of client generators:
+//!
+//! - `default` becomes `x-default`. Generators make a field with a default required, or send the
+//!   default of a type where the field has another one.
+//! - Rules between fields stand under `if`. Generators ignore this keyword, but take `anyOf`, `oneOf`
+//!   and `allOf` for the type and drop its `properties`.
 
 use std::collections::BTreeMap;
 
@@ -83,8 +90,13 @@ impl Schemas {
         operation
     }
 
-    /// Adds keywords to the schema of an operation's body, if it has one.
+    /// Requires that the body of an operation also matches this schema.
     pub fn add_body_rules(&mut self, operation: &Operation, rules: Value) {
+        self.add_body_keywords(operation, json!({"if": rules, "else": {"not": {}}}));
+    }
+
+    /// Adds keywords to the schema of an operation's body, if it has one.
+    pub(super) fn add_body_keywords(&mut self, operation: &Operation, rules: Value) {
         let body = &json!(operation.request_body)["content"][JSON]["schema"];
         let alternatives = body["oneOf"].as_array().into_iter().flatten();
         let name = alternatives.chain([body]).find_map(referenced_name);
@@ -111,6 +123,7 @@ impl Schemas {
         {
             let mut schema = schema.clone();
             self.complete(&mut schema);
+            rename_defaults(&mut schema);
             for (keyword, rule) in self.body_rules.get(name).into_iter().flatten() {
                 schema[keyword] = rule.clone();
             }
@@ -159,6 +172,18 @@ impl Schemas {
                 schema["description"] = description.replace(placeholder, &for_people(value)).into();
             }
         }
+    }
+}
+
+fn rename_defaults(schema: &mut Value) {
+    let Value::Object(keywords) = schema else {
+        return;
+    };
+    if let Some(default) = keywords.remove("default") {
+        keywords.insert("x-default".to_owned(), default);
+    }
+    if let Some(Value::Object(fields)) = keywords.get_mut("properties") {
+        fields.values_mut().for_each(rename_defaults);
     }
 }
 

@@ -175,7 +175,7 @@ async fn a_configured_origin_has_the_whole_api() {
         let exposed = answer.header("access-control-expose-headers");
         assert_eq!(
             exposed,
-            Some("allow, retry-after, x-partial-search, x-request-id")
+            Some("allow, retry-after, x-failed-records, x-partial-search, x-request-id")
         );
         assert_eq!(answer.header("vary"), Some("origin"));
     }

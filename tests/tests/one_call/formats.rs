@@ -87,3 +87,23 @@ async fn keys_and_values_are_written_and_read_in_the_format_of_the_request() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_key_format_gives_the_same_bytes_and_partition_as_in_the_batch_api() {
+    let topic = TestTopic::create(8).await;
+    let (client, name) = (topic.client(), topic.name());
+    for format in ["string", "json", "binary"] {
+        let one = json!({"topic": name, "key": "a2V5", "key_format": format, "value": format});
+        client.call(Method::POST, "/produce", one).await.expect(200);
+        let batch = json!({"records": [{"key": "a2V5", "value": format}]});
+        let query = [("key_format", format)];
+        let answer = client.produce(name, &query, batch).await.expect(200);
+        assert!(answer["failed"].is_null() && answer.header("x-failed-records").is_none());
+    }
+    let read = topic.kafka().read_all(name).await.unwrap();
+    for (format, key) in [("string", "a2V5"), ("json", "\"a2V5\""), ("binary", "key")] {
+        let pair = read.iter().filter(|record| record.text().contains(format));
+        let pair: Vec<_> = pair.map(|r| (r.key.as_deref(), r.partition)).collect();
+        assert_eq!(pair, [(Some(key.as_bytes()), pair[0].1); 2], "{format}");
+    }
+}

@@ -35,6 +35,7 @@ fn values(records: &[StoredRecord]) -> Vec<&str> {
 }
 
 // INV-97
+// INV-501
 #[tokio::test]
 async fn on_a_compacted_topic_only_records_without_a_key_are_refused() {
     let (kafka, client, topic) = strict_topic(&[("cleanup.policy", "compact")]).await;
@@ -49,6 +50,8 @@ async fn on_a_compacted_topic_only_records_without_a_key_are_refused() {
     let answer = client.produce(&topic, &query, body).await.expect(200);
     let invalid = Some("invalid_record");
     assert_eq!(error_codes(&answer), [None, None, invalid, None, None]);
+    assert!(answer.text.starts_with("{\"failed\":1,"), "{}", answer.text);
+    assert_eq!(answer.header("x-failed-records"), Some("1"));
     let reported = error_detail(&answer, 2);
     assert!(reported.contains("InvalidRecord"), "{reported}");
     assert!(reported.contains("without a key"), "{reported}");

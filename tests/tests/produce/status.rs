@@ -60,6 +60,8 @@ async fn the_status_lists_each_record_that_was_not_written() {
     let reported = wait_until_ended(&client, taken.str_field("requestId")).await;
     assert_eq!(reported["status"], "completed");
     assert_eq!(error_codes(&reported), [Some("invalid_record"), None]);
+    assert_eq!(reported["failed"], 1);
+    assert_eq!(reported.header("x-failed-records"), Some("1"));
     // Kafka refuses records without a key, but only after the request was answered.
     let compacted = unique("compacted");
     let settings = [("cleanup.policy", "compact")];

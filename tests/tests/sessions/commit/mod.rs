@@ -52,6 +52,28 @@ fn offsets<const N: usize>(offsets: [(i32, i64); N]) -> BTreeMap<i32, i64> {
     offsets.into()
 }
 
+// INV-500
+#[tokio::test]
+async fn a_poll_commits_the_cursor_that_it_continues_from() {
+    let (_topic, session) = session_of_one_partition(json!({})).await;
+    let first = poll(&session, 4, None).await;
+    let body = json!({"after": first["cursor"], "commit": true, "max_records": 3});
+    // The second request repeats one whose answer was lost.
+    for _ in 0..2 {
+        let next = session.poll(body.clone()).await;
+        assert_eq!(next.records()[0]["offset"], next_offset(&first));
+        let committed = session.committed().await;
+        assert_eq!(committed, offsets([(0, next_offset(&first))]));
+    }
+    for (body, field) in [
+        (json!({"commit": true}), "commit"),
+        (json!({"commit": true, "after": "damaged"}), "after"),
+    ] {
+        let refused = session.consume(body).await.expect(422);
+        assert_eq!(refused["errors"][0]["field"], field);
+    }
+}
+
 // INV-21
 #[tokio::test]
 async fn named_offsets_are_committed_and_move_no_position() {

@@ -1,0 +1,122 @@
+"""Scenarios for the examples, the loop of the quick start, the generated clients, and a web page."""
+
+import functools
+import http.server
+import re
+import signal
+import subprocess
+import sys
+import threading
+
+import live
+from chromium import Browser
+from live import ROOT
+
+EXAMPLES = ROOT / "examples"
+# More than a pipe holds.
+ORDERS = [{"value": {"number": number, "padding": "x" * 300}} for number in range(600)]
+BAD_JOB = {"key": "bad", "value": "not an object"}
+
+
+def numbers_in(text):
+    return {int(number) for number in re.findall(r"number\W+(\d+)", text)}
+
+
+def library_examples(stage):
+    """The programs use the nodes directly, and share the topics `orders` and `events`."""
+    language = stage.library
+    env = {"SLUICE_URL": ",".join(f"http://127.0.0.1:{node.http}" for node in stage.cluster.nodes)}
+
+    def start(name):
+        command = [sys.executable, EXAMPLES / f"python/{name}.py"] if language == "python" else ["node", stage.folder / f"{name}.mjs"]
+        lines = len(command[1].read_text().splitlines())
+        stage.expect(f"{name} has at most ten lines", lines <= 10, True)
+        return stage.start(command, env)
+
+    queue = f"example-{language}-jobs"
+    stage.ask("PUT", f"/api/queues/{queue}", {"topics": ["events"], "max_deliveries": 4})
+    consumer, worker = start("consumer"), start("worker")
+    consumer.wait("it has committed", lambda: stage.committed("orders", f"example-{language}") >= len(ORDERS))
+    worker.wait("the bad job is a dead letter", lambda: stage.is_done(queue, 1))
+    stage.kill_nodes()
+    start("producer").finish()
+    stage.write([{"value": {"number": 1000, "for": language}}], "orders")
+    consumer.wait("it reads on", lambda: re.search(f"for\\W+{language}", consumer.output()))
+    keys = {record["key"] for record in stage.read("events")}
+    stage.expect("written keys", {f"{language}-{number}" for number in range(10)} - keys, set())
+    worker.wait("all jobs are done", lambda: numbers_in(worker.output()) == set(range(10)) and stage.is_done(queue, 1))
+
+
+def plain_consumer(stage):
+    """Its work is slow because nobody reads what it prints, until it has renewed its session."""
+    topic, proxy = stage.write(ORDERS), stage.proxy({"consume": ["lose"]})
+    if stage.library == "quick-start":
+        [source] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/start/quick-start.md").read_text(), re.DOTALL)
+        source = source.replace("http://localhost:8080", proxy.url).replace('"orders"', f'"{topic}"')
+        command = [sys.executable, "-c", source.replace('"billing"', f'"{topic}"')]
+    elif stage.library == "go":
+        command = [stage.folder / "sluice-consumer", "--url", proxy.url, "--topics", topic, "--group", topic]
+    else:
+        command = [EXAMPLES / "curl/consume.sh", proxy.url, topic, topic]
+    process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+    stage.cleanup.callback(process.kill)
+    stage.wait("it renews its session", lambda: proxy.counts["position"])
+    lines = []
+    threading.Thread(target=lambda: [lines.append(line) for line in process.stdout], daemon=True).start()
+    stage.wait("it has committed", lambda: stage.committed(topic) == len(ORDERS))
+    stage.wait("it has printed every record", lambda: len(numbers_in("".join(lines))) == len(ORDERS))
+    process.terminate()
+
+
+def plain_producer_and_worker(stage):
+    topic, url = stage.write([BAD_JOB]), stage.proxy({}).url
+    if stage.library == "go":
+        stage.start([stage.folder / "producer", "--url", url, "--topic", topic, "--count", 9]).finish()
+    else:
+        script = """seq 0 8 | sed 's/.*/{"number":&}/' | "$@" """
+        stage.start(["sh", "-c", script, "-", EXAMPLES / "curl/produce.sh", url, topic]).finish()
+    stage.ask("PUT", f"/api/queues/{topic}", {"topics": [topic], "max_deliveries": 2})
+    worker = stage.start([stage.folder / "worker" if stage.library == "go" else EXAMPLES / "curl/work.sh", url, topic, topic])
+    worker.wait("only the bad job is a dead letter", lambda: stage.is_done(topic, 1))
+    stage.expect("jobs", numbers_in(worker.output()), set(range(9)))
+    worker.stop(signal.SIGTERM, code=-signal.SIGTERM)
+
+
+def generated_client(stage):
+    command = [sys.executable, ROOT / ".ci/clients/generated.py"] if stage.library == "python" else ["node", stage.folder / "generated.js"]
+    stage.start([*command, f"http://127.0.0.1:{stage.cluster.nodes[0].http}", stage.topic]).finish()
+
+
+def web_page(stage):
+    """The TypeScript library in Chromium, from another origin."""
+
+    class Files(http.server.SimpleHTTPRequestHandler):
+        def log_message(self, *_):
+            pass
+
+    files = functools.partial(Files, directory=stage.folder / "node_modules/sluice-client")
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", stage.page_port), files)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    browser = Browser(live.needs("chromium", "chromium"), stage.folder, f"http://localhost:{stage.page_port}/")
+    try:
+        seen = browser.run("""(async (url, topic) => {
+            const { Client } = await import("/dist/index.js");
+            const client = new Client(url, { token: "secret" }), seen = [];
+            await client.produce(topic, [{ key: "a", value: { n: 1 } }]);
+            for await (const record of client.stream(topic, { from: "beginning", until: "end" })) seen.push(record.value);
+            for await (const record of client.consume(topic, { group: topic, auto_offset_reset: "earliest" })) {
+                return [...seen, record.key];
+            }
+        })""" + f"('http://127.0.0.1:{stage.cluster.nodes[0].http}', '{stage.topic}')")
+    finally:
+        browser.stop()
+    stage.expect("records", seen, [{"n": 1}, "a"])
+
+
+ALL = [(scenario, name) for scenario, names in [
+    (library_examples, ["python", "node"]),
+    (plain_consumer, ["go", "curl", "quick-start"]),
+    (plain_producer_and_worker, ["go", "curl"]),
+    (generated_client, ["python", "typescript"]),
+    (web_page, ["typescript"]),
+] for name in names]

@@ -1,0 +1,100 @@
+"""A load balancer with faults, for one scenario."""
+
+import collections
+import contextlib
+import http.client
+import http.server
+import json
+import threading
+import time
+
+RETRY_AFTER = 1
+
+
+class Proxy(http.server.ThreadingHTTPServer):
+    """Passes each request to the first node that accepts it. `faults` has a list for each kind of request
+    (the last part of its path, or DELETE), of which each request uses up one:
+
+    lose   the node gets the request, but the client no answer. Answers without records do not count
+    cut    the client gets the answer up to the middle of its third line
+    busy   429 with Retry-After
+    half   only every second record is written; the others get `kafka_timeout`
+    pass   none"""
+
+    def __init__(self, nodes, faults):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.nodes, self.faults = nodes, {kind: list(each) for kind, each in faults.items()}
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.counts, self.not_before, self.too_early, self.tokens = collections.Counter(), {}, [], set()
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def serve(self):
+        proxy = self.server
+        kind = "DELETE" if self.command == "DELETE" else self.path.partition("?")[0].rpartition("/")[2]
+        proxy.counts[kind] += 1
+        proxy.tokens.add(self.headers["authorization"])
+        if time.monotonic() < proxy.not_before.get(kind, 0):
+            proxy.too_early.append(kind)
+        body = self.rfile.read(int(self.headers["content-length"] or 0))
+        faults = proxy.faults.get(kind, [])
+        fault = faults.pop(0) if faults else None
+        if fault == "busy":
+            proxy.not_before[kind] = time.monotonic() + RETRY_AFTER
+            return self.reply(429, {"type": "urn:sluice:error:rate_limited", "code": "rate_limited"})
+        if fault == "half":
+            records = json.loads(body)["records"]
+            written = iter(json.load(self.forward(json.dumps({"records": records[::2]})))["offsets"])
+            timeout = {"error": {"code": "kafka_timeout", "detail": "It was not sent."}}
+            entries = [timeout if index % 2 else next(written) for index in range(len(records))]
+            return self.reply(200, {"failed": len(records) // 2, "offsets": entries})
+        # If a node dies, the client's connection breaks too.
+        with contextlib.suppress(OSError, http.client.HTTPException), self.forward(body) as answer:
+            if fault == "lose":
+                text = answer.read()
+                if b'"records":[]' in text + body.replace(b" ", b"") or b'"messages":[]' in text:
+                    faults.insert(0, fault)
+                return
+            self.send_response(answer.status)
+            self.send_header("transfer-encoding", "chunked")
+            self.send_header("connection", "close")
+            self.send_header("retry-after", answer.headers["retry-after"] or "0")
+            self.end_headers()
+            if fault == "cut":
+                return self.send_chunk(answer.readline() + answer.readline() + answer.readline()[:20])
+            while chunk := answer.read1():
+                self.send_chunk(chunk)
+            if answer.status != 204:
+                self.send_chunk(b"")
+
+    do_GET = do_POST = do_DELETE = serve
+    protocol_version = "HTTP/1.1"
+
+    def handle(self):
+        with contextlib.suppress(OSError):
+            self.handle_one_request()
+
+    def forward(self, body):
+        headers = {name: self.headers[name] for name in ("accept", "content-type") if name in self.headers}
+        for node in self.server.nodes:
+            connection = http.client.HTTPConnection("127.0.0.1", node.http, timeout=60)
+            with contextlib.suppress(ConnectionRefusedError):
+                connection.request(self.command, self.path, body or None, headers)
+                return connection.getresponse()
+        raise ConnectionRefusedError
+
+    def send_chunk(self, chunk):
+        self.wfile.write(b"%x\r\n%s\r\n" % (len(chunk), chunk))
+
+    def reply(self, status, document):
+        text = json.dumps(document).encode()
+        self.send_response(status)
+        self.send_header("retry-after", str(RETRY_AFTER))
+        self.send_header("content-length", str(len(text)))
+        self.send_header("connection", "close")
+        self.end_headers()
+        self.wfile.write(text)
+
+    def log_message(self, *_):
+        pass

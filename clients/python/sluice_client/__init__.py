@@ -1,0 +1,43 @@
+"""A client for Sluice, the HTTP proxy for Apache Kafka.
+
+`AsyncClient` has all the logic. `Client` runs it on a thread of its own, and has the same methods.
+Retries are logged as warnings by the logger `sluice_client`.
+"""
+
+from ._async_client import AsyncClient
+from ._client import Client
+from ._types import (
+    ConsumeOptions,
+    Message,
+    NewRecord,
+    OutputRecord,
+    ProduceError,
+    ProduceOptions,
+    Record,
+    Reject,
+    SluiceError,
+    StreamOptions,
+    StreamRecord,
+    WorkOptions,
+    WriteFormats,
+    Written,
+)
+
+__all__ = [
+    "AsyncClient",
+    "Client",
+    "ConsumeOptions",
+    "Message",
+    "NewRecord",
+    "OutputRecord",
+    "ProduceError",
+    "ProduceOptions",
+    "Record",
+    "Reject",
+    "SluiceError",
+    "StreamOptions",
+    "StreamRecord",
+    "WorkOptions",
+    "WriteFormats",
+    "Written",
+]

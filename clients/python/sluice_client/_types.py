@@ -1,0 +1,185 @@
+"""Records, options and errors. An option without a comment is the field of the HTTP API with that name."""
+
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Literal, Required, TypedDict
+
+Json = dict[str, Any]
+WriteFormat = Literal["string", "json", "binary", "avro", "protobuf", "json_schema"]
+
+
+@dataclass(frozen=True)
+class Record:
+    """A record of a topic. A key, value or header that does not have the requested format is `bytes`."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int | None
+    """Milliseconds since 1970."""
+    key: Any
+    value: Any
+    headers: dict[str, str | bytes | None]
+
+
+@dataclass(frozen=True)
+class Message(Record):
+    """A message of a queue."""
+
+    delivery_count: int
+    """How often workers have received it, this time included."""
+
+
+@dataclass(frozen=True)
+class StreamRecord(Record):
+    """A record of a stream."""
+
+    cursor: str
+    """A stream with this as `after` continues behind the record."""
+
+
+class NewRecord(TypedDict, total=False):
+    """A record to write. `bytes` are stored as they are, whatever the format is."""
+
+    key: Any
+    value: Any
+    headers: Mapping[str, str | bytes | None]
+    partition: int
+    timestamp: int
+
+
+class OutputRecord(NewRecord, total=False):
+    """A record that `transform` writes."""
+
+    topic: Required[str]
+
+
+@dataclass(frozen=True)
+class Written:
+    """Where a record is stored. `offset` is `None` if Kafka has recognised a repeated batch without it."""
+
+    partition: int
+    offset: int | None
+    timestamp: int | None
+
+
+class ReadFormats(TypedDict, total=False):
+    key_format: WriteFormat | Literal["auto"]
+    """By default `string`."""
+    value_format: WriteFormat | Literal["auto"]
+    """By default `json`."""
+
+
+class WriteFormats(TypedDict, total=False):
+    key_format: WriteFormat
+    """By default `string`, so a key has the same bytes and partition as from a native producer."""
+    value_format: WriteFormat
+    """By default `json`."""
+    key_schema: str
+    value_schema: str
+    key_message_type: str
+    value_message_type: str
+    compression: Literal["none", "gzip", "snappy", "lz4", "zstd"]
+
+
+class ProduceOptions(WriteFormats, total=False):
+    resend_unknown: bool
+    """Also resends records that may have been written, so they can be stored twice. By default `False`."""
+    retry_ms: int
+    """No attempt begins after this time. By default 60,000."""
+
+
+class ConsumeOptions(ReadFormats, total=False):
+    consumer_id: str
+    """By default random. With a stable id, a program that has crashed gets its partitions back at once."""
+    auto_offset_reset: Literal["earliest", "latest", "none"]
+    session_timeout_ms: int
+    isolation_level: Literal["read_committed", "read_uncommitted"]
+    assignment_strategy: Literal["cooperative-sticky", "range", "roundrobin"]
+    filter: Mapping[str, Any]
+    max_records: int
+
+
+class WorkOptions(ReadFormats, total=False):
+    topics: Sequence[str]
+    """Creates the queue if it does not exist."""
+    visibility_ms: int
+    """When the message of a crashed worker comes again. It is extended during the work. By default 30,000."""
+    retry_delay_ms: int
+    """How long a failed message waits. It doubles with each delivery. By default 1,000."""
+
+
+class StreamOptions(ReadFormats, total=False):
+    start: str | int
+    """The parameter `from`: `end` (the default), `beginning`, or a time."""
+    last: int
+    after: str
+    until: Literal["end"]
+    key: str | Sequence[str]
+    key_prefix: str | Sequence[str]
+    header: str | Sequence[str]
+    value: str | Sequence[str]
+    on_gap: Callable[[Json], object]
+    """Gets the events `gap` and `recreated`: Kafka no longer has some records. By default they are logged."""
+
+
+class SluiceError(Exception):
+    """An error answer, or the lack of an answer.
+
+    `code` is one of Sluice's error codes. The library adds `unreachable` (the request was not sent), and
+    uses `outcome_unknown` if there is no answer. `http_error` is an error that is not from Sluice.
+    """
+
+    def __init__(self, problem: Json, retry_after: float = 0) -> None:
+        super().__init__(problem)
+        self.problem = problem
+        """The whole body of the answer."""
+        self.code: str = problem["code"]
+        self.status: int | None = problem.get("status")
+        self.retry_after = retry_after
+        """Seconds."""
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.problem.get('detail')}"
+
+
+class ProduceError(SluiceError):
+    """Some records were not written, or may not have been. `code` is that of the first one."""
+
+    def __init__(self, results: Sequence[Written | SluiceError]) -> None:
+        errors = [result for result in results if isinstance(result, SluiceError)]
+        detail = f"{len(errors)} of {len(results)} records failed. {errors[0].problem.get('detail')}"
+        super().__init__({**errors[0].problem, "detail": detail})
+        self.args = (results,)  # for pickle
+        self.results = results
+        """The result of each record, in the order of the call."""
+
+
+class Reject(Exception):
+    """Raised by the handler of a worker: the message becomes a dead letter, with this text as its reason."""
+
+
+def decode(record: Json, formats: Mapping[str, Any]) -> Json:
+    """Returns the fields of `Record` from a record of an answer."""
+    fields = {name: record.get(name) for name in Record.__dataclass_fields__}
+    for part in ("key", "value"):
+        is_base64 = f"{part}_encoding" in record or formats.get(f"{part}_format") == "binary"
+        if is_base64 and fields[part] is not None:
+            fields[part] = b64decode(record[part])
+    for name in record.get("binary_headers", ()):
+        record["headers"][name] = b64decode(record["headers"][name])
+    return fields
+
+
+def encode(record: NewRecord) -> Json:
+    """Returns a record as a request has it."""
+    fields: Json = dict(record)
+    for part in ("key", "value"):
+        if isinstance(fields.get(part), bytes):
+            fields |= {part: b64encode(fields[part]).decode(), f"{part}_encoding": "base64"}
+    headers = record.get("headers", {})
+    binary = {name: b64encode(value).decode() for name, value in headers.items() if isinstance(value, bytes)}
+    if binary:
+        fields |= {"headers": {**headers, **binary}, "binary_headers": list(binary)}
+    return fields

@@ -1,0 +1,58 @@
+import type { Written } from "./types.js";
+
+/** The body of an error answer. */
+export type Problem = { code: string; status?: number; detail?: string; [member: string]: unknown };
+
+/**
+ * An error answer, or the lack of an answer.
+ *
+ * `code` is one of Sluice's error codes. The library adds `unreachable` (the request was not sent), and
+ * uses `outcome_unknown` if there is no answer. `http_error` is an error that is not from Sluice.
+ */
+export class SluiceError extends Error {
+  override name = "SluiceError";
+  readonly code: string;
+  readonly status: number | undefined;
+
+  constructor(readonly problem: Problem, readonly retry_after_ms = 0) {
+    super(`${problem.code}: ${problem.detail}`);
+    this.code = problem.code;
+    this.status = problem.status;
+  }
+}
+
+/** Some records were not written, or may not have been. `code` is that of the first one. */
+export class ProduceError extends SluiceError {
+  override name = "ProduceError";
+
+  /** @param results The result of each record, in the order of the call. */
+  constructor(readonly results: (Written | SluiceError)[]) {
+    const errors = results.filter((result) => result instanceof SluiceError);
+    const first = errors[0]!.problem;
+    super({ ...first, detail: `${errors.length} of ${results.length} records failed. ${first.detail}` });
+  }
+}
+
+/** Thrown by the handler of a worker: the message becomes a dead letter, with this text as its reason. */
+export class Reject extends Error {
+  override name = "Reject";
+}
+
+// Errors of connections and of single records have no status. A poll is `superseded` if an earlier
+// attempt arrives after it.
+const TEMPORARY_CODES = ["unreachable", "outcome_unknown", "kafka_timeout", "kafka_unavailable", "queue_full",
+  "shutting_down", "superseded"];
+
+export function isTemporary(error: unknown): error is SluiceError {
+  return error instanceof SluiceError &&
+    ([408, 429, 500, 502, 503, 504].includes(error.status ?? 0) || TEMPORARY_CODES.includes(error.code));
+}
+
+export function mayBeWritten({ code, status = 0 }: SluiceError): boolean {
+  // A load balancer can answer 502, 503 or 504 after it has passed the request on.
+  return code === "outcome_unknown" || code === "internal" || (code === "http_error" && status >= 500);
+}
+
+export function hasCode(error: unknown, code: string): boolean {
+  return error instanceof SluiceError && error.code === code;
+}

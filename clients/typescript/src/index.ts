@@ -1,0 +1,5 @@
+/** A client for Sluice, the HTTP proxy for Apache Kafka. It needs only `fetch`. */
+
+export { Client } from "./client.js";
+export { ProduceError, Reject, SluiceError } from "./errors.js";
+export type * from "./types.js";

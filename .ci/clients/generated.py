@@ -7,7 +7,7 @@ from generated_client import models as m
 from generated_client.api.consume import assign, commit, consume, position, seek, subscribe
 from generated_client.api.one_call import consume_once, produce_one
 from generated_client.api.produce import produce
-from generated_client.api.queues import ack, receive
+from generated_client.api.queues import ack_messages, receive_messages
 
 url, topic = sys.argv[1:]
 client = Client(url, timeout=90)
@@ -32,8 +32,8 @@ ok(seek, topic, body=m.SeekRequest(topic=topic, offset=m.LogEnd.EARLIEST))
 assert ok(position, topic).offsets[topic]["0"] == 0
 assert position.sync("nobody", client=client).code == m.ErrorCode.CONSUMER_NOT_FOUND
 
-[message] = ok(receive, f"{topic}-jobs", body=m.ReceiveRequest(topics=[topic], wait_ms=60_000)).messages
-ok(ack, f"{topic}-jobs", body=m.AckRequest(receipts=[message.receipt]))
+[message] = ok(receive_messages, f"{topic}-jobs", body=m.ReceiveRequest(topics=[topic], wait_ms=60_000)).messages
+ok(ack_messages, f"{topic}-jobs", body=m.ReceiptsRequest(receipts=[message.receipt]))
 
 ok(produce_one, body=m.ProduceOneRequest(topic=topic, key="b", value=3))
 read = ok(consume_once, body=m.ConsumeOnceRequest(topic=topic, timeout_ms=30_000))

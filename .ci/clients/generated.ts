@@ -18,6 +18,7 @@ async function ok<T>(call: Promise<{ data?: T; error?: unknown }>): Promise<T> {
 const records = [{ key: "a", value: { n: 1 }, partition: 0, headers: { trace: "x" } }, { value: 2, partition: 99 }];
 const params = { path: { topic }, query: { key_format: "string" } } as const;
 const produced = await ok(api.POST("/api/topics/{topic}/produce", { params, body: { records } }));
+assert.ok("offsets" in produced); // With `async`, the answer has another type.
 const code: components["schemas"]["ErrorCode"] = "partition_not_found";
 assert.deepEqual([produced.failed, produced.offsets[1].error?.code], [1, code]);
 

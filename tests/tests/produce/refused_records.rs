@@ -34,8 +34,7 @@ fn values(records: &[StoredRecord]) -> Vec<&str> {
     records.iter().map(StoredRecord::text).collect()
 }
 
-// INV-97
-// INV-501
+// INV-97, INV-501
 #[tokio::test]
 async fn on_a_compacted_topic_only_records_without_a_key_are_refused() {
     let (kafka, client, topic) = strict_topic(&[("cleanup.policy", "compact")]).await;

@@ -8,12 +8,12 @@
 #![forbid(unsafe_code)]
 
 mod handle;
-mod lag;
 mod metrics;
 mod request;
 mod session;
 mod session_registry;
 mod sessions;
+mod status;
 
 pub use handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
 pub use request::{
@@ -24,3 +24,4 @@ pub use request::{
 pub use session::{AckId, AnswerSummary, AnswerWriter, DeliveryAck, GroupMembershipOperation};
 pub use session_registry::{ClaimStatus, SessionRegistry, SessionRegistryError};
 pub use sessions::{Sessions, SessionsConfig};
+pub use status::{PartitionStatus, SessionStatus};

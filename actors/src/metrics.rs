@@ -4,8 +4,6 @@ use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, Registry};
 use prometheus_metric_storage::MetricStorage;
 use sluice_kafka::Error;
 
-use crate::lag::LagReports;
-
 /// Causes of sessions that end unexpectedly. Each counter starts at 0, because otherwise Prometheus
 /// would not see the first increase.
 const CAUSES: [&str; 4] = ["panicked", "fenced", "lease_lost", "failed"];
@@ -46,9 +44,6 @@ pub(crate) struct Metrics {
     /// Sessions that ended unexpectedly, by cause
     #[metric(name = "sluice_session_failures_total", labels("cause"))]
     pub(crate) failures: IntCounterVec,
-    /// Records between the positions of this node's sessions and the ends of the logs
-    #[metric(name = "sluice_group_lag_records", labels("group", "topic"))]
-    pub(crate) lag: LagReports,
     /// Kafka consumers that wait to be closed or are being closed
     #[metric(name = "sluice_closer_backlog")]
     pub(crate) closer_backlog: IntGauge,
@@ -58,10 +53,9 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn register(registry: &Registry, max_groups: usize) -> Result<Self, Error> {
+    pub(crate) fn register(registry: &Registry) -> Result<Self, Error> {
         let internal = |error: prometheus::Error| Error::Internal(error.to_string());
-        let mut metrics = Self::new_unregistered().map_err(internal)?;
-        metrics.lag.max_groups = max_groups;
+        let metrics = Self::new_unregistered().map_err(internal)?;
         for cause in CAUSES {
             metrics.failures.with_label_values(&[cause]);
         }

@@ -29,8 +29,6 @@ pub struct SessionsConfig {
     /// The maximum number of sessions on this node.
     pub max_sessions: usize,
     pub session_threads: usize,
-    /// How many consumer groups have their own metric series. The others are counted together.
-    pub max_metric_groups: usize,
     /// The memory for answers that are being sent. The less of it is free, the smaller are the
     /// answers to further polls.
     pub answer_budget: AnswerBudget,
@@ -67,7 +65,8 @@ impl Sessions {
         let (events, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
         let env = Environment {
             chunk_pool: ChunkPool::new(kafka.blocking.clone()),
-            metrics: Metrics::register(metrics, config.max_metric_groups)?,
+            metrics: Metrics::register(metrics)?,
+            statuses: Default::default(),
             answer_budget: config.answer_budget,
             kafka,
             registry,
@@ -170,6 +169,11 @@ impl Sessions {
             .values()
             .map(|session| session.claim().clone())
             .collect()
+    }
+
+    /// Returns what each session on this node has last reported.
+    pub fn statuses(&self) -> HashMap<ConsumerId, Arc<crate::SessionStatus>> {
+        self.0.env.statuses.lock().clone()
     }
 
     /// Returns how many Kafka consumers wait to be closed or are being closed. Also updates the

@@ -6,7 +6,8 @@
 //! produce/     writes records, also in transactions
 //! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
-//! admin/       for operators: metrics, the list of sessions, the nodes
+//! admin/       for operators: metrics, sessions, groups, queues, events, nodes
+//! console/     the web page that shows these
 //! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
@@ -26,6 +27,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admin;
+mod console;
 mod docs;
 #[cfg(test)]
 mod docs_page;
@@ -64,6 +66,11 @@ static APIS: &[&ApiDefinition] = &[
     &tickets::API,
     &one_call::API,
     &admin::API,
+    &admin::AT_OWNER_API,
+    &queues::ADMIN_API,
+    &produce::ADMIN_API,
+    &one_call::ADMIN_API,
+    &console::API,
     &health::API,
     &docs::API,
 ];
@@ -80,6 +87,7 @@ pub fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler {
 /// acknowledgements, and queries.
 pub fn peer_handler(state: &Arc<AppState>) -> PortHandler {
     let apis = APIS.iter().copied().filter(|api| api.is_forwarded());
+    let apis = apis.chain([&admin::AT_OWNER_API]);
     let service = PortService::new(state, apis, RequestSource::Peers);
     let state = Arc::clone(state);
     Rc::new(move |http| {

@@ -11,7 +11,7 @@ use sluice_types::AdminRight;
 use crate::prelude::*;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
-    ports: &[PortKind::Client],
+    ports: &[PortKind::Client, PortKind::Admin],
     tag: "access",
     dialect: &Dialect::SLUICE,
     routes: &[&WHOAMI],

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_raft::agent::{BootClock, MonotonicClock, NodePhase, NodeStatus};
+use sluice_raft::{Node, NodeState};
 use sluice_types::{NodeId, NodeName};
 use tokio::sync::watch;
 
@@ -41,6 +42,13 @@ impl NodeIdentity {
     /// Returns whether `node` is this process in its current incarnation.
     pub fn is(&self, node: &NodeId) -> bool {
         self.status.borrow().node == *node
+    }
+
+    /// Returns whether this is the first living node of these, which are sorted by name. That node
+    /// does the work that only one needs to do.
+    pub fn is_first(&self, nodes: &[Node]) -> bool {
+        let first = nodes.iter().find(|node| node.state == NodeState::Alive);
+        first.is_some_and(|node| self.is(&node.id))
     }
 
     /// Returns the remaining time of the lease; zero if there is none.

@@ -14,10 +14,11 @@ pub async fn ask_living_nodes<'a>(
     request: &RequestContext,
     nodes: impl IntoIterator<Item = &'a Node>,
     path: &str,
+    step: RequestStep,
     own: impl Into<Bytes>,
 ) -> Vec<(NodeName, Option<Bytes>)> {
     let state = request.state();
-    let deadline = request.times().step_deadline(RequestStep::AskNodes);
+    let deadline = request.times().step_deadline(step);
     let own: &Bytes = &own.into();
     let living = nodes.into_iter();
     let living = living.filter(|node| node.state != NodeState::Dead);

@@ -1,6 +1,7 @@
 //! Gives parsers and handlers access to one request: its raw input, its time limits, and where it
 //! was sent already.
 
+use std::net::IpAddr;
 use std::num::NonZeroU64;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use super::request_times::{RequestTimes, TIMEOUT, TIMEOUT_HEADER, TimeLimit, req
 use super::route::{Effect, PortKind, Route};
 use super::route_table::parameter;
 use super::state::AppState;
-use crate::peer::{MAX_ANSWER_BYTES, NEW_CONSUMER_ID, sender_header};
+use crate::peer::{CLIENT_ADDRESS, MAX_ANSWER_BYTES, NEW_CONSUMER_ID, sender_header};
 
 /// Names the header with the id of a request. The id stays the same when the request is forwarded.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -70,6 +71,8 @@ pub struct RequestContext {
     /// Whether the request has one of the places of its port.
     has_place: bool,
     is_acknowledgement: bool,
+    /// The address of the client for which a handler has made this request.
+    pub(crate) outer_address: Option<IpAddr>,
 }
 
 impl RequestContext {
@@ -104,6 +107,7 @@ impl RequestContext {
             has_new_consumer_id: false,
             has_place: true,
             is_acknowledgement: false,
+            outer_address: None,
         }
     }
 
@@ -321,6 +325,23 @@ impl RequestContext {
         headers.get(name)?.to_str().ok()?.parse().ok()
     }
 
+    /// Returns the IP address of the client, also if another node has forwarded the request.
+    pub(crate) fn client_address(&self) -> Option<IpAddr> {
+        if self.routed.is_forwarded() {
+            return self.peer_header(&CLIENT_ADDRESS);
+        }
+        let proxies = &self.state.recorder.trusted_proxies;
+        let connected = self.http.peer_addr();
+        let address = connected.map(|address| proxies.client_address(address, self.headers()));
+        address.or(self.outer_address)
+    }
+
+    /// Returns the last segment of the route's path, unless it is a parameter.
+    pub(crate) fn route_name(&self) -> Option<&'static str> {
+        let name = self.route.path.rsplit('/').next();
+        name.filter(|name| !name.starts_with('{'))
+    }
+
     /// Returns the port on which the request arrived.
     pub fn port(&self) -> PortKind {
         self.port
@@ -476,6 +497,9 @@ impl RequestContext {
             if let Some(value) = self.http.headers().get(&name) {
                 headers.insert(name, value.clone());
             }
+        }
+        if let Some(Ok(address)) = self.client_address().map(|it| it.to_string().try_into()) {
+            headers.insert(CLIENT_ADDRESS, address);
         }
         let sender = self.caller().sender();
         if let Some((name, value)) = sender.as_ref().and_then(sender_header) {

@@ -33,7 +33,7 @@ use sluice_cluster::ownership;
 use tokio::time::timeout_at;
 
 use super::context::RequestContext;
-use super::error::Problem;
+use super::error::{Code, Problem};
 use super::forwarding::{Forwarded, Forwarding};
 use super::handler_error::HandlerError;
 use super::reply::Reply;
@@ -165,7 +165,13 @@ pub async fn serve_at_owner<I: RoutedInput>(
             Err(_) => break Err(request.timeout_problem()),
         };
         let target = last_target.insert(found);
-        match timeout_at(end, run(&request, &input, target)).await {
+        let answered = timeout_at(end, run(&request, &input, target)).await;
+        match &answered {
+            Ok(Ok(reply)) => count_answer(&request, Ok(reply.record_count.unwrap_or(0))),
+            Ok(Err(HandlerError::Problem(problem))) => count_answer(&request, Err(problem.code)),
+            Ok(Err(HandlerError::SessionLeft(_))) | Err(_) => {}
+        }
+        match answered {
             Ok(Ok(reply)) if reply.may_send() => break Ok(reply),
             // Another node owns the session by now.
             Ok(Ok(_)) if request.routed().is_forwarded() => return Ok(Reply::misdirected(None)),
@@ -175,5 +181,34 @@ pub async fn serve_at_owner<I: RoutedInput>(
             Err(_) => break Err(request.timeout_problem()),
         }
     };
+    let result = result.map_err(|problem| explain_end(&request, problem));
     forwarding.final_reply(request.effect(), result)
+}
+
+/// Tells the monitor what a session of this node has answered.
+fn count_answer(request: &RequestContext, outcome: Result<u64, Code>) {
+    if let Some((id, name)) = request.consumer_id().zip(request.route_name()) {
+        let (state, outcome) = (request.state(), outcome.map_err(|code| code.info().code));
+        let (address, now) = (request.client_address(), state.clock.now());
+        state
+            .monitor
+            .clients()
+            .count(id, address, name, outcome, now);
+    }
+}
+
+/// Adds to `consumer_not_found` why the session has ended, if it was the caller's own.
+fn explain_end(request: &RequestContext, mut problem: Problem) -> Problem {
+    let id = request.consumer_id();
+    let id = id.filter(|id| problem.code == Code::ConsumerNotFound && !id.is_shared());
+    let last = id.and_then(|id| request.state().monitor.events().latest_of(&id));
+    let caller = request.caller();
+    let Some(end) = last.filter(|it| it.is_end() && caller.is_principal(it.principal.as_ref()))
+    else {
+        return problem;
+    };
+    problem.detail = format!("This consumer has ended. {} Subscribe again.", end.detail).into();
+    problem
+        .with("reason", end.reason.as_str())
+        .with("ended_at", end.at)
 }

@@ -36,7 +36,8 @@ impl RequestContext {
             .insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
         let routed = RoutedRequest::from_client(self.caller_after_wait()?);
         let (state, id) = (Arc::clone(self.state()), self.request_id.clone());
-        let request = Self::new(state, route, http, None, id, Instant::now(), routed);
+        let mut request = Self::new(state, route, http, None, id, Instant::now(), routed);
+        request.outer_address = self.client_address();
         (route.handler)(request).await?.into_result()
     }
 }

@@ -33,7 +33,7 @@ pub struct RequestRecorder {
     /// Whether the node's log has a line for each request.
     has_access_log: bool,
     decisions: DecisionMetrics,
-    trusted_proxies: TrustedProxies,
+    pub(crate) trusted_proxies: TrustedProxies,
     /// The refusals of observed rules that the node's log has reported recently.
     observed_refusals: RecentLines,
 }

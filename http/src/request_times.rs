@@ -50,6 +50,8 @@ pub enum RequestStep {
     /// A request for a description asks the other nodes for their part of the answer. A healthy one
     /// answers in a few milliseconds.
     AskNodes,
+    /// The same for a view that is refreshed all the time, and can do without a node.
+    AskNodesBriefly,
     /// `GET /health` asks whether Kafka answers.
     CheckKafka,
     /// `POST /consume` got no message, and asks whether Kafka still has the topic.
@@ -171,10 +173,11 @@ impl RequestTimes {
     /// Returns the deadline for a step of the request that begins now. It is never after
     /// `work_deadline`.
     pub fn step_deadline(&self, step: RequestStep) -> Deadline {
-        let longest = Duration::from_secs(match step {
-            RequestStep::AskNodes | RequestStep::CheckKafka => 1,
-            RequestStep::CheckTopic => 2,
-            RequestStep::ReadQueueDepth | RequestStep::AckBeforeReceive => 5,
+        let longest = Duration::from_millis(match step {
+            RequestStep::AskNodesBriefly => 250,
+            RequestStep::AskNodes | RequestStep::CheckKafka => 1_000,
+            RequestStep::CheckTopic => 2_000,
+            RequestStep::ReadQueueDepth | RequestStep::AckBeforeReceive => 5_000,
         });
         Deadline::after(longest).min(self.work_deadline)
     }

@@ -16,6 +16,7 @@ use futures::future::LocalBoxFuture;
 use sluice_access::{Caller, RequiredRights};
 use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::RoutedRequest;
+use sluice_types::AdminRight;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -33,7 +34,7 @@ use super::reply::{Reply, streamed_body};
 use super::request_record::RequestRecord;
 use super::request_span::{request_id, request_span};
 use super::request_times::{RequestTimes, received_at_entry};
-use super::route::{PortKind, ResponseType, Route, RouteAccess};
+use super::route::{Effect, PortKind, ResponseType, Route, RouteAccess};
 use super::route_table::{PathRoutes, RouteTable, decoded_path};
 use super::state::AppState;
 use crate::access::take_ticket;
@@ -199,7 +200,7 @@ impl PortService {
             let retry = start.and_then(|start| start.retry_reply(&problem));
             Box::new(retry.unwrap_or_else(|| Reply::problem(&problem, dialect)))
         };
-        let caller = admit_caller(state, route, &mut http, received.started_at, record).await;
+        let caller = admit_caller(state, port, route, &mut http, received.started_at, record).await;
         let caller = match caller {
             Ok(caller) => caller,
             Err(problem) => return Err(problem_reply(problem)),
@@ -327,6 +328,7 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
 /// Returns who sends a request, if this caller can use the route and has not used up its limit.
 async fn admit_caller(
     state: &AppState,
+    port: PortKind,
     route: &Route,
     http: &mut Request,
     started_at: Instant,
@@ -338,6 +340,11 @@ async fn admit_caller(
         RouteAccess::PrincipalsOrTicket => (None, take_ticket(http)),
         RouteAccess::Admin(right) => (Some(right), None),
     };
+    // The admin port also has some routes of the client port, for the console.
+    let admin = admin.or((port == PortKind::Admin).then(|| match route.effect {
+        Effect::Read => AdminRight::Read,
+        _ => AdminRight::Write,
+    }));
     let deadline = || RequestTimes::before_parsing(started_at, http.headers()).work_deadline;
     let caller = state
         .access

@@ -10,6 +10,7 @@ use sluice_cluster::{NodeAdmin, NodeHealth, NodeIdentity, RaftMembership, Transa
 use sluice_formats::RecordEncoder;
 use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Kafka, Producers, TopicTail};
+use sluice_monitor::Monitor;
 use sluice_runtime::AnswerBudget;
 use sluice_streams::TopicStreams;
 use sluice_types::{AssignmentStrategy, Clock, NodeName};
@@ -37,6 +38,8 @@ pub struct AppState {
     /// All sessions of the cluster, wherever they run.
     pub ownership: Ownership,
     pub sessions: Sessions,
+    /// What operators can know about sessions, groups and queues.
+    pub monitor: Arc<Monitor>,
     pub kafka: Arc<Kafka>,
     /// The memory for answers that are being sent.
     pub answer_budget: AnswerBudget,
@@ -141,7 +144,6 @@ impl AppState {
             sluice_actors::SessionsConfig {
                 max_sessions: 10,
                 session_threads: 1,
-                max_metric_groups: 10,
                 answer_budget: answer_budget.clone(),
             },
             kafka.clone(),
@@ -183,7 +185,19 @@ impl AppState {
             buffer_bytes: config.limits.stream_buffer_bytes,
         };
         let topic_streams = TopicStreams::new(limits, &kafka, topic_tail.clone(), &metrics);
+        let node_health = Arc::new(NodeHealth::register(&metrics).unwrap());
+        let observed = sluice_monitor::MonitorParts {
+            identity: identity.clone(),
+            registry: registry.clone(),
+            sessions: sessions.clone(),
+            queues: queues.clone(),
+            kafka: kafka.clone(),
+            health: node_health.clone(),
+            clock: clock.clone(),
+            settings: config.metrics.clone(),
+        };
         Arc::new(Self {
+            monitor: Monitor::register(observed, &metrics).unwrap(),
             access: AccessControl::new(watch::channel(None).1, Arc::clone(&clock)),
             recorder: RequestRecorder::new(
                 &config.http,
@@ -215,7 +229,7 @@ impl AppState {
             rejected_peers: RejectedPeers::default(),
             membership: None,
             node_admin: NodeAdmin::new(registry.clone(), None),
-            node_health: Arc::new(NodeHealth::register(&metrics).unwrap()),
+            node_health,
             identity,
             has_joined: watch::channel(true).1,
             node_name: node.name,

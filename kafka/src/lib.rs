@@ -6,6 +6,7 @@
 //!   reader/    reads a topic, or its newest records, without a group
 //!       │
 //!   kafka.rs   what they share, and questions about the cluster
+//!   groups.rs  questions about consumer groups, from outside of them
 //!   accounts/  the clients of each Kafka user
 //!   client/    librdkafka's clients, their login and their callbacks
 //! ```
@@ -19,6 +20,7 @@ pub mod client;
 mod config;
 mod embedded;
 mod error;
+pub mod groups;
 mod kafka;
 pub mod member;
 #[cfg(any(test, feature = "test-util"))]

@@ -1,7 +1,6 @@
 //! The session actor runs one session: it owns the group member, the polls and the timers, and
 //! handles requests and Kafka events one at a time.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{
@@ -33,6 +32,7 @@ use super::rebalance::NewPartitions;
 use super::seek::Rewind;
 use super::timers::{DeadlineTimer, DeniedAccess, IdleTimer};
 use crate::metrics::Metrics;
+use crate::status::{PartitionStatus, SessionStatus, Statuses};
 use crate::{Assignment, EndReason, OpenRequest, SessionRegistry, SessionSnapshot, SnapshotState};
 
 pub(crate) struct SessionActor {
@@ -256,23 +256,28 @@ impl SessionActor {
         &self.member.metadata.mode
     }
 
-    /// Reports the last known lag of each topic to the metrics.
-    pub(super) fn report_lag(&self) {
-        let Some(connection) = &self.member.connection else {
-            return;
-        };
-        let mut lag = BTreeMap::new();
-        for (topic_partition, position) in self.member.state.positions().iter() {
-            let Some(end) = connection.consumer.cached_end(&topic_partition) else {
-                continue;
-            };
-            *lag.entry(topic_partition.topic).or_insert(0) += (end.get() - position.get()).max(0);
-        }
-        self.env.metrics.lag.report(
-            &self.open_request.claim.id,
-            &self.open_request.spec.group_id,
-            lag,
-        );
+    /// Stores the state of the session for operators.
+    pub(super) fn report_status(&self) {
+        let (member, claim) = (&self.member, &self.open_request.claim);
+        let consumer = member.connection.as_ref().map(|it| &it.consumer);
+        let partitions = member.state.partition_states().iter();
+        let partitions = partitions.map(|state| PartitionStatus {
+            partition: state.topic_partition.clone(),
+            position: state.position(),
+            committed: state.last_commit(),
+            has_uncommitted: state.has_uncommitted(),
+            end: consumer.and_then(|consumer| consumer.cached_end(&state.topic_partition)),
+        });
+        let status = Arc::new(SessionStatus {
+            epoch: claim.epoch,
+            is_running: self.is_running(),
+            has_waiting_poll: self.polls.iter().any(|poll| !poll.reply.is_closed()),
+            idle_time: self.idle_timer.elapsed(),
+            reaches_kafka: !member.brokers_down,
+            kafka_error: member.kafka_error.as_ref().map(ToString::to_string),
+            partitions: partitions.collect(),
+        });
+        self.env.statuses.lock().insert(claim.id.clone(), status);
     }
 
     /// Describes the session. Asks Kafka for the committed offsets and the ends of the logs, and
@@ -368,6 +373,7 @@ impl Actor for SessionActor {
         self.start_ticking(ctx);
         self.env.metrics.sessions.inc();
         self.count_joining();
+        self.report_status();
         let opening = self.open();
         self.run_op(opening, OpSource::Kafka, ctx);
     }
@@ -386,7 +392,7 @@ impl Actor for SessionActor {
 impl Drop for SessionActor {
     fn drop(&mut self) {
         self.env.metrics.sessions.dec();
-        self.env.metrics.lag.forget(&self.open_request.claim.id);
+        self.env.statuses.lock().remove(&self.open_request.claim.id);
     }
 }
 
@@ -401,6 +407,7 @@ pub(crate) struct Environment {
     pub(crate) registry: Arc<dyn SessionRegistry>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
+    pub(crate) statuses: Statuses,
     pub(crate) answer_budget: AnswerBudget,
     pub(crate) chunk_pool: ChunkPool,
 }

@@ -242,6 +242,7 @@ impl SessionActor {
             return;
         }
         self.env.metrics.rebalances.inc();
+        self.report_status();
         self.count_joining();
         self.rewind_assigned(ctx);
         self.apply_poll_cursor(ctx);

@@ -167,7 +167,7 @@ impl SessionActor {
             self.joining.set(false);
         }
         self.queue_auto_commit(ctx);
-        self.report_lag();
+        self.report_status();
     }
 
     /// Whether the client waits for an answer, or is receiving one. Its idle time starts only after

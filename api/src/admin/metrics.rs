@@ -1,6 +1,7 @@
-//! Serves the metrics.
+//! Serves the metrics, and the recent rates of some of them.
 
 use prometheus::TextEncoder;
+use sluice_monitor::RateSample;
 
 use crate::prelude::*;
 
@@ -27,4 +28,30 @@ async fn metrics(request: &RequestContext, _: NoParameters) -> Result<Reply, Pro
         .encode_to_string(&families)
         .map_err(|error| Problem::internal(format!("cannot encode the metrics: {error}")))?;
     Ok(Reply::new("text/plain; version=0.0.4; charset=utf-8", text))
+}
+
+operation! {
+    /// Returns the rates of the whole cluster in the last 15 minutes, in steps of 5 s.
+    RATES: GET "/api/rates" => serve_here(rates),
+    access: Admin(Read),
+    effect: Read,
+    audit: View,
+    errors: &[],
+    openapi: {
+        operation_id = "rates",
+        responses((status = 200, description = "The rates", body = Rates)),
+    }
+}
+
+/// The rates of the cluster.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"samples": [{"at": 1704537600000i64, "records_in": 120.4, "records_out": 240.8, "errors": {"superseded": 0.2}, "lag_records": 31}]}))]
+struct Rates {
+    /// The oldest first.
+    samples: Vec<RateSample>,
+}
+
+async fn rates(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
+    let samples = request.state().monitor.rates();
+    Reply::json(&Rates { samples })
 }

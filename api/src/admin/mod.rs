@@ -1,12 +1,22 @@
-//! Serves operators: metrics, the list of sessions, and the nodes of the cluster.
+//! Serves operators: metrics, sessions, groups, queues, events, and the nodes of the cluster.
 
 pub mod cluster_answer;
+mod events;
+mod groups;
 mod metrics;
 mod nodes;
+mod queues;
+pub mod session_answer;
 mod sessions;
 
 use sluice_http::api_definition::{ApiDefinition, Dialect};
+use sluice_http::ask_nodes::ask_living_nodes;
+use sluice_http::peer_endpoints::PeerQuery;
+use sluice_http::request_times::RequestStep;
 use sluice_http::route::PortKind;
+use sluice_types::NodeName;
+
+use crate::prelude::*;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Admin],
@@ -15,10 +25,95 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     routes: &[
         &metrics::METRICS,
         &sessions::LIST,
+        &sessions::INSPECT,
+        &groups::LIST,
+        &groups::DESCRIBE,
+        &queues::LIST,
+        &events::LIST,
+        &events::STREAM,
+        &metrics::RATES,
         &nodes::SHOW,
         &nodes::DRAIN,
         &nodes::UNDRAIN,
         &nodes::REMOVE,
     ],
-    peer_queries: &[],
+    peer_queries: &[
+        sessions::ALL_QUERY,
+        sessions::ONE_QUERY,
+        queues::QUERY,
+        PeerQuery {
+            path: sluice_monitor::EXCHANGE_PATH,
+            handler: |state, name| state.monitor.answer_exchange(name),
+        },
+    ],
 };
+
+/// The requests of operators that nodes forward to the owner of a session.
+pub(crate) static AT_OWNER_API: ApiDefinition = ApiDefinition {
+    routes: &[&sessions::END],
+    peer_queries: &[],
+    ..API
+};
+
+/// Sends a query to all nodes, also to this one. Returns their answers, and the silent nodes.
+async fn ask_all<T: serde::de::DeserializeOwned>(
+    request: &RequestContext,
+    query: &PeerQuery,
+) -> (Vec<(NodeName, T)>, Vec<NodeName>) {
+    let (state, path) = (request.state(), format!("{}/all", query.path));
+    let own = (query.handler)(state, "all").unwrap_or_default();
+    let (nodes, step) = (
+        state.monitor.registry().nodes(),
+        RequestStep::AskNodesBriefly,
+    );
+    let (mut answers, mut silent) = (Vec::new(), Vec::new());
+    for (node, json) in ask_living_nodes(request, &nodes, &path, step, own).await {
+        match json.and_then(|json| serde_json::from_slice(&json).ok()) {
+            Some(answer) => answers.push((node, answer)),
+            None => silent.push(node),
+        }
+    }
+    (answers, silent)
+}
+
+/// A request that has only a query.
+struct Query<T>(T);
+
+impl<T: sluice_http::input::RequestType> Input for Query<T> {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let (query, errors) = request.query();
+        Fields::from_query(query, errors).parse().map(Self)
+    }
+
+    /// A stream ends when this right is lost.
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            admin: Some(sluice_types::AdminRight::Read),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+/// The most entries in a page: {min} to {max}, by default {default}.
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors, from(Limit<1_000>) = ListLimit)]
+#[schema(default = 100)]
+struct ListLimit(Limit<1_000>);
+
+impl ListLimit {
+    fn get(&self) -> usize {
+        self.0.0.get()
+    }
+
+    /// Returns how many entries come before a page. The first page has the number 1.
+    fn start_of(&self, page: Option<&PageNumber>) -> usize {
+        page.map_or(0, |page| page.0.get() - 1) * self.get()
+    }
+}
+
+type PageNumber = Limit<1_000_000>;
+
+/// Returns whether a filter is absent or equal to the value.
+fn is_selected(filter: Option<&Text<255>>, value: Option<&str>) -> bool {
+    filter.is_none_or(|filter| value == Some(&filter.0))
+}

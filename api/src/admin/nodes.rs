@@ -3,6 +3,7 @@
 use sluice_cluster::NodeAdminError;
 use sluice_http::ask_nodes::ask_living_nodes;
 use sluice_http::peer::ACCESS_RULES_PATH;
+use sluice_http::request_times::RequestStep;
 use sluice_raft::agent::NodeChangeError;
 use sluice_types::NodeName;
 
@@ -30,7 +31,14 @@ async fn show(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
     let report = state.node_admin.report().await;
     let nodes = report.nodes.iter().map(|reported| &reported.node);
     let own = state.access.fingerprint();
-    let answers = ask_living_nodes(request, nodes, ACCESS_RULES_PATH, own).await;
+    let answers = ask_living_nodes(
+        request,
+        nodes,
+        ACCESS_RULES_PATH,
+        RequestStep::AskNodes,
+        own,
+    )
+    .await;
     let access_rules = answers.into_iter().filter_map(|(name, answer)| {
         let fingerprint = String::from_utf8(answer?.into()).ok()?;
         Some((name, fingerprint))

@@ -1,14 +1,28 @@
-//! Lists the sessions of the cluster.
+//! Lists the sessions of the cluster, looks into one, and ends it.
 
-use sluice_types::{ConsumerId, TopicName};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 
+use serde::Deserialize;
+use sluice_cluster::ownership::Error;
+use sluice_http::ask_nodes::ask_living_nodes;
+use sluice_http::peer_endpoints::PeerQuery;
+use sluice_http::request_times::RequestStep;
+use sluice_monitor::{Cause, Event, LiveSession, SessionDetail};
+use sluice_raft::{Session, SessionView};
+use sluice_types::{AdminRight, ConsumerId};
+
+use super::session_answer::{ConsumerList, InspectedConsumer, ListedConsumer};
+use super::{ListLimit, PageNumber, Query, ask_all, is_selected};
 use crate::prelude::*;
 
+/// The most events in the answer about a session.
+const MAX_EVENTS: usize = 100;
+
 operation! {
-    /// Lists the sessions of the cluster, sorted by id, in pages.
+    /// Lists the sessions of the cluster with their current state, in pages.
     ///
-    /// For the next page, send the `next_cursor` of the answer as `cursor`. This does not renew the
-    /// sessions.
+    /// Each node is asked once, and Kafka not at all. This does not renew the sessions.
     LIST: GET "/api/consumers" => serve_here(list),
     access: Admin(Read),
     effect: Read,
@@ -26,17 +40,25 @@ operation! {
 struct ListQuery {
     /// Only sessions of this consumer group; by default all sessions
     group_id: Option<ApiGroupId>,
+    /// Only sessions that subscribe to this topic
+    topic: Option<ApiTopicName>,
+    /// Only sessions of this principal
+    principal: Option<Text<255>>,
+    /// Only sessions on this node
+    node: Option<Text<255>>,
+    /// Only sessions with this text in their id, group, topics, principal, node or client address
+    search: Option<Text<255>>,
+    /// Only sessions with this diagnosis
+    cause: Option<ApiCause>,
+    /// The order; by default `id`
+    sort: Option<ApiOrder>,
     /// The most sessions in the page, {min} to {max}; by default {default}
     limit: ListLimit,
-    /// The `next_cursor` of the previous page; without it, the first page
+    /// The number of the page; by default 1
+    page: Option<PageNumber>,
+    /// The `next_cursor` of the previous page. Unlike `page`, it skips no session when others end
     cursor: Option<ListCursor>,
 }
-
-/// The most sessions in a page: {min} to {max}, by default {default}.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors, from(Limit<1_000>) = ListLimit)]
-#[schema(default = 100)]
-struct ListLimit(Limit<1_000>);
 
 /// The `next_cursor` of the last page. It has no example, because a page would send that with the
 /// first request.
@@ -57,70 +79,240 @@ impl ListCursor {
     }
 }
 
-/// A page of the list of sessions.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"consumers": [{"consumer_id": "demo-1", "group_id": "demo", "topics": ["orders"], "mode": "subscribed", "principal": null, "owner": "sluice-0", "epoch": 1, "created_at": 1704537600000i64}], "next_cursor": null}))]
-struct ConsumerList {
-    consumers: Vec<ListedConsumer>,
-    /// Send it as `cursor` to get the next page. `null` on the last page.
-    #[schema(value_type = Option<String>, required)]
-    next_cursor: Option<ConsumerId>,
+#[derive(Clone, Copy, PartialEq)]
+enum Order {
+    Id,
+    Lag,
+    LagTime,
+    Idle,
+    Cause,
 }
 
-/// A session in the list of sessions.
-#[derive(Serialize, ToSchema)]
-struct ListedConsumer {
-    consumer_id: ApiConsumerId,
-    /// When the session was created, in milliseconds since 1970-01-01 UTC.
-    created_at: i64,
-    /// A number that grows each time the session is reopened.
-    epoch: u64,
-    group_id: ApiGroupId,
-    mode: ApiAssignmentMode,
-    /// The name of the node that runs the session.
-    owner: String,
-    /// Who has created the session, and in whose limit it counts; `null` without access control.
-    #[schema(required)]
-    principal: Option<String>,
-    #[schema(value_type = Vec<ApiTopicName>)]
-    topics: Vec<TopicName>,
-}
-
-impl Input for ListQuery {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let (query, errors) = request.query();
-        Fields::from_query(query, errors).parse()
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights::default()
+choice! {
+    /// The order of sessions. `id` ascends. `lag_records`, `lag_ms` and `idle_ms` begin with the
+    /// highest value, and `cause` with the most serious diagnosis.
+    ApiOrder(Order) as "SessionOrder" {
+        Id = "id", Lag = "lag_records", LagTime = "lag_ms", Idle = "idle_ms", Cause = "cause",
     }
 }
 
-async fn list(request: &RequestContext, query: ListQuery) -> Result<Reply, Problem> {
-    let (group, after) = (query.group_id.map(|id| id.0), query.cursor.map(|id| id.0));
-    let ownership = &request.state().ownership;
-    let page = ownership
-        .list(group.as_ref(), after.as_ref(), query.limit.0.0.get())
-        .await;
-    let consumers = page.consumers.iter().map(|session| ListedConsumer {
-        consumer_id: ApiConsumerId(session.id.clone()),
-        created_at: session.created_at.as_millis(),
-        epoch: session.epoch.get(),
-        group_id: ApiGroupId(session.spec.group_id.clone()),
-        mode: (&session.mode).into(),
-        owner: session.owner.name.to_string(),
-        principal: session
-            .spec
-            .principal
-            .as_ref()
-            .map(|by| by.name.to_string()),
-        topics: session.spec.topics.clone(),
-    });
+choice! {
+    /// A diagnosis of sessions.
+    ApiCause(Cause) as "CauseFilter" {
+        KafkaUnreachable = "kafka_unreachable", KafkaError = "kafka_error", SharedId = "shared_id",
+        Joining = "joining", NotPolling = "not_polling", NotCommitting = "not_committing",
+        TooSlow = "too_slow", NoPartitions = "no_partitions",
+    }
+}
+
+/// What a node tells another one about its sessions.
+#[derive(Serialize, Deserialize)]
+struct NodeSessions {
+    reaches_kafka: bool,
+    sessions: Vec<(ConsumerId, LiveSession)>,
+}
+
+pub(super) const ALL_QUERY: PeerQuery = PeerQuery {
+    path: "/live-sessions",
+    handler: |state, _| {
+        let answer = NodeSessions {
+            reaches_kafka: state.monitor.reaches_kafka(),
+            sessions: state.monitor.live_sessions(),
+        };
+        serde_json::to_vec(&answer).ok()
+    },
+};
+
+pub(super) const ONE_QUERY: PeerQuery = PeerQuery {
+    path: "/live-session",
+    handler: |state, id| serde_json::to_vec(&state.monitor.session_detail(&id.parse().ok()?)?).ok(),
+};
+
+impl ListQuery {
+    fn selects(&self, session: &Session, live: Option<&LiveSession>) -> bool {
+        let (spec, node) = (&session.spec, session.owner.name.as_str());
+        let principal = spec.principal.as_ref().map(|by| by.name.as_str());
+        let has_text = |Text(text): &Text<255>| {
+            let address = live.and_then(|live| Some(live.client_address?.to_string()));
+            let names = [session.id.as_str(), spec.group_id.as_str(), node].into_iter();
+            let names = names.chain(spec.topics.iter().map(|topic| topic.as_str()));
+            let mut names = names.chain(principal).chain(address.as_deref());
+            names.any(|name| name.contains(text))
+        };
+        let topic = self.topic.as_ref();
+        topic.is_none_or(|topic| spec.topics.contains(&topic.0))
+            && is_selected(self.principal.as_ref(), principal)
+            && is_selected(self.node.as_ref(), Some(node))
+            && self.search.as_ref().is_none_or(has_text)
+    }
+}
+
+async fn list(request: &RequestContext, Query(query): Query<ListQuery>) -> Result<Reply, Problem> {
+    let (answers, silent_nodes) = ask_all::<NodeSessions>(request, &ALL_QUERY).await;
+    let (mut by_node, mut nodes_without_kafka) = (HashMap::new(), Vec::new());
+    for (node, answer) in answers {
+        nodes_without_kafka.extend((!answer.reaches_kafka).then(|| node.clone()));
+        by_node.insert(node, HashMap::<_, _>::from_iter(answer.sessions));
+    }
+    let group = query.group_id.as_ref().map(|id| &id.0);
+    let sessions = request.state().monitor.registry();
+    let sessions = sessions.list(group, None, usize::MAX);
+    let cause_of = |live: Option<&LiveSession>| Some(live?.diagnosis.as_ref()?.cause);
+    let (mut rows, mut causes) = (Vec::new(), BTreeMap::new());
+    for session in &sessions {
+        let live = by_node.get(&session.owner.name);
+        let live = live.and_then(|of_node| of_node.get(&session.id));
+        if query.selects(session, live) {
+            if let Some(cause) = cause_of(live) {
+                *causes.entry(cause).or_default() += 1;
+            }
+            if query.cause.is_none_or(|it| Some(it.0) == cause_of(live)) {
+                rows.push((session, live));
+            }
+        }
+    }
+    let (total, order) = (rows.len(), query.sort.map_or(Order::Id, |order| order.0));
+    if let Some(ListCursor(after)) = &query.cursor {
+        rows.retain(|(session, _)| session.id > *after);
+    }
+    match order {
+        Order::Id => {}
+        Order::Lag => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.lag_records))),
+        Order::LagTime => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.lag_ms))),
+        Order::Idle => rows.sort_by_key(|row| Reverse(row.1.map(|it| it.idle_ms))),
+        Order::Cause => rows.sort_by_key(|row| Reverse(cause_of(row.1).map(Reverse))),
+    }
+    let mut rows = rows
+        .into_iter()
+        .skip(query.limit.start_of(query.page.as_ref()));
+    let page = rows.by_ref().take(query.limit.get());
+    let consumers: Vec<_> = page
+        .map(|(session, live)| ListedConsumer::new(session, live.cloned()))
+        .collect();
+    let last = consumers.last().filter(|_| order == Order::Id);
     Reply::json(&ConsumerList {
-        consumers: consumers.collect(),
-        next_cursor: page.next,
+        next_cursor: rows.next().and(last).map(|it| it.consumer_id.clone()),
+        consumers,
+        total,
+        causes,
+        silent_nodes,
+        nodes_without_kafka,
     })
+}
+
+operation! {
+    /// Returns all that is known about a session of any principal, also after it has ended.
+    ///
+    /// This does not renew the session.
+    INSPECT: GET "/api/consumers/{id}" => serve_here(inspect),
+    access: Admin(Read),
+    effect: Read,
+    audit: View,
+    errors: &[&[ConsumerNotFound, KafkaTimeout]],
+    openapi: {
+        operation_id = "inspect",
+        params(("id" = ApiConsumerId, Path, description = "The session")),
+        responses((status = 200, description = "The session", body = InspectedConsumer)),
+    }
+}
+
+/// The session in the path. Unlike clients, operators can name the shared ones of `POST /consume`.
+struct AnySession<const WRITE: bool>(ConsumerId);
+
+impl<const WRITE: bool> Input for AnySession<WRITE> {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        request.check_no_query()?;
+        let id = request.path_param("id").parse();
+        Ok(Self(id.map_err(|_| Error::ConsumerNotFound)?))
+    }
+
+    /// The owner of the session checks this too.
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            admin: WRITE.then_some(AdminRight::Write),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+async fn inspect(
+    request: &RequestContext,
+    AnySession(id): AnySession<false>,
+) -> Result<Reply, Problem> {
+    let monitor = &request.state().monitor;
+    let session = monitor.registry().lookup(&id).filter(|it| it.is_active());
+    let (events, _) = monitor
+        .events()
+        .select(0, |it| it.consumer_id.as_ref() == Some(&id));
+    if session.is_none() && events.is_empty() {
+        return Err(Error::ConsumerNotFound.into());
+    }
+    let owner = session.as_ref();
+    let owner = owner.and_then(|it| monitor.registry().node(&it.owner.name));
+    let (path, step) = (
+        format!("{}/{id}", ONE_QUERY.path),
+        RequestStep::AskNodesBriefly,
+    );
+    let own = (ONE_QUERY.handler)(request.state(), id.as_str()).unwrap_or_default();
+    let answer = ask_living_nodes(request, &owner, &path, step, own)
+        .await
+        .pop();
+    let detail = answer.and_then(|it| serde_json::from_slice::<SessionDetail>(&it.1?).ok());
+    let (live, partitions, requests) = match detail {
+        Some(detail) => (Some(detail.live), detail.partitions, detail.requests),
+        None => Default::default(),
+    };
+    let events = events.iter().rev().take(MAX_EVENTS);
+    Reply::json(&InspectedConsumer {
+        consumer: session.map(|session| ListedConsumer::new(&session, live)),
+        partitions,
+        requests,
+        events: events.map(|event| Event::clone(event)).collect(),
+    })
+}
+
+operation! {
+    /// Ends a session of any principal, which leaves its group at once.
+    ///
+    /// Its client then gets 404 `consumer_not_found` with the reason `operator`, and can subscribe
+    /// again.
+    END: POST "/api/consumers/{id}/end" => serve_at_owner(end),
+    access: Admin(Write),
+    effect: Delete,
+    audit: Delete,
+    response_type: Other,
+    errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown]],
+    openapi: {
+        operation_id = "endSession",
+        params(("id" = ApiConsumerId, Path, description = "The session")),
+        responses((status = 204, description = "The session has ended")),
+    }
+}
+
+impl RoutedInput for AnySession<true> {
+    type Target = SessionView;
+
+    async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
+        let (deadline, routed) = (
+            request.times().work_deadline,
+            request.routed().for_operator(),
+        );
+        let ownership = &request.state().ownership;
+        ownership.find_to_delete(&self.0, deadline, &routed).await
+    }
+}
+
+async fn end(
+    request: &RequestContext,
+    _: &AnySession<true>,
+    session: &SessionView,
+) -> Result<Reply, HandlerError> {
+    let operator = request.caller().principal().map(|it| it.name.clone());
+    let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+    ownership
+        .end_session(session.clone(), operator, deadline)
+        .await?;
+    Ok(Reply::no_content())
 }
 
 #[cfg(test)]
@@ -135,10 +327,10 @@ mod tests {
             |query| Fields::<ListQuery>::from_query(query, FieldErrors::default()).parse();
         let all = parse_query("").unwrap();
         assert!(all.group_id.is_none() && all.cursor.is_none());
-        assert_eq!(all.limit.0.0.get(), 100);
+        assert_eq!(all.limit.get(), 100);
         let some = parse_query("group_id=a%20b&limit=5&cursor=c-1").unwrap();
         assert_eq!(some.group_id.unwrap().0.as_str(), "a b");
-        assert_eq!(some.limit.0.0.get(), 5);
+        assert_eq!(some.limit.get(), 5);
         assert_eq!(
             error_fields(parse_query("limit=0&cursor=/&colour=red").map(drop)),
             ["limit", "cursor", "colour"]

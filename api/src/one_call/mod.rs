@@ -42,6 +42,14 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     peer_queries: &[],
 };
 
+/// The part that operators also have on the admin port.
+pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Admin],
+    routes: &[&info::TOPICS, &messages::MESSAGES],
+    peer_queries: &[],
+    ..API
+};
+
 /// Returns the consumer group of a call that names none.
 ///
 /// # Errors

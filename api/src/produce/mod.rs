@@ -30,6 +30,14 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     peer_queries: &[],
 };
 
+/// The part that operators also have on the admin port.
+pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Admin],
+    routes: &[&records::PRODUCE],
+    peer_queries: &[],
+    ..API
+};
+
 pub(crate) static TRANSACTIONS_API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Client],
     tag: "transactions",

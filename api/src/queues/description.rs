@@ -143,7 +143,7 @@ pub(super) async fn describe_queue(
     let deadline = request.times().step_deadline(RequestStep::ReadQueueDepth);
     let (depth, answers) = futures::join!(
         state.queues.depth(name, spec, deadline),
-        ask_living_nodes(request, &nodes, &path, own)
+        ask_living_nodes(request, &nodes, &path, RequestStep::AskNodes, own)
     );
     let answers = answers.into_iter();
     let mut stalled_ms = None;

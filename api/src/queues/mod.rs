@@ -54,6 +54,14 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     }],
 };
 
+/// The part that operators also have on the admin port.
+pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Admin],
+    routes: &[&redrive::REDRIVE],
+    peer_queries: &[],
+    ..API
+};
+
 /// The errors of requests that can create or change a queue.
 const CHANGE_ERRORS: &[Code] = &[
     Code::TopicNotFound,

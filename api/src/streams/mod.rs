@@ -12,7 +12,7 @@ use sluice_http::api_definition::{ApiDefinition, Dialect};
 use sluice_http::route::PortKind;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
-    ports: &[PortKind::Client],
+    ports: &[PortKind::Client, PortKind::Admin],
     tag: "streams",
     dialect: &Dialect::SLUICE,
     routes: &[&topic::STREAM],

@@ -18,6 +18,7 @@ use tracing::{Instrument, Span};
 
 use super::host::{RunningSession, SessionHost};
 use super::locate::WaitingRequests;
+use super::observer::{SessionChange, SessionObserver};
 use super::placement::RecentPlacements;
 use super::session_registry::session_metadata;
 use super::session_rights;
@@ -43,6 +44,7 @@ pub(super) struct Core<H> {
     pub(super) handover_seconds: OnceLock<Histogram>,
     /// Is told about each session that ends because its principal has lost these rights.
     pub(super) audit: OnceLock<Box<AuditEnd>>,
+    pub(super) observer: OnceLock<Box<SessionObserver>>,
     /// Grows with every change on this node that does not change the registry, such as an opened or
     /// ended session.
     local_changes: watch::Sender<u64>,
@@ -73,6 +75,7 @@ impl<H: SessionHost> Core<H> {
             recent_placements: RecentPlacements::default(),
             handover_seconds: OnceLock::new(),
             audit: OnceLock::new(),
+            observer: OnceLock::new(),
             local_changes: watch::Sender::new(0),
             stopping: watch::Sender::new(false),
             runtime: tokio::runtime::Handle::current(),
@@ -130,8 +133,21 @@ impl<H: SessionHost> Core<H> {
             is_takeover,
         });
         drop(tracker);
+        if opened.is_ok() && session.is_active() {
+            let change = match is_takeover {
+                true => SessionChange::Opened,
+                false => SessionChange::Created,
+            };
+            self.observe(session, change);
+        }
         self.notify_change();
         opened.map(Some)
+    }
+
+    pub(super) fn observe(&self, session: &Session, change: SessionChange<'_>) {
+        if let Some(observer) = self.observer.get() {
+            observer(session, change);
+        }
     }
 
     /// Returns the session if it runs here under its current epoch.

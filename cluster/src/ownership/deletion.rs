@@ -18,7 +18,7 @@ use std::time::Duration;
 use sluice_access::SessionAccessError;
 use sluice_raft::{Command, CommandOutcome, SessionView};
 use sluice_runtime::Deadline;
-use sluice_types::Right;
+use sluice_types::{PrincipalName, Right};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ use super::backoff::Backoff;
 use super::core::{Core, ReconcilePause};
 use super::host::{RunningSession, SessionHost};
 use super::locate::{not_found, wait_until_owned};
-use super::{Error, RoutedRequest};
+use super::{Error, RoutedRequest, SessionChange};
 
 /// The maximum time for the final commit.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,13 +49,15 @@ pub(super) async fn find_owned<H: SessionHost>(
     }
 }
 
-/// Deletes a session at the request of its client. Returns when clients can no longer use it.
+/// Deletes a session on request. Returns when clients can no longer use it.
 pub(super) async fn delete<H: SessionHost>(
     core: &Arc<Core<H>>,
     session: SessionView,
+    reason: DeleteReason,
     deadline: Deadline,
 ) -> Result<(), Error> {
-    match tokio::time::timeout_at(deadline.instant(), spawn_delete(core, session)).await {
+    let deleting = spawn_deletion(core, session, reason);
+    match tokio::time::timeout_at(deadline.instant(), deleting).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) => Err(Error::Session(sluice_kafka::Error::Internal(
             "deleting the consumer failed".to_owned(),
@@ -106,15 +108,6 @@ async fn find_to_delete<H: SessionHost>(
     }
 }
 
-/// Deletes a session at the request of its client. The receiver gets the result when clients can no
-/// longer use the session, or the reason why this takes long.
-fn spawn_delete<H: SessionHost>(
-    core: &Arc<Core<H>>,
-    session: SessionView,
-) -> oneshot::Receiver<Result<(), Error>> {
-    spawn_deletion(core, session, DeleteReason::Requested)
-}
-
 /// Deletes a session that has expired. The member leaves the group at once, even without a quorum,
 /// so that other members get its partitions.
 pub(super) fn spawn_expire<H: SessionHost>(core: &Arc<Core<H>>, session: SessionView) {
@@ -140,9 +133,15 @@ pub(super) fn spawn_end_without_user<H: SessionHost>(core: &Arc<Core<H>>, sessio
     ));
 }
 
+/// Tells why a session is deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum DeleteReason {
+pub enum DeleteReason {
+    /// Its client has asked for it.
     Requested,
+    /// An operator has asked for it, who has a name if there are access rules.
+    Operator(Option<PrincipalName>),
+    /// The subscribe request that created it has failed.
+    SubscribeFailed,
     Expired,
     KafkaUserRemoved,
     /// The principal has lost these rights.
@@ -152,9 +151,13 @@ enum DeleteReason {
 impl DeleteReason {
     fn lost_rights(&self) -> Vec<Right> {
         match self {
-            Self::Requested | Self::Expired | Self::KafkaUserRemoved => Vec::new(),
             Self::Denied(lost) => lost.clone(),
+            _ => Vec::new(),
         }
+    }
+
+    fn is_requested(&self) -> bool {
+        *self != Self::Expired && !self.is_due_to_rules()
     }
 
     fn is_due_to_rules(&self) -> bool {
@@ -162,6 +165,8 @@ impl DeleteReason {
     }
 }
 
+/// The receiver gets the result when clients can no longer use the session, or the reason why this
+/// takes long.
 fn spawn_deletion<H: SessionHost>(
     core: &Arc<Core<H>>,
     session: SessionView,
@@ -201,7 +206,7 @@ pub(super) async fn undo_subscribe<H: SessionHost>(
     if let Some((deleting, _)) = mark_deleting(
         core,
         session,
-        DeleteReason::Requested,
+        DeleteReason::SubscribeFailed,
         &mut DeleteReply(None),
     )
     .await
@@ -239,10 +244,8 @@ async fn mark_deleting<H: SessionHost>(
         if let Some(running) = core.running_session(&session) {
             let deadline = Deadline::after(FINISH_TIMEOUT);
             match reason {
-                DeleteReason::Requested
-                | DeleteReason::Expired
-                | DeleteReason::KafkaUserRemoved => running.finish(deadline).await,
                 DeleteReason::Denied(_) => running.finish_without_commit(deadline).await,
+                _ => running.finish(deadline).await,
             }
         }
         let command = Command::Delete {
@@ -252,6 +255,7 @@ async fn mark_deleting<H: SessionHost>(
         };
         match core.registry.propose(command).await {
             Ok(CommandOutcome::SessionChanged(deleting)) => {
+                core.observe(&deleting, SessionChange::Ended(&reason));
                 reply.send(Ok(()));
                 return Some((deleting, has_left));
             }
@@ -259,7 +263,7 @@ async fn mark_deleting<H: SessionHost>(
                 // The session was opened again meanwhile, or deleted by another task.
                 match core.registry.lookup_linearizable(&session.id).await {
                     Ok(Some(now)) if now.creation_stamp == creation_stamp && now.is_active() => {
-                        if reason != DeleteReason::Requested {
+                        if !reason.is_requested() {
                             // Its next owner knows of requests that did not reach this node while
                             // it was frozen or cut off, and checks its rights.
                             tracing::info!(epoch = %now.epoch, "the reopened session continues");
@@ -273,6 +277,9 @@ async fn mark_deleting<H: SessionHost>(
                             now.creation_stamp == creation_stamp && is_outcome_unknown
                         });
                         let is_deleted_by_us = deleting.is_some();
+                        if is_deleted_by_us {
+                            core.observe(&session, SessionChange::Ended(&reason));
+                        }
                         reply.send(
                             is_deleted_by_us
                                 .then_some(())
@@ -288,7 +295,7 @@ async fn mark_deleting<H: SessionHost>(
         }
         // The session stays stopped here, whatever the registry says later. If another node opens
         // it meanwhile, that node joins the group again as the same member.
-        if reason != DeleteReason::Requested
+        if !reason.is_requested()
             && !has_left
             && let Some(running) = core.running_session(&session)
         {

@@ -22,6 +22,7 @@ mod handover;
 mod host;
 mod locate;
 mod node_process;
+mod observer;
 mod placement;
 mod reconcile;
 mod routed_request;
@@ -47,11 +48,13 @@ use tokio::sync::{mpsc, watch};
 
 use self::core::Core;
 use self::host::{RunningSession, SessionHost};
+pub use deletion::DeleteReason;
 pub use error::Error;
 pub use handover::Destinations;
 pub use host::LocalHost;
 pub use locate::LocalSession;
 pub use node_process::NodeProcess;
+pub use observer::{SessionChange, SessionObserver};
 pub use routed_request::{Owner, RoutedRequest, SessionLeft};
 pub use session_registry::ClusterSessionRegistry;
 pub use subscribe::SubscribeDeadlines;
@@ -83,14 +86,6 @@ pub struct SessionDescription {
     pub view: SessionView,
     /// The state of the running session; `None` while it is restarted or moved.
     pub snapshot: Option<SessionSnapshot>,
-}
-
-#[derive(Clone, Debug)]
-pub struct SessionPage {
-    /// The sessions, ordered by id.
-    pub consumers: Vec<SessionView>,
-    /// The last id of this page, to continue after it; `None` on the last page.
-    pub next: Option<ConsumerId>,
 }
 
 /// Gives requests on this node access to the sessions of the cluster. Clones share the same state.
@@ -139,6 +134,11 @@ impl<H: SessionHost> Ownership<H> {
     ) {
         // This is set once, when the node starts.
         let _ = self.core.audit.set(Box::new(audit));
+    }
+
+    /// Sets what is told about the changes of this node's sessions. Only the first call counts.
+    pub fn set_observer(&self, observer: Box<SessionObserver>) {
+        let _ = self.core.observer.set(observer);
     }
 
     /// Registers the metrics of handovers.
@@ -235,7 +235,18 @@ impl<H: SessionHost> Ownership<H> {
         session: SessionView,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        deletion::delete(&self.core, session, deadline).await
+        deletion::delete(&self.core, session, DeleteReason::Requested, deadline).await
+    }
+
+    /// Deletes a session like [`delete_session`](Self::delete_session), for an operator.
+    pub async fn end_session(
+        &self,
+        session: SessionView,
+        operator: Option<sluice_types::PrincipalName>,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
+        let reason = DeleteReason::Operator(operator);
+        deletion::delete(&self.core, session, reason, deadline).await
     }
 
     /// Finds the registry's entry of a session, whether the session runs now or not.
@@ -350,25 +361,6 @@ impl<H: SessionHost> Ownership<H> {
     /// Waits until this node stops serving requests.
     pub async fn wait_until_stopped(&self) {
         self.core.wait_until_stopped().await;
-    }
-
-    /// Returns up to `limit` sessions after the id `after`, ordered by id, from the local copy of
-    /// the registry. If a group is given, only its sessions.
-    pub async fn list(
-        &self,
-        group: Option<&GroupId>,
-        after: Option<&ConsumerId>,
-        limit: usize,
-    ) -> SessionPage {
-        let one_more = limit.saturating_add(1);
-        let mut consumers = self.core.registry.list(group, after, one_more);
-        let has_more = consumers.len() > limit;
-        consumers.truncate(limit);
-        let last = consumers.last().filter(|_| has_more);
-        SessionPage {
-            next: last.map(|session| session.id.clone()),
-            consumers,
-        }
     }
 
     /// Stops serving requests, waits for deletions and handovers in progress, and ends the sessions

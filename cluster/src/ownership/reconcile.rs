@@ -73,7 +73,7 @@ fn handle_session_end<H: SessionHost>(core: &Arc<Core<H>>, event: SessionEnd) {
         return;
     };
     let (consumer_id, epoch, group) = (&claim.id, claim.epoch, &session.spec.group_id);
-    match ended {
+    match &ended {
         EndReason::Expired => {
             tracing::info!(%consumer_id, %epoch, %group, "session expired");
             deletion::spawn_expire(core, session);
@@ -92,6 +92,7 @@ fn handle_session_end<H: SessionHost>(core: &Arc<Core<H>>, event: SessionEnd) {
             tracing::warn!(%consumer_id, %epoch, %group, %error, "session failed");
         }
     }
+    core.observe(&session, super::SessionChange::Stopped(&ended));
     core.tracker().record_end(&session, Instant::now());
     core.notify_change();
 }

@@ -75,6 +75,16 @@ impl RoutedRequest {
         }
     }
 
+    /// Returns this request as one that finds the sessions of all principals. Check the sender's
+    /// rights as an operator before.
+    #[must_use]
+    pub fn for_operator(&self) -> Self {
+        Self {
+            caller: Caller::UNRESTRICTED,
+            ..self.clone()
+        }
+    }
+
     /// Returns who sent the request.
     pub fn caller(&self) -> &Caller {
         &self.caller

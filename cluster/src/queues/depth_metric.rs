@@ -11,7 +11,6 @@ use std::time::Duration;
 use prometheus::{IntGaugeVec, Opts};
 use sluice_config::MetricsSettings;
 use sluice_queues::{MessageCount, Queue};
-use sluice_raft::{Node, NodeState};
 use sluice_types::{GroupId, QueueSpec};
 use tokio::time::{Instant, sleep};
 
@@ -56,7 +55,7 @@ impl ClusterQueues {
         tokio::spawn(async move {
             let (mut shown_depths, mut shown_stalls) = (BTreeMap::new(), BTreeMap::new());
             loop {
-                let is_first = is_first(&identity, &this.nodes());
+                let is_first = identity.is_first(&this.nodes());
                 let mut queues = this.registry.queues();
                 let names = queues.iter().map(|(name, _)| name).collect();
                 this.activity.retain(&names, is_first);
@@ -101,12 +100,6 @@ impl ClusterQueues {
         let deadline = Instant::now() + COUNT_TIMEOUT;
         self.queues.count_messages(&queues, deadline).await
     }
-}
-
-/// Whether this node is the first one that is alive. The nodes are sorted by name.
-fn is_first(identity: &NodeIdentity, nodes: &[Node]) -> bool {
-    let first = nodes.iter().find(|node| node.state == NodeState::Alive);
-    first.is_some_and(|node| identity.is(&node.id))
 }
 
 /// Gives the first queues labels of their own, and adds up the others.

@@ -132,7 +132,7 @@ impl QueueActivity {
 }
 
 impl ClusterQueues {
-    pub(super) fn node_status(&self, queue: &GroupId) -> NodeQueueStatus {
+    pub fn node_status(&self, queue: &GroupId) -> NodeQueueStatus {
         let activity = self.activity.of(queue);
         let stalled = activity.backlog.filter(Backlog::is_stalled);
         let ago = |time: Instant| millis(time.elapsed());

@@ -34,7 +34,7 @@ struct ClientApi;
 #[derive(utoipa::OpenApi)]
 #[openapi(info(
     title = "Sluice: operations",
-    description = "The admin port, for operators: metrics, the list of sessions, and the nodes of the cluster."
+    description = "The admin port, for operators: metrics, sessions, groups, queues, events, and the nodes of the cluster. The console at /console shows all of this."
 ))]
 struct AdminApi;
 

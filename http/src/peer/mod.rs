@@ -52,6 +52,8 @@ pub const ACCESS_RULES_PATH: &str = "/access-rules";
 
 /// Carries how much of the request's time had passed when it was forwarded, in milliseconds.
 pub(crate) const ELAPSED_MS: HeaderName = HeaderName::from_static("sluice-elapsed-ms");
+/// Carries the IP address of the client, for operators.
+pub(crate) const CLIENT_ADDRESS: HeaderName = HeaderName::from_static("sluice-client");
 /// Carries the id for a new session, if the client did not choose one.
 pub(crate) const NEW_CONSUMER_ID: HeaderName = HeaderName::from_static("sluice-consumer-id");
 /// Carries the maximum number of bytes of records that the entry node accepts now.

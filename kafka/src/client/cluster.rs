@@ -12,7 +12,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
 use sluice_runtime::Deadline;
-use sluice_types::{TopicId, TopicName};
+use sluice_types::{GroupId, Offset, Offsets, Partitions, TopicId, TopicName};
 use tokio::time::Instant;
 
 use super::circuit_breaker::CircuitBreaker;
@@ -21,11 +21,12 @@ use super::errors::{code_to_error, to_error};
 use super::librdkafka_client::{LibrdkafkaClient, RefusedLogins};
 use super::librdkafka_log::{forward_log, without_details};
 use super::login::AccountLogin;
-use super::offset_lookup::OffsetLookup;
+use super::offset_lookup::{OffsetLookup, native_list, to_topic_partition};
 use super::reachability::Outage;
 use super::rebootstrap::Rebootstrap;
 use super::topic_ids::topic_ids;
 use super::{Closer, ffi};
+use crate::groups::Member;
 use crate::{Config, Error};
 
 /// How long callbacks are processed in one call. The call takes as long if there are none.
@@ -183,15 +184,42 @@ impl KafkaCluster {
     ) -> Result<Option<String>, Error> {
         let mut partitions = TopicPartitionList::new();
         partitions.add_partition(topic, 0);
-        let listed = match ffi::stable_offsets(self.client().client(), group, &partitions, wait) {
-            Err(Code::GroupIdNotFound) => return Ok(None),
-            listed => listed.map_err(code_to_error)?.pop(),
-        };
+        let listed =
+            match ffi::group_offsets(self.client().client(), group, &partitions, true, wait) {
+                Err(Code::GroupIdNotFound) => return Ok(None),
+                listed => listed.map_err(code_to_error)?.pop(),
+            };
         let listed = listed.ok_or_else(no_answer_error)?;
         match listed.error {
             None => Ok((listed.offset >= 0).then_some(listed.metadata)),
             Some(code) => Err(code_to_error(code)),
         }
+    }
+
+    /// Returns the offsets that a group has committed for these partitions.
+    pub(crate) fn committed(
+        &self,
+        group: &GroupId,
+        partitions: &Partitions,
+        wait: Duration,
+    ) -> Result<Offsets, Error> {
+        let list = native_list(partitions.iter().map(|partition| (partition, None)))?;
+        let client = self.client().client();
+        let listed = match ffi::group_offsets(client, group.as_str(), &list, false, wait) {
+            Err(Code::GroupIdNotFound) => Vec::new(),
+            listed => listed.map_err(code_to_error)?,
+        };
+        let offset = |listed| {
+            Some((
+                to_topic_partition(listed)?,
+                Offset::new(listed.offset).ok()?,
+            ))
+        };
+        Ok(listed.iter().filter_map(offset).collect())
+    }
+
+    pub(crate) fn members(&self, group: &GroupId, wait: Duration) -> Result<Vec<Member>, Error> {
+        ffi::group_members(self.client().client(), group.as_str(), wait).map_err(code_to_error)
     }
 
     /// Creates a topic with one partition, unless it exists.

@@ -45,6 +45,7 @@ use sluice_http::state::{AppState, ShutdownFlag};
 use sluice_http::tls::{PortSecurity, TlsMetrics};
 use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Kafka, Producers, TopicTail};
+use sluice_monitor::{Monitor, MonitorParts};
 use sluice_raft::NodeAddress;
 use sluice_raft::agent::Gauges;
 use sluice_runtime::{AnswerBudget, Deadline, telemetry};
@@ -225,6 +226,18 @@ impl App {
                 &metrics,
             )
             .map_err(StartError::Metrics)?;
+        let observed = MonitorParts {
+            identity: identity.clone(),
+            registry: registry.clone(),
+            sessions: sessions.clone(),
+            queues: queues.clone(),
+            kafka: kafka.clone(),
+            health: node_health.clone(),
+            clock: Arc::clone(&options.clock),
+            settings: config.metrics.clone(),
+        };
+        let monitor = Monitor::register(observed, &metrics).map_err(StartError::Metrics)?;
+        let monitoring = monitor.clone().run(peers.clone(), metrics.clone());
         let ownership = Ownership::start(
             identity.clone(),
             registry,
@@ -242,6 +255,7 @@ impl App {
                 .register_metrics(&metrics)
                 .map_err(StartError::Metrics)?;
         }
+        ownership.set_observer(monitor.observer());
         node_health.set_ownership(ownership.clone());
         let audit_log = audit.clone();
         ownership.set_audit_log(move |session, lost| audit_log.record_ended_session(session, lost));
@@ -267,6 +281,7 @@ impl App {
             access: access.clone(),
             recorder: RequestRecorder::new(&config.http, audit.clone(), decisions),
             limits,
+            monitor,
             ownership: ownership.clone(),
             sessions: sessions.clone(),
             kafka: kafka.clone(),
@@ -371,7 +386,9 @@ impl App {
             let requested_moves = agent.requested_moves();
             ownership.start_handovers(agent, requested_moves);
         }
-        let kafka_watcher = async move { node_health.watch_kafka(&kafka, &bootstrap).await };
+        let kafka_watcher = async move {
+            tokio::join!(node_health.watch_kafka(&kafka, &bootstrap), monitoring);
+        };
         let kafka_watcher = tokio::spawn(kafka_watcher);
         let watcher = ownership.clone();
         let lose_answers = move |node: &_| pending_acks.lose_answers_through(node);

@@ -31,7 +31,6 @@ pub(super) fn sessions_config(
     SessionsConfig {
         max_sessions: capacity.max_sessions.get(),
         session_threads: core_count(),
-        max_metric_groups: config.metrics.max_groups,
         answer_budget: answer_budget.clone(),
     }
 }

@@ -1,12 +1,14 @@
 //! Parses the command line, and runs a node or another command.
 
 mod access;
+mod admin_port;
 mod dev;
 #[cfg(test)]
 mod docs_page;
 pub(crate) mod exit_status;
 mod recover;
 mod registry;
+mod sessions;
 mod signals;
 mod status;
 mod terminal;
@@ -48,6 +50,8 @@ enum CliCommand {
     DevNode(dev::NodeArgs),
     /// Shows whether the cluster is healthy, and its nodes
     Status(status::Args),
+    /// Lists the sessions with their lag, explains one, or ends it
+    Sessions(sessions::Args),
     /// Creates a new cluster from one node, after a majority was lost
     Recover(recover::Args),
     /// Copies the sessions and queues of a stopped cluster into a new one
@@ -145,6 +149,7 @@ pub fn run(args: std::env::ArgsOs, env: &Env) -> ExitCode {
         CliCommand::DevNode(args) => dev_node(&args, env),
         // These commands print to the terminal. They do not write a log.
         CliCommand::Status(args) => run_on_runtime(status::run(&args)),
+        CliCommand::Sessions(args) => run_on_runtime(sessions::run(&args)),
         CliCommand::Recover(args) => {
             match load_config(args.config.as_deref(), env, &args.flags()) {
                 Ok(config) => run_on_runtime(recover::run(&args, &config)),

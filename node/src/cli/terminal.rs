@@ -14,3 +14,32 @@ pub(crate) fn print_stdout(text: impl Display) {
 pub(crate) fn print_stderr(text: impl Display) {
     let _ = writeln!(stderr(), "{text}");
 }
+
+/// Writes a table. The columns with these indexes are aligned to the right. Control characters are
+/// replaced, because a cell can have a text from a stranger.
+pub(crate) fn align<const COLUMNS: usize>(
+    headings: [&str; COLUMNS],
+    numeric: &[usize],
+    rows: impl Iterator<Item = [String; COLUMNS]>,
+) -> String {
+    let rows: Vec<_> = std::iter::once(headings.map(str::to_owned))
+        .chain(rows)
+        .collect();
+    let widths: [usize; COLUMNS] = std::array::from_fn(|column| {
+        let lengths = rows.iter().map(|row| row[column].chars().count());
+        lengths.max().unwrap_or(0)
+    });
+    let mut table = String::new();
+    for row in &rows {
+        let mut line = String::new();
+        for ((cell, width), column) in row.iter().zip(widths).zip(0..) {
+            line += &match numeric.contains(&column) {
+                true => format!("{cell:>width$}  "),
+                false => format!("{cell:<width$}  "),
+            };
+        }
+        table += &line.trim_end().replace(char::is_control, "?");
+        table.push('\n');
+    }
+    table
+}

@@ -137,7 +137,6 @@ impl RegistryWriteFixture {
         let config = SessionsConfig {
             max_sessions: 10,
             session_threads: 1,
-            max_metric_groups: 10,
             answer_budget: AnswerBudget::new(1 << 20),
         };
         let (sessions, events) =

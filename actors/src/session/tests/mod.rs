@@ -141,7 +141,6 @@ impl SessionFixture {
         let config = SessionsConfig {
             max_sessions: 1,
             session_threads: 1,
-            max_metric_groups: 1,
             answer_budget: AnswerBudget::new(1 << 20),
         };
         let started = Sessions::start(config, kafka, registry, Arc::new(SystemClock), &metrics);

@@ -99,39 +99,6 @@ async fn a_description_shows_a_session_that_does_not_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_list_comes_in_pages() {
-    let node = node();
-    for name in ["a", "b", "c"] {
-        let id = name.parse().unwrap();
-        node.ownership
-            .subscribe(
-                id,
-                spec(&["orders"]),
-                ResumeFrom::Committed,
-                subscribe_until(default_deadline()),
-                &FROM_CLIENT,
-            )
-            .await
-            .unwrap();
-    }
-    let ids = |page: &SessionPage| -> Vec<String> {
-        page.consumers
-            .iter()
-            .map(|session| session.id.to_string())
-            .collect()
-    };
-    let first = node.ownership.list(None, None, 2).await;
-    assert_eq!(ids(&first), ["a", "b"]);
-    let second = node.ownership.list(None, first.next.as_ref(), 2).await;
-    assert_eq!((ids(&second), second.next), (vec!["c".to_owned()], None));
-    let whole = node
-        .ownership
-        .list(Some(&"g".parse().unwrap()), None, 3)
-        .await;
-    assert_eq!(whole.next, None);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_shutdown_ends_the_sessions_and_takes_no_more() {
     let node = node();
     node.subscribed().await;

@@ -6,6 +6,7 @@
 //! commit_queue.rs  commits whose results come for each partition and on their own queue, so that
 //!                  they never wait behind unread records
 //! client.rs        brokers, token, membership, positions, and the write status of a record
+//! group_members.rs  the members of a consumer group
 //! topic_ids.rs     the ids of topics
 //! writer_offsets.rs  offsets of groups without members, and the topic for them
 //! poll_wrapper.rs  replaces `poll` of the C library, so that librdkafka does not busy-wait
@@ -16,6 +17,7 @@
 mod client;
 mod commit_queue;
 mod conversion;
+mod group_members;
 #[cfg(target_os = "linux")]
 mod poll_wrapper;
 mod process;
@@ -32,8 +34,9 @@ pub(crate) use client::{
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
+pub(crate) use group_members::group_members;
 pub use process::exit_without_cleanup;
 pub(crate) use process::trim_memory;
 pub(crate) use record_queue::{NativeRecord, RecordQueue};
 pub(crate) use topic_ids::topic_ids;
-pub(crate) use writer_offsets::{create_topic, send_offsets, stable_offsets};
+pub(crate) use writer_offsets::{create_topic, group_offsets, send_offsets};

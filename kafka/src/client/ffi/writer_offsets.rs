@@ -45,11 +45,13 @@ pub(crate) fn send_offsets<C: ClientContext>(
     }
 }
 
-/// Returns the committed offsets of a group. A partition with an open transaction has an error.
-pub(crate) fn stable_offsets<C: ClientContext>(
+/// Returns the committed offsets of a group. If they must be stable, a partition with an open
+/// transaction has an error.
+pub(crate) fn group_offsets<C: ClientContext>(
     client: &Client<C>,
     group: &str,
     partitions: &TopicPartitionList,
+    must_be_stable: bool,
     wait: Duration,
 ) -> Result<Vec<RawTopicPartition>, Code> {
     let group = c_string(group)?;
@@ -61,7 +63,7 @@ pub(crate) fn stable_offsets<C: ClientContext>(
         let mut asked =
             sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions.ptr());
         let send = |options: *mut _, queue| {
-            sys::rd_kafka_AdminOptions_set_require_stable_offsets(options, 1);
+            sys::rd_kafka_AdminOptions_set_require_stable_offsets(options, must_be_stable.into());
             sys::rd_kafka_ListConsumerGroupOffsets(
                 client.native_ptr(),
                 &mut asked,

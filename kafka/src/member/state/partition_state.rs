@@ -84,6 +84,21 @@ impl PartitionState {
         }
     }
 
+    /// Returns the next offset that a poll returns.
+    pub fn position(&self) -> Offset {
+        self.position
+    }
+
+    /// Returns the offset that this owner has committed last, or else where it began to read.
+    pub fn last_commit(&self) -> Offset {
+        self.committed.unwrap_or(self.read_start)
+    }
+
+    /// Returns whether answers had records that are not committed.
+    pub fn has_uncommitted(&self) -> bool {
+        self.last_answer_end.min(self.position) > self.last_commit()
+    }
+
     /// Moves all positions to this offset, including that of the client.
     pub(super) fn set_positions(&mut self, offset: Offset) {
         self.position = offset;

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::welcome::{ListedNode, Welcome};
-use super::{HTTP_BIND_VARIABLE, KAFKA_VARIABLE, print};
+use super::{Args, HTTP_BIND_VARIABLE, KAFKA_VARIABLE, demo, print};
 use crate::app::{ADMIN_BIND, HTTP_BIND, ReservedAddress, StartError};
 use crate::cli::exit_status::{EXIT_INTERNAL, EXIT_SUCCESS};
 use crate::cli::signals::StopSignals;
@@ -82,14 +82,14 @@ enum DevClusterError {
 
 /// Runs the nodes until a signal stops this process, and returns the exit status.
 pub(super) async fn run(
-    count: u16,
+    args: &Args,
     config: &Config,
     broker: &EmbeddedBroker,
     stop_signals: &mut StopSignals,
 ) -> u8 {
     let run = async {
-        let cluster = DevCluster::new(count, config, broker)?;
-        cluster.run(broker).await
+        let cluster = DevCluster::new(args.nodes, config, broker)?;
+        cluster.run(broker, args.demo).await
     };
     tokio::select! {
         // The nodes are killed: nothing of them must be kept.
@@ -134,7 +134,11 @@ impl DevCluster {
     }
 
     /// Runs the nodes, and starts each again that ends. Returns only if this is not possible.
-    async fn run(&self, broker: &EmbeddedBroker) -> Result<Infallible, DevClusterError> {
+    async fn run(
+        &self,
+        broker: &EmbeddedBroker,
+        has_demo: bool,
+    ) -> Result<Infallible, DevClusterError> {
         let started: io::Result<Vec<_>> = self.nodes.iter().map(|node| self.start(node)).collect();
         let mut started = started?;
         let ends = started.iter_mut().map(|node| Box::pin(node.process.wait()));
@@ -151,6 +155,9 @@ impl DevCluster {
         }
         let (http, admin) = (self.http[0].address(), self.admin.address());
         tracing::info!(%http, %admin, "listening");
+        if has_demo {
+            demo::start(http);
+        }
         let processes = self.nodes.iter().zip(&started);
         let processes = processes.map(|(node, running)| ListedNode {
             name: node.name.clone(),

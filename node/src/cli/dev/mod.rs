@@ -7,6 +7,7 @@
 //! The processes of several nodes can be killed one by one, like those of a real cluster.
 
 mod cluster;
+mod demo;
 mod topic;
 mod welcome;
 
@@ -48,6 +49,9 @@ pub(crate) struct Args {
     /// The access file, to try out its rules, instead of access.file
     #[arg(long, value_name = "FILE")]
     access: Option<String>,
+    /// Also runs four sample consumers, one of them slow, to look at in the console
+    #[arg(long, conflicts_with = "access")]
+    demo: bool,
 }
 
 /// The arguments of a node process that `sluice dev` has started.
@@ -154,9 +158,9 @@ pub(crate) async fn run(args: &Args, mut config: Config, broker: EmbeddedBroker)
     };
     let status = if args.nodes == 1 {
         adapt_to_broker(&mut config);
-        run_node(config, &broker, &mut stop_signals).await
+        run_node(args, config, &broker, &mut stop_signals).await
     } else {
-        cluster::run(args.nodes, &config, &broker, &mut stop_signals).await
+        cluster::run(args, &config, &broker, &mut stop_signals).await
     };
     // The broker is dropped last: without it, Kafka clients take long to close. Dropping it blocks.
     let ended = tokio::task::spawn_blocking(move || drop(broker)).await;
@@ -168,6 +172,7 @@ pub(crate) async fn run(args: &Args, mut config: Config, broker: EmbeddedBroker)
 
 /// Runs a node in this process, and returns the exit status.
 async fn run_node(
+    args: &Args,
     config: Config,
     broker: &EmbeddedBroker,
     stop_signals: &mut signals::StopSignals,
@@ -181,6 +186,9 @@ async fn run_node(
         Ok(running) => running,
         Err(error) => return error.report(),
     };
+    if args.demo {
+        demo::start(running.http[0]);
+    }
     print(Welcome {
         http: running.http[0],
         admin: running.admin,

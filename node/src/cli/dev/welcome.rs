@@ -51,6 +51,7 @@ New records arrive in orders and events all the time.
 
   API      {url}
   Docs     {url}/docs
+  Console  {admin}/console
   Admin    {admin}/metrics
   Broker   {broker} (native producers on this machine may use it)
 
@@ -118,7 +119,7 @@ Press Ctrl-C to stop.
 }
 
 /// Returns the URL of an address as other programs on this machine can use it.
-fn usable_url(address: SocketAddr) -> String {
+pub(super) fn usable_url(address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         format!("http://localhost:{}", address.port())
     } else {

@@ -1,12 +1,11 @@
 //! Describes a cluster in text: whether it is healthy, and a table of its nodes.
 
-use std::fmt::Write;
-
 use sluice_api::admin::cluster_answer::{
     ClusterAnswer, ClusterNode, ClusterNodeRole, ClusterNodeState,
 };
 
-use super::admin_port::Readiness;
+use crate::cli::admin_port::Readiness;
+use crate::cli::terminal::align;
 
 /// Returns one line that says whether the cluster is healthy, and otherwise why not.
 pub(super) fn summary(problems: &[String]) -> String {
@@ -71,25 +70,7 @@ pub(super) fn table(cluster: &ClusterAnswer) -> String {
     };
     let highest_applied = cluster.nodes.iter().filter_map(|node| node.applied).max();
     let rows = cluster.nodes.iter().map(|node| row(node, highest_applied));
-    let rows: Vec<[String; COLUMNS]> = [HEADINGS.map(str::to_owned)]
-        .into_iter()
-        .chain(rows)
-        .collect();
-    let widths: [usize; COLUMNS] = std::array::from_fn(|column| {
-        let lengths = rows.iter().map(|row| row[column].chars().count());
-        lengths.max().unwrap_or(0)
-    });
-    for row in &rows {
-        let mut line = String::new();
-        for ((cell, width), column) in row.iter().zip(widths).zip(0..) {
-            let _ = match NUMERIC_COLUMNS.contains(&column) {
-                true => write!(line, "{cell:>width$}  "),
-                false => write!(line, "{cell:<width$}  "),
-            };
-        }
-        table.push_str(line.trim_end());
-        table.push('\n');
-    }
+    table.push_str(&align(HEADINGS, &NUMERIC_COLUMNS, rows));
     table
 }
 

@@ -1,30 +1,20 @@
 //! `sluice status` prints whether the cluster is healthy, and its nodes.
-//!
-//! ```text
-//! admin_port.rs  asks a node for the state of the cluster
-//! display.rs     describes the cluster in text
-//! ```
 
-mod admin_port;
 mod display;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::cli::exit_status::{EXIT_UNAVAILABLE, EXIT_UNHEALTHY, EXIT_USAGE};
+use crate::cli::exit_status::{EXIT_UNHEALTHY, EXIT_USAGE};
 use crate::cli::terminal::{print_stderr, print_stdout};
 
-use admin_port::{StatusError, fetch_status};
+use crate::cli::admin_port::{AdminPort, fetch_status};
 use display::summary;
 
 /// The time between two attempts with `--wait`.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// The URL of the admin port with the default configuration.
-const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:9091";
 
 /// The flags of `sluice status`.
 #[derive(Clone, Debug, clap::Args)]
@@ -33,38 +23,20 @@ Exit status: 0 if the cluster is healthy: it has a leader and no dead node (a no
 gracefully is not dead), and the node that answers is ready and reaches Kafka. 1 otherwise, 64 if a \
 flag or the API key is wrong, 69 if the admin port does not answer.")]
 pub(crate) struct Args {
-    /// The URL or the address of the admin port of any node
-    #[arg(long, value_name = "URL", default_value = DEFAULT_ADMIN_URL)]
-    url: String,
-    /// An API key with the right admin = "read", if access control is on
-    #[arg(
-        long,
-        value_name = "KEY",
-        env = "SLUICE_API_KEY",
-        hide_env_values = true
-    )]
-    key: Option<String>,
+    #[command(flatten)]
+    port: AdminPort,
     /// Prints the answer of GET /api/cluster as JSON
     #[arg(long)]
     json: bool,
     /// Waits up to this long until the exit status is 0, for example 30s
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
-    /// With an https URL: the CA certificates for the admin port [default: those of the system]
-    #[arg(long, value_name = "FILE")]
-    ca_file: Option<PathBuf>,
-    /// The client certificate, if the admin port requires one
-    #[arg(long, value_name = "FILE", requires = "key_file")]
-    cert_file: Option<PathBuf>,
-    /// The private key of the client certificate
-    #[arg(long, value_name = "FILE", requires = "cert_file")]
-    key_file: Option<PathBuf>,
 }
 
 /// Prints the state of the cluster. The exit status tells whether it is healthy.
 pub(crate) async fn run(args: &Args) -> ExitCode {
-    let url = args.full_url();
-    let client = match args.http_client() {
+    let url = args.port.full_url();
+    let client = match args.port.http_client() {
         Ok(client) => client,
         Err(why) => {
             print_stderr(format_args!("{why}"));
@@ -73,7 +45,7 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
     };
     let deadline = Instant::now() + args.wait.unwrap_or_default();
     let fetched = loop {
-        let fetched = fetch_status(&client, &url, args.key.as_deref()).await;
+        let fetched = fetch_status(&client, &url, args.port.key.as_deref()).await;
         let is_healthy = matches!(
             &fetched,
             Ok((_, cluster, readiness)) if display::problems(cluster, readiness).is_empty()
@@ -106,10 +78,7 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
             print_stderr(format_args!(
                 "cannot get the state of the cluster from {url}: {error}"
             ));
-            ExitCode::from(match error {
-                StatusError::AccessDenied(_) => EXIT_USAGE,
-                StatusError::Unavailable(_) => EXIT_UNAVAILABLE,
-            })
+            error.exit_code()
         }
     }
 }

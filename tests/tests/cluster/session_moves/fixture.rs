@@ -216,7 +216,6 @@ impl MoveFixture {
         let config = SessionsConfig {
             max_sessions: 10,
             session_threads: 1,
-            max_metric_groups: 10,
             answer_budget: AnswerBudget::new(1 << 20),
         };
         let started = Sessions::start(

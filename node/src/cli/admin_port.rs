@@ -1,6 +1,7 @@
 //! Asks the admin port of a node for the state of the cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use reqwest::{Certificate, Identity, StatusCode};
@@ -9,7 +10,35 @@ use serde::de::DeserializeOwned;
 use sluice_api::admin::cluster_answer::ClusterAnswer;
 use sluice_runtime::{http_client_builder, root_cause};
 
-use super::Args;
+use super::exit_status::{EXIT_UNAVAILABLE, EXIT_USAGE};
+
+/// The URL of the admin port with the default configuration.
+const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:9091";
+
+/// The flags of the commands that use an admin port.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct AdminPort {
+    /// The URL or the address of the admin port of any node
+    #[arg(long, value_name = "URL", default_value = DEFAULT_ADMIN_URL)]
+    url: String,
+    /// An API key with the right admin = "read", if access control is on
+    #[arg(
+        long,
+        value_name = "KEY",
+        env = "SLUICE_API_KEY",
+        hide_env_values = true
+    )]
+    pub(super) key: Option<String>,
+    /// With an https URL: the CA certificates for the admin port [default: those of the system]
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// The client certificate, if the admin port requires one
+    #[arg(long, value_name = "FILE", requires = "key_file")]
+    cert_file: Option<PathBuf>,
+    /// The private key of the client certificate
+    #[arg(long, value_name = "FILE", requires = "cert_file")]
+    key_file: Option<PathBuf>,
+}
 
 /// How long to wait for an answer. The node itself waits up to a second for its leader.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +65,16 @@ pub(super) enum StatusError {
     Unavailable(String),
 }
 
-impl Args {
+impl StatusError {
+    pub(super) fn exit_code(&self) -> ExitCode {
+        ExitCode::from(match self {
+            Self::AccessDenied(_) => EXIT_USAGE,
+            Self::Unavailable(_) => EXIT_UNAVAILABLE,
+        })
+    }
+}
+
+impl AdminPort {
     /// Returns the URL of the admin port. Without a scheme, it is one for HTTP.
     pub(super) fn full_url(&self) -> String {
         let url = self.url.trim_end_matches('/');
@@ -86,7 +124,7 @@ pub(super) async fn fetch_status(
     url: &str,
     key: Option<&str>,
 ) -> Result<(String, ClusterAnswer, Readiness), StatusError> {
-    let (status, text) = fetch(client, format!("{url}/api/cluster"), key).await?;
+    let (status, text) = fetch(client.get(format!("{url}/api/cluster")), url, key).await?;
     if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
         return Err(StatusError::AccessDenied(status));
     }
@@ -97,17 +135,17 @@ pub(super) async fn fetch_status(
     }
     let cluster = parse(&text)?;
     // A node that is not ready answers with the reason.
-    let (_, readiness) = fetch(client, format!("{url}/readyz"), None).await?;
+    let (_, readiness) = fetch(client.get(format!("{url}/readyz")), url, None).await?;
     Ok((text, cluster, parse(&readiness)?))
 }
 
-async fn fetch(
-    client: &reqwest::Client,
-    url: String,
+/// Sends a request to the admin port at `url`, and returns the status and the body of its answer.
+pub(super) async fn fetch(
+    request: reqwest::RequestBuilder,
+    url: &str,
     key: Option<&str>,
 ) -> Result<(StatusCode, String), StatusError> {
     let is_plain = url.starts_with("http://");
-    let request = client.get(url);
     let request = match key {
         Some(key) => request.bearer_auth(key),
         None => request,
@@ -132,7 +170,7 @@ async fn fetch(
     Ok((status, text))
 }
 
-fn parse<T: DeserializeOwned>(text: &str) -> Result<T, StatusError> {
+pub(super) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, StatusError> {
     serde_json::from_str(text).map_err(|error| {
         StatusError::Unavailable(format!("this is not the answer of an admin port: {error}"))
     })

@@ -1,0 +1,199 @@
+//! Lists consumer groups with their lag, and describes one with its members.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap};
+
+use sluice_http::error::{FieldError, invalid_fields};
+use sluice_monitor::GroupPartition;
+use sluice_types::{ConsumerId, GroupId, Partitions, TopicName};
+
+use super::{ListLimit, PageNumber, Query};
+use crate::prelude::*;
+
+operation! {
+    /// Lists the groups that have had a session in the last 6 hours, the highest lag first.
+    ///
+    /// The lag is measured in the background, and each request has it measured again.
+    LIST: GET "/api/groups" => serve_here(list),
+    access: Admin(Read),
+    effect: Read,
+    audit: View,
+    errors: &[&[KafkaTimeout]],
+    query: GroupQuery,
+    openapi: {
+        operation_id = "listGroups",
+        responses((status = 200, description = "A page of groups", body = GroupList)),
+    }
+}
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+struct GroupQuery {
+    /// Only groups with this text in their id or their topics
+    search: Option<Text<255>>,
+    /// The most groups in the page, {min} to {max}; by default {default}
+    limit: ListLimit,
+    /// The number of the page; by default 1
+    page: Option<PageNumber>,
+}
+
+/// A page of the list of groups.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"groups": [{"group_id": "demo", "topics": ["orders"], "sessions": 0, "lag_records": 5000, "lag_ms": 95000}], "total": 1, "measured_at": 1704537600000i64}))]
+struct GroupList {
+    groups: Vec<ListedGroup>,
+    /// How many groups match, in all pages.
+    total: usize,
+    /// When the lag was measured, in milliseconds since 1970-01-01 UTC; `null` before the first time.
+    #[schema(required)]
+    measured_at: Option<i64>,
+}
+
+/// A group in the list of groups.
+#[derive(Serialize, ToSchema)]
+struct ListedGroup {
+    group_id: ApiGroupId,
+    #[schema(value_type = Vec<ApiTopicName>)]
+    topics: BTreeSet<TopicName>,
+    /// How many sessions it has now.
+    sessions: usize,
+    /// The records after its committed offsets; `null` if Kafka has not told.
+    #[schema(required)]
+    lag_records: Option<i64>,
+    /// How long the oldest of them has been in its log at least, in milliseconds.
+    #[schema(required)]
+    lag_ms: Option<u64>,
+}
+
+async fn list(request: &RequestContext, Query(query): Query<GroupQuery>) -> Result<Reply, Problem> {
+    let monitor = &request.state().monitor;
+    let lags = monitor.group_lags().await;
+    let mut sessions = HashMap::<GroupId, usize>::new();
+    for session in monitor.registry().list(None, None, usize::MAX) {
+        *sessions.entry(session.spec.group_id.clone()).or_default() += 1;
+    }
+    let text = query.search.as_ref().map_or("", |text| &text.0);
+    let mut groups = Vec::new();
+    for (id, reading) in monitor.recent_groups() {
+        let mut topics = reading.topics.iter();
+        if id.as_str().contains(text) || topics.any(|topic| topic.as_str().contains(text)) {
+            let lag = lags.as_ref().and_then(|lags| lags.value.get(&id));
+            groups.push(ListedGroup {
+                sessions: sessions.get(&id).copied().unwrap_or(0),
+                group_id: ApiGroupId(id),
+                topics: reading.topics,
+                lag_records: lag.map(|lag| lag.records()),
+                lag_ms: lag.map(|lag| lag.lag_ms),
+            });
+        }
+    }
+    groups.sort_by_key(|group| Reverse(group.lag_records));
+    let (total, start) = (groups.len(), query.limit.start_of(query.page.as_ref()));
+    let page = groups.into_iter().skip(start).take(query.limit.get());
+    Reply::json(&GroupList {
+        groups: page.collect(),
+        total,
+        measured_at: lags.map(|lags| lags.at.as_millis()),
+    })
+}
+
+operation! {
+    /// Describes a consumer group as Kafka knows it now, also with members that are not sessions.
+    ///
+    /// It has the topics that its members read, and those of its sessions in the last 6 hours. A
+    /// group that does not exist has no members and no partitions.
+    DESCRIBE: GET "/api/groups/{group}" => serve_here(describe),
+    access: Admin(Read),
+    effect: Read,
+    audit: View,
+    errors: &[KAFKA_ERRORS],
+    openapi: {
+        operation_id = "describeGroup",
+        params(("group" = ApiGroupId, Path, description = "The group")),
+        responses((status = 200, description = "The group", body = GroupDescription)),
+    }
+}
+
+/// A consumer group.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000}]}))]
+struct GroupDescription {
+    group_id: ApiGroupId,
+    /// `null` with the broker of `sluice dev`, which cannot list them.
+    #[schema(required)]
+    members: Option<Vec<GroupMember>>,
+    partitions: Vec<GroupPartition>,
+}
+
+/// A member of a consumer group.
+#[derive(Serialize, ToSchema)]
+struct GroupMember {
+    member_id: String,
+    /// The session behind the member; `null` for another Kafka client.
+    #[schema(value_type = Option<String>, required)]
+    consumer_id: Option<ConsumerId>,
+    client_id: String,
+    /// The address from which it connects to Kafka.
+    host: String,
+    #[schema(value_type = BTreeMap<ApiTopicName, Vec<ApiPartition>>)]
+    assignment: Partitions,
+}
+
+struct GroupInPath(GroupId);
+
+impl Input for GroupInPath {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        request.check_no_query()?;
+        // These three are still encoded in a parameter.
+        let encoded = [
+            ("%2F", "/"),
+            ("%2f", "/"),
+            ("%2B", "+"),
+            ("%2b", "+"),
+            ("%25", "%"),
+        ];
+        let name = request.path_param("group").to_owned();
+        let name = encoded
+            .iter()
+            .fold(name, |name, (from, to)| name.replace(from, to));
+        let invalid = |message: String| invalid_fields(vec![FieldError::new("group", message)]);
+        parse_text(&name).map(Self).map_err(invalid)
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+async fn describe(
+    request: &RequestContext,
+    GroupInPath(id): GroupInPath,
+) -> Result<Reply, Problem> {
+    let (monitor, kafka) = (&request.state().monitor, &request.state().kafka);
+    let mut reading = monitor.recent_groups().remove(&id).unwrap_or_default();
+    let members = kafka.group_members(id.clone(), &reading.identity()).await?;
+    for member in members.iter().flatten() {
+        reading.subscribed = true;
+        reading
+            .topics
+            .extend(member.partitions.topics().keys().cloned());
+    }
+    let partitions = monitor.group_partitions(&id, &reading).await?;
+    let describe = |member: sluice_kafka::groups::Member| {
+        let session = member.instance_id.and_then(|it| it.parse().ok());
+        let session = session.and_then(|it| monitor.registry().lookup(&it));
+        let session = session.filter(|session| session.spec.group_id == id);
+        GroupMember {
+            member_id: member.member_id,
+            consumer_id: session.map(|session| session.id.clone()),
+            client_id: member.client_id,
+            host: member.host,
+            assignment: member.partitions,
+        }
+    };
+    Reply::json(&GroupDescription {
+        members: members.map(|members| members.into_iter().map(describe).collect()),
+        group_id: ApiGroupId(id),
+        partitions,
+    })
+}

@@ -1,0 +1,120 @@
+//! Lists the queues of the cluster with their figures.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sluice_cluster::queues::NodeQueueStatus;
+use sluice_http::peer_endpoints::PeerQuery;
+use sluice_types::{GroupId, NodeName, TopicName};
+
+use super::ask_all;
+use crate::prelude::*;
+
+operation! {
+    /// Lists the queues of all principals with their figures, sorted by name.
+    ///
+    /// The figures from Kafka are measured in the background, and each request has them measured
+    /// again.
+    LIST: GET "/api/queues" => serve_here(list),
+    access: Admin(Read),
+    effect: Read,
+    audit: View,
+    errors: &[&[KafkaTimeout]],
+    openapi: {
+        operation_id = "inspectQueues",
+        responses((status = 200, description = "The queues", body = InspectedQueues)),
+    }
+}
+
+/// The queues of the cluster.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"], "dead_letter_topic": "thumbnails.dead-letters", "depth": 1204, "open": 12, "delayed": 0, "waiting": 3, "oldest_open_ms": 81200, "dead_letters": 7, "stalled_ms": null, "error": null}], "measured_at": 1704537600000i64, "silent_nodes": []}))]
+struct InspectedQueues {
+    queues: Vec<InspectedQueue>,
+    /// When Kafka was asked, in milliseconds since 1970-01-01 UTC; `null` before the first time.
+    #[schema(required)]
+    measured_at: Option<i64>,
+    /// The nodes that did not answer within 250 ms. The figures do not include what they do.
+    #[schema(value_type = Vec<String>)]
+    silent_nodes: Vec<NodeName>,
+}
+
+/// A queue, and what is going on in it.
+#[derive(Serialize, ToSchema)]
+struct InspectedQueue {
+    #[schema(value_type = String)]
+    queue: GroupId,
+    #[schema(value_type = Vec<ApiTopicName>)]
+    topics: BTreeSet<TopicName>,
+    dead_letter_topic: ApiTopicName,
+    /// About how many messages workers have or can get; `null` if Kafka has not told.
+    #[schema(required)]
+    depth: Option<u64>,
+    /// How many messages workers hold.
+    open: usize,
+    /// How many released messages wait for their delay.
+    delayed: usize,
+    /// How many requests wait for messages.
+    waiting: usize,
+    /// For how many milliseconds the oldest open message has been held; `null` if there is none.
+    #[schema(required)]
+    oldest_open_ms: Option<u64>,
+    /// How many dead letters no redrive has passed; `null` if Kafka has not told.
+    #[schema(required)]
+    dead_letters: Option<u64>,
+    /// For how many milliseconds a partition has not advanced although workers wait, or `null`.
+    #[schema(required)]
+    stalled_ms: Option<u64>,
+    /// Why a partition cannot be read or a dead letter cannot be written, or `null`.
+    #[schema(required)]
+    error: Option<String>,
+}
+
+type NodeQueues = BTreeMap<GroupId, NodeQueueStatus>;
+
+pub(super) const QUERY: PeerQuery = PeerQuery {
+    path: "/live-queues",
+    handler: |state, _| {
+        let queues = state.monitor.registry().queues().into_iter();
+        let status = queues.map(|(name, _)| (name.clone(), state.queues.node_status(&name)));
+        serde_json::to_vec(&status.collect::<NodeQueues>()).ok()
+    },
+};
+
+async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
+    let monitor = &request.state().monitor;
+    let (depths, (mut answers, silent_nodes)) = futures::join!(
+        monitor.queue_depths(),
+        ask_all::<NodeQueues>(request, &QUERY)
+    );
+    let queues = monitor
+        .registry()
+        .queues()
+        .into_iter()
+        .map(|(queue, spec)| {
+            let depth = depths.as_ref().and_then(|depths| depths.value.get(&queue));
+            let mut all = depth.map(|depth| depth.stored.clone()).unwrap_or_default();
+            let mut stalled_ms = None;
+            for of_node in answers.iter_mut().filter_map(|it| it.1.remove(&queue)) {
+                stalled_ms = stalled_ms.max(of_node.stalled_ms);
+                all.add(of_node.members);
+            }
+            InspectedQueue {
+                queue,
+                topics: spec.topics.clone(),
+                dead_letter_topic: ApiTopicName(spec.dead_letter_topic.clone()),
+                depth: depth.map(|depth| depth.messages),
+                open: all.open,
+                delayed: all.delayed,
+                waiting: all.waiting,
+                oldest_open_ms: all.oldest.map(|oldest| oldest.open_ms),
+                dead_letters: depth.and_then(|depth| depth.dead_letters),
+                stalled_ms,
+                error: all.partition_error.or(all.letter_problem),
+            }
+        });
+    Reply::json(&InspectedQueues {
+        queues: queues.collect(),
+        measured_at: depths.map(|depths| depths.at.as_millis()),
+        silent_nodes,
+    })
+}

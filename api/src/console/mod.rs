@@ -1,0 +1,109 @@
+//! Serves the console, a web page for operators: `/console`. Its files in `page/` are served as they
+//! are. They are public, because they hold no data: the page asks the admin API.
+
+use actix_web::http::Method;
+use actix_web::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+};
+use sluice_http::api_definition::{ApiDefinition, Dialect};
+use sluice_http::audit::AuditedAction;
+use sluice_http::error::Code;
+use sluice_http::route::{Effect, PortKind, ResponseType, Route, RouteAccess};
+
+use crate::prelude::*;
+
+pub(crate) static API: ApiDefinition = ApiDefinition {
+    ports: &[PortKind::Admin],
+    tag: "operations",
+    dialect: &Dialect::SLUICE,
+    routes: &[&PAGE, &FILE],
+    peer_queries: &[],
+};
+
+/// The page shows names and records from strangers. With this policy, the browser runs only the
+/// page's own files, contacts no other host, and turns no text into markup (Trusted Types).
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types 'none'";
+
+const RUNBOOK: (&str, &str) = ("runbook.md", include_str!("../../../docs/operate/runbook.md"));
+
+macro_rules! files {
+    ($($name:literal),*) => {
+        &[$(($name, include_str!(concat!("page/", $name))),)* RUNBOOK]
+    };
+}
+
+const FILES: &[(&str, &str)] = files![
+    "app.js",
+    "data.js",
+    "groups.js",
+    "icon.svg",
+    "overview.js",
+    "parts.js",
+    "preact.js",
+    "queues.js", "runbook.js",
+    "sessions.js",
+    "style.css",
+    "topics.js"
+];
+
+operation! {
+    /// Returns the console, a web page that shows the data of this API.
+    PAGE: GET "/console" => serve_here(page),
+    access: Public,
+    effect: Read,
+    audit: View,
+    response_type: Other,
+    errors: &[],
+    openapi: {
+        operation_id = "console",
+        responses((status = 200, description = "The web page", body = String, content_type = "text/html")),
+    }
+}
+
+async fn page(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
+    Ok(reply("text/html", include_str!("page/index.html")))
+}
+
+/// Serves the files that the page loads. The document does not list it.
+static FILE: Route = Route {
+    method: Method::GET,
+    path: "/console/{file:.*}",
+    access: RouteAccess::Public,
+    effect: Effect::Read,
+    audit: AuditedAction::View,
+    response_type: ResponseType::Other,
+    errors: &[&[Code::RouteNotFound]],
+    handler: |request| Box::pin(serve_here(request, file)),
+    describe: None,
+};
+
+async fn file(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
+    let name = request.path_param("file");
+    if name.is_empty() {
+        // The page finds its files and the API relative to a path without a slash at its end.
+        let moved = r#"<meta http-equiv="refresh" content="0; url=../console">"#;
+        return Ok(reply("text/html", moved));
+    }
+    let Some((_, text)) = FILES.iter().find(|file| file.0 == name) else {
+        let detail = "There is no such file under /console.";
+        return Err(Problem::new(Code::RouteNotFound, detail));
+    };
+    let media_type = match name.rsplit('.').next() {
+        Some("css") => "text/css",
+        Some("md") => "text/markdown",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript",
+    };
+    Ok(reply(media_type, text))
+}
+
+fn reply(media_type: &str, text: &'static str) -> Reply {
+    Reply::new(&format!("{media_type}; charset=utf-8"), text)
+        .header(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY))
+        .header(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"))
+        .header(REFERRER_POLICY, HeaderValue::from_static("no-referrer"))
+        // After an upgrade, the files must not be from different releases.
+        .header(CACHE_CONTROL, HeaderValue::from_static("no-cache"))
+}

@@ -1,0 +1,104 @@
+// The frame of the console: signing in, navigation, and the choice of the view.
+
+import { html, render, useEffect, useRef, useState } from './preact.js';
+import { currentRoute, get, link, user } from './data.js';
+import { icon, words } from './parts.js';
+import { Group, Groups } from './groups.js';
+import { Events, Overview } from './overview.js';
+import { Queue, Queues } from './queues.js';
+import { Runbook } from './runbook.js';
+import { Session, Sessions } from './sessions.js';
+import { Topic, Topics } from './topics.js';
+
+/** The view of each path, and that of the path with a name behind it. */
+const VIEWS = new Map([
+  ['overview', [Overview]],
+  ['sessions', [Sessions, Session]],
+  ['groups', [Groups, Group]],
+  ['queues', [Queues, Queue]],
+  ['topics', [Topics, Topic]],
+  ['events', [Events]],
+  ['runbook', [Runbook, Runbook]],
+]);
+
+const brand = () => html`<a class="brand" href="#/"><img src="console/icon.svg" alt="" />Sluice</a>`;
+
+function toggleTheme() {
+  const { dataset } = document.documentElement;
+  const isDark = dataset.theme ? dataset.theme === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches;
+  localStorage.setItem('theme', (dataset.theme = isDark ? 'light' : 'dark'));
+}
+
+function signOut() {
+  sessionStorage.removeItem('key');
+  location.reload();
+}
+
+function Console() {
+  const [route, setRoute] = useState(currentRoute);
+  const main = useRef();
+  useEffect(() => {
+    addEventListener('hashchange', () => setRoute(currentRoute()));
+    addEventListener('keydown', event => {
+      if (event.key !== '/' || event.target.closest('input, textarea')) return;
+      event.preventDefault();
+      document.querySelector('input[type=search]')?.focus();
+    });
+  }, []);
+  useEffect(() => {
+    scrollTo(0, 0);
+    main.current.focus({ preventScroll: true });
+  }, [route.view, route.name]);
+  const [List, One] = VIEWS.get(route.view) ?? [Overview];
+  const View = (route.name && One) || List;
+  return html`
+    <aside>
+      ${brand()}
+      <nav>${[...VIEWS.keys()].map(view => html`
+        <a href=${link(view)} aria-current=${view === route.view ? 'page' : null}>${icon(view)}${words(view)}</a>`)}
+      </nav>
+      <footer>
+        <span class="who">${user.me.principal ?? 'No access control'}</span>
+        ${user.key && html`<button class="quiet" onClick=${signOut}>Sign out</button>`}
+        <button class="quiet" aria-label="Switch between light and dark" onClick=${toggleTheme}>${icon('theme')}</button>
+      </footer>
+    </aside>
+    <main ref=${main} tabindex="-1"><${View} key="${route.view}/${route.name}" ...${route} /></main>`;
+}
+
+function SignIn({ error }) {
+  const submit = event => {
+    event.preventDefault();
+    start({ key: new FormData(event.target).get('key').trim(), credentials: 'omit' });
+  };
+  return html`
+    <form class="card sign-in" onSubmit=${submit}>
+      ${brand()}
+      <h1>Sign in</h1>
+      <label>API key or token<input name="key" type="password" autocomplete="off" required autofocus /></label>
+      <p class="faint">Its role needs <code>admin = "read"</code>. It stays in this tab.</p>
+      ${error && html`<p class="error" role="alert">${error}</p>`}
+      <button class="primary">Sign in</button>
+      <button type="button" class="quiet" onClick=${() => start({ key: null, credentials: 'same-origin' })}>
+        Use the browser's certificate
+      </button>
+    </form>`;
+}
+
+/** Asks who the user is. The first attempt omits the browser's credentials, so that it shows no dialog. */
+async function start(credential) {
+  Object.assign(user, credential);
+  try {
+    user.me = await get('api/whoami');
+    if (user.key) sessionStorage.setItem('key', user.key);
+    render(html`<${Console} />`, document.body);
+  } catch (error) {
+    // A port that requires a certificate, or a proxy that requires a cookie, gives no answer of Sluice.
+    if (!error.isProblem && user.credentials === 'omit') return start({ credentials: 'same-origin' });
+    const isExpected = error.status === 401 && !user.key && user.credentials === 'omit';
+    render(html`<${SignIn} error=${!isExpected && error.message} />`, document.body);
+  }
+}
+
+document.documentElement.dataset.theme = localStorage.getItem('theme') ?? '';
+start({});

@@ -1,0 +1,107 @@
+// Asks the admin API, and keeps the state that is in the URL. Paths are relative to the page, so that it
+// also works behind a proxy that adds a prefix.
+
+import { useEffect, useState } from './preact.js';
+
+/** In milliseconds. */
+const READ_TIMEOUT = 8000;
+
+/** Who uses the page. `me` is the answer of `GET /api/whoami`. */
+export const user = { key: sessionStorage.getItem('key'), credentials: 'omit', me: null };
+
+/** `isProblem` says whether the error is an answer of Sluice. */
+const failure = (message, status = 0, isProblem = false) => Object.assign(new Error(message), { status, isProblem });
+
+/** Sends a request and returns the response. Throws a `failure` unless it has succeeded. */
+export async function send(path, { method = 'GET', body, signal, accept = 'application/json' } = {}) {
+  const headers = { accept };
+  if (user.key) headers.authorization = `Bearer ${user.key}`;
+  if (body) headers['content-type'] = 'application/json';
+  const options = { method, headers, signal, credentials: user.credentials, body: body && JSON.stringify(body) };
+  const response = await fetch(path, options).catch(() => {
+    throw failure(method === 'GET' ? 'The node does not answer.' : 'The node did not answer: the outcome is not known.');
+  });
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({}));
+  throw failure(problem.detail ?? `The status is ${response.status}.`, response.status, Boolean(problem.code));
+}
+
+/** Parses JSON. Integers that are too large for JavaScript keep their digits, where the browser can do that. */
+export const parse = text =>
+  JSON.parse(text, (_, value, context) =>
+    Number.isInteger(value) && !Number.isSafeInteger(value) && JSON.rawJSON ? JSON.rawJSON(context.source) : value);
+
+export async function get(path) {
+  const response = await send(path, { signal: AbortSignal.timeout(READ_TIMEOUT) });
+  return parse(await response.text());
+}
+
+/** Adds the parameters that have a value to a path. */
+export function withQuery(path, parameters = {}) {
+  const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
+  return query.size ? `${path}?${query}` : path;
+}
+
+export function curl(path, { method = 'GET', body } = {}) {
+  const quoted = text => `'${text.replaceAll("'", "'\\''")}'`;
+  return [
+    'curl',
+    method !== 'GET' && `-X ${method}`,
+    user.me?.principal && '-H "Authorization: Bearer $SLUICE_API_KEY"',
+    quoted(new URL(path, location.href).href),
+    body && `-H 'Content-Type: application/json' -d ${quoted(JSON.stringify(body))}`,
+  ].filter(Boolean).join(' ');
+}
+
+/**
+ * Gets a path again and again while the page is visible. Returns `{path, data, error, at, isStale}`. If the
+ * node fails, `data` stays, and `at` is when it came. A `path` of `null` gets nothing.
+ */
+export function useData(path, interval = 2000) {
+  const [state, setState] = useState({});
+  useEffect(() => {
+    let timer, isBusy, isOver = !path;
+    const load = async () => {
+      clearTimeout(timer);
+      if (isOver || isBusy || document.hidden) return;
+      isBusy = true;
+      const late = setTimeout(() => isOver || setState(old => ({ ...old, isStale: true })), 3000);
+      try {
+        const data = await get(path);
+        if (!isOver) setState({ data, at: Date.now() });
+      } catch (error) {
+        const isRefusal = error.status >= 400 && error.status < 500 && error.status !== 429;
+        if (!isOver) setState(old => (isRefusal ? { error } : { ...old, error, isStale: true }));
+      }
+      clearTimeout(late);
+      isBusy = false;
+      timer = setTimeout(load, interval);
+    };
+    load();
+    document.addEventListener('visibilitychange', load);
+    document.addEventListener('changed', load);
+    return () => {
+      isOver = true;
+      document.removeEventListener('visibilitychange', load);
+      document.removeEventListener('changed', load);
+    };
+  }, [path]);
+  return { ...state, path };
+}
+
+/** Returns the URL of a view, or of one object in it. */
+export const link = (view, name, query) =>
+  withQuery(`#/${view}${name ? `/${encodeURIComponent(name)}` : ''}`, query);
+
+export function currentRoute() {
+  const [path, query] = location.hash.split(/\?(.*)/);
+  const [, view, name] = path.split('/');
+  const decoded = new URLSearchParams(`name=${name ?? ''}`).get('name');
+  return { view: view || 'overview', name: decoded, query: Object.fromEntries(new URLSearchParams(query)) };
+}
+
+/** Changes the filter in the URL, and returns to the first page unless a page is given. */
+export function setQuery(changes) {
+  const { view, name, query } = currentRoute();
+  location.replace(link(view, name, { ...query, page: null, ...changes }));
+}

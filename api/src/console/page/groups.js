@@ -1,0 +1,69 @@
+// The list of consumer groups, and one group.
+
+import { html } from './preact.js';
+import { link, useData, withQuery } from './data.js';
+import { Card, Facts, PAGE_SIZE, Page, Pager, Search, Table, ago, badge, number, pageOf, to, topicLinks } from './parts.js';
+import { behind, sessionColumns } from './sessions.js';
+
+export const measured = at => html`<span class="faint note">${at ? html`Kafka was asked ${ago(at)}` : 'Asking Kafka…'}</span>`;
+
+export function Groups({ query }) {
+  const list = useData(withQuery('api/groups', { search: query.search, page: query.page, limit: PAGE_SIZE }));
+  const { groups = [], total = 0, measured_at } = list.data ?? {};
+  return html`<${Page} title="Groups" sources=${[list]}>
+    <div class="toolbar"><${Search} query=${query} label="Search group or topic" />${measured(measured_at)}</div>
+    <${Card}>
+      <${Table} rows=${groups} rowKey=${it => it.group_id}
+        empty=${['No such group has had a session in the last 6 hours. ', query.search && ['Ask Kafka for ', to('groups', query.search), '.']]}
+        columns=${[
+          ['Group', it => to('groups', it.group_id), 'name'],
+          ['Topics', it => topicLinks(it.topics), 'wide cut'],
+          ['Sessions', it => (it.sessions ? number(it.sessions) : badge(it.lag_records ? 'warn' : 'plain', 'None')), 'n'],
+          ['Lag', it => number(it.lag_records), 'n'],
+          ['Behind', behind, 'n wide'],
+        ]} />
+      <${Pager} total=${total} query=${query} />
+    <//>
+  <//>`;
+}
+
+export function Group({ name, query }) {
+  const group = useData(`api/groups/${encodeURIComponent(name)}`, 5000);
+  const sessions = useData(withQuery('api/consumers', { group_id: name, sort: 'lag_records', limit: 10 }));
+  const { members, partitions = [] } = group.data ?? {};
+  const member = it => (it.consumer_id ? to('sessions', it.consumer_id) : it.client_id);
+  const holder = ({ topic, partition }) =>
+    members?.filter(it => Object.hasOwn(it.assignment, topic) && it.assignment[topic].includes(partition)).map(member);
+  const lag = partitions.reduce((sum, it) => sum + it.lag_records, 0);
+  return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]}>
+    <${Facts} large facts=${{
+      Lag: number(lag),
+      Behind: behind({ lag_records: lag, lag_ms: Math.max(0, ...partitions.map(it => it.lag_ms)) }),
+      Members: number(members?.length),
+      Partitions: number(partitions.length),
+    }} />
+    ${members && html`<${Card} title="Members">
+      <${Table} rows=${members} empty="The group has no members." columns=${[
+        ['Member', member, 'name'],
+        ['Kind', it => (it.consumer_id ? badge('info', 'Session') : badge('plain', 'Native client'))],
+        ['Host', it => it.host.replace(/^\//, ''), 'wide'],
+        ['Partitions', it => number(Object.values(it.assignment).flat().length), 'n'],
+      ]} />
+    <//>`}
+    ${sessions.data?.total > 0 && html`
+      <${Card} title="Sessions" aside=${html`<a href=${link('sessions', null, { group_id: name })}>All ${sessions.data.total}</a>`}>
+        <${Table} rows=${sessions.data.consumers} columns=${sessionColumns('Session', 'State', 'Client', 'Node', 'Lag', 'Idle')} />
+      <//>`}
+    <${Card} title="Offsets">
+      <${Table} rows=${pageOf(partitions, query)} empty="No topic of this group is known." columns=${[
+        ['Partition', it => [to('topics', it.topic), html`<span class="faint"> / </span>${it.partition}`], 'name'],
+        ['Member', holder, 'wide cut'],
+        ['Committed', it => number(it.committed), 'n'],
+        ['End', it => number(it.end), 'n wide'],
+        ['Lag', it => number(it.lag_records), 'n'],
+        ['Behind', behind, 'n wide'],
+      ]} />
+      <${Pager} total=${partitions.length} query=${query} />
+    <//>
+  <//>`;
+}

@@ -1,0 +1,244 @@
+// The parts of which all views are made.
+
+import { html, useEffect, useRef, useState } from './preact.js';
+import { curl, link, send, setQuery, user } from './data.js';
+
+export const PAGE_SIZE = 50;
+const NONE = html`<span class="faint">–</span>`;
+
+export const number = value =>
+  value == null ? NONE : value.toLocaleString('en', { maximumFractionDigits: value < 10 ? 1 : 0 });
+export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one : many}`;
+export const text = value => value ?? NONE;
+export const words = code => code[0].toUpperCase() + code.slice(1).replaceAll('_', ' ');
+export const clock = at => new Date(at).toLocaleTimeString('en-GB');
+
+export function duration(ms) {
+  if (ms == null) return NONE;
+  const s = Math.max(0, Math.floor(ms / 1000));
+  if (s < 120) return `${s} s`;
+  if (s < 7200) return `${Math.floor(s / 60)} min`;
+  return s < 172800 ? `${Math.floor(s / 3600)} h` : `${Math.floor(s / 86400)} d`;
+}
+
+export const ago = at => html`<time title=${new Date(at).toLocaleString('en-GB')}>${duration(Date.now() - at)} ago</time>`;
+export const to = (view, name) => html`<a href=${link(view, name)}>${name}</a>`;
+export const badge = (tone, label) => html`<span class="badge ${tone}">${label}</span>`;
+export const topicLinks = topics => [
+  topics.slice(0, 3).map((topic, index) => [index > 0 && ', ', to('topics', topic)]),
+  topics.length > 3 && ` and ${topics.length - 3} more`,
+];
+
+const ICONS = {
+  overview: 'M3 12h4l3-8 4 16 3-8h4',
+  sessions: 'M4 8h15m-4-4 4 4-4 4M20 16H5m4-4-4 4 4 4',
+  groups: 'M9 11a3.5 3.5 0 1 0 0-7 3.5 3.5 0 0 0 0 7m-6 9a6 6 0 0 1 12 0m1-16a3.5 3.5 0 0 1 0 7m5 9a6 6 0 0 0-3-5',
+  queues: 'M3 13h5l2 3h4l2-3h5M3 13l3-8h12l3 8v6H3z',
+  topics: 'm12 3 9 5-9 5-9-5zM3 12.5l9 5 9-5M3 17l9 5 9-5',
+  events: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18m0-14v5l3 2',
+  runbook: 'M5 19V5a2 2 0 0 1 2-2h12v14H7a2 2 0 0 0 0 4h12M9 8h6',
+  terminal: 'm5 7 5 5-5 5m8 0h6',
+  theme: 'M20 14A8 8 0 0 1 10 4a8 8 0 1 0 10 10',
+  good: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18m-4-9 3 3 5-6',
+  warn: 'M12 4 2.5 20h19zm0 6v4m0 3v.1',
+  bad: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18m0-13v5m0 3v.1',
+  plain: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18m0-10v5m0-8v.1',
+};
+export const icon = name => html`<svg class="icon" viewBox="0 0 24 24" aria-hidden="true"><path d=${ICONS[name]} /></svg>`;
+
+export function Copy({ value, label = 'Copy as curl' }) {
+  const [state, setState] = useState(null);
+  const copy = async () => {
+    try {
+      await navigator.clipboard.writeText(value);
+      setState('Copied');
+      setTimeout(() => setState(null), 1500);
+    } catch {
+      // Over plain HTTP, a page has no clipboard.
+      prompt('Copy this command:', value);
+    }
+  };
+  return html`<button type="button" class="copy" title=${value} onClick=${copy}>${icon('terminal')}${state ?? label}</button>`;
+}
+
+/** A view. `sources` are results of `useData`: it waits for the first one, and says when any is stale. */
+export function Page({ title, parent, sources, actions, children }) {
+  useEffect(() => void (document.title = `${title} · Sluice`), [title]);
+  const [main] = sources;
+  const stale = sources.find(source => source.isStale);
+  const refused = sources.find(source => source.error && !source.isStale);
+  const since = stale?.at ? `This data is stale: it is from ${clock(stale.at)}.` : 'There is no data yet.';
+  return html`
+    <header>
+      <h1>${parent && html`<a href=${link(parent)}>${words(parent)}</a><span class="faint">/</span>`}<span>${title}</span></h1>
+      ${main?.data && (stale ? badge('warn', 'Stale') : main.isPaused ? badge('plain', 'Paused') : badge('good', 'Live'))}
+      <div class="actions">${actions}${main && html`<${Copy} value=${curl(main.path)} />`}</div>
+    </header>
+    ${stale && html`<${Notice} tone="warn" title=${since}>
+      ${stale.error?.message ?? 'The node is slow to answer.'} The page keeps trying. Every node of the cluster serves this console.
+    <//>`}
+    ${refused && html`<${Notice} tone="plain" title=${refused.error.message}>
+      ${refused.error.status === 401 && html`<a href="">Sign in again</a>`}
+    <//>`}
+    ${(!main || main.data) && html`<div class="view ${stale ? 'stale' : ''}">${children}</div>`}`;
+}
+
+export const Notice = ({ tone, title, runbook, children }) => html`
+  <section class="notice ${tone}" role="status">
+    ${icon(tone)}
+    <div><h2>${title}</h2><div class="more">${children}</div></div>
+    ${runbook && html`<a class="button" href=${link('runbook', runbook)}>Open the runbook</a>`}
+  </section>`;
+
+export const Card = ({ title, aside, children }) => html`
+  <section class="card">
+    ${title && html`<div class="card-head"><h2>${title}</h2>${aside}</div>`}
+    ${children}
+  </section>`;
+
+/** Shows pairs of a name and a value. With `large`, as figures. */
+export const Facts = ({ facts, large }) => html`
+  <dl class="card ${large ? 'figures' : 'facts'}">
+    ${Object.entries(facts).map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}
+  </dl>`;
+
+/**
+ * Each column is `[heading, cell of a row, classes, order]`. The class `n` is for numbers, and `wide` hides
+ * a column on a phone. With an order, the heading sorts by it.
+ */
+export function Table({ columns, rows, rowKey, empty, sort }) {
+  if (!rows.length) return html`<p class="empty">${empty}</p>`;
+  const heading = ([name, , classes, order]) => html`
+    <th class=${classes} aria-sort=${order && order === sort ? (order === 'id' ? 'ascending' : 'descending') : null}>
+      ${order ? html`<button onClick=${() => setQuery({ sort: order })}>${name}</button>` : name}
+    </th>`;
+  return html`
+    <div class="scroll"><table>
+      <thead><tr>${columns.map(heading)}</tr></thead>
+      <tbody>${rows.map(row => html`
+        <tr key=${rowKey?.(row)}>${columns.map(([, cell, classes]) => html`<td class=${classes}>${cell(row)}</td>`)}</tr>`)}
+      </tbody>
+    </table></div>`;
+}
+
+export const pageOf = (rows, { page = 1 }) => rows.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE);
+
+export function Pager({ total, query }) {
+  const page = Number(query.page ?? 1);
+  const range = `${number((page - 1) * PAGE_SIZE + 1)} to ${number(Math.min(total, page * PAGE_SIZE))}`;
+  return (total > PAGE_SIZE || page > 1) && html`
+    <div class="pager">
+      <span>${range} of ${number(total)}</span>
+      <button disabled=${page <= 1} onClick=${() => setQuery({ page: page - 1 })}>Previous</button>
+      <button disabled=${page * PAGE_SIZE >= total} onClick=${() => setQuery({ page: page + 1 })}>Next</button>
+    </div>`;
+}
+
+/** A field for the parameter `name` of the URL. */
+export function Search({ query, name = 'search', label }) {
+  const [field, timer] = [useRef(), useRef()];
+  useEffect(() => {
+    if (document.activeElement !== field.current) field.current.value = query[name] ?? '';
+  }, [query[name]]);
+  useEffect(() => () => clearTimeout(timer.current), []);
+  const input = () => {
+    clearTimeout(timer.current);
+    timer.current = setTimeout(() => setQuery({ [name]: field.current.value.trim() }), 200);
+  };
+  return html`<input type="search" name=${name} ref=${field} placeholder=${label} aria-label=${label} onInput=${input} />`;
+}
+
+/** A button that sets the parameter `name` of the URL, or removes it if it is set. */
+export const Chip = ({ query, name, value, children }) => html`
+  <button class="chip" aria-pressed=${String(query[name] === value)}
+    onClick=${() => setQuery({ [name]: query[name] === value ? null : value })}>${children}</button>`;
+
+/**
+ * A button that asks before it sends a request. `body` makes the request's body from the fields among the
+ * children. `done` makes a text from the answer; without it, the dialog closes.
+ */
+export function Action({ label, question, path, body, done, danger, children }) {
+  const dialog = useRef();
+  const [state, setState] = useState(null);
+  useEffect(() => void (state && !dialog.current.open && dialog.current.showModal()), [state]);
+  const request = () => ({ method: 'POST', body: body?.(state.fields ?? {}) });
+  const input = event => setState({ fields: Object.fromEntries(new FormData(event.currentTarget)) });
+  const submit = async event => {
+    event.preventDefault();
+    setState({ ...state, isBusy: true });
+    try {
+      const response = await send(path, request());
+      const result = done?.(await response.json());
+      setState(open => (open && result ? { result } : open));
+      if (!result) dialog.current?.close();
+      document.dispatchEvent(new Event('changed'));
+    } catch (error) {
+      setState(open => open && { fields: open.fields, error });
+    }
+  };
+  const isAllowed = user.me.admin === 'write' || user.me.access !== 'enforce';
+  return html`
+    <button class=${danger ? 'danger' : ''} disabled=${!isAllowed} title=${isAllowed ? '' : 'This needs admin = "write"'}
+      onClick=${() => setState({})}>${label}</button>
+    ${state && html`
+      <dialog ref=${dialog} aria-label=${question} onclose=${() => setState(null)}>
+        <form onSubmit=${submit} onInput=${input}>
+          <h2>${state.result ?? question}</h2>
+          ${!state.result && children}
+          ${state.error && html`<p class="error" role="alert">${state.error.message}</p>`}
+          <div class="actions">
+            ${!state.result && html`<${Copy} value=${curl(path, request())} />`}
+            <button type="button" autofocus=${!body} onClick=${() => dialog.current.close()}>${state.result ? 'Close' : 'Cancel'}</button>
+            ${!state.result && html`<button class="primary ${danger ? 'danger' : ''}" disabled=${state.isBusy}>${label}</button>`}
+          </div>
+        </form>
+      </dialog>`}`;
+}
+
+/** Draws a value of the samples of `GET /api/rates`. Under the pointer, it shows an earlier one. */
+export function Chart({ title, unit, samples, value, tone }) {
+  const [pointed, setPointed] = useState(null);
+  const values = samples.map(value);
+  const [first, last] = [samples[0]?.at, samples.at(-1)?.at];
+  const top = Math.max(1, ...values) * 1.1;
+  const x = index => (100 * (samples[index].at - first)) / (last - first || 1);
+  const line = values.map((it, index) => `${x(index).toFixed(2)},${(40 - (39 * it) / top - 0.5).toFixed(2)}`).join(' ');
+  const point = event => {
+    const box = event.currentTarget.getBoundingClientRect();
+    setPointed(Math.round(((event.clientX - box.left) / box.width) * (values.length - 1)));
+  };
+  const isPointed = samples[pointed];
+  return html`
+    <figure class="card chart ${tone ?? ''}">
+      <figcaption>${title}</figcaption>
+      <p><strong>${number(values.at(isPointed ? pointed : -1))}</strong> ${unit}</p>
+      <svg viewBox="0 0 100 40" preserveAspectRatio="none" role="img" aria-label="${title} in the last minutes"
+        onPointerMove=${point} onPointerLeave=${() => setPointed(null)}>
+        ${values.length > 1 && html`<polygon points="0,40 ${line} 100,40" /><polyline points=${line} />`}
+        ${isPointed && html`<line x1=${x(pointed)} x2=${x(pointed)} y1="0" y2="40" />`}
+      </svg>
+      <div class="axis">
+        <span>${isPointed ? clock(isPointed.at) : first && `Last ${duration(last - first)}`}</span>
+        <span>max ${number(Math.max(0, ...values))}</span>
+      </div>
+    </figure>`;
+}
+
+const EVENT_TONES = {
+  created: 'good', node_alive: 'good', moved: 'info', reopened: 'info', node_draining: 'info',
+  taken_over: 'warn', expired: 'warn', fenced: 'bad', failed: 'bad', node_dead: 'bad',
+};
+
+/** Shows events, the newest first. With `named`, each names its session or node. */
+export const Timeline = ({ events, named, empty }) =>
+  events.length ? html`
+    <ol class="timeline">${events.map(event => html`
+      <li key=${event.id} class=${EVENT_TONES[event.kind] ?? 'plain'}>
+        <div>
+          <strong>${words(event.kind)}</strong> ${named && (event.consumer_id ? to('sessions', event.consumer_id) : event.node)}
+          ${event.consumer_id && html` <span class="faint">on ${event.node}</span>`}
+          <p>${event.detail}</p>
+        </div>
+        ${ago(event.at)}
+      </li>`)}
+    </ol>` : html`<p class="empty">${empty}</p>`;

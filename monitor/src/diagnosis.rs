@@ -1,0 +1,139 @@
+//! Names the likely cause when a session does not get through its records.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// How long a session may stand still or lag before that is reported.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a group may rebalance before that is reported.
+const REBALANCE_TIME: Duration = Duration::from_secs(10);
+
+/// Why a session does not get through its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    KafkaUnreachable,
+    KafkaError,
+    SharedId,
+    Joining,
+    NotPolling,
+    NotCommitting,
+    TooSlow,
+    NoPartitions,
+}
+
+/// The likely cause why a session does not get through its records.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Diagnosis {
+    pub cause: Cause,
+    /// A text for people. It can change at any time.
+    pub detail: String,
+}
+
+/// What a diagnosis is made from.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Symptoms<'a> {
+    pub(crate) lacks_kafka: bool,
+    pub(crate) kafka_error: Option<&'a str>,
+    /// How many polls newer ones have replaced, if the last time was recently.
+    pub(crate) superseded: u64,
+    pub(crate) joining_for: Duration,
+    pub(crate) without_partitions_for: Duration,
+    pub(crate) idle_for: Duration,
+    /// How long delivered records have waited for any commit, beyond the auto-commit interval.
+    pub(crate) uncommitted_for: Duration,
+    /// The age of the oldest record that was not delivered.
+    pub(crate) unread_for: Duration,
+    pub(crate) lag: i64,
+}
+
+pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
+    let (cause, detail) = if seen.lacks_kafka {
+        let detail = "Kafka is unreachable from the node that runs this session.";
+        (Cause::KafkaUnreachable, detail.to_owned())
+    } else if let Some(error) = seen.kafka_error {
+        let detail = format!("Kafka does not serve this session: {error}.");
+        (Cause::KafkaError, detail)
+    } else if seen.superseded >= 3 {
+        let detail = format!(
+            "Two clients share this consumer id: {} polls were replaced by newer ones. Give each client its own id.",
+            seen.superseded
+        );
+        (Cause::SharedId, detail)
+    } else if seen.joining_for >= REBALANCE_TIME {
+        let time = rounded(seen.joining_for);
+        let detail = format!("The session has waited {time} for its group to rebalance.");
+        (Cause::Joining, detail)
+    } else if seen.without_partitions_for >= REBALANCE_TIME {
+        let detail = "The session has no partitions: other members of its group have them all.";
+        (Cause::NoPartitions, detail.to_owned())
+    } else if seen.lag == 0 {
+        return None;
+    } else if seen.idle_for >= PATIENCE {
+        let time = rounded(seen.idle_for);
+        let detail = format!("The client does not poll: its last request was {time} ago.");
+        (Cause::NotPolling, detail)
+    } else if seen.uncommitted_for >= PATIENCE {
+        let detail = format!(
+            "The client polls but does not commit: nothing for {}. After a restart, it gets these records again.",
+            rounded(seen.uncommitted_for)
+        );
+        (Cause::NotCommitting, detail)
+    } else if seen.unread_for >= PATIENCE {
+        let detail = format!(
+            "The client is too slow: it polls, but its next record has waited {}.",
+            rounded(seen.unread_for)
+        );
+        (Cause::TooSlow, detail)
+    } else {
+        return None;
+    };
+    Some(Diagnosis { cause, detail })
+}
+
+/// Writes a duration in its largest unit that gives at least 2.
+pub(crate) fn rounded(time: Duration) -> String {
+    match time.as_secs() {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // INV-532
+    #[test]
+    fn the_cause_that_explains_the_others_is_named() {
+        let mut seen = Symptoms {
+            idle_for: PATIENCE,
+            ..Symptoms::default()
+        };
+        let cause = |seen: &Symptoms<'_>| diagnose(seen).map(|it| it.cause);
+        assert_eq!(cause(&seen), None, "an idle client without lag is well");
+        (seen.lag, seen.idle_for) = (5, PATIENCE / 2);
+        assert_eq!(cause(&seen), None);
+        type Add = fn(&mut Symptoms<'_>);
+        let steps: [(Add, Cause); 8] = [
+            (|it| it.unread_for = PATIENCE, Cause::TooSlow),
+            (|it| it.uncommitted_for = PATIENCE, Cause::NotCommitting),
+            (|it| it.idle_for = PATIENCE, Cause::NotPolling),
+            (
+                |it| it.without_partitions_for = PATIENCE,
+                Cause::NoPartitions,
+            ),
+            (|it| it.joining_for = PATIENCE, Cause::Joining),
+            (|it| it.superseded = 3, Cause::SharedId),
+            (|it| it.kafka_error = Some("denied"), Cause::KafkaError),
+            (|it| it.lacks_kafka = true, Cause::KafkaUnreachable),
+        ];
+        for (add, expected) in steps {
+            add(&mut seen);
+            assert_eq!(cause(&seen), Some(expected));
+        }
+    }
+}

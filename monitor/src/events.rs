@@ -1,0 +1,222 @@
+//! Keeps the recent events of the whole cluster.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sluice_types::{ConsumerId, GroupId, NodeName, PrincipalName};
+use tokio::sync::watch;
+use utoipa::ToSchema;
+
+use crate::GroupReading;
+
+/// How many events a node keeps.
+const MAX_EVENTS: usize = 20_000;
+
+/// What has happened. `other` is a kind that only a newer release knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum EventKind {
+    Created,
+    Rebalanced,
+    Moved,
+    TakenOver,
+    Fenced,
+    Failed,
+    Reopened,
+    Expired,
+    Ended,
+    NodeAlive,
+    NodeDraining,
+    NodeLeft,
+    NodeDead,
+    #[serde(other)]
+    Other,
+}
+
+/// Something that has happened to a session or a node.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Event {
+    /// Identifies the event. It is the same on all nodes.
+    pub id: String,
+    /// When it happened, in milliseconds since 1970-01-01 UTC.
+    pub at: i64,
+    pub kind: EventKind,
+    /// Why it happened, as a code such as `session_timeout` or `owner_lost`.
+    pub reason: String,
+    /// A text for people. It can change at any time.
+    pub detail: String,
+    /// The node that it is about, or that ran the session.
+    #[schema(value_type = String)]
+    pub node: NodeName,
+    /// The session; `null` if the event is about a node.
+    #[schema(value_type = Option<String>, required)]
+    pub consumer_id: Option<ConsumerId>,
+    #[schema(value_type = Option<String>, required)]
+    pub group_id: Option<GroupId>,
+    /// Who has created the session; `null` without access control.
+    #[schema(value_type = Option<String>, required)]
+    pub principal: Option<PrincipalName>,
+    /// What the session has read. Only if it has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub reading: Option<GroupReading>,
+}
+
+impl Event {
+    /// Returns whether its session has ceased to exist with it.
+    pub fn is_end(&self) -> bool {
+        matches!(self.kind, EventKind::Expired | EventKind::Ended)
+    }
+}
+
+/// Holds events in the order in which this node has learnt of them. If it is full, the principal
+/// with the most events loses its oldest. Ends of sessions and events of nodes count separately, so
+/// that no flood of rebalances displaces them.
+pub struct EventLog {
+    inner: Mutex<Inner>,
+    /// The number of the last event.
+    added: watch::Sender<u64>,
+}
+
+/// The principal, and whether the events are ends and whether they are about nodes.
+type Share = (Option<PrincipalName>, bool, bool);
+
+#[derive(Default)]
+struct Inner {
+    shares: HashMap<Share, VecDeque<Entry>>,
+    ids: HashSet<String>,
+    latest: HashMap<ConsumerId, Arc<Event>>,
+}
+
+struct Entry {
+    number: u64,
+    is_own: bool,
+    event: Arc<Event>,
+}
+
+impl Default for EventLog {
+    fn default() -> Self {
+        Self {
+            inner: Mutex::default(),
+            added: watch::Sender::new(0),
+        }
+    }
+}
+
+impl EventLog {
+    /// Adds an event, unless it is known. Other nodes copy the own ones.
+    pub(crate) fn add(&self, event: Arc<Event>, is_own: bool) {
+        let mut inner = self.inner.lock();
+        if !inner.ids.insert(event.id.clone()) {
+            return;
+        }
+        // The clocks of nodes differ. What happens here comes after all that is known.
+        if let Some(id) = &event.consumer_id
+            && (is_own || inner.latest.get(id).is_none_or(|it| it.at <= event.at))
+        {
+            inner.latest.insert(id.clone(), event.clone());
+        }
+        self.added.send_modify(|number| *number += 1);
+        let is_of_node = event.consumer_id.is_none();
+        let share = (event.principal.clone(), event.is_end(), is_of_node);
+        inner.shares.entry(share).or_default().push_back(Entry {
+            number: *self.added.borrow(),
+            is_own,
+            event,
+        });
+        if inner.ids.len() > MAX_EVENTS {
+            inner.remove_one();
+        }
+    }
+
+    /// Returns the latest event of the sessions with this id.
+    pub fn latest_of(&self, id: &ConsumerId) -> Option<Arc<Event>> {
+        self.inner.lock().latest.get(id).cloned()
+    }
+
+    /// Returns the events that match and whose numbers are above `after`, sorted by time, and the
+    /// number of the last event.
+    pub fn select(&self, after: u64, matches: impl Fn(&Event) -> bool) -> (Vec<Arc<Event>>, u64) {
+        self.select_entries(after, |entry| matches(&entry.event))
+    }
+
+    pub(crate) fn select_own(&self, after: u64) -> (Vec<Arc<Event>>, u64) {
+        self.select_entries(after, |entry| entry.is_own)
+    }
+
+    fn select_entries(&self, after: u64, keep: impl Fn(&Entry) -> bool) -> (Vec<Arc<Event>>, u64) {
+        let inner = self.inner.lock();
+        let mut found = Vec::new();
+        for share in inner.shares.values() {
+            let new = share.iter().rev().take_while(|entry| entry.number > after);
+            found.extend(new.filter(|entry| keep(entry)));
+        }
+        found.sort_by_key(|entry| (entry.event.at, entry.number));
+        let events = found.iter().map(|entry| entry.event.clone());
+        (events.collect(), *self.added.borrow())
+    }
+
+    /// Waits for an event whose number is above `after`.
+    pub async fn wait(&self, after: u64) {
+        // `self` holds the sender.
+        let _ = self.added.subscribe().wait_for(|last| *last > after).await;
+    }
+}
+
+impl Inner {
+    fn remove_one(&mut self) {
+        let rank = |share: &&mut VecDeque<Entry>| {
+            let oldest = share.front().map(|entry| entry.number);
+            (share.len(), std::cmp::Reverse(oldest))
+        };
+        let largest = self.shares.values_mut().max_by_key(rank);
+        let Some(Entry { event, .. }) = largest.and_then(VecDeque::pop_front) else {
+            return;
+        };
+        self.shares.retain(|_, share| !share.is_empty());
+        self.ids.remove(&event.id);
+        if let Some(id) = &event.consumer_id
+            && self.latest.get(id).is_some_and(|it| it.id == event.id)
+        {
+            self.latest.remove(id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(number: usize, principal: &str, kind: EventKind) -> Arc<Event> {
+        Arc::new(Event {
+            id: number.to_string(),
+            at: 0,
+            kind,
+            reason: String::new(),
+            detail: String::new(),
+            node: "n".parse().unwrap(),
+            consumer_id: format!("c{number}").parse().ok(),
+            group_id: None,
+            principal: principal.parse().ok(),
+            reading: None,
+        })
+    }
+
+    // INV-531
+    #[test]
+    fn a_flood_displaces_neither_the_events_of_other_principals_nor_ends() {
+        let log = EventLog::default();
+        log.add(event(0, "quiet", EventKind::Created), true);
+        log.add(event(1, "busy", EventKind::Expired), true);
+        for number in 1..2 * MAX_EVENTS {
+            log.add(event(number, "busy", EventKind::Rebalanced), false);
+        }
+        assert_eq!(log.select(0, |_| true).0.len(), MAX_EVENTS);
+        let kind = |id: &str| log.latest_of(&id.parse().unwrap()).map(|it| it.kind);
+        let expected = [Some(EventKind::Created), Some(EventKind::Expired), None];
+        assert_eq!(["c0", "c1", "c2"].map(kind), expected);
+        assert_eq!(log.select_own(1).0.len(), 1);
+    }
+}

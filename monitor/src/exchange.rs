@@ -1,0 +1,98 @@
+//! Copies the events and rates of the other nodes. A node that starts copies all that one other node
+//! knows, so they also outlive a rolling restart. They are not in the Raft log, because no decision
+//! depends on them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use sluice_cluster::Peers;
+use sluice_raft::{Node, NodeState};
+use sluice_types::NodeId;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::rates::NodeSample;
+use crate::{Event, Monitor};
+
+/// The path of the query. The name after it is [`ALL`], or the last number that the asking node has.
+pub const EXCHANGE_PATH: &str = "/events";
+const ALL: &str = "all";
+
+/// The time between two rounds, unless the registry changes.
+const INTERVAL: Duration = Duration::from_millis(1_500);
+/// The pause before each round. In this time, an owner records the event for a change.
+const PAUSE: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT_FOR_ALL: Duration = Duration::from_secs(5);
+
+#[derive(Serialize, Deserialize)]
+struct Batch {
+    events: Vec<Arc<Event>>,
+    last_number: u64,
+    samples: Vec<NodeSample>,
+}
+
+impl Monitor {
+    /// Answers the query of another node.
+    pub fn answer_exchange(&self, name: &str) -> Option<Vec<u8>> {
+        let (events, last_number) = match name {
+            ALL => self.events().select(0, |_| true),
+            number => self.events().select_own(number.parse().ok()?),
+        };
+        let (all, own) = (self.samples.lock(), self.parts.identity.name());
+        let samples = match name {
+            ALL => all.newest().collect(),
+            _ => all.newest().filter(|it| it.0 == own).take(2).collect(),
+        };
+        drop(all);
+        let batch = Batch {
+            events,
+            last_number,
+            samples,
+        };
+        serde_json::to_vec(&batch).ok()
+    }
+
+    pub(crate) async fn exchange(&self, peers: &impl Peers) {
+        let mut changes = self.registry().watch_all();
+        let mut numbers = HashMap::<NodeId, u64>::new();
+        let mut has_all = false;
+        loop {
+            self.recorder.note_nodes();
+            sleep(PAUSE).await;
+            let mut nodes = self.registry().nodes();
+            nodes.retain(|it| it.state != NodeState::Dead && !self.parts.identity.is(&it.id));
+            numbers.retain(|id, _| nodes.iter().any(|node| node.id == *id));
+            // The node that has run for the longest time knows the most.
+            let mut answering = nodes.iter().filter(|node| numbers.contains_key(&node.id));
+            if !has_all && let Some(node) = answering.by_ref().min_by_key(|it| it.state_since) {
+                has_all = self.copy(peers, node, ALL, TIMEOUT_FOR_ALL).await.is_some();
+            }
+            let mut copying = Vec::new();
+            for node in &nodes {
+                let after = numbers.get(&node.id).unwrap_or(&0).to_string();
+                copying.push(async move {
+                    let last = self.copy(peers, node, &after, TIMEOUT).await?;
+                    Some((node.id.clone(), last))
+                });
+            }
+            numbers.extend(join_all(copying).await.into_iter().flatten());
+            let _ = timeout(INTERVAL, changes.changed()).await;
+        }
+    }
+
+    /// Returns the number of the node's last event.
+    async fn copy(&self, peers: &impl Peers, of: &Node, name: &str, wait: Duration) -> Option<u64> {
+        let path = format!("{EXCHANGE_PATH}/{name}");
+        let answer = peers.query(of, &path, Instant::now() + wait).await?;
+        let batch: Batch = serde_json::from_slice(&answer).ok()?;
+        for event in batch.events {
+            self.events().add(event, false);
+        }
+        let mut samples = self.samples.lock();
+        batch.samples.into_iter().for_each(|it| samples.add(it));
+        Some(batch.last_number)
+    }
+}

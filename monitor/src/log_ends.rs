@@ -1,0 +1,91 @@
+//! Remembers where the logs of partitions have ended at which time. This gives a lag in seconds
+//! without reading a record, and without trusting the timestamps of producers.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use sluice_types::{Offset, TopicPartition};
+use tokio::time::Instant;
+
+/// With more ends of one log, every other one of the older half is dropped.
+const MAX_ENDS: usize = 48;
+/// How long a partition is remembered that nobody reports.
+const RETENTION: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Default)]
+pub(crate) struct LogEnds(HashMap<TopicPartition, Log>);
+
+struct Log {
+    /// Growing ends, each with the time at which it was first seen.
+    ends: Vec<(Offset, Instant)>,
+    reported_at: Instant,
+}
+
+impl LogEnds {
+    /// Notes that a log reaches at least to `end`.
+    pub(crate) fn raise(&mut self, partition: &TopicPartition, end: Offset, now: Instant) {
+        let log = self.0.entry(partition.clone()).or_insert_with(|| Log {
+            ends: Vec::new(),
+            reported_at: now,
+        });
+        log.reported_at = now;
+        if log.ends.last().is_none_or(|(last, _)| *last < end) {
+            log.ends.push((end, now));
+        }
+        if log.ends.len() > MAX_ENDS {
+            let mut indexes = 0..;
+            let is_kept = |index| index % 2 == 0 || index >= MAX_ENDS / 2;
+            log.ends.retain(|_| indexes.next().is_some_and(is_kept));
+        }
+    }
+
+    /// Notes Kafka's answer to a request at `asked_at`. A log that was longer before has been
+    /// truncated or replaced.
+    pub(crate) fn set(&mut self, partition: &TopicPartition, end: Offset, asked_at: Instant) {
+        if let Some(log) = self.0.get_mut(partition) {
+            log.ends.retain(|(it, at)| *it <= end || *at > asked_at);
+        }
+        self.raise(partition, end, Instant::now());
+    }
+
+    pub(crate) fn end(&self, partition: &TopicPartition) -> Option<Offset> {
+        Some(self.0.get(partition)?.ends.last()?.0)
+    }
+
+    /// Returns how long the record at this offset has been in the log at least.
+    pub(crate) fn age(&self, partition: &TopicPartition, offset: Offset, now: Instant) -> Duration {
+        let mut ends = self.0.get(partition).into_iter().flat_map(|log| &log.ends);
+        let first = ends.find(|(end, _)| *end > offset);
+        first.map_or(Duration::ZERO, |(_, at)| now.duration_since(*at))
+    }
+
+    pub(crate) fn forget_unused(&mut self, now: Instant) {
+        self.0.retain(|_, log| now < log.reported_at + RETENTION);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sluice_types::Partition;
+
+    use super::*;
+
+    #[test]
+    fn an_age_is_never_too_high_and_a_replaced_log_starts_anew() {
+        let partition = TopicPartition {
+            topic: "t".parse().unwrap(),
+            partition: Partition::new(0).unwrap(),
+        };
+        let offset = |number: u64| Offset::new(number.cast_signed()).unwrap();
+        let (mut ends, start) = (LogEnds::default(), Instant::now());
+        let at = |second| start + Duration::from_secs(second);
+        for second in 0..=1_000 {
+            ends.raise(&partition, offset(second + 1), at(second));
+        }
+        let age = |ends: &LogEnds, of| ends.age(&partition, offset(of), at(1_000)).as_secs();
+        assert_eq!([0, 990, 1_001].map(|of| age(&ends, of)), [1_000, 10, 0]);
+        assert!((0..1_000).all(|of| (1..=1_000 - of).contains(&age(&ends, of))));
+        ends.set(&partition, offset(0), at(1_000));
+        assert_eq!(ends.end(&partition), Some(offset(0)));
+    }
+}

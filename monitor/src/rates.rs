@@ -1,0 +1,130 @@
+//! Keeps what each node has done in the last 15 minutes, from samples of its metrics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus::Registry;
+use serde::{Deserialize, Serialize};
+use sluice_types::NodeName;
+use tokio::time::{Instant, sleep};
+use utoipa::ToSchema;
+
+use crate::Monitor;
+
+const STEP_MS: i64 = 5_000;
+const RETENTION_MS: i64 = 15 * 60_000;
+/// After this time, the samples of all nodes have arrived.
+const DELAY_MS: i64 = 3_000;
+
+/// What has happened in the 5 s before a time.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct RateSample {
+    /// The time, in milliseconds since 1970-01-01 UTC.
+    pub at: i64,
+    /// Records per second that were written to Kafka.
+    pub records_in: f64,
+    /// Records per second that sessions, queues and streams have delivered.
+    pub records_out: f64,
+    /// Requests per second that were answered with an error, by code.
+    pub errors: BTreeMap<String, f64>,
+    /// The lag of all sessions together.
+    pub lag_records: i64,
+}
+
+impl RateSample {
+    /// Returns the totals of this process.
+    fn totals(metrics: &Registry) -> Self {
+        let mut totals = Self::default();
+        for family in metrics.gather() {
+            for metric in family.get_metric() {
+                let value = || metric.get_counter().get_value();
+                match family.name() {
+                    "sluice_producer_records_total" => totals.records_in += value(),
+                    "sluice_session_records_total"
+                    | "sluice_queue_messages_received_total"
+                    | "sluice_streams_records_total" => totals.records_out += value(),
+                    "sluice_http_requests_total" => {
+                        let mut labels = metric.get_label().iter();
+                        if let Some(code) = labels.find(|it| it.name() == "code")
+                            && code.value() != "ok"
+                        {
+                            *totals.errors.entry(code.value().to_owned()).or_default() += value();
+                        }
+                    }
+                    _ => break,
+                }
+            }
+        }
+        totals
+    }
+
+    fn add(&mut self, other: &Self, factor: f64) {
+        self.records_in += other.records_in * factor;
+        self.records_out += other.records_out * factor;
+        self.lag_records += other.lag_records;
+        for (code, count) in &other.errors {
+            *self.errors.entry(code.clone()).or_default() += count * factor;
+        }
+        self.errors.retain(|_, rate| *rate != 0.0);
+    }
+}
+
+/// Holds the samples of all nodes, by time.
+#[derive(Default)]
+pub(crate) struct Samples(BTreeMap<(i64, NodeName), Arc<RateSample>>);
+
+pub(crate) type NodeSample = (NodeName, Arc<RateSample>);
+
+impl Samples {
+    pub(crate) fn add(&mut self, (node, sample): NodeSample) {
+        self.0.insert((sample.at, node), sample);
+    }
+
+    /// Returns the samples, the newest first.
+    pub(crate) fn newest(&self) -> impl Iterator<Item = NodeSample> {
+        let samples = self.0.iter().rev();
+        samples.map(|((_, node), sample)| (node.clone(), sample.clone()))
+    }
+}
+
+impl Monitor {
+    /// Returns the rates of the whole cluster, the oldest first.
+    pub fn rates(&self) -> Vec<RateSample> {
+        let complete = self.now().as_millis() - DELAY_MS;
+        let mut sums = BTreeMap::<i64, RateSample>::new();
+        for sample in self.samples.lock().0.values() {
+            let at = sample.at;
+            if at <= complete {
+                let sum = sums.entry(at).or_default();
+                sum.at = at;
+                sum.add(sample, 1.0);
+            }
+        }
+        sums.into_values().collect()
+    }
+
+    /// Takes a sample at each multiple of the step, so that those of all nodes have the same times.
+    pub(crate) async fn sample_rates(&self, metrics: &Registry) {
+        let (mut before, mut since) = (RateSample::default(), Instant::now());
+        loop {
+            let now = self.now().as_millis();
+            // A timer may end a little early by the wall clock.
+            let at = ((now + 100) / STEP_MS + 1) * STEP_MS;
+            sleep(Duration::from_millis(at.abs_diff(now))).await;
+            let totals = RateSample::totals(metrics);
+            let mut counts = totals.clone();
+            counts.add(&before, -1.0);
+            let mut sample = RateSample {
+                at,
+                lag_records: self.total_lag(),
+                ..RateSample::default()
+            };
+            sample.add(&counts, since.elapsed().as_secs_f64().recip());
+            (before, since) = (totals, Instant::now());
+            let mut samples = self.samples.lock();
+            samples.add((self.parts.identity.name(), Arc::new(sample)));
+            samples.0.retain(|(time, _), _| *time > at - RETENTION_MS);
+        }
+    }
+}

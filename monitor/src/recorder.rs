@@ -1,0 +1,207 @@
+//! Turns the changes of this node's sessions, and those of all nodes, into events.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use prometheus::IntCounter;
+use sluice_actors::EndReason;
+use sluice_cluster::ownership::{DeleteReason, SessionChange};
+use sluice_raft::{NodeState, RegistryHandle, Session};
+use sluice_types::{Clock, Partitions};
+
+use crate::diagnosis::rounded;
+use crate::{Event, EventKind, EventLog, GroupReading, SessionClients};
+
+/// The most partitions that a text names.
+const MAX_NAMED: usize = 6;
+
+pub(crate) struct Recorder {
+    pub(crate) events: EventLog,
+    pub(crate) clients: SessionClients,
+    pub(crate) registry: RegistryHandle,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) expired: IntCounter,
+    pub(crate) next_number: AtomicU64,
+}
+
+/// The kind, the reason and the detail of an event.
+type What = (EventKind, &'static str, String);
+
+impl Recorder {
+    pub(crate) fn session_changed(&self, session: &Session, change: SessionChange<'_>) {
+        let what = match change {
+            SessionChange::Created => {
+                self.clients.forget(&session.id);
+                let detail = format!("Joins the group {}.", session.spec.group_id);
+                (EventKind::Created, "subscribed", detail)
+            }
+            SessionChange::Opened => self.opened(session),
+            SessionChange::Stopped(reason) => stopped(reason),
+            SessionChange::Ended(reason) => ended(session, reason),
+        };
+        if what.0 == EventKind::Expired {
+            self.expired.inc();
+        }
+        self.record(session, what);
+    }
+
+    /// Records a new assignment. `before` is `None` for the first one of this owner.
+    pub(crate) fn rebalanced(&self, of: &Session, before: Option<&Partitions>, now: &Partitions) {
+        let list = |verb: &str, all: &Partitions, except: &Partitions| {
+            let names = all.iter().filter(|it| !except.contains(it));
+            let names: Vec<_> = names.map(|it| it.to_string()).collect();
+            match names.len() {
+                0 => None,
+                1..=MAX_NAMED => Some(format!("{verb} {}.", names.join(", "))),
+                count => Some(format!("{verb} {count} partitions.")),
+            }
+        };
+        let none = Partitions::new();
+        let (reason, before) = before.map_or(("joined", &none), |it| ("changed", it));
+        let empty = now.is_empty().then(|| "Has no partitions.".to_owned());
+        let parts = [list("Gets", now, before), list("Loses", before, now), empty];
+        let detail = parts.into_iter().flatten().collect::<Vec<_>>().join(" ");
+        self.record(of, (EventKind::Rebalanced, reason, detail));
+    }
+
+    /// Tells where a session comes from. The id of an event begins with its node's incarnation.
+    fn opened(&self, session: &Session) -> What {
+        let last = self.events.latest_of(&session.id);
+        let last = last.filter(|last| !last.is_end());
+        let from = last.as_ref().map_or("another node", |it| it.node.as_str());
+        let owner = last.as_ref().and_then(|last| {
+            let node = self.registry.node(&last.node)?;
+            let prefix = format!("{:x}-", node.id.incarnation.get());
+            Some(node).filter(|it| it.state != NodeState::Dead && last.id.starts_with(&prefix))
+        });
+        match owner {
+            Some(owner) if owner.id == session.owner => {
+                let detail = "Continues with a new Kafka consumer.".to_owned();
+                (EventKind::Reopened, "restarted", detail)
+            }
+            Some(owner) if owner.state == NodeState::Draining => {
+                let detail = format!("Handed over by {from}, which is draining.");
+                (EventKind::Moved, "drain", detail)
+            }
+            None if session.handover.is_none() => {
+                let detail = format!("Taken over from {from}, which was lost.");
+                (EventKind::TakenOver, "owner_lost", detail)
+            }
+            _ => {
+                let detail = format!("Handed over by {from}, with its positions.");
+                (EventKind::Moved, "handover", detail)
+            }
+        }
+    }
+
+    fn record(&self, session: &Session, (kind, reason, detail): What) {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let mut event = Event {
+            id: format!("{:x}-{number}", session.owner.incarnation.get()),
+            at: self.clock.now().as_millis(),
+            kind,
+            reason: reason.to_owned(),
+            detail,
+            node: session.owner.name.clone(),
+            consumer_id: Some(session.id.clone()),
+            group_id: Some(session.spec.group_id.clone()),
+            principal: session.spec.principal.as_ref().map(|it| it.name.clone()),
+            reading: None,
+        };
+        if event.is_end() && reason != "subscribe_failed" {
+            event.reading = Some(GroupReading::of(session));
+        }
+        self.events.add(Arc::new(event), true);
+    }
+
+    /// Adds an event for the current state of each node. All nodes derive the same ones.
+    pub(crate) fn note_nodes(&self) {
+        for node in self.registry.nodes() {
+            let (kind, reason, detail) = match node.state {
+                NodeState::Alive if node.revision == 0 => {
+                    (EventKind::NodeAlive, "joined", "Has joined the cluster.")
+                }
+                NodeState::Alive => (EventKind::NodeAlive, "undrain", "Gets sessions again."),
+                NodeState::Draining => {
+                    (EventKind::NodeDraining, "drain", "Hands its sessions over.")
+                }
+                NodeState::Dead if node.died_while_draining() => {
+                    (EventKind::NodeLeft, "stopped", "Has stopped after a drain.")
+                }
+                NodeState::Dead => (EventKind::NodeDead, "no_heartbeat", "Was declared dead."),
+            };
+            let event = Event {
+                id: format!("{:x}-state{}", node.id.incarnation.get(), node.revision),
+                at: node.state_since.as_millis(),
+                kind,
+                reason: reason.to_owned(),
+                detail: detail.to_owned(),
+                node: node.id.name,
+                consumer_id: None,
+                group_id: None,
+                principal: None,
+                reading: None,
+            };
+            self.events.add(Arc::new(event), false);
+        }
+    }
+}
+
+fn stopped(reason: &EndReason) -> What {
+    let (kind, reason, detail) = match reason {
+        EndReason::Failed(error) => {
+            let detail = format!("Its Kafka consumer has failed: {error}.");
+            return (EventKind::Failed, "kafka_error", detail);
+        }
+        EndReason::Fenced => (
+            EventKind::Fenced,
+            "replaced",
+            "Another member has joined the group with its instance id.",
+        ),
+        EndReason::LeaseLost => (
+            EventKind::Fenced,
+            "lease_lost",
+            "Its node has lost contact to the leader.",
+        ),
+        EndReason::TopicRecreated => (
+            EventKind::Failed,
+            "topic_recreated",
+            "One of its topics was deleted and created again.",
+        ),
+        _ => (
+            EventKind::Failed,
+            "internal_error",
+            "It has stopped with an internal error. See the node's log.",
+        ),
+    };
+    (kind, reason, detail.to_owned())
+}
+
+fn ended(session: &Session, reason: &DeleteReason) -> What {
+    let (reason, detail) = match reason {
+        DeleteReason::Expired => {
+            let timeout = rounded(session.spec.session_timeout);
+            let detail = format!("No request came for {timeout} (session_timeout_ms).");
+            return (EventKind::Expired, "session_timeout", detail);
+        }
+        DeleteReason::Requested => ("deleted", "Its client has deleted it.".to_owned()),
+        DeleteReason::Operator(None) => ("operator", "An operator has ended it.".to_owned()),
+        DeleteReason::Operator(Some(name)) => {
+            ("operator", format!("The operator {name} has ended it."))
+        }
+        DeleteReason::SubscribeFailed => {
+            let detail = "The subscribe request that created it has failed.";
+            ("subscribe_failed", detail.to_owned())
+        }
+        DeleteReason::KafkaUserRemoved => {
+            let detail = "Its Kafka user was removed from the access file.";
+            ("kafka_user_removed", detail.to_owned())
+        }
+        DeleteReason::Denied(lost) => {
+            let rights: Vec<_> = lost.iter().map(ToString::to_string).collect();
+            let detail = format!("Its principal has lost rights: {}.", rights.join(", "));
+            ("rights_lost", detail)
+        }
+    };
+    (EventKind::Ended, reason, detail)
+}

@@ -1,0 +1,258 @@
+//! Describes the sessions of this node, from what they report each second.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sluice_actors::{PartitionStatus, SessionStatus};
+use sluice_raft::Session;
+use sluice_types::{ConsumerId, Epoch, KafkaIdentity, Partitions, TopicName};
+use tokio::time::{Instant, sleep};
+use utoipa::ToSchema;
+
+use crate::diagnosis::{Symptoms, diagnose};
+use crate::log_ends::LogEnds;
+use crate::{ClientRequests, Diagnosis, Monitor, millis};
+
+/// For how many milliseconds a replaced poll points to a second client.
+const RECENT_MS: i64 = 30_000;
+
+/// The state of a running session, about a second ago.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct LiveSession {
+    /// How many partitions it has; `null` while it waits for its group.
+    #[schema(required)]
+    pub partitions: Option<usize>,
+    /// The records of its partitions that it has not committed, delivered or not.
+    pub lag_records: i64,
+    /// How long the oldest of them has been in its log at least, in milliseconds. This counts from
+    /// when the session's node first saw the record.
+    pub lag_ms: u64,
+    /// The time since the last request that renewed the session, in milliseconds.
+    pub idle_ms: u64,
+    /// Whether a poll waits for records.
+    pub poll_waiting: bool,
+    /// The IP address of the client that got the last answer.
+    #[schema(value_type = Option<String>, required)]
+    pub client_address: Option<IpAddr>,
+    /// The last requests that were answered with an error.
+    #[schema(required)]
+    pub last_error: Option<ClientRequests>,
+    /// `null` if the session is well.
+    #[schema(required)]
+    pub diagnosis: Option<Diagnosis>,
+}
+
+/// A partition of a session.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SessionPartition {
+    #[schema(value_type = String)]
+    pub topic: TopicName,
+    pub partition: i32,
+    /// What the session has committed last on its node, or else where it began to read.
+    pub committed: i64,
+    /// The next offset that a poll returns.
+    pub position: i64,
+    /// The end of the log; `null` if it is not known yet.
+    #[schema(required)]
+    pub end: Option<i64>,
+    pub lag_records: i64,
+    pub lag_ms: u64,
+}
+
+/// Holds all that the owner knows about a session.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SessionDetail {
+    pub live: LiveSession,
+    pub partitions: Vec<SessionPartition>,
+    pub requests: Vec<ClientRequests>,
+}
+
+/// Holds since when a session has been as it is.
+pub(crate) struct Tracked {
+    epoch: Epoch,
+    /// `None` before the first one.
+    assignment: Option<Partitions>,
+    is_running: bool,
+    /// When one of these two changed.
+    changed_at: Instant,
+    /// Changes with each commit.
+    commit_sum: i64,
+    /// When it last committed, or had nothing to commit.
+    committed_at: Instant,
+}
+
+impl Monitor {
+    /// Returns the state of all sessions that run on this node.
+    pub fn live_sessions(&self) -> Vec<(ConsumerId, LiveSession)> {
+        self.own_log_ends.refresh();
+        let statuses = self.parts.sessions.statuses().into_iter();
+        let live = statuses.filter_map(|(id, status)| {
+            let live = self.describe(&*self.registry().lookup(&id)?, &status).live;
+            Some((id, live))
+        });
+        live.collect()
+    }
+
+    /// Returns the state of a session, if it runs on this node.
+    pub fn session_detail(&self, id: &ConsumerId) -> Option<SessionDetail> {
+        self.own_log_ends.refresh();
+        let status = self.parts.sessions.statuses().remove(id)?;
+        Some(self.describe(&*self.registry().lookup(id)?, &status))
+    }
+
+    pub(crate) fn total_lag(&self) -> i64 {
+        let (statuses, now) = (self.parts.sessions.statuses(), Instant::now());
+        let ends = self.log_ends.lock();
+        let partitions = statuses.values().flat_map(|status| &status.partitions);
+        let lags = partitions.map(|it| describe_partition(it, &ends, now).lag_records);
+        lags.sum()
+    }
+
+    fn describe(&self, session: &Session, status: &SessionStatus) -> SessionDetail {
+        let (now, requests) = (Instant::now(), self.clients().of(&session.id));
+        let recent = self.now().as_millis() - RECENT_MS;
+        let superseded = requests
+            .iter()
+            .filter(|it| it.error.as_deref() == Some("superseded") && it.last_at > recent);
+        let mut seen = Symptoms {
+            lacks_kafka: !status.reaches_kafka || !self.reaches_kafka(),
+            kafka_error: status.kafka_error.as_deref(),
+            superseded: superseded.map(|it| it.count).sum(),
+            idle_for: status.idle_time,
+            ..Symptoms::default()
+        };
+        let mut partitions = Vec::new();
+        let ends = self.log_ends.lock();
+        for it in &status.partitions {
+            let unread_for = ends.age(&it.partition, it.position, now);
+            seen.unread_for = seen.unread_for.max(unread_for);
+            partitions.push(describe_partition(it, &ends, now));
+        }
+        drop(ends);
+        partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+        seen.lag = partitions.iter().map(|it| it.lag_records).sum();
+        if let Some(tracked) = self.tracked.lock().get(&session.id) {
+            match (tracked.is_running, partitions.is_empty()) {
+                (false, _) => seen.joining_for = now - tracked.changed_at,
+                (true, true) => seen.without_partitions_for = now - tracked.changed_at,
+                (true, false) => {}
+            }
+            let interval = session.spec.auto_commit_interval * session.spec.auto_commit.into();
+            seen.uncommitted_for = (now - tracked.committed_at).saturating_sub(interval);
+        }
+        let live = LiveSession {
+            partitions: status.is_running.then_some(partitions.len()),
+            lag_records: seen.lag,
+            lag_ms: partitions.iter().map(|it| it.lag_ms).max().unwrap_or(0),
+            idle_ms: millis(status.idle_time),
+            poll_waiting: status.has_waiting_poll,
+            client_address: requests.first().and_then(|it| it.address),
+            last_error: requests.iter().find(|it| it.error.is_some()).cloned(),
+            diagnosis: diagnose(&seen),
+        };
+        SessionDetail {
+            live,
+            partitions,
+            requests,
+        }
+    }
+
+    /// Notes each second what has changed in the sessions of this node.
+    pub(crate) async fn track_sessions(&self) {
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            let (statuses, now) = (self.parts.sessions.statuses(), Instant::now());
+            let mut ends = self.log_ends.lock();
+            for it in statuses.values().flat_map(|status| &status.partitions) {
+                if let Some(end) = it.end {
+                    ends.raise(&it.partition, end, now);
+                }
+            }
+            ends.forget_unused(now);
+            drop(ends);
+            let sessions = &self.parts.sessions;
+            self.clients()
+                .retain(|id| statuses.contains_key(id) || sessions.get(id).is_some());
+            let mut all = self.tracked.lock();
+            all.retain(|id, it| statuses.get(id).is_some_and(|now| now.epoch == it.epoch));
+            for (id, status) in statuses {
+                let tracked = all.entry(id.clone()).or_insert_with(|| Tracked {
+                    epoch: status.epoch,
+                    assignment: None,
+                    is_running: false,
+                    changed_at: now,
+                    commit_sum: 0,
+                    committed_at: now,
+                });
+                self.track(&id, tracked, &status, now);
+            }
+        }
+    }
+
+    fn track(&self, id: &ConsumerId, tracked: &mut Tracked, status: &SessionStatus, now: Instant) {
+        let partitions = || status.partitions.iter();
+        let commit_sum = partitions().fold(0, |sum, it| it.committed.get().wrapping_add(sum));
+        if commit_sum != tracked.commit_sum || !partitions().any(|it| it.has_uncommitted) {
+            (tracked.commit_sum, tracked.committed_at) = (commit_sum, now);
+        }
+        if tracked.is_running != status.is_running {
+            (tracked.is_running, tracked.changed_at) = (status.is_running, now);
+        }
+        let is_same = tracked.assignment.as_ref().is_some_and(|known| {
+            known.len() == partitions().len()
+                && partitions().all(|it| known.contains(&it.partition))
+        });
+        if is_same || !status.is_running {
+            return;
+        }
+        let assignment = partitions().map(|it| it.partition.clone()).collect();
+        // With another epoch, the session has moved or ended meanwhile.
+        let session = self.registry().lookup(id);
+        if let Some(session) = session.filter(|session| session.epoch == status.epoch) {
+            let before = tracked.assignment.as_ref();
+            self.recorder.rebalanced(&session, before, &assignment);
+        }
+        (tracked.assignment, tracked.changed_at) = (Some(assignment), now);
+    }
+
+    /// Asks Kafka where the logs of this node's sessions end. A session that is not polled stops
+    /// fetching, and so does not know it.
+    pub(crate) async fn measure_own_log_ends(&self) {
+        let mut topics = HashMap::<_, BTreeSet<TopicName>>::new();
+        for (id, status) in self.parts.sessions.statuses() {
+            if let Some(session) = self.registry().lookup(&id) {
+                let of_user = topics.entry(session.spec.kafka_user.clone()).or_default();
+                of_user.extend(
+                    status
+                        .partitions
+                        .iter()
+                        .map(|it| it.partition.topic.clone()),
+                );
+            }
+        }
+        for (user, topics) in topics {
+            let _ = self.log_bounds(topics, &KafkaIdentity::shared(user)).await;
+        }
+    }
+}
+
+fn describe_partition(status: &PartitionStatus, ends: &LogEnds, now: Instant) -> SessionPartition {
+    // Transaction markers, and records that a filter has left out, need no commit.
+    let done = match status.has_uncommitted {
+        true => status.committed,
+        false => status.position,
+    };
+    let end = ends.end(&status.partition).max(status.end);
+    let end = end.map(|end| end.max(status.position).get());
+    SessionPartition {
+        topic: status.partition.topic.clone(),
+        partition: status.partition.partition.get(),
+        committed: status.committed.get(),
+        position: status.position.get(),
+        end,
+        lag_records: end.unwrap_or(status.position.get()) - done.get(),
+        lag_ms: millis(ends.age(&status.partition, done, now)),
+    }
+}

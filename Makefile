@@ -5,7 +5,7 @@ CARGO ?= cargo
 TOOLS := .cache/tools
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-console bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser console pictures stream-clients contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -62,6 +62,9 @@ bench-queue: ## measure how fast workers get through a queue, compared with Java
 bench-stream: ## measure streams with up to 10,000 clients, compared with nchan (Debian: nginx-light libnginx-mod-nchan); options in ARGS
 	ulimit -n $$(ulimit -Hn); $(BENCH) stream $(ARGS)
 
+bench-console: ## measure the views of the console and their cost, with 1,500 sessions and 2,000 topics; options in ARGS
+	ulimit -n $$(ulimit -Hn); $(BENCH) console $(ARGS)
+
 bench-registry: ## measure the memory of the registry, and the time for a snapshot; numbers of sessions in ARGS
 	$(CARGO) bench -p sluice-raft --locked --bench registry -- $(ARGS)
 
@@ -97,6 +100,14 @@ skew: ## upgrade three nodes, one after another, from the last tagged version or
 
 browser: ## try to use a node from web pages in a real Chromium (Debian: chromium)
 	.ci/check-browser
+
+console: ## drive every view and action of the console with Chromium, against three nodes (Debian: chromium)
+	.ci/check-console
+
+pictures: ## as console, and replace its pictures in docs/images (Debian: chromium fonts-inter fonts-jetbrains-mono)
+	.ci/check-console --pictures .cache/pictures --warm-up 150
+	cp .cache/pictures/overview-light-laptop.png docs/images/console-overview.png
+	cp .cache/pictures/session-dark-laptop.png docs/images/console-session.png
 
 stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium and with SSE libraries, and kill nodes (Debian: chromium nginx-light)
 	$(TOOLS)/python/bin/python .ci/check-stream-clients

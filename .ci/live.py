@@ -89,7 +89,7 @@ class Cluster:
         say("starting Kafka")
         wanted = [part for name, count in topics.items() for part in ("--topic", f"{name}:{count}")]
         port = self.bootstrap.split(":")[1]
-        kafka = Process("kafka", [self.programs.kafka, "--port", port, *wanted], self.folder)
+        self.kafka = kafka = Process("kafka", [self.programs.kafka, "--port", port, *wanted], self.folder)
         self.cleanup.callback(kafka.stop)
         # The first start downloads Kafka.
         kafka.wait("Kafka runs", lambda: "Kafka runs at" in kafka.output(), seconds=600)

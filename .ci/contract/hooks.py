@@ -83,7 +83,7 @@ def before_call(context, case, kwargs):
     # Stateful cases delete the session and check that it no longer exists.
     is_stateful = case.meta is not None and case.meta.phase.name == "stateful"
     if (case.path_parameters or {}).get("id") == SESSION["consumer_id"] and not is_stateful:
-        base = case.operation.schema.get_base_url().rstrip("/")
+        base = os.environ["SLUICE_CONTRACT_CLIENT_URL"]
         requests.post(f"{base}/api/consumers/subscribe", json=SESSION, timeout=40).raise_for_status()
         if case.path.endswith("/transaction") and isinstance(case.body, dict) and case.body.get("cursor") == "…":
             # The example gets the cursor of an answer with records.

@@ -18,6 +18,7 @@
 
 mod common;
 mod compare;
+mod console;
 mod drain;
 mod failover;
 mod forward;
@@ -60,6 +61,7 @@ enum Benchmark {
     Subscribe(subscribe::Options),
     Queue(queue::Options),
     Stream(stream::Options),
+    Console(console::Options),
 }
 
 // All HTTP clients use one thread, because they share the CPU with the measured processes.
@@ -86,6 +88,7 @@ async fn main() -> Result<(), Error> {
         Benchmark::Forward(options) => forward::run(kafka, options).await,
         Benchmark::Subscribe(options) => subscribe::run(kafka, options).await,
         Benchmark::Queue(options) => queue::run(kafka, options).await,
+        Benchmark::Console(options) => console::run(kafka, options).await,
         Benchmark::Stream(options) => stream::run(kafka, options).await,
     }
 }

@@ -116,14 +116,15 @@ groups:
           runbook: docs/operate/runbook.md#sluiceproducererrors
 
       - alert: SluiceLagGrowing
+        # One node reports all groups. A lag that stays the same belongs to a group that has stopped.
         expr: |
-          sum by (namespace, job, group, topic) (sluice_group_lag_records) > 1000
-          and deriv(sum by (namespace, job, group, topic) (sluice_group_lag_records)[15m:1m]) > 0
+          max by (namespace, job, group, topic) (sluice_group_lag_records) > 1000
+          and deriv(max by (namespace, job, group, topic) (sluice_group_lag_records)[15m:1m]) >= 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: Group {{ $labels.group }} falls behind in {{ $labels.topic }}
-          description: The lag of its sessions is {{ $value | humanize }} records, and it has been growing for 30 minutes.
+          description: {{ $value | humanize }} records follow its committed offsets, and this lag has not fallen for 15 minutes.
           runbook: docs/operate/runbook.md#sluicelaggrowing
 
       - alert: SluiceQueueGrowing

@@ -186,16 +186,19 @@ tests:
           - {labels: '{alertname="SluiceKafkaUnreachable", instance="a"}', value: 1}
           - {labels: '{alertname="SluiceKafkaUnreachable", instance="c"}', value: 1}
 
-  - name: SluiceLagGrowing, for the sum of all nodes, and not if the lag shrinks
+  - name: SluiceLagGrowing, also if another node begins to report it or the group has stopped, and not if the lag shrinks
     interval: 1m
     input_series:
-      - {series: 'sluice_group_lag_records{job="sluice",instance="a",group="g",topic="t"}', values: '600+60x40'}
-      - {series: 'sluice_group_lag_records{job="sluice",instance="b",group="g",topic="t"}', values: '600x40'}
+      - {series: 'sluice_group_lag_records{job="sluice",instance="a",group="g",topic="t"}', values: '1200+60x20 stale'}
+      - {series: 'sluice_group_lag_records{job="sluice",instance="b",group="g",topic="t"}', values: '_x20 2400+60x20'}
+      - {series: 'sluice_group_lag_records{job="sluice",instance="b",group="stopped",topic="t"}', values: '5000x40'}
       - {series: 'sluice_group_lag_records{job="sluice",instance="b",group="shrinks",topic="t"}', values: '90000-60x40'}
     promql_expr_test:
       - expr: count by (alertname, group, topic) (ALERTS{alertstate="firing"})
         eval_time: 35m
-        exp_samples: [{labels: '{alertname="SluiceLagGrowing", group="g", topic="t"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="SluiceLagGrowing", group="g", topic="t"}', value: 1}
+          - {labels: '{alertname="SluiceLagGrowing", group="stopped", topic="t"}', value: 1}
 
   - name: SluiceQueueGrowing, also if another node begins to report it, and not if the backlog shrinks
     interval: 1m

@@ -341,7 +341,7 @@ async fn admit_caller(
         RouteAccess::Admin(right) => (Some(right), None),
     };
     // The admin port also has some routes of the client port, for the console.
-    let admin = admin.or((port == PortKind::Admin).then(|| match route.effect {
+    let admin = admin.or((port == PortKind::Admin).then_some(match route.effect {
         Effect::Read => AdminRight::Read,
         _ => AdminRight::Write,
     }));

@@ -26,7 +26,10 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-const RUNBOOK: (&str, &str) = ("runbook.md", include_str!("../../../docs/operate/runbook.md"));
+const RUNBOOK: (&str, &str) = (
+    "runbook.md",
+    include_str!("../../../docs/operate/runbook.md"),
+);
 
 macro_rules! files {
     ($($name:literal),*) => {
@@ -42,7 +45,8 @@ const FILES: &[(&str, &str)] = files![
     "overview.js",
     "parts.js",
     "preact.js",
-    "queues.js", "runbook.js",
+    "queues.js",
+    "runbook.js",
     "sessions.js",
     "style.css",
     "topics.js"

@@ -184,7 +184,7 @@ impl App {
         .map_err(StartError::Sessions)?;
         let answer_budget = AnswerBudget::new(config.limits.inflight_answer_bytes);
         let (sessions, events) = Sessions::start(
-            sessions_config(&config, &capacity, &answer_budget),
+            sessions_config(&capacity, &answer_budget),
             kafka.clone(),
             Arc::new(session_registry),
             Arc::clone(&options.clock),

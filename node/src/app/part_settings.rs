@@ -23,11 +23,7 @@ pub(super) fn kafka_config(
     }
 }
 
-pub(super) fn sessions_config(
-    config: &Config,
-    capacity: &Capacity,
-    answer_budget: &AnswerBudget,
-) -> SessionsConfig {
+pub(super) fn sessions_config(capacity: &Capacity, answer_budget: &AnswerBudget) -> SessionsConfig {
     SessionsConfig {
         max_sessions: capacity.max_sessions.get(),
         session_threads: core_count(),

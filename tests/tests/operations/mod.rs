@@ -4,6 +4,7 @@
 mod access_file;
 mod audit;
 mod config;
+mod console;
 mod dev;
 mod kafka_versions;
 mod limits;

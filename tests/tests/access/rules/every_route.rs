@@ -26,6 +26,8 @@ enum Access {
     Owner,
     /// This role for the admin port, and those after it.
     Admin(&'static str),
+    /// This role for the admin port, together with the rights for the topic or the queue.
+    AdminWithRights(&'static str),
 }
 
 /// A request that succeeds if the right principal sends it.
@@ -49,9 +51,10 @@ async fn call_of(
     let billing = node.client("billing");
     let one_record = json!({"records": [{"value": 1}]});
     let (access, status, mut body) = match (method, path) {
-        ("GET", "/" | "/health" | "/livez" | "/readyz" | "/openapi.json" | "/docs") => {
-            (Public, 200, json!(null))
-        }
+        (
+            "GET",
+            "/" | "/health" | "/livez" | "/readyz" | "/openapi.json" | "/docs" | "/console",
+        ) => (Public, 200, json!(null)),
         ("GET", "/api/whoami" | "/api/queues" | "/topics") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/tickets") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/consumers/subscribe") => (WithRights, 200, billing_session(topic)),
@@ -104,7 +107,17 @@ async fn call_of(
         ) => (Owner, 200, json!(null)),
         ("DELETE", "/api/consumers/{id}") => (Owner, 204, json!(null)),
         ("GET", "/metrics") => (Admin("prometheus"), 200, json!(null)),
-        ("GET", "/api/consumers" | "/api/cluster") => (Admin("auditor"), 200, json!(null)),
+        (
+            "GET",
+            "/api/consumers"
+            | "/api/cluster"
+            | "/api/groups"
+            | "/api/groups/{group}"
+            | "/api/events"
+            | "/api/events/stream"
+            | "/api/rates",
+        ) => (Admin("auditor"), 200, json!(null)),
+        ("POST", "/api/consumers/{id}/end") => (Admin("operator"), 204, json!(null)),
         // A node alone cannot drain, and a living one cannot be removed.
         ("POST", "/api/cluster/nodes/{name}/drain") => (Admin("operator"), 409, json!(null)),
         ("DELETE", "/api/cluster/nodes/{name}") => (Admin("operator"), 409, json!(null)),
@@ -114,6 +127,7 @@ async fn call_of(
     let mut path = path
         .replace("{topic}", topic)
         .replace("{name}", NODE_NAME)
+        .replace("{group}", "g")
         .replace("{writer}", "w");
     if path.starts_with("/api/topics/") && path.ends_with("/stream") {
         path.push_str("?from=beginning");
@@ -184,6 +198,7 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
     let topic = create_topic("billing", 2).await;
     let document = anonymous.call(Method::GET, "/openapi.json", ()).await;
     let document = document.expect(200).json;
+    let is_admin_port = document["paths"]["/metrics"].is_object();
     let wrong = anonymous.clone().with_key("sluice_wrong");
     for (path, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
@@ -194,6 +209,16 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
                 access,
                 status,
             } = call_of(node, "billing", &method, path, &topic).await;
+            let role = if method == "GET" {
+                "auditor"
+            } else {
+                "operator"
+            };
+            let access = match access {
+                Access::EveryPrincipal | Access::Owner if is_admin_port => Access::Admin(role),
+                Access::WithRights if is_admin_port => Access::AdminWithRights(role),
+                access => access,
+            };
             let ask = async |client: &ApiClient| {
                 let method: Method = method.parse().unwrap();
                 let client = client.clone().ending_streams_at("data:");
@@ -231,6 +256,17 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
                     let missing = twin.call(method.parse().unwrap(), &nothing, &body).await;
                     assert_same_as_nothing(&hidden, &missing.answer(), [&path, &nothing]);
                 }
+                Access::AdminWithRights(role) => {
+                    let viewer = Some("billing-auditor").filter(|_| role == "operator");
+                    for lacking in ["billing", "operator"].into_iter().chain(viewer) {
+                        let refused = ask(&client(lacking)).await;
+                        refused.expect_problem(403, "access_denied");
+                    }
+                    ask(&client(&format!("billing-{role}")))
+                        .await
+                        .expect(status);
+                    continue;
+                }
                 Access::Admin(first) => {
                     let first = ADMIN_ROLES.iter().position(|role| *role == first).unwrap();
                     for role in ADMIN_ROLES[..first].iter().chain(&["billing"]) {
@@ -260,7 +296,7 @@ async fn every_route_of_the_client_port_is_open_to_the_right_principal_only() {
     check_every_route(&node.node.client(), |principal| node.client(principal)).await;
 }
 
-// INV-230
+// INV-230, INV-534
 #[tokio::test]
 async fn every_route_of_the_admin_port_needs_the_right_for_it() {
     let node = NodeWithRules::shared().await;

@@ -49,7 +49,9 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const NO_KAFKA: &str = "127.0.0.1:1";
 
 /// The principals of the shared node. Each has the role of its name.
-const PRINCIPALS: [&str; 7] = [
+const PRINCIPALS: [&str; 9] = [
+    "billing-auditor",
+    "billing-operator",
     "alice",
     "billing",
     "twin",
@@ -87,6 +89,18 @@ read = ["shop.*"]
 write = ["shop.*", "shop-*"]
 groups = ["shop-*"]
 manage_queues = ["shop-*"]
+
+[role.billing-auditor]
+admin = "read"
+read = ["billing.*"]
+write = ["billing.*"]
+manage_queues = ["billing-*"]
+
+[role.billing-operator]
+admin = "write"
+read = ["billing.*"]
+write = ["billing.*"]
+manage_queues = ["billing-*"]
 
 [role.prometheus]
 admin = "metrics"

@@ -1,0 +1,268 @@
+//! Tests the data of the console: live sessions, events, groups, queues and rates. `.ci/check-console`
+//! tests the page.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::{
+    AccessFile, ApiClient, EventReader, NativeMember, TestCluster, TestKafka, TestNode, TestQueue,
+    eventually, unique,
+};
+
+use super::{DEADLINE, node, subscribe, topic};
+
+const RULES: &str = r#"
+[role.app]
+read = ["*"]
+groups = ["*"]
+[role.twin]
+read = ["*"]
+groups = ["*"]
+[role.operator]
+admin = "write"
+"#;
+
+/// Gets a path until its answer meets a condition, and returns the answer.
+async fn wait_for(admin: &ApiClient, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    eventually(DEADLINE, path, async || {
+        let answer = admin.call(Method::GET, path, ()).await.answer().json;
+        if condition(&answer) {
+            Ok(answer)
+        } else {
+            Err(answer)
+        }
+    })
+    .await
+}
+
+async fn run_sessions(url: &str, arguments: &[&str]) -> (Option<i32>, String) {
+    let command = TestNode::builder()
+        .subcommand("sessions")
+        .arg("--url")
+        .arg(url);
+    let command = arguments
+        .iter()
+        .fold(command, |command, it| command.arg(*it));
+    let (status, printed) = command.run(DEADLINE).await.unwrap();
+    (status.code(), printed)
+}
+
+// INV-530
+#[tokio::test]
+async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
+    let access = AccessFile::create(&["app", "twin", "operator"], RULES).unwrap();
+    let cluster = TestCluster::builder(TestKafka::shared().await.bootstrap());
+    let cluster = cluster.access(&access).start().await;
+    let client = |name, number| access.client(name, &cluster.client(number));
+    let admin = |number| access.client("operator", &cluster.node(number).admin());
+    let topic = topic(5).await;
+    let mut sessions = Vec::new();
+    // Of four sessions, two have the same owner.
+    let (ended, kept, owner) = loop {
+        let id = subscribe(&client("app", 0), &unique("g"), &topic).await;
+        let described = client("app", 0).describe(&id).await.expect(200);
+        let owner = cluster.node_number(described.str_field("owner")).unwrap();
+        if let Some((other, _)) = sessions.iter().find(|(_, known)| *known == owner) {
+            break (id, String::clone(other), owner);
+        }
+        sessions.push((id, owner));
+    };
+    let (entry, third) = ((owner + 1) % 3, (owner + 2) % 3);
+    let path = format!("/api/consumers/{ended}");
+    let polled = client("app", entry)
+        .consume(&ended, json!({"max_records": 2}))
+        .await;
+    polled.expect(200);
+    let seen = wait_for(&admin(third), &path, |it| {
+        it["partitions"][0]["position"] == 2
+    })
+    .await;
+    let live = &seen["consumer"]["live"];
+    assert_eq!(live["client_address"], "127.0.0.1");
+    assert_eq!(
+        (&live["lag_records"], &seen["requests"][0]["records"]),
+        (&json!(5), &json!(2))
+    );
+
+    let stream = admin(third).request(Method::GET, "/api/events/stream?kind=ended");
+    let mut stream = EventReader::open(stream).await;
+    let end = format!("{path}/end");
+    admin(entry).call(Method::POST, &end, ()).await.expect(204);
+    assert_eq!(stream.next().await.unwrap().data["consumer_id"], ended);
+
+    // A silent node leaves only the state of its own sessions unknown.
+    cluster.freeze(owner);
+    let list = format!("/api/consumers?search={kept}");
+    let silent = wait_for(&admin(entry), &list, |it| it["silent_nodes"] != json!([])).await;
+    assert_eq!(silent["consumers"][0]["live"], Value::Null);
+    cluster.kill(owner).await;
+    let events = format!("/api/events?consumer_id={kept}&kind=taken_over");
+    wait_for(&admin(third), &events, |it| {
+        it["events"][0]["reason"] == "owner_lost"
+    })
+    .await;
+
+    // The new process has all that it knows from the other nodes.
+    cluster.restart(owner).await;
+    let seen = wait_for(&admin(owner), &path, |it| {
+        it["events"][0]["kind"] == "ended"
+    })
+    .await;
+    assert_eq!(seen["consumer"], Value::Null);
+    let own = client("app", owner).consume(&ended, json!({})).await;
+    let own = own.expect_problem(404, "consumer_not_found");
+    assert_eq!(own["reason"], "operator");
+    let foreign = client("twin", owner).consume(&ended, json!({})).await;
+    let unknown = client("twin", owner).consume("nothing", json!({})).await;
+    assert_eq!(foreign.expect(404).text, unknown.expect(404).text);
+}
+
+// INV-533
+#[tokio::test]
+async fn a_group_has_lag_while_it_does_not_commit_and_after_its_session_has_expired() {
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node
+        .env("SLUICE_METRICS__QUEUE_INTERVAL", "1s")
+        .start()
+        .await;
+    let (client, admin) = (node.client(), node.admin());
+    let (topic, group) = (topic(50).await, unique("g"));
+    let body = json!({
+        "consumer_id": "short", "group_id": group, "topics": [topic],
+        "auto_offset_reset": "earliest", "session_timeout_ms": 5_000,
+    });
+    client.subscribe(body).await.expect(200);
+    let polled = client.consume("short", json!({})).await;
+    assert!(!polled.expect(200).records().is_empty());
+    let wait_for_metrics = async |lag: u32, expired: u32| {
+        let lines = [
+            format!("sluice_group_lag_records{{group=\"{group}\",topic=\"{topic}\"}} {lag}\n"),
+            format!("sluice_sessions_expired_total {expired}\n"),
+        ];
+        eventually(DEADLINE, &lines.concat(), async || {
+            let metrics = admin.call(Method::GET, "/metrics", ()).await.expect(200);
+            lines.iter().all(|line| metrics.text.contains(line))
+        })
+        .await;
+    };
+    wait_for_metrics(50, 1).await;
+    TestKafka::shared()
+        .await
+        .fill(&topic, 20, 10)
+        .await
+        .unwrap();
+    wait_for_metrics(70, 1).await;
+    let groups = wait_for(&admin, "/api/groups", |it| {
+        it["groups"][0]["lag_records"] == 70
+    })
+    .await;
+    assert_eq!(groups["groups"][0]["sessions"], 0);
+    wait_for(&admin, "/api/rates", |it| {
+        let mut samples = it["samples"].as_array().unwrap().iter();
+        samples.any(|sample| sample["records_out"].as_f64() > Some(0.0))
+    })
+    .await;
+
+    let gone = client.commit("short", ()).await;
+    assert_eq!(gone.expect(404)["reason"], "session_timeout");
+    let (code, printed) = run_sessions(&node.admin_url(), &["short"]).await;
+    assert_eq!(code, Some(0), "{printed}");
+    assert!(printed.contains("No request came for 5 s"), "{printed}");
+    assert_eq!(run_sessions(&node.admin_url(), &["never"]).await.0, Some(1));
+}
+
+#[tokio::test]
+async fn a_group_shows_its_sessions_and_its_native_members() {
+    let (kafka, node) = (TestKafka::shared().await, node().await);
+    let (topic, group) = (unique("orders"), unique("a/b %2F+"));
+    kafka.create_topic(&topic, 2).await.unwrap();
+    let _native = NativeMember::join(kafka, &group, &topic, "cooperative-sticky");
+    let id = subscribe(&node.client(), &group, &topic).await;
+    let encoded = group
+        .replace('%', "%25")
+        .replace('/', "%2F")
+        .replace('+', "%2B");
+    let seen = wait_for(&node.admin(), &format!("/api/groups/{encoded}"), |it| {
+        let members = it["members"].as_array().into_iter().flatten();
+        members
+            .filter(|member| member["assignment"][&topic].is_array())
+            .count()
+            == 2
+    })
+    .await;
+    let members = seen["members"].as_array().unwrap().iter();
+    let sessions: Vec<_> = members
+        .filter_map(|it| it["consumer_id"].as_str())
+        .collect();
+    assert_eq!(sessions, [&id]);
+    assert_eq!(seen["partitions"].as_array().unwrap().len(), 2);
+    let unknown = node
+        .admin()
+        .call(Method::GET, "/api/groups/never", ())
+        .await;
+    assert_eq!(unknown.expect(200)["members"], json!([]));
+}
+
+#[tokio::test]
+async fn sessions_are_filtered_sorted_and_paged_and_queues_are_listed() {
+    let node = node().await;
+    let (client, admin, group) = (node.client(), node.admin(), unique("g"));
+    let mut sessions = Vec::new();
+    for (number, records) in [2, 9, 5].into_iter().enumerate() {
+        let topic = topic(records).await;
+        sessions.push((
+            subscribe(&client, &format!("{group}.{number}"), &topic).await,
+            topic,
+        ));
+    }
+    let path = format!("/api/consumers?search={group}&sort=lag_records&limit=1&page=2");
+    let page = wait_for(&admin, &path, |it| {
+        it["consumers"][0]["live"]["lag_records"] == 5
+    })
+    .await;
+    assert_eq!(
+        (&page["total"], &page["next_cursor"]),
+        (&json!(3), &Value::Null)
+    );
+    let (id, topic) = &sessions[1];
+    let of_topic = admin.list_sessions(&[("topic", topic)]).await.expect(200);
+    assert_eq!(of_topic["consumers"][0]["consumer_id"], *id);
+    assert_eq!(of_topic["total"], 1);
+
+    let url = node.admin_url();
+    assert_eq!(run_sessions(&url, &[id, "--end"]).await.0, Some(0));
+    let (_, printed) = run_sessions(&url, &["--search", &group]).await;
+    assert!(
+        printed.contains(&sessions[0].0) && printed.contains("2 of 2 sessions"),
+        "{printed}"
+    );
+
+    let queue = TestQueue::new(&client, &[topic]);
+    queue
+        .receive_count(1, json!({"visibility_ms": 600_000}))
+        .await;
+    wait_for(&admin, "/api/queues", |it| {
+        let mut queues = it["queues"].as_array().unwrap().iter();
+        queues.any(|it| {
+            it["queue"] == queue.name() && it["depth"] == 9 && it["oldest_open_ms"].is_u64()
+        })
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_demo_has_sessions_and_groups_to_look_at() {
+    let node = TestNode::builder()
+        .subcommand("dev")
+        .arg("--demo")
+        .start()
+        .await;
+    let admin = node.admin();
+    node.wait_for_log(&format!("{}/console", node.admin_url()))
+        .await;
+    wait_for(&admin, "/api/consumers", |it| it["total"] == 4).await;
+    wait_for(&admin, "/api/groups/reports", |it| {
+        let mut partitions = it["partitions"].as_array().into_iter().flatten();
+        partitions.any(|it| it["committed"].is_u64() && it["lag_records"].as_u64() > Some(0))
+    })
+    .await;
+}

@@ -131,6 +131,10 @@ impl Monitor {
             partitions.push(describe_partition(it, &ends, now));
         }
         drop(ends);
+        // Then the records cannot be read yet, for example those of an open transaction.
+        if status.has_waiting_poll {
+            seen.unread_for = Duration::ZERO;
+        }
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         seen.lag = partitions.iter().map(|it| it.lag_records).sum();
         if let Some(tracked) = self.tracked.lock().get(&session.id) {

@@ -17,6 +17,7 @@ use sluice_access::{Caller, RequiredRights};
 use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::RoutedRequest;
 use sluice_runtime::telemetry::traces::TraceSpan;
+use sluice_types::AdminRight;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -34,7 +35,7 @@ use super::reply::{Reply, streamed_body};
 use super::request_record::RequestRecord;
 use super::request_span::{begin_trace, note_outcome, request_id, request_span};
 use super::request_times::{RequestTimes, received_at_entry};
-use super::route::{PortKind, ResponseType, Route, RouteAccess};
+use super::route::{Effect, PortKind, ResponseType, Route, RouteAccess};
 use super::route_table::{PathRoutes, RouteTable, decoded_path};
 use super::state::AppState;
 use crate::access::take_ticket;
@@ -204,7 +205,7 @@ impl PortService {
             let retry = start.and_then(|start| start.retry_reply(&problem));
             Box::new(retry.unwrap_or_else(|| Reply::problem(&problem, dialect)))
         };
-        let caller = admit_caller(state, route, &mut http, received.started_at, record).await;
+        let caller = admit_caller(state, port, route, &mut http, received.started_at, record).await;
         let caller = match caller {
             Ok(caller) => caller,
             Err(problem) => return Err(problem_reply(problem)),
@@ -338,6 +339,7 @@ fn find_route(path: &PathRoutes, http: &Request) -> Result<&'static Route, Box<R
 /// Returns who sends a request, if this caller can use the route and has not used up its limit.
 async fn admit_caller(
     state: &AppState,
+    port: PortKind,
     route: &Route,
     http: &mut Request,
     started_at: Instant,
@@ -349,6 +351,11 @@ async fn admit_caller(
         RouteAccess::PrincipalsOrTicket => (None, take_ticket(http)),
         RouteAccess::Admin(right) => (Some(right), None),
     };
+    // The admin port also has some routes of the client port, for the console.
+    let admin = admin.or((port == PortKind::Admin).then_some(match route.effect {
+        Effect::Read => AdminRight::Read,
+        _ => AdminRight::Write,
+    }));
     let deadline = || RequestTimes::before_parsing(started_at, http.headers()).work_deadline;
     let caller = state
         .access

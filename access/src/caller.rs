@@ -207,6 +207,11 @@ impl Caller {
         filter
     }
 
+    /// Returns whether the caller may know of a topic, because it may read from it or write to it.
+    pub fn can_describe(&self, topic: &TopicName) -> bool {
+        self.can_read_some(topic) || self.can_write(topic)
+    }
+
     /// Returns whether the caller may read at least some records of a topic.
     pub fn can_read_some(&self, topic: &TopicName) -> bool {
         self.can_read(topic)

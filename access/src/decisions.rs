@@ -79,7 +79,10 @@ impl Decisions {
                 Read,
                 !required.read.is_empty() || required.view_schema.is_some(),
             ),
-            (Write, !required.write.is_empty()),
+            (
+                Write,
+                !required.write.is_empty() || required.manage_topic.is_some(),
+            ),
             (Group, required.group_or_queue().is_some()),
             (Admin, required.admin.is_some()),
         ];
@@ -89,7 +92,7 @@ impl Decisions {
         for right in missing {
             let subject = match right {
                 Right::Read(_) | Right::ViewSchema(_) => Read,
-                Right::Write(_) | Right::RegisterSchema(_) => Write,
+                Right::Write(_) | Right::RegisterSchema(_) | Right::ManageTopic(_) => Write,
                 Right::Group(_) | Right::ViewQueue(_) | Right::ManageQueue(_) => Group,
                 Right::Admin(_) => Admin,
             };

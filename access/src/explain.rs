@@ -71,6 +71,10 @@ impl Rules {
                 (None, viewing.or_else(|| registering(subject)))
             }
             Right::RegisterSchema(subject) => (None, registering(subject)),
+            Right::ManageTopic(topic) => {
+                let managing = find("manage_topics", |it| &it.manage_topics, topic.as_str());
+                (denial(topic.as_str()), managing)
+            }
             Right::Admin(required) => {
                 let allowed = self.roles_of(principal).find_map(|(role, rights)| {
                     let admin = rights.admin.filter(|admin| admin >= required)?;

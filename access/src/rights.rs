@@ -30,6 +30,8 @@ pub struct RequiredRights<'a> {
     pub view_schema: Option<&'a str>,
     /// The subjects under which schemas are registered.
     pub register_schemas: Vec<&'a str>,
+    /// The topic that is created or deleted.
+    pub manage_topic: Option<&'a TopicName>,
     pub admin: Option<AdminRight>,
 }
 
@@ -55,6 +57,7 @@ impl<'a> FromIterator<&'a Right> for RequiredRights<'a> {
                 Right::ManageQueue(queue) => required.manage_queue = Some(queue),
                 Right::ViewSchema(subject) => required.view_schema = Some(subject),
                 Right::RegisterSchema(subject) => required.register_schemas.push(subject),
+                Right::ManageTopic(topic) => required.manage_topic = Some(topic),
             }
         }
         required
@@ -72,6 +75,7 @@ pub(crate) struct RoleRights {
     pub(crate) manage_queues: PatternList,
     pub(crate) view_schemas: PatternList,
     pub(crate) register_schemas: PatternList,
+    pub(crate) manage_topics: PatternList,
     /// Topics that are neither read nor written, whatever the other lists say.
     pub(crate) deny: PatternList,
     pub(crate) admin: Option<AdminRight>,
@@ -173,6 +177,8 @@ impl Rights {
         let subject = required.view_schema.filter(|it| !self.can_view_schemas(it));
         let subjects = required.register_schemas.iter();
         let subjects = subjects.filter(|it| !self.can_register_schemas(it));
+        let topic = required.manage_topic;
+        let topic = topic.filter(|it| !self.allows_topic(|role| &role.manage_topics, it));
         let read = read.cloned().map(Right::Read);
         let write = write.cloned().map(Right::Write);
         read.chain(write)
@@ -181,6 +187,7 @@ impl Rights {
             .chain(managed.cloned().map(Right::ManageQueue))
             .chain(subject.map(|it| Right::ViewSchema(it.to_owned())))
             .chain(subjects.map(|it| Right::RegisterSchema((*it).to_owned())))
+            .chain(topic.cloned().map(Right::ManageTopic))
             .chain(admin.map(Right::Admin))
             .collect()
     }
@@ -218,6 +225,11 @@ impl Rights {
     /// Returns the subjects under which schemas can be registered.
     pub fn register_schemas(&self) -> impl Iterator<Item = &Pattern> {
         self.patterns(|role| &role.register_schemas)
+    }
+
+    /// Returns the topics that can be created and deleted, unless they are denied.
+    pub fn manage_topics(&self) -> impl Iterator<Item = &Pattern> {
+        self.patterns(|role| &role.manage_topics)
     }
 
     /// Returns the topics that are neither read nor written, whatever else is allowed.

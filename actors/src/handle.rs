@@ -225,6 +225,11 @@ impl SessionHandle {
         .await
     }
 
+    /// Renews the session, for a request that would not do that itself.
+    pub fn renew(&self) {
+        self.0.actor.do_send(SessionRequest::Renew);
+    }
+
     /// Returns the assigned partitions. Does not renew the session.
     ///
     /// # Errors

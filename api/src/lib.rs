@@ -6,7 +6,9 @@
 //! produce/     writes records, also in transactions
 //! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
+//! rest_proxy/  the API of Confluent's REST Proxy and of Strimzi's bridge
 //! admin/       for operators: metrics, the list of sessions, the nodes
+//! topics.rs    describes and creates topics
 //! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
@@ -34,12 +36,14 @@ mod one_call;
 mod prelude;
 mod produce;
 mod queues;
+mod rest_proxy;
 mod schemas;
 mod sessions;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod topics;
 mod whoami;
 
 use std::rc::Rc;
@@ -57,12 +61,15 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &queues::API,
     &produce::API,
+    &topics::API,
     &produce::TRANSACTIONS_API,
     &schemas::API,
     &streams::API,
     &whoami::API,
     &tickets::API,
     &one_call::API,
+    &rest_proxy::V2,
+    &rest_proxy::V3,
     &admin::API,
     &health::API,
     &docs::API,

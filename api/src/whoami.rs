@@ -22,7 +22,7 @@ operation! {
     /// Returns who you are for this node, and what you may do.
     ///
     /// `read`, `write`, `groups`, `view_queues`, `manage_queues`, `view_schemas`, `register_schemas`,
-    /// `deny` and `admin` have the entries of all your roles together, as in the access file. A `*` at the end of a name means all names that
+    /// `manage_topics`, `deny` and `admin` have the entries of all your roles together, as in the access file. A `*` at the end of a name means all names that
     /// begin like this. Without access control, `principal` is `null`, and everything is allowed.
     WHOAMI: GET "/api/whoami" => serve_here(whoami),
     access: Principals,
@@ -41,7 +41,7 @@ operation! {
     "access": "enforce", "principal": "billing", "credential": "api_key", "roles": ["billing"],
     "read": ["orders", "payments.*"], "read_where": [], "write": ["billing.*"], "groups": ["billing-*"],
     "view_queues": ["billing-*"], "manage_queues": [], "deny": ["payments.cards"], "admin": null,
-    "view_schemas": ["*"], "register_schemas": [],
+    "view_schemas": ["*"], "register_schemas": [], "manage_topics": [],
     "limits": {"sessions": 20, "requests_per_second": 200, "produce_bytes_per_second": 20971520}
 }))]
 struct WhoamiAnswer {
@@ -63,6 +63,9 @@ struct WhoamiAnswer {
     /// The queues that it may create, change and delete.
     #[schema(value_type = Vec<String>)]
     manage_queues: BTreeSet<String>,
+    /// The topics that it may create and delete.
+    #[schema(value_type = Vec<String>)]
+    manage_topics: BTreeSet<String>,
     /// The name of the principal; `null` without access control.
     #[schema(required)]
     principal: Option<String>,
@@ -130,7 +133,10 @@ choice! {
 async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let access = &request.state().access;
     let Some(identity) = request.caller().identity() else {
-        return Reply::json(&unrestricted(access.mode()));
+        return Reply::json(&unrestricted(
+            access.mode(),
+            request.state().anyone_manages_topics,
+        ));
     };
     let (principal, rights) = (identity.principal(), identity.rights());
     Reply::json(&WhoamiAnswer {
@@ -161,6 +167,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
             .collect(),
         view_queues: sorted_texts(rights.view_queues()),
         view_schemas: sorted_texts(rights.view_schemas()),
+        manage_topics: sorted_texts(rights.manage_topics()),
         register_schemas: sorted_texts(rights.register_schemas()),
         write: sorted_texts(rights.write()),
     })
@@ -168,7 +175,7 @@ async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
 
 /// Returns the answer for a caller to whom no rules apply: there are none, or they are only
 /// observed and the caller has no valid credential.
-fn unrestricted(mode: AccessMode) -> WhoamiAnswer {
+fn unrestricted(mode: AccessMode, manages_topics: bool) -> WhoamiAnswer {
     let all = || BTreeSet::from(["*".to_owned()]);
     WhoamiAnswer {
         access: ApiAccessMode(mode),
@@ -184,6 +191,11 @@ fn unrestricted(mode: AccessMode) -> WhoamiAnswer {
         roles: Vec::new(),
         view_queues: all(),
         view_schemas: all(),
+        manage_topics: if manages_topics {
+            all()
+        } else {
+            BTreeSet::new()
+        },
         register_schemas: all(),
         write: all(),
     }

@@ -30,6 +30,7 @@ mod limits;
 mod metrics;
 mod raw;
 mod reference;
+mod rest_proxy;
 mod schema_registry;
 mod secret;
 mod section;
@@ -53,6 +54,7 @@ pub use kafka::{KafkaSettings, Properties};
 pub use limits::LimitSettings;
 pub use metrics::MetricsSettings;
 pub use raw::Env;
+pub use rest_proxy::{RestProxySettings, RestServer};
 pub use secret::Secret;
 pub use tls::{PortTls, TlsMigration, TlsSettings};
 pub use value::HostPort;
@@ -87,6 +89,8 @@ pub struct Config {
     pub kafka: KafkaSettings,
     /// The schema registry, if there is one.
     pub schema_registry: Option<SchemaRegistryConfig>,
+    /// The API of Confluent's REST Proxy.
+    pub rest_proxy: RestProxySettings,
     /// The limits of the node.
     pub limits: LimitSettings,
     /// The time limits of a shutdown.
@@ -196,6 +200,7 @@ impl Config {
             tls,
             kafka: parser.parse(KafkaSettings::SECTION, kafka::parse),
             schema_registry: parser.parse(SchemaRegistryKeys::SECTION, schema_registry::parse),
+            rest_proxy: parser.parse(RestProxySettings::SECTION, RestProxySettings::read),
             limits: parser.parse(LimitSettings::SECTION, limits::parse),
             drain: parser.parse(DrainSettings::SECTION, DrainSettings::read),
             metrics: parser.parse(MetricsSettings::SECTION, MetricsSettings::read),
@@ -223,7 +228,7 @@ impl Config {
 }
 
 /// All sections, in the order of the documentation.
-const SECTIONS: [SectionDefinition; 14] = [
+const SECTIONS: [SectionDefinition; 15] = [
     HttpSettings::SECTION,
     CorsSettings::SECTION,
     PortKeys::SECTION,
@@ -235,6 +240,7 @@ const SECTIONS: [SectionDefinition; 14] = [
     ClusterKeys::SECTION,
     KafkaSettings::SECTION,
     SchemaRegistryKeys::SECTION,
+    RestProxySettings::SECTION,
     LimitSettings::SECTION,
     DrainSettings::SECTION,
     MetricsSettings::SECTION,

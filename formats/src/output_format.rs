@@ -21,6 +21,8 @@ pub struct MessageFormat {
     /// The format of values. `None` means JSON if the value is JSON, otherwise text.
     pub value: Option<Format>,
     pub protobuf: ProtobufJson,
+    /// Whether Avro is written in the JSON encoding of its specification.
+    pub is_standard_json: bool,
 }
 
 impl MessageFormat {
@@ -30,6 +32,7 @@ impl MessageFormat {
             key: key.unwrap_or(Format::String),
             value,
             protobuf: ProtobufJson::default(),
+            is_standard_json: false,
         }
     }
 

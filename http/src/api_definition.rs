@@ -1,5 +1,7 @@
 //! Describes an API: its ports, its operations, and its media types.
 
+use actix_web::http::StatusCode;
+use actix_web::http::header::HeaderMap;
 use serde_json::Value;
 use utoipa::openapi::Ref;
 
@@ -8,6 +10,7 @@ use super::openapi::{ApiProblem, Schemas};
 use super::peer_endpoints::PeerQuery;
 use super::reply::JSON;
 use super::route::{PortKind, Route};
+use super::state::AppState;
 
 /// Holds everything that the node needs to serve one API and to document it.
 pub struct ApiDefinition {
@@ -15,14 +18,15 @@ pub struct ApiDefinition {
     /// The heading of its operations in the OpenAPI document.
     pub tag: &'static str,
     pub dialect: &'static Dialect,
-    /// Its operations, in the order of the document. A path belongs to one API.
+    /// Its operations, in the order of the document. See [`Dialect::is_preferred`] for a path that
+    /// two APIs have.
     pub routes: &'static [&'static Route],
     /// The queries that only other nodes send.
     pub peer_queries: &'static [PeerQuery],
 }
 
-/// Sets the media types of an API and the body of its errors. Statuses and codes are the same in all
-/// APIs.
+/// Sets the media types of an API and the body of its errors. The codes of errors, as logs and
+/// metrics have them, are the same in all APIs.
 pub struct Dialect {
     /// The accepted values of `Content-Type`. Every body is JSON.
     pub request_types: &'static [&'static str],
@@ -30,6 +34,11 @@ pub struct Dialect {
     pub answer_type: &'static str,
     pub error_type: &'static str,
     pub error_body: fn(&Problem) -> Value,
+    pub error_status: fn(&Problem) -> StatusCode,
+    /// Returns the path that a request means, if the API accepts several spellings of it.
+    pub correct_path: fn(&str) -> Option<&str>,
+    /// Returns whether a request means this API, if an earlier one has the same path.
+    pub is_preferred: fn(&HeaderMap, &AppState) -> bool,
     /// Adds the schema of `error_body` to the OpenAPI document.
     pub error_schema: fn(&mut Schemas) -> Ref,
 }
@@ -41,6 +50,9 @@ impl Dialect {
         answer_type: JSON,
         error_type: "application/problem+json",
         error_body: Problem::body,
+        error_status: |problem| problem.code.info().status,
+        correct_path: |_| None,
+        is_preferred: |_, _| false,
         error_schema: Schemas::add::<ApiProblem>,
     };
 }

@@ -226,6 +226,19 @@ pub fn check_length(length: usize, max: usize) -> Result<(), String> {
 /// Limits the number of topics in a request. Neither a session nor a queue can have more.
 pub const MAX_TOPICS: usize = 100;
 
+/// A regular expression for the names of topics.
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(String) = Self::parse -> String)]
+pub struct TopicPattern(pub String);
+
+inline_schema!(TopicPattern = json!({"type": "string", "minLength": 1, "maxLength": 1_000}));
+
+impl TopicPattern {
+    fn parse(text: String) -> Result<Self, String> {
+        sluice_cluster::ownership::compile_pattern(&text).map(|_| Self(text))
+    }
+}
+
 /// Distinct topics, in the client's order.
 #[derive(Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> Vec<FieldError>)]

@@ -37,6 +37,43 @@ impl TrustedProxies {
         address
     }
 
+    /// Returns the scheme and the host that the client has used. A trusted proxy can name them in
+    /// `Forwarded` (RFC 7239) or `X-Forwarded-*`.
+    pub(crate) fn origin(
+        &self,
+        connected: Option<SocketAddr>,
+        headers: &HeaderMap,
+        has_tls: bool,
+    ) -> String {
+        let is_trusted = connected.is_some_and(|it| self.is_trusted(it.ip().to_canonical()));
+        let first = |name: &str| Some(headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
+        let forwarded = |part: &str| {
+            let mut pairs = first("forwarded").into_iter().flat_map(|it| it.split(';'));
+            let standard = pairs.find_map(|pair| {
+                let (name, value) = pair.trim().split_once('=')?;
+                name.eq_ignore_ascii_case(part)
+                    .then(|| value.trim_matches('"'))
+            });
+            standard
+                .or_else(|| first(&format!("x-forwarded-{part}")))
+                .filter(|_| is_trusted)
+        };
+        let is_https = forwarded("proto").map_or(has_tls, |it| it.eq_ignore_ascii_case("https"));
+        let (scheme, default_port) = if is_https {
+            ("https", "443")
+        } else {
+            ("http", "80")
+        };
+        let host = forwarded("host")
+            .or_else(|| first("host"))
+            .unwrap_or("localhost");
+        let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
+        match forwarded("port").filter(|port| !has_port && *port != default_port) {
+            Some(port) => format!("{scheme}://{host}:{port}"),
+            None => format!("{scheme}://{host}"),
+        }
+    }
+
     fn is_trusted(&self, address: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(&address))
     }
@@ -94,5 +131,22 @@ mod tests {
         check("10.0.0.1", &[], "10.0.0.1");
         check("10.0.0.1", &["unknown"], "10.0.0.1");
         check("10.0.0.1", &["203.0.113.9, unknown"], "10.0.0.1");
+    }
+
+    #[test]
+    fn only_trusted_proxies_name_the_origin() {
+        let proxies = TrustedProxies::new(vec!["10.0.0.0/8".parse().unwrap()]);
+        let origin = |from: &str, sent: &[(&str, &str)]| {
+            let mut headers = HeaderMap::new();
+            for (name, value) in [("host", "node:8080")].iter().chain(sent) {
+                headers.insert(name.parse().unwrap(), value.parse().unwrap());
+            }
+            proxies.origin(from.parse().ok(), &headers, false)
+        };
+        let standard = [("forwarded", "for=a;Host=\"out\";proto=https, host=in")];
+        assert_eq!(origin("10.0.0.1:1", &standard), "https://out");
+        assert_eq!(origin("11.0.0.1:1", &standard), "http://node:8080");
+        let older = [("x-forwarded-host", "out"), ("x-forwarded-port", "81")];
+        assert_eq!(origin("10.0.0.1:1", &older), "http://out:81");
     }
 }

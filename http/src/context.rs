@@ -37,6 +37,7 @@ use crate::peer::{MAX_ANSWER_BYTES, NEW_CONSUMER_ID, sender_header};
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// Names the header with the client's trace context.
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+const ENTRY_NOTE: HeaderName = HeaderName::from_static("sluice-entry-note");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 /// A client that sends this header expects that a repeated request writes nothing.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -49,7 +50,7 @@ const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
 pub struct RequestContext {
     state: Arc<AppState>,
     route: &'static Route,
-    dialect: &'static Dialect,
+    pub(crate) dialect: &'static Dialect,
     port: PortKind,
     http: Request,
     /// The path without percent-encoding, if it has any.
@@ -67,6 +68,8 @@ pub struct RequestContext {
     consumer_id: Option<ConsumerId>,
     /// Whether this node has chosen the id of a new session.
     has_new_consumer_id: bool,
+    /// See [`decide_at_entry`](Self::decide_at_entry).
+    entry_note: Option<HeaderValue>,
     /// Whether the request has one of the places of its port.
     has_place: bool,
     is_acknowledgement: bool,
@@ -102,6 +105,7 @@ impl RequestContext {
             body: None,
             consumer_id: None,
             has_new_consumer_id: false,
+            entry_note: None,
             has_place: true,
             is_acknowledgement: false,
         }
@@ -287,6 +291,27 @@ impl RequestContext {
         id
     }
 
+    /// Returns a text that is the same on every node that serves the request: only the entry node
+    /// calls `decide`. A request has one such text.
+    pub fn decide_at_entry(&mut self, decide: impl FnOnce(&Self) -> String) -> String {
+        let text = self
+            .peer_header(&ENTRY_NOTE)
+            .unwrap_or_else(|| decide(self));
+        self.entry_note = HeaderValue::from_str(&text).ok();
+        text
+    }
+
+    /// Returns the scheme and the host by which the client has reached its entry node, such as
+    /// `https://sluice.example`.
+    pub fn client_origin(&self) -> String {
+        let proxies = &self.state.recorder.trusted_proxies;
+        proxies.origin(
+            self.http.peer_addr(),
+            self.http.headers(),
+            self.state.has_tls,
+        )
+    }
+
     /// Returns the id of the request's session, if it is known.
     pub fn consumer_id(&self) -> Option<ConsumerId> {
         let id = self.consumer_id.clone();
@@ -447,7 +472,17 @@ impl RequestContext {
         Ok(body)
     }
 
-    pub(crate) fn headers(&self) -> &HeaderMap {
+    pub(crate) fn take_payload(&mut self) -> Payload {
+        self.http.take_payload()
+    }
+
+    /// Lets the next part of a long request have the time of a whole one.
+    pub(crate) fn restart_times(&mut self) {
+        self.times = RequestTimes::before_parsing(Instant::now(), self.http.headers());
+    }
+
+    /// Returns the headers. If another node has forwarded the request, most are missing.
+    pub fn headers(&self) -> &HeaderMap {
         self.http.headers()
     }
 
@@ -477,6 +512,9 @@ impl RequestContext {
                 headers.insert(name, value.clone());
             }
         }
+        if let Some(note) = &self.entry_note {
+            headers.insert(ENTRY_NOTE, note.clone());
+        }
         let sender = self.caller().sender();
         if let Some((name, value)) = sender.as_ref().and_then(sender_header) {
             headers.insert(name, value);
@@ -492,7 +530,7 @@ impl RequestContext {
     }
 }
 
-fn request_timeout() -> Problem {
+pub(crate) fn request_timeout() -> Problem {
     Problem::new(
         Code::RequestTimeout,
         "The body did not arrive completely before the request's deadline: send it again.",

@@ -96,7 +96,7 @@ impl Input for NoParameters {
 
 /// Parses a request, sets its time limits and checks the rights of its caller. Every request passes
 /// here before it is routed, on its entry node and on the owner.
-pub(crate) async fn parse<I: Input>(request: &mut RequestContext) -> Result<I, Problem> {
+pub async fn parse<I: Input>(request: &mut RequestContext) -> Result<I, Problem> {
     let input = I::parse(request).await?;
     request.set_time_limit(input.time_limit());
     let required = input.required_rights();
@@ -110,6 +110,7 @@ pub(crate) async fn parse<I: Input>(request: &mut RequestContext) -> Result<I, P
 fn refuse_reserved_topics(required: &RequiredRights<'_>) -> Result<(), Problem> {
     let topics = required.read.iter().chain(&required.write).copied();
     let reserved: Vec<_> = topics
+        .chain(required.manage_topic)
         .filter(|topic| topic.is_reserved())
         .cloned()
         .collect();

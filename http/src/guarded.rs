@@ -1,13 +1,14 @@
 //! Keeps handlers from reading and writing topics without a check of the caller's rights.
 
 use sluice_access::RequiredRights;
+use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Producers, TopicTail};
 use sluice_streams::TopicStreams;
 use sluice_types::{ReadFilter, TopicName};
 
 use super::context::RequestContext;
-use super::error::Problem;
+use super::error::{Code, Problem};
 
 /// The largest body of a produce request whose caller may write to no topic. The request is refused
 /// anyway, but the error names the topic, which can be in the body.
@@ -83,6 +84,39 @@ impl RequestContext {
             true => Ok(self.state().topic_streams.unchecked()),
             false => Err(topic_left_out()),
         }
+    }
+
+    /// Returns what asks Kafka about brokers, topics and groups, as the caller's Kafka user.
+    pub fn admin(&self) -> Admin<'_> {
+        Admin {
+            kafka: &self.state().kafka,
+            identity: self.caller().kafka_identity(),
+            deadline: self.times().work_deadline,
+        }
+    }
+
+    /// Returns the same, to create or delete this topic.
+    ///
+    /// # Errors
+    /// If no rules are enforced that could give the caller this right, and the configuration does
+    /// not give it to everybody. For Kafka's own topics. Otherwise like
+    /// [`producers`](Self::producers).
+    pub fn topic_admin(&self, topic: &TopicName) -> Result<Admin<'_>, Problem> {
+        let required = RequiredRights {
+            manage_topic: Some(topic),
+            ..RequiredRights::default()
+        };
+        if !self.caller().has_rights(&required) {
+            return Err(topic_left_out());
+        }
+        let detail = if !self.caller().has_enforced_rules() && !self.state().anyone_manages_topics {
+            "Nobody may create or delete topics here: give a role the right manage_topics, or set access.anyone_manages_topics."
+        } else if topic.as_str().starts_with("__") {
+            "Topics whose names begin with __ are internal, and cannot be created or deleted."
+        } else {
+            return Ok(self.admin());
+        };
+        Err(Problem::new(Code::TopicManagementDisabled, detail))
     }
 
     /// Returns the size of the largest body with records that this caller can send. Callers that

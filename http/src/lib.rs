@@ -8,6 +8,7 @@
 //!                 route_table.rs       finds the routes of a path
 //!                 connection_use.rs    limits the requests in progress
 //!            -> dispatch.rs          parse -> route -> run
+//!                 record_stream.rs     reads a body of records that has no end
 //!                 input/               parses values, and reports all errors in a request at once
 //!                 forwarding.rs        has the request served by another node
 //!                 forwarded_part.rs    has a part of the request served by another node
@@ -53,6 +54,7 @@ pub mod openapi;
 pub mod peer;
 pub mod peer_endpoints;
 pub mod readiness;
+pub mod record_stream;
 pub mod reply;
 pub mod request_record;
 mod request_span;

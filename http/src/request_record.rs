@@ -33,7 +33,7 @@ pub struct RequestRecorder {
     /// Whether the node's log has a line for each request.
     has_access_log: bool,
     decisions: DecisionMetrics,
-    trusted_proxies: TrustedProxies,
+    pub(crate) trusted_proxies: TrustedProxies,
     /// The refusals of observed rules that the node's log has reported recently.
     observed_refusals: RecentLines,
 }
@@ -93,6 +93,7 @@ impl RequestContext {
                 .write
                 .iter()
                 .chain(&required.read)
+                .chain(&required.manage_topic)
                 .copied()
                 .collect();
             details.group = required.group_or_queue().cloned();
@@ -198,7 +199,10 @@ impl<'a> RequestRecord<'a> {
     pub(crate) fn finish(mut self, reply: &Reply) {
         self.answer = Some(AnswerSummary {
             // A stream can have an error, although its status is 200.
-            status: reply.code.map_or(reply.status(), |code| code.info().status),
+            status: match reply.code {
+                Some(code) if reply.status().is_success() => code.info().status,
+                _ => reply.status(),
+            },
             code: reply.code,
             records: reply.record_count,
             body_bytes: reply.body_bytes(),

@@ -21,6 +21,7 @@ pub(crate) struct RouteTable {
     router: Router<usize>,
     paths: Vec<PathRoutes>,
     unknown_path: PathRoutes,
+    dialects: Vec<&'static Dialect>,
 }
 
 /// Holds the routes of one path; none if the path does not exist.
@@ -29,19 +30,30 @@ pub(crate) struct PathRoutes {
     pub(crate) dialect: &'static Dialect,
     pub routes: Vec<&'static Route>,
     pub metrics: RouteMetrics,
+    /// The routes that a later API has at the same path.
+    pub(crate) other: Option<Box<PathRoutes>>,
 }
 
 impl RouteTable {
     pub(crate) fn new(apis: impl Iterator<Item = &'static ApiDefinition>) -> Self {
         let mut paths: Vec<PathRoutes> = Vec::new();
+        let mut dialects = Vec::new();
         for api in apis {
+            dialects.push(api.dialect);
             for &route in api.routes {
                 match paths.iter_mut().find(|known| known.template == route.path) {
-                    Some(known) => known.routes.push(route),
+                    Some(known) if known.dialect.error_type == api.dialect.error_type => {
+                        known.routes.push(route)
+                    }
+                    Some(known) => {
+                        let new = || Box::new(PathRoutes::new(route.path, api.dialect, Vec::new()));
+                        known.other.get_or_insert_with(new).routes.push(route);
+                    }
                     None => paths.push(PathRoutes::new(route.path, api.dialect, vec![route])),
                 }
             }
         }
+        dialects.dedup_by_key(|dialect| dialect.error_type);
         let mut router = Router::new();
         for (index, path) in paths.iter().enumerate() {
             let rest = path.template.strip_suffix(REST);
@@ -58,6 +70,7 @@ impl RouteTable {
         Self {
             router,
             paths,
+            dialects,
             unknown_path: PathRoutes::new("unmatched", &Dialect::SLUICE, Vec::new()),
         }
     }
@@ -71,6 +84,17 @@ impl RouteTable {
             _ => &self.unknown_path,
         }
     }
+
+    /// Returns the routes of an API that also accepts this path, and the path as they have it.
+    pub(crate) fn find_corrected<'p>(&self, path: &'p str) -> Option<(&PathRoutes, &'p str)> {
+        self.dialects.iter().find_map(|dialect| {
+            let corrected = (dialect.correct_path)(path)?;
+            let found = self.find(corrected);
+            let found = found.other.as_deref().unwrap_or(found);
+            let is_own = (found.dialect.correct_path)(path) == Some(corrected);
+            is_own.then_some((found, corrected))
+        })
+    }
 }
 
 impl PathRoutes {
@@ -80,6 +104,7 @@ impl PathRoutes {
             dialect,
             routes,
             metrics: RouteMetrics::new(template),
+            other: None,
         }
     }
 

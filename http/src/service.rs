@@ -10,7 +10,7 @@ use actix_http::{HttpMessage, Request};
 use actix_web::HttpResponse;
 use actix_web::body::BoxBody;
 use actix_web::http::Method;
-use actix_web::http::header::{CACHE_CONTROL, HeaderValue};
+use actix_web::http::header::{CACHE_CONTROL, HeaderValue, VARY};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use sluice_access::{Caller, RequiredRights};
@@ -95,10 +95,17 @@ impl PortService {
         }
         let state = &self.state;
         let request_id = request_id(http.headers());
-        let decoded_path = decoded_path(http.uri());
-        let path = self
-            .routes
-            .find(decoded_path.as_deref().unwrap_or(http.path()));
+        let mut decoded_path = decoded_path(http.uri());
+        let sent_path = decoded_path.as_deref().unwrap_or(http.path());
+        let mut path = self.routes.find(sent_path);
+        let is_negotiated = path.other.is_some();
+        if let Some((found, corrected)) = self.routes.find_corrected(sent_path) {
+            (path, decoded_path) = (found, Some(corrected.to_owned()));
+        } else if let Some(other) = &path.other
+            && (other.dialect.is_preferred)(http.headers(), state)
+        {
+            path = other;
+        }
         let span = request_span(state, &http, path.template, &request_id);
         let is_from_client = self.source != RequestSource::Peers;
         let closes_connection = has_outdated_certificate(&http, &*state.clock)
@@ -121,6 +128,11 @@ impl PortService {
             RequestSource::Peers => self.serve_peer(received).instrument(span).await,
         };
         response.headers_mut().insert(REQUEST_ID, request_id);
+        if is_negotiated {
+            response
+                .headers_mut()
+                .append(VARY, HeaderValue::from_static("accept"));
+        }
         if closes_connection
             || state.shutdown_flag.is_set()
             || is_large && !place.keep_large_buffer(&state.request_memory)

@@ -83,6 +83,11 @@ pub struct AppState {
     pub body_bytes: usize,
     /// The most records in a produce request.
     pub produce_records: usize,
+    /// Whether the port for clients has TLS.
+    pub has_tls: bool,
+    /// Whether topics can be created and deleted while no access rules are enforced.
+    pub anyone_manages_topics: bool,
+    pub rest_proxy: sluice_config::RestProxySettings,
     /// Which web pages can use each port.
     pub browser_rules: PortRules,
     /// Limits the memory for request bodies, except those of produce requests.
@@ -223,6 +228,9 @@ impl AppState {
             reserve_bytes: config.cluster.reserve_bytes,
             body_bytes: config.limits.body_bytes,
             produce_records: config.limits.produce_records,
+            has_tls: config.tls.client.is_some(),
+            anyone_manages_topics: config.access.anyone_manages_topics,
+            rest_proxy: config.rest_proxy.clone(),
             browser_rules: PortRules::default(),
             request_memory: RequestMemory::default(),
             clock,

@@ -66,6 +66,15 @@ pub enum Error {
     /// Kafka does not have these topics.
     #[error("kafka does not have the topics {0:?}")]
     TopicNotFound(Vec<TopicName>),
+    /// A topic cannot be created, because there is one with its name.
+    #[error("the topic {0} exists")]
+    TopicExists(TopicName),
+    /// Kafka refuses to create or delete a topic. The text has its reason.
+    #[error("kafka refuses the change of the topic: {0}")]
+    TopicRefused(String),
+    /// A pattern selects more topics than a session can have.
+    #[error("the pattern selects {0} topics")]
+    TooManyTopics(usize),
     /// Kafka does not have these partitions.
     #[error("kafka does not have the partitions {0:?}")]
     PartitionNotFound(Partitions),

@@ -90,6 +90,9 @@ impl Kafka {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> Result<BTreeMap<TopicName, i32>, Error> {
+        if topics.is_empty() {
+            return Ok(BTreeMap::new());
+        }
         let mut described = self.describe_topics(topics, identity, deadline).await?;
         let found = described.keys().cloned().collect();
         // If they are not known now, the first owner gets them.

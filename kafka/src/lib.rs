@@ -6,6 +6,7 @@
 //!   reader/    reads a topic, or its newest records, without a group
 //!       │
 //!   kafka.rs   what they share, and questions about the cluster
+//!   admin.rs   describes brokers, topics and groups; creates and deletes topics
 //!   accounts/  the clients of each Kafka user
 //!   client/    librdkafka's clients, their login and their callbacks
 //! ```
@@ -15,6 +16,7 @@
 //! them.
 
 pub mod accounts;
+pub mod admin;
 pub mod client;
 mod config;
 mod embedded;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use sluice_types::{
     Claim, ConsumerId, CreationStamp, Epoch, GroupId, Handover, Incarnation, NodeId, PartitionMap,
-    Partitions, PrincipalName, QueueSpec, Right, SeekSeq, SessionSpec, StartOverride, Timestamp,
-    TopicName,
+    Partitions, PrincipalName, QueueSpec, Right, SeekSeq, SessionOptions, SessionSpec,
+    StartOverride, Timestamp, TopicName,
 };
 
 use crate::{NodeAddress, RaftId};
@@ -166,6 +166,27 @@ pub enum Command {
         /// The principal that has sent the request.
         principal: PrincipalName,
     },
+    /// Gives a session other topics, and a new epoch. Its member must have left the group. A
+    /// manually assigned session becomes a subscribed one. Needs
+    /// [`ProtocolVersion::SESSION_OPTIONS`].
+    Resubscribe {
+        /// The session, with the epoch that its owner knows.
+        claim: Claim,
+        subscription: NewSubscription,
+    },
+}
+
+/// Describes what a session reads from now on.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NewSubscription {
+    pub topics: Vec<TopicName>,
+    pub options: SessionOptions,
+    /// Replaces [`Session::initial_partition_counts`](crate::Session::initial_partition_counts).
+    pub initial_partition_counts: BTreeMap<TopicName, i32>,
+    /// Replaces [`Session::known_partition_counts`](crate::Session::known_partition_counts).
+    pub known_partition_counts: BTreeMap<TopicName, i32>,
+    /// The positions of the session, of which those in `topics` are kept.
+    pub handover: Option<Handover>,
 }
 
 /// Describes a session that the registry should create.
@@ -255,7 +276,7 @@ impl ProtocolVersion {
     pub const QUEUE_CREATORS: Self = Self(2);
 
     /// Names the version from which a session can have the options for which
-    /// [`SessionSpec::has_new_options`] is true.
+    /// [`SessionSpec::has_new_options`] is true, and can change its topics.
     pub const SESSION_OPTIONS: Self = Self(3);
 
     /// Names the highest version that this build supports.

@@ -44,7 +44,8 @@ mod watch;
 
 pub use boot_instant::BootInstant;
 pub use command::{
-    Command, Move, NewSession, NodeRegistration, NodeState, ProtocolVersion, QueueRevision,
+    Command, Move, NewSession, NewSubscription, NodeRegistration, NodeState, ProtocolVersion,
+    QueueRevision,
 };
 pub use consensus::{
     Consensus, ConsensusError, ConsensusStatus, ConsensusTiming, ExportedRegistry, Options,

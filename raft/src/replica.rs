@@ -122,6 +122,7 @@ fn affected_node(command: &Command) -> Option<NodeName> {
         | Command::Remove { .. }
         | Command::Move { .. }
         | Command::HandoverUsed { .. }
+        | Command::Resubscribe { .. }
         | Command::RaiseVersion { .. }
         | Command::Recover { .. }
         | Command::PutQueue { .. }

@@ -134,6 +134,17 @@ impl ConsumerId {
     /// Starts the id of every session that several clients share. Clients cannot choose such an id.
     pub const SHARED_PREFIX: &str = "sluice.consume.";
 
+    /// Starts the id of every session whose client knows it by another name. Clients cannot choose
+    /// such an id.
+    pub const NAMED_PREFIX: &str = "sluice.instance.";
+
+    /// Derives the id of the session that has this name in this group.
+    pub fn named(group: &GroupId, name: &str) -> Self {
+        let derived = Self::derived(Uuid::NAMESPACE_URL, &[group.as_str(), name]);
+        let id = derived.0.replace(Self::SHARED_PREFIX, Self::NAMED_PREFIX);
+        Self(id.into())
+    }
+
     /// Makes a random session id, a version 4 UUID.
     pub fn random() -> Self {
         Self(Uuid::new_v4().to_string().into())

@@ -39,7 +39,7 @@ pub use record::{HeaderRef, RecordHeaders, RecordRef};
 pub use right::{AdminRight, Right};
 pub use spec::{
     AssignmentStrategy, Format, IsolationLevel, OffsetReset, ProtobufJson, ProtobufNames,
-    SessionOptions, SessionSpec,
+    SessionOptions, SessionSpec, TopicSelector,
 };
 pub use start_override::{OffsetAndMetadata, OverrideSource, StartOverride};
 pub use topic::{InvalidTopic, Partition, TopicId, TopicName, TopicPartition};

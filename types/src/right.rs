@@ -22,6 +22,8 @@ pub enum Right {
     ViewSchema(String),
     /// To register schemas under a subject. It includes [`ViewSchema`](Self::ViewSchema).
     RegisterSchema(String),
+    /// To create and delete a topic.
+    ManageTopic(TopicName),
 }
 
 /// Names the right of a principal at the admin port. Each right includes the ones before it.
@@ -66,6 +68,7 @@ impl Right {
             Self::ManageQueue(queue) => ("manage_queues", queue.as_str()),
             Self::ViewSchema(subject) => ("view_schemas", subject),
             Self::RegisterSchema(subject) => ("register_schemas", subject),
+            Self::ManageTopic(topic) => ("manage_topics", topic.as_str()),
         }
     }
 }
@@ -84,6 +87,7 @@ impl fmt::Display for Right {
             Self::ManageQueue(queue) => write!(f, "manage queue {queue}"),
             Self::ViewSchema(subject) => write!(f, "view the schemas of subject {subject}"),
             Self::RegisterSchema(subject) => write!(f, "register schemas under subject {subject}"),
+            Self::ManageTopic(topic) => write!(f, "create or delete topic {topic}"),
         }
     }
 }

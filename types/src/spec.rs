@@ -83,6 +83,25 @@ pub enum ProtobufNames {
 pub struct SessionOptions {
     pub protobuf: ProtobufJson,
     pub filter: ReadFilter,
+    /// If it is set, the owner keeps the topics of the session in line with it.
+    pub selector: Option<TopicSelector>,
+    /// What the API that has created the session stores with it. The engine does not read it.
+    pub note: Option<String>,
+}
+
+/// Selects the topics of a session among those that exist at any time. Append-only.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TopicSelector {
+    /// These topics, which need not exist yet.
+    Names(Vec<TopicName>),
+    /// The topics whose whole names match this regular expression.
+    Pattern(String),
+}
+
+impl TopicSelector {
+    /// Limits the number of topics that a pattern can select.
+    pub const MAX_TOPICS: usize = 1_000;
 }
 
 impl SessionOptions {
@@ -136,7 +155,8 @@ pub struct SessionSpec {
     /// own.
     pub kafka_user: Option<KafkaUserName>,
     pub group_id: GroupId,
-    /// 1 to 100 different topics, in the client's order.
+    /// Different topics, in the client's order. Without any, a subscribed session has no Kafka
+    /// consumer.
     pub topics: Vec<TopicName>,
     /// Where to start if nothing is committed.
     pub auto_offset_reset: OffsetReset,

@@ -26,6 +26,7 @@ pub(super) fn parse(mut role: TableReader<'_>) -> RoleRights {
         manage_queues: patterns(&mut role, "manage_queues"),
         view_schemas: patterns(&mut role, "view_schemas"),
         register_schemas: patterns(&mut role, "register_schemas"),
+        manage_topics: patterns(&mut role, "manage_topics"),
         deny: patterns(&mut role, "deny"),
         admin: role.value("admin", "\"metrics\", \"read\" or \"write\"", |value| {
             AdminRight::from_name(value.as_str()?)

@@ -256,6 +256,16 @@ impl SessionActor {
         &self.member.metadata.mode
     }
 
+    /// Returns whether the session has nothing to read, and so no Kafka consumer.
+    pub(super) fn has_no_topics(&self) -> bool {
+        *self.mode() == AssignmentMode::Subscribed && self.open_request.spec.topics.is_empty()
+    }
+
+    /// Returns whether the session is a member of its group, or wants to become one.
+    pub(super) fn is_of_group(&self) -> bool {
+        *self.mode() == AssignmentMode::Subscribed && !self.has_no_topics()
+    }
+
     /// Reports the last known lag of each topic to the metrics.
     pub(super) fn report_lag(&self) {
         let Some(connection) = &self.member.connection else {

@@ -8,7 +8,7 @@ use actix::Context;
 use sluice_kafka::Error;
 use sluice_kafka::member::{CommitKind, GroupConnection, REQUEST_TIMEOUT, leave_group};
 use sluice_runtime::{BlockingPool, Deadline};
-use sluice_types::{AssignmentMode, Offsets, Partitions};
+use sluice_types::{Offsets, Partitions};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
@@ -257,9 +257,8 @@ impl SessionActor {
     fn must_take_over(&self) -> bool {
         let connection = self.member.connection.as_ref();
         let is_member = connection.is_some_and(|connection| connection.consumer.is_member());
-        let is_of_group = *self.mode() == AssignmentMode::Subscribed;
         self.open_request.is_takeover
-            && is_of_group
+            && self.is_of_group()
             && self.member.kafka_error.is_none()
             && !is_member
     }

@@ -48,6 +48,7 @@ pub(crate) enum SessionRequest {
     },
     /// Serves requests again, because the session is not moved.
     Resume,
+    Renew,
     Panic {
         reply: SessionReply<()>,
     },
@@ -74,7 +75,11 @@ impl SessionRequest {
             Self::Assignment { reply } => reply.is_closed(),
             Self::Snapshot { reply, .. } => reply.is_closed(),
             Self::HandOver { reply, .. } => reply.is_closed(),
-            Self::End(_) | Self::Abandon { .. } | Self::Resume | Self::Panic { .. } => false,
+            Self::End(_)
+            | Self::Abandon { .. }
+            | Self::Resume
+            | Self::Renew
+            | Self::Panic { .. } => false,
         }
     }
 
@@ -90,6 +95,7 @@ impl SessionRequest {
             | Self::End(_)
             | Self::Abandon { .. }
             | Self::Resume
+            | Self::Renew
             | Self::Snapshot { .. }
             | Self::Panic { .. } => false,
         }
@@ -105,7 +111,7 @@ impl SessionRequest {
             Self::End(op) => op.refuse(),
             Self::HandOver { reply, .. } => drop(reply.send(Err(error))),
             Self::Abandon { reply, .. } => drop(reply.send(false)),
-            Self::Resume => {}
+            Self::Resume | Self::Renew => {}
             Self::Snapshot { reply, .. } => drop(reply.send(Err(error))),
             Self::Panic { reply } => drop(reply.send(Err(error))),
         }
@@ -214,6 +220,7 @@ impl Handler<SessionRequest> for SessionActor {
                 self.begin_handover(deadline, reply, ctx)
             }
             SessionRequest::Abandon { deadline, reply } => self.abandon(deadline, reply, ctx),
+            SessionRequest::Renew => self.idle_timer.reset(),
             SessionRequest::Resume => self.cancel_handover(ctx),
             SessionRequest::Snapshot { deadline, reply } => self.snapshot(deadline, reply, ctx),
             SessionRequest::Panic { reply } => {

@@ -109,8 +109,15 @@ impl SessionActor {
     pub(super) fn open(&mut self) -> OpFuture {
         let (env, open_request) = (self.env.clone(), self.open_request.clone());
         let (wake, mode) = (self.wake.clone(), self.mode().clone());
-        let lease = self.lease();
+        let (lease, has_no_topics) = (self.lease(), self.has_no_topics());
         Box::pin(async move {
+            if has_no_topics {
+                return then(|actor, _| {
+                    actor.member.status = AssignmentStatus::Assigned;
+                    actor.count_joining();
+                    actor.answer_ready_waiters();
+                });
+            }
             if !lease.is_valid() {
                 return stop_session(EndReason::LeaseLost);
             }
@@ -301,7 +308,9 @@ impl SessionActor {
         // A new member may get its partitions only in the next rebalance, so the first subscribe
         // waits for that. If there are more members than partitions, it waits in vain.
         let has_none = self.member.state.partition_states().is_empty();
-        let may_have_none = self.member.state.is_manual() || (self.was_ready && self.is_steady());
+        let may_have_none = self.member.state.is_manual()
+            || self.has_no_topics()
+            || (self.was_ready && self.is_steady());
         let mut has_partitions = self.is_running() && (!has_none || may_have_none);
         // Until the start of a partition is committed, the next owner may choose another one.
         for partition in self
@@ -353,7 +362,7 @@ impl SessionActor {
     pub(super) fn check_new_partitions(&mut self, ctx: &mut Context<Self>) {
         let has_settled = self.member.status == AssignmentStatus::Assigned;
         match self.new_partitions {
-            NewPartitions::Unknown if matches!(self.mode(), AssignmentMode::Assigned { .. }) => {
+            NewPartitions::Unknown if !self.is_of_group() => {
                 self.new_partitions = NewPartitions::Checked;
             }
             NewPartitions::Unknown if self.is_steady() => self.request_partition_counts(ctx),

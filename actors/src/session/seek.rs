@@ -58,7 +58,6 @@ impl SessionActor {
         deadline: Deadline,
         reply: SessionReply<SeekResult>,
     ) -> Option<OpFuture> {
-        let connection = self.member.connection.clone()?;
         let targets = match self.seek_targets(what) {
             Ok(targets) => targets,
             Err(error) => {
@@ -66,6 +65,7 @@ impl SessionActor {
                 return None;
             }
         };
+        let connection = self.member.connection.clone()?;
         let env = self.env.clone();
         let claim = self.open_request.claim.clone();
         let seq = self.member.state.seek_seq().next();

@@ -148,9 +148,9 @@ async fn topics(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
     let kafka = &request.state().kafka;
     let identity = caller.kafka_identity();
     let topics = kafka.list_topics(&identity, deadline).await?;
-    let visible = topics.iter().filter(|(name, _)| {
-        !is_internal(name) && (caller.can_read_some(name) || caller.can_write(name))
-    });
+    let visible = topics
+        .iter()
+        .filter(|(name, _)| !is_internal(name) && caller.can_describe(name));
     let listed = visible.map(|(name, partitions)| ListedTopic {
         group_id: default_group(name).ok().map(ApiGroupId),
         partitions: *partitions,

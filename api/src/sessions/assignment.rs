@@ -52,8 +52,8 @@ operation! {
     /// Replaces the assignment of the group by partitions that you name.
     ///
     /// The session leaves the group's rebalancing. It starts at the committed offsets or, where there
-    /// are none, by its `auto_offset_reset`. It cannot go back to the assignment of the group: delete
-    /// it and subscribe instead.
+    /// are none, by its `auto_offset_reset`. To go back to the assignment of the group, replace its
+    /// subscription.
     ASSIGN: PUT "/api/consumers/{id}/assignment" => serve_session(assign),
     access: Principals,
     effect: Write,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! subscribe.rs     creates a session, or finds the existing one
+//! subscription.rs  changes its topics
 //! consume.rs       polls it
 //! stream.rs        polls it in a loop, and sends the answers as events
 //! answer_writer.rs writes the answer of a poll
@@ -21,6 +22,7 @@ mod description;
 mod seek;
 mod stream;
 mod subscribe;
+mod subscription;
 #[cfg(test)]
 mod tests;
 
@@ -41,6 +43,7 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     dialect: &Dialect::SLUICE,
     routes: &[
         &subscribe::SUBSCRIBE,
+        &subscription::RESUBSCRIBE,
         &consume::CONSUME,
         &stream::STREAM,
         &commit::COMMIT,

@@ -4,8 +4,11 @@ use serde_json::{Value, json};
 use sluice_actors::ResumeFrom;
 use sluice_cluster::ownership::{Error, SubscribeResult};
 use sluice_http::error::schema_registry_not_configured;
+use sluice_http::input::RequestType;
 use sluice_kafka::Cursor;
-use sluice_types::{AssignmentStrategy, ConsumerId, SessionOptions, SessionSpec, TopicName};
+use sluice_types::{
+    AssignmentStrategy, ConsumerId, SessionOptions, SessionSpec, TopicName, TopicSelector,
+};
 use tracing::Span;
 
 use super::CursorText;
@@ -44,8 +47,12 @@ operation! {
 struct SubscribeRequest {
     /// The consumer group that the session joins.
     group_id: ApiGroupId,
-    /// The topics to read: {min} to {max}, all different.
-    topics: Topics,
+    /// The topics to read: {min} to {max}, all different. Required without `topic_pattern`.
+    topics: Option<Topics>,
+    /// Instead of `topics`: a regular expression for whole names. The session reads the matching
+    /// topics that its principal may read, at most 1,000, and looks for others every 15 s. Those
+    /// are read from their beginning. Names that begin with `__` never match.
+    topic_pattern: Option<TopicPattern>,
     /// Where to start in a partition for which the group has no committed offset: `earliest`,
     /// `latest` (default) or `none` (an error).
     #[schema(default = "latest")]
@@ -166,6 +173,12 @@ impl ChosenId {
                 "must not begin with {prefix:?}, as the ids of the sessions behind POST /consume do"
             ));
         }
+        if text.starts_with(ConsumerId::NAMED_PREFIX) {
+            let prefix = ConsumerId::NAMED_PREFIX;
+            return Err(format!(
+                "must not begin with {prefix:?}, as the ids of consumer instances do"
+            ));
+        }
         Ok(Self(id))
     }
 }
@@ -178,6 +191,15 @@ pub(super) struct Subscription {
     pub(super) spec: SessionSpec,
     /// Where reading continues if the session already exists.
     resume_from: ResumeFrom,
+}
+
+/// Requires either `topics` or `topic_pattern`.
+pub(super) fn require_topics<T: RequestType>(fields: &mut Fields<T>) {
+    if !fields.has("topic_pattern") {
+        fields.require("topics");
+    } else if fields.has("topics") {
+        fields.refuse("topic_pattern", "cannot be combined with topics");
+    }
 }
 
 /// `default_strategy` is this node's default.
@@ -201,6 +223,7 @@ pub(super) fn parse(
             .map_err(|message| fields.add_error("after", message))
             .ok()
     });
+    require_topics(&mut fields);
     let body = fields.parse()?;
     if [body.key_format.0, body.value_format.0]
         .into_iter()
@@ -215,7 +238,7 @@ pub(super) fn parse(
             principal: None,
             kafka_user: None,
             group_id: body.group_id.0,
-            topics: body.topics.0,
+            topics: body.topics.map(|it| it.0).unwrap_or_default(),
             auto_offset_reset: body.auto_offset_reset.0,
             session_timeout: body.session_timeout_ms.millis(),
             auto_commit: body.auto_commit,
@@ -234,6 +257,8 @@ pub(super) fn parse(
                     .map(|filter| filter.0)
                     .unwrap_or_default()
                     .into(),
+                selector: body.topic_pattern.map(|it| TopicSelector::Pattern(it.0)),
+                note: None,
             },
         },
         resume_from: body
@@ -269,7 +294,7 @@ impl Input for Subscribe {
             None => request.choose_consumer_id(),
         };
         let caller = request.caller();
-        let mut spec = SessionSpec {
+        let spec = SessionSpec {
             principal: caller.principal().cloned(),
             kafka_user: caller.kafka_user().cloned(),
             // Otherwise a client could escape the quota of its principal, or use up that of another.
@@ -279,7 +304,8 @@ impl Input for Subscribe {
             },
             ..subscribe.spec
         };
-        spec.options.filter = caller.read_filter(spec.options.filter.requested, &spec.topics);
+        let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+        let spec = ownership.select_topics(spec, caller, deadline).await?;
         Ok(Self {
             id,
             spec,

@@ -24,6 +24,7 @@ mod locate;
 mod node_process;
 mod placement;
 mod reconcile;
+mod resubscribe;
 mod routed_request;
 mod session_registry;
 mod session_rights;
@@ -52,6 +53,7 @@ pub use handover::Destinations;
 pub use host::LocalHost;
 pub use locate::LocalSession;
 pub use node_process::NodeProcess;
+pub use resubscribe::compile_pattern;
 pub use routed_request::{Owner, RoutedRequest, SessionLeft};
 pub use session_registry::ClusterSessionRegistry;
 pub use subscribe::SubscribeDeadlines;
@@ -288,6 +290,12 @@ impl<H: SessionHost> Ownership<H> {
     pub fn creation_stamp_of(&self, id: &ConsumerId) -> Option<CreationStamp> {
         let session = self.core.registry.lookup(id)?;
         Some(session.creation_stamp)
+    }
+
+    /// Returns the [note](sluice_types::SessionOptions::note) of a session, from the local copy of
+    /// the registry.
+    pub fn note_of(&self, id: &ConsumerId) -> Option<String> {
+        self.core.registry.lookup(id)?.spec.options.note.clone()
     }
 
     /// Returns the topics that a session reads, and its group, from the local copy of the registry.

@@ -52,8 +52,8 @@ struct TrackedSession {
     active_requests: usize,
     /// The end of the last request.
     last_request_at: Instant,
-    /// The access rules and the manual assignment for which the session's rights were checked.
-    checked_rights: Option<(u64, u32)>,
+    /// The access rules, the epoch and the manual assignment for which the session's rights were checked.
+    checked_rights: Option<(u64, Epoch, u32)>,
 }
 
 /// Names the next step for a session that should run on this node, but does not.
@@ -249,13 +249,13 @@ impl SessionTracker {
     pub(super) fn needs_rights_check(&self, session: &Session, rules: u64) -> bool {
         let tracked = self.sessions.get(&session.id);
         let tracked = tracked.filter(|tracked| tracked.creation_stamp == session.creation_stamp);
-        let check = Some((rules, session.assignment_revision()));
+        let check = Some((rules, session.epoch, session.assignment_revision()));
         tracked.is_none_or(|tracked| tracked.checked_rights != check)
     }
 
     /// Records that the rights of the session were checked.
     pub(super) fn mark_rights_checked(&mut self, session: &Session, rules: u64, now: Instant) {
-        let check = Some((rules, session.assignment_revision()));
+        let check = Some((rules, session.epoch, session.assignment_revision()));
         self.tracked_session(session, now).checked_rights = check;
     }
 

@@ -265,6 +265,12 @@ impl<H: SessionHost> SubscribeCall<H> {
             spec.principal.clone_from(&session.spec.principal);
             spec.client_id.clone_from(&session.spec.client_id);
         }
+        if spec.options.selector.is_some() {
+            // The selector is compared, not what it has selected at different times.
+            let (filter, stored) = (&mut spec.options.filter, &session.spec.options.filter);
+            filter.required.clone_from(&stored.required);
+            spec.topics.clone_from(&session.spec.topics);
+        }
         caller.check_session(&session.id, &session.spec, &session.mode)
             != Err(SessionAccessError::Hidden)
             && session.spec == spec

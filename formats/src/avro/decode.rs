@@ -13,9 +13,21 @@ const MAX_EMPTY_ITEMS: usize = 1024;
 /// Appends Avro data as JSON. Returns false and appends nothing if the data does not match the
 /// schema, or if JSON parsers of clients may refuse the result.
 pub(super) fn decode_to_json(out: &mut Vec<u8>, schema: &Schema, data: &[u8]) -> bool {
+    decode_as(out, schema, data, false)
+}
+
+/// With `is_standard`, the JSON is that of Avro's specification: every union names its branch, and
+/// logical types are the types that they annotate.
+pub(super) fn decode_as(
+    out: &mut Vec<u8>,
+    schema: &Schema,
+    data: &[u8],
+    is_standard: bool,
+) -> bool {
     let start = out.len();
     let mut decoder = AvroDecoder {
         schema,
+        is_standard,
         data,
         items_left: data.len() + MAX_EMPTY_ITEMS,
         max_json_end: start.saturating_add(max_json_len(data)),
@@ -30,6 +42,7 @@ pub(super) fn decode_to_json(out: &mut Vec<u8>, schema: &Schema, data: &[u8]) ->
 /// Reads data step by step. The methods return `None` if it does not match the schema.
 struct AvroDecoder<'a> {
     schema: &'a Schema,
+    is_standard: bool,
     data: &'a [u8],
     /// How many more items the arrays and maps may have.
     items_left: usize,
@@ -42,7 +55,9 @@ impl<'a> AvroDecoder<'a> {
         if depth > MAX_DEPTH || out.len() > self.max_json_end {
             return None;
         }
-        match &self.schema.get_type(type_id).kind {
+        let kind = &self.schema.get_type(type_id).kind;
+        let underlying = self.is_standard.then(|| kind.underlying_kind()).flatten();
+        match underlying.as_ref().unwrap_or(kind) {
             TypeKind::Null => out.extend_from_slice(b"null"),
             TypeKind::Boolean => match self.take(1)? {
                 [0] => out.extend_from_slice(b"false"),
@@ -107,7 +122,7 @@ impl<'a> AvroDecoder<'a> {
                 let index = self.read_index()?;
                 let branch = *branches.get(index)?;
                 let is_plain = matches!(self.schema.get_type(branch).kind, TypeKind::Null)
-                    || self.schema.only_non_null_branch(branches).is_some();
+                    || !self.is_standard && self.schema.only_non_null_branch(branches).is_some();
                 if is_plain {
                     return self.decode_value(out, branch, depth);
                 }

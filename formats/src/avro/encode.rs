@@ -23,6 +23,17 @@ pub(super) fn encode_json(
     encoder.encode_value(schema.root(), &json, Depth(0), ValueSource::Client)
 }
 
+/// Like [`encode_json`], for the JSON of Avro's specification.
+pub(super) fn encode_standard_json(
+    out: &mut Vec<u8>,
+    schema: &Schema,
+    json: &[u8],
+) -> Result<(), SchemaMismatch> {
+    let json = JsonValue::parse(json)?;
+    let mut encoder = AvroEncoder { out, schema };
+    encoder.encode_value(schema.root(), &json, Depth(0), ValueSource::Standard)
+}
+
 struct AvroEncoder<'a> {
     out: &'a mut Vec<u8>,
     schema: &'a Schema,
@@ -47,6 +58,8 @@ impl Depth {
 #[derive(Clone, Copy)]
 enum ValueSource {
     Client,
+    /// A client that sends the JSON of Avro's specification.
+    Standard,
     /// The default in the schema, for a field that the client left out.
     Default,
 }
@@ -62,7 +75,7 @@ impl AvroEncoder<'_> {
         let kind = &self.schema.get_type(type_id).kind;
         let underlying = match source {
             ValueSource::Client => None,
-            ValueSource::Default => kind.underlying_kind(),
+            ValueSource::Standard | ValueSource::Default => kind.underlying_kind(),
         };
         match underlying.as_ref().unwrap_or(kind) {
             TypeKind::Null => match json {
@@ -234,6 +247,17 @@ impl AvroEncoder<'_> {
     ) -> Result<(), SchemaMismatch> {
         let choice = match source {
             ValueSource::Client => self.schema.choose_branch(branches, json)?,
+            ValueSource::Standard => match self.schema.named_branch(branches, json) {
+                Some(named) => named,
+                None if matches!(json, JsonValue::Null) => {
+                    self.schema.choose_branch(branches, json)?
+                }
+                None => {
+                    let what =
+                        "null or an object that names a branch of its union, as in {\"string\": …}";
+                    return Err(SchemaMismatch::expected(what, json));
+                }
+            },
             ValueSource::Default => self.schema.choose_default_branch(branches, json)?,
         };
         self.write_length(choice.index);
@@ -272,7 +296,7 @@ impl AvroEncoder<'_> {
             let written = self.encode_value(field.type_id, value, depth, field_source);
             written.map_err(|mismatch| {
                 let mismatch = match (source, field_source) {
-                    (ValueSource::Client, ValueSource::Default) => {
+                    (ValueSource::Client | ValueSource::Standard, ValueSource::Default) => {
                         let reason =
                             format!("is missing, and its default does not fit: {mismatch}");
                         SchemaMismatch::new(reason)

@@ -48,14 +48,34 @@ pub(crate) const AVRO: SchemaType = SchemaType {
     },
 };
 
+const MISMATCH: Reason =
+    Reason::Borrowed("does not match its schema, or common JSON parsers would refuse it");
+
 impl Codec for Schema {
     fn decode(&self, out: &mut Vec<u8>, data: &[u8], _: ProtobufJson) -> Result<(), Reason> {
-        match decode_to_json(out, self, data) {
-            true => Ok(()),
-            false => {
-                Err("does not match its schema, or common JSON parsers would refuse it".into())
-            }
-        }
+        decode_to_json(out, self, data)
+            .then_some(())
+            .ok_or(MISMATCH)
+    }
+
+    fn decode_standard(
+        &self,
+        out: &mut Vec<u8>,
+        data: &[u8],
+        _: ProtobufJson,
+    ) -> Result<(), Reason> {
+        decode::decode_as(out, self, data, true)
+            .then_some(())
+            .ok_or(MISMATCH)
+    }
+
+    fn encode_standard(
+        &self,
+        out: &mut Vec<u8>,
+        json: &[u8],
+        _: Duration,
+    ) -> Result<(), SchemaMismatch> {
+        encode::encode_standard_json(out, self, json)
     }
 
     fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: Duration) -> Result<(), SchemaMismatch> {

@@ -94,7 +94,7 @@ impl Schema {
         others.next().is_none().then_some(only)
     }
 
-    fn named_branch<'j>(
+    pub(super) fn named_branch<'j>(
         &self,
         branches: &[TypeId],
         json: &'j JsonValue<'j>,

@@ -76,6 +76,7 @@ enum SerializerKind {
 struct SchemaSerializer {
     registered: Arc<RegisteredSchema>,
     message_type: Option<String>,
+    is_standard_json: bool,
     /// How many microseconds the encoder has taken so far.
     spent: AtomicU64,
 }
@@ -136,6 +137,7 @@ impl Serializer {
         let kind = SerializerKind::Schema(SchemaSerializer {
             registered,
             message_type,
+            is_standard_json: false,
             spent: AtomicU64::new(0),
         });
         Ok(Self { part, kind })
@@ -149,6 +151,15 @@ impl Serializer {
             _ => return Err(Error::Internal(format!("{format:?} needs a schema"))),
         };
         Ok(Self { part, kind })
+    }
+
+    /// Expects Avro in the JSON encoding of its specification.
+    #[must_use]
+    pub fn with_standard_json(mut self) -> Self {
+        if let SerializerKind::Schema(schema) = &mut self.kind {
+            schema.is_standard_json = true;
+        }
+        self
     }
 
     /// Returns whether converting even a short text can take seconds.
@@ -208,7 +219,10 @@ impl SchemaSerializer {
         let spent = Duration::from_micros(self.spent.load(Ordering::Relaxed));
         let started = self.registered.schema_type.may_block.then(Instant::now);
         let time_left = MAX_ENCODING_TIME.saturating_sub(spent);
-        let encoded = encode_guarded(|| codec.encode(&mut bytes, text, time_left));
+        let encoded = encode_guarded(|| match self.is_standard_json {
+            true => codec.encode_standard(&mut bytes, text, time_left),
+            false => codec.encode(&mut bytes, text, time_left),
+        });
         if let Some(started) = started {
             let micros = started.elapsed().as_micros() as u64;
             self.spent.fetch_add(micros, Ordering::Relaxed);

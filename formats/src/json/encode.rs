@@ -109,8 +109,10 @@ impl PayloadWriter<'_> {
             None => write_json_or_text(out, bytes)?,
             Some(format) => match Framed::of(part, bytes, headers)? {
                 Some(framed) => {
-                    let options = self.format.protobuf;
-                    return self.schemas.write(out, framed, format, options).map(Some);
+                    return self
+                        .schemas
+                        .write(out, framed, format, self.format)
+                        .map(Some);
                 }
                 None if format == Format::Auto => write_json_or_text(out, bytes)?,
                 None => return Err("has no schema id".into()),

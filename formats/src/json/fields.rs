@@ -25,7 +25,9 @@ pub struct RecordFields<'a> {
 
 impl<'a> RecordFields<'a> {
     /// `payloads` must have the schemas of the record: see [`PayloadWriter::missing_schema`].
-    pub fn new(record: &RecordRef<'a>, payloads: PayloadWriter<'a>) -> Self {
+    pub fn new(record: &RecordRef<'a>, mut payloads: PayloadWriter<'a>) -> Self {
+        // A filter means the same in every API.
+        payloads.format.is_standard_json = false;
         Self {
             record: *record,
             payloads,

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_types::{Format, ProtobufJson};
+use sluice_types::Format;
 use tokio::time::Instant;
 
 use super::{write_integer, write_string};
@@ -112,7 +112,7 @@ impl KnownSchemas {
         out: &mut Vec<u8>,
         framed: Framed<'_>,
         format: Format,
-        options: ProtobufJson,
+        options: crate::MessageFormat,
     ) -> Result<RecordSchema<'_>, Reason> {
         let Framed {
             id,
@@ -132,7 +132,10 @@ impl KnownSchemas {
                 [] => schema.read_type(&mut data)?,
                 _ => schema.read_type(&mut in_header)?,
             };
-            codec.decode(out, data, options)?;
+            match options.is_standard_json {
+                true => codec.decode_standard(out, data, options.protobuf)?,
+                false => codec.decode(out, data, options.protobuf)?,
+            }
             Ok(RecordSchema {
                 id,
                 schema_type,

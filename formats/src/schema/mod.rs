@@ -50,6 +50,27 @@ pub(crate) trait Codec: Debug + Send + Sync {
         time_left: Duration,
     ) -> Result<(), SchemaMismatch>;
 
+    /// Like [`decode`](Self::decode), in the JSON encoding of the format's specification, if that
+    /// is not the usual one here.
+    fn decode_standard(
+        &self,
+        out: &mut Vec<u8>,
+        data: &[u8],
+        options: ProtobufJson,
+    ) -> Result<(), Reason> {
+        self.decode(out, data, options)
+    }
+
+    /// The reverse of [`decode_standard`](Self::decode_standard).
+    fn encode_standard(
+        &self,
+        out: &mut Vec<u8>,
+        json: &[u8],
+        time_left: Duration,
+    ) -> Result<(), SchemaMismatch> {
+        self.encode(out, json, time_left)
+    }
+
     /// Returns the name of the type, if its schema can have several.
     fn name(&self) -> Option<&str> {
         None

@@ -47,6 +47,14 @@ pub struct RegisteredSchema {
 }
 
 impl RegisteredSchema {
+    pub fn id(&self) -> SchemaId {
+        self.id
+    }
+
+    pub fn format(&self) -> Format {
+        self.schema_type.format
+    }
+
     /// Returns the schema, or why it cannot be used for this format.
     pub(crate) fn schema_for(&self, format: Format) -> Result<&dyn Schema, String> {
         let SchemaType {

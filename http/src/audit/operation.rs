@@ -186,6 +186,8 @@ pub enum AuditedAction {
     /// Gives the dead letters of a queue back to it.
     RedriveQueue,
     DeleteQueue,
+    CreateTopic,
+    DeleteTopic,
     /// Writes records.
     Produce,
     /// Writes records in a transaction, which may also commit.
@@ -229,6 +231,8 @@ impl AuditedAction {
             | Self::ConfigureQueue
             | Self::RedriveQueue
             | Self::DeleteQueue
+            | Self::CreateTopic
+            | Self::DeleteTopic
             | Self::Drain
             | Self::Undrain
             | Self::Remove => ActionKind::Change,

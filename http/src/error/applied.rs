@@ -88,6 +88,9 @@ impl Code {
             | Self::NotAcceptable
             | Self::ConsumerExists
             | Self::QueueExists
+            | Self::TopicExists
+            | Self::TopicRefused
+            | Self::TopicManagementDisabled
             | Self::ConsumerGroupExists
             | Self::GroupHasMembers
             | Self::InconsistentGroupProtocol

@@ -19,6 +19,7 @@ pub enum Code {
     OriginNotAllowed,
     /// The port does not accept this host name.
     HostNotAllowed,
+    TopicManagementDisabled,
     /// The path does not exist on this port.
     RouteNotFound,
     /// The session does not exist.
@@ -45,6 +46,7 @@ pub enum Code {
     ConsumerExists,
     /// The queue exists and has other topics.
     QueueExists,
+    TopicExists,
     /// Kafka has a consumer group with the name of the queue.
     ConsumerGroupExists,
     /// The session does not hold the partitions.
@@ -85,6 +87,7 @@ pub enum Code {
     SchemaNotFound,
     /// The schema of the request is not valid, or the schema registry refuses it.
     SchemaRefused,
+    TopicRefused,
     /// A key or a value does not match its schema.
     SchemaMismatch,
     /// A record has neither key nor value, does not have the requested format, or is refused by
@@ -165,13 +168,14 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 69] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,
         Self::KafkaAccessDenied,
         Self::OriginNotAllowed,
         Self::HostNotAllowed,
+        Self::TopicManagementDisabled,
         Self::RouteNotFound,
         Self::ConsumerNotFound,
         Self::TopicNotFound,
@@ -185,6 +189,7 @@ impl Code {
         Self::RequestTimeout,
         Self::ConsumerExists,
         Self::QueueExists,
+        Self::TopicExists,
         Self::ConsumerGroupExists,
         Self::PartitionNotAssigned,
         Self::GroupHasMembers,
@@ -205,6 +210,7 @@ impl Code {
         Self::TicketsNotConfigured,
         Self::SchemaNotFound,
         Self::SchemaRefused,
+        Self::TopicRefused,
         Self::SchemaMismatch,
         Self::InvalidRecord,
         Self::InvalidBase64,
@@ -250,6 +256,15 @@ impl Code {
             }
             Self::OriginNotAllowed => ("origin_not_allowed", 403, "Page not allowed", 0, Client),
             Self::HostNotAllowed => ("host_not_allowed", 403, "Host not allowed", 0, Client),
+            Self::TopicManagementDisabled => (
+                "topic_management_disabled",
+                403,
+                "Topics cannot be changed",
+                0,
+                Client,
+            ),
+            Self::TopicExists => ("topic_exists", 409, "The topic exists", 0, Client),
+            Self::TopicRefused => ("topic_refused", 422, "Kafka refuses the topic", 0, Client),
             Self::RouteNotFound => ("route_not_found", 404, "No such path", 0, Client),
             Self::ConsumerNotFound => ("consumer_not_found", 404, "No such consumer", 0, Client),
             Self::TopicNotFound => ("topic_not_found", 404, "No such topic", 0, Client),

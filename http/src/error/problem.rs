@@ -281,6 +281,18 @@ impl From<SessionError> for Problem {
                 problem.detail = format!("No record was written. Record {index}, for the topic {topic}: {}", problem.detail).into();
                 problem
             }
+            SessionError::TopicExists(topic) => Self::new(
+                Code::TopicExists,
+                format!("The topic {topic} already exists, and was not changed."),
+            ),
+            SessionError::TopicRefused(reason) => Self::new(
+                Code::TopicRefused,
+                format!("Kafka refuses the request, and nothing has changed: {}.", reason.trim_end_matches('.')),
+            ),
+            SessionError::TooManyTopics(count) => invalid_fields(vec![FieldError::new(
+                "topic_pattern",
+                format!("must match at most {} topics, not {count}", sluice_types::TopicSelector::MAX_TOPICS),
+            )]),
             SessionError::OutOfSequence { sequence, last } => {
                 let detail = match sequence == last {
                     true => format!("The writer has used the sequence number {last} for other records, and nothing was written: give each process its own writer, and continue with {}.", last + 1),

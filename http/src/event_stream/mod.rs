@@ -103,7 +103,7 @@ impl OpenStreams {
     }
 
     /// Waits until a stream must end because the node stops.
-    fn wait_for_end(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn wait_for_end(&self) -> impl Future<Output = ()> + use<> {
         let (mut ending, part) = (self.ending.subscribe(), fastrand::f64());
         async move {
             loop {

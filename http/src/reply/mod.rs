@@ -65,6 +65,8 @@ pub struct Reply {
     ack: Option<ReplyAck>,
     /// The events of a stream, instead of the body.
     events: Option<Box<EventBody>>,
+    /// The parts of a body that is sent while the request still arrives, instead of the body.
+    parts: Option<Receiver<Bytes>>,
     is_encoded: bool,
     /// How many bytes of the body were already sent to the entry node.
     streamed_bytes: usize,
@@ -124,6 +126,7 @@ impl Reply {
             body: Body::from(body.into()),
             ack: None,
             events: None,
+            parts: None,
             is_encoded: false,
             streamed_bytes: 0,
             code: None,
@@ -150,6 +153,28 @@ impl Reply {
         let no_transform = HeaderValue::from_static("no-store, no-transform");
         self.header(CACHE_CONTROL, no_transform)
             .header(ACCEL_BUFFERING, HeaderValue::from_static("no"))
+    }
+
+    /// Makes the body consist of these parts, each of which is sent at once.
+    pub fn with_parts(mut self, parts: Receiver<Bytes>) -> Self {
+        self.parts = Some(parts);
+        self.header(ACCEL_BUFFERING, HeaderValue::from_static("no"))
+    }
+
+    pub fn with_status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+
+    /// Replaces the media type of an answer that has one.
+    pub fn with_content_type(mut self, content_type: &'static str) -> Self {
+        for (_, value) in self
+            .headers
+            .iter_mut()
+            .filter(|(name, _)| name == CONTENT_TYPE)
+        {
+            *value = HeaderValue::from_static(content_type);
+        }
+        self
     }
 
     pub(crate) fn is_stream(&self) -> bool {
@@ -221,6 +246,7 @@ impl Reply {
             body,
             ack: ack.map(ReplyAck::Remote),
             events: None,
+            parts: None,
             is_encoded: false,
             streamed_bytes: 0,
             code: sent(ERROR_CODE).and_then(Code::from_name),
@@ -236,6 +262,7 @@ impl Reply {
             body: Body::default(),
             ack: None,
             events: None,
+            parts: None,
             is_encoded: false,
             streamed_bytes: 0,
             code: None,
@@ -261,7 +288,7 @@ impl Reply {
             dialect.error_type,
             (dialect.error_body)(problem).to_string(),
         );
-        reply.status = info.status;
+        reply.status = (dialect.error_status)(problem);
         reply.code = Some(problem.code);
         if let Some(after) = problem.retry_after.or(info.retry_after) {
             reply.set_retry_after(after);
@@ -437,6 +464,13 @@ impl Reply {
         if let Some(mut events) = self.events {
             events.sending = sending;
             return response.body(*events);
+        }
+        if let Some(mut parts) = self.parts {
+            let parts = futures::stream::poll_fn(move |cx| parts.poll_recv(cx));
+            return response.streaming(futures::StreamExt::map(
+                parts,
+                Ok::<_, std::convert::Infallible>,
+            ));
         }
         match self.ack {
             Some(ack) => {

@@ -26,6 +26,7 @@ use super::reachability::Outage;
 use super::rebootstrap::Rebootstrap;
 use super::topic_ids::topic_ids;
 use super::{Closer, ffi};
+use crate::admin::TopicSettings;
 use crate::{Config, Error};
 
 /// How long callbacks are processed in one call. The call takes as long if there are none.
@@ -50,7 +51,7 @@ impl Drop for KafkaCluster {
 
 /// Stores why no broker can be used. The requests themselves only time out then.
 #[derive(Default)]
-struct ClusterContext {
+pub(crate) struct ClusterContext {
     /// Set if Kafka refuses the node's credentials. The error is kept until a broker answers.
     /// librdkafka reports it again only after half a minute, and all requests until then need it.
     auth_error: Mutex<Option<String>>,
@@ -111,7 +112,7 @@ impl KafkaCluster {
         })
     }
 
-    fn client(&self) -> &LibrdkafkaClient<BaseConsumer<ClusterContext>> {
+    pub(crate) fn client(&self) -> &LibrdkafkaClient<BaseConsumer<ClusterContext>> {
         self.client.as_ref().expect("taken only by drop")
     }
 
@@ -183,10 +184,11 @@ impl KafkaCluster {
     ) -> Result<Option<String>, Error> {
         let mut partitions = TopicPartitionList::new();
         partitions.add_partition(topic, 0);
-        let listed = match ffi::stable_offsets(self.client().client(), group, &partitions, wait) {
-            Err(Code::GroupIdNotFound) => return Ok(None),
-            listed => listed.map_err(code_to_error)?.pop(),
-        };
+        let listed =
+            match ffi::group_offsets(self.client().client(), group, Some(&partitions), wait) {
+                Err(Code::GroupIdNotFound) => return Ok(None),
+                listed => listed.map_err(code_to_error)?.pop(),
+            };
         let listed = listed.ok_or_else(no_answer_error)?;
         match listed.error {
             None => Ok((listed.offset >= 0).then_some(listed.metadata)),
@@ -196,7 +198,12 @@ impl KafkaCluster {
 
     /// Creates a topic with one partition, unless it exists.
     pub(crate) fn create_topic(&self, name: &str, wait: Duration) -> Result<(), Error> {
-        match ffi::create_topic(self.client().client(), name, wait) {
+        let settings = TopicSettings {
+            partitions: Some(1),
+            ..TopicSettings::default()
+        };
+        let created = ffi::create_topic(self.client().client(), name, &settings, wait);
+        match created.map_err(|(code, _)| code) {
             Ok(()) | Err(Code::TopicAlreadyExists) => Ok(()),
             Err(code @ (Code::PolicyViolation | Code::InvalidReplicationFactor)) => {
                 Err(Error::TransactionsUnavailable(format!(
@@ -208,7 +215,11 @@ impl KafkaCluster {
     }
 
     /// Fetches the metadata of one topic, or of all topics.
-    fn fetch_metadata(&self, topic: Option<&str>, deadline: Deadline) -> Result<Metadata, Error> {
+    pub(crate) fn fetch_metadata(
+        &self,
+        topic: Option<&str>,
+        deadline: Deadline,
+    ) -> Result<Metadata, Error> {
         loop {
             self.run_callbacks();
             let asked_at = Instant::now();

@@ -186,7 +186,7 @@ pub fn require_all<T>(
 }
 
 /// Returns the partition of an entry in librdkafka's list.
-pub(super) fn to_topic_partition(listed: &RawTopicPartition) -> Option<TopicPartition> {
+pub(crate) fn to_topic_partition(listed: &RawTopicPartition) -> Option<TopicPartition> {
     Some(TopicPartition {
         topic: listed.topic.parse().ok()?,
         partition: Partition::new(listed.partition).ok()?,

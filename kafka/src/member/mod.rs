@@ -59,5 +59,7 @@ pub use start_finder::{
 };
 pub use state::{PolledRange, TransactionInput, split_assigned};
 pub(crate) use topic_ids::ignore_refusal;
-pub use topic_ids::{TopicIdChanges, compare_topic_ids, encode_topic_ids, recorded_topic_ids};
+pub use topic_ids::{
+    TopicIdChanges, compare_topic_ids, encode_topic_ids, recorded_topic_ids, retain_topics,
+};
 pub use transaction::TransactionResult;

@@ -51,6 +51,17 @@ pub fn recorded_topic_ids(
     partitions.topics().keys().filter_map(only_id).collect()
 }
 
+/// Removes the registry entries, partition counts and ids, of all topics but these.
+pub fn retain_topics(entries: &mut BTreeMap<TopicName, i32>, topics: &[TopicName]) {
+    let hashes: BTreeSet<i32> = topics.iter().map(topic_hash).collect();
+    entries.retain(
+        |name, number| match name.as_str().starts_with(TOPIC_ID_PREFIX) {
+            true => hashes.contains(number),
+            false => topics.contains(name),
+        },
+    );
+}
+
 /// Returns whether the registry entries record more than one id for the topic.
 pub(super) fn was_recreated(
     topic: &TopicName,

@@ -109,6 +109,30 @@ impl Producers {
         &self.0.budget
     }
 
+    /// Returns the size of the largest record, in bytes.
+    pub fn max_record_bytes(&self) -> usize {
+        self.0.config.max_record_bytes
+    }
+
+    /// Returns the number of partitions of a topic, as the producers of `identity` know it.
+    ///
+    /// # Errors
+    /// As [`enqueue`](Self::enqueue).
+    pub async fn partition_count(
+        &self,
+        topic: &TopicName,
+        identity: &KafkaIdentity,
+        deadline: Deadline,
+    ) -> Result<i32, Error> {
+        self.0.accounts.breaker().check()?;
+        let account = self.0.accounts.get(identity).await?;
+        account
+            .producers
+            .topics
+            .partition_count(topic, deadline)
+            .await
+    }
+
     /// Puts the records of a request into a producer's queue, in order. If it returns an error,
     /// none of them is in the queue. The [`Delivery`] reports errors of single records. They are
     /// written as `identity`. Records that are in the queue wait for a broker; while none can be

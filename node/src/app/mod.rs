@@ -294,6 +294,9 @@ impl App {
             reserve_bytes: config.cluster.reserve_bytes,
             body_bytes: config.limits.body_bytes,
             produce_records: config.limits.produce_records,
+            has_tls: config.tls.client.is_some(),
+            anyone_manages_topics: config.access.anyone_manages_topics,
+            rest_proxy: config.rest_proxy.clone(),
             browser_rules: PortRules::new(&config, options.has_embedded_broker),
             request_memory: RequestMemory::default(),
             clock: Arc::clone(&options.clock),
@@ -367,6 +370,7 @@ impl App {
                     .await
             }
         });
+        ownership.start_selecting_topics();
         if let Some(RaftMembership { agent, .. }) = member.membership() {
             let requested_moves = agent.requested_moves();
             ownership.start_handovers(agent, requested_moves);

@@ -64,7 +64,7 @@ pub(crate) struct ExplainArgs {
     /// The access file
     file: PathBuf,
     /// What the principal wants to do: read TOPIC, write TOPIC, group GROUP, view QUEUE,
-    /// view-schemas SUBJECT, register-schemas SUBJECT,
+    /// view-schemas SUBJECT, register-schemas SUBJECT, manage-topic TOPIC,
     /// manage QUEUE, or admin with metrics, read or write. You can list several
     #[arg(required = true, value_name = "RIGHT NAME")]
     rights: Vec<String>,
@@ -227,11 +227,12 @@ fn parse_right(kind: &str, name: &str) -> Result<Right, String> {
         "manage" => group().map(Right::ManageQueue),
         "view-schemas" => Ok(Right::ViewSchema(name.to_owned())),
         "register-schemas" => Ok(Right::RegisterSchema(name.to_owned())),
+        "manage-topic" => topic().map(Right::ManageTopic),
         "admin" => AdminRight::from_name(name)
             .map(Right::Admin)
             .ok_or_else(|| format!("admin must be followed by metrics, read or write, not {name}")),
         _ => Err(format!(
-            "must be read, write, group, view, manage, view-schemas, register-schemas or admin, not {kind}"
+            "must be read, write, group, view, manage, view-schemas, register-schemas, manage-topic or admin, not {kind}"
         )),
     }
 }
@@ -360,7 +361,7 @@ deny = ["payments.cards"]
             ("read orders write", "write must be followed by a name"),
             (
                 "delete orders",
-                "must be read, write, group, view, manage, view-schemas, register-schemas or admin",
+                "must be read, write, group, view, manage, view-schemas, register-schemas, manage-topic or admin",
             ),
             ("read or/ders", "or/ders is not a topic"),
             ("admin everything", "metrics, read or write"),

@@ -154,6 +154,10 @@ impl Registry {
             } => self.assign(&claim, |session| {
                 session.assign(partitions, revision, points)
             }),
+            Command::Resubscribe {
+                claim,
+                subscription,
+            } => self.assign(&claim, |session| session.resubscribe(subscription)),
             Command::PartitionCounts { claim, counts } => {
                 self.change_session(&claim, |session| session.update_partition_counts(counts))
             }

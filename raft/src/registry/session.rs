@@ -10,7 +10,7 @@ use sluice_types::{
 };
 
 use super::partition_counts::PartitionCounts;
-use crate::NewSession;
+use crate::{NewSession, NewSubscription};
 
 /// Tells whether a session is active or being deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,6 +218,26 @@ impl Session {
         self.mode = mode;
         self.start_overrides = start_overrides;
         self.handover = None;
+        true
+    }
+
+    /// Replaces the topics under a new epoch, and keeps the positions in those that stay.
+    pub(super) fn resubscribe(&mut self, new: NewSubscription) -> bool {
+        if self.is_deleting() {
+            return false;
+        }
+        self.move_to(self.owner.clone(), new.handover);
+        let handed_over = self.handover.iter_mut().map(|it| &mut it.start_overrides);
+        for start_overrides in handed_over.chain([&mut self.start_overrides]) {
+            start_overrides.retain(|at, _| new.topics.contains(&at.topic));
+        }
+        // No Kafka consumer would use it up.
+        self.handover.take_if(|_| new.topics.is_empty());
+        self.mode = AssignmentMode::Subscribed;
+        self.spec.topics = new.topics;
+        self.spec.options = new.options;
+        self.initial_partition_counts = new.initial_partition_counts.into();
+        self.known_partition_counts = new.known_partition_counts.into();
         true
     }
 

@@ -104,7 +104,7 @@ impl Registry {
         CommandOutcome::NewEpochs(moved)
     }
 
-    /// Makes a session a manually assigned one, unless its owner has ended. After the end of its
+    /// Changes how a session gets its partitions, unless its owner has ended. After the end of its
     /// owner, a group session moves at once, but an assigned one only after the owner's lease. So
     /// the mode must not change after it was decided that the session may move.
     pub(super) fn assign(

@@ -7,12 +7,14 @@
 //!                  they never wait behind unread records
 //! client.rs        brokers, token, membership, positions, and the write status of a record
 //! topic_ids.rs     the ids of topics
-//! writer_offsets.rs  offsets of groups without members, and the topic for them
+//! writer_offsets.rs  offsets of groups without members
+//! admin.rs         creates and deletes topics; returns their settings, and consumer groups
 //! poll_wrapper.rs  replaces `poll` of the C library, so that librdkafka does not busy-wait
 //! process.rs       returns freed memory to the system, and ends the process
 //! conversion.rs    copies values for the others. The metadata of a partition may not be UTF-8
 //! ```
 
+mod admin;
 mod client;
 mod commit_queue;
 mod conversion;
@@ -23,6 +25,7 @@ mod record_queue;
 mod topic_ids;
 mod writer_offsets;
 
+pub(crate) use admin::{create_topic, delete_topic, describe_groups, list_groups, topic_configs};
 #[cfg(test)]
 pub(crate) use client::raise_fatal_error;
 pub(super) use client::set_oauth_token;
@@ -36,4 +39,4 @@ pub use process::exit_without_cleanup;
 pub(crate) use process::trim_memory;
 pub(crate) use record_queue::{NativeRecord, RecordQueue};
 pub(crate) use topic_ids::topic_ids;
-pub(crate) use writer_offsets::{create_topic, send_offsets, stable_offsets};
+pub(crate) use writer_offsets::{group_offsets, send_offsets};

@@ -16,7 +16,7 @@ fn millis(wait: Duration) -> i32 {
     i32::try_from(wait.as_millis()).unwrap_or(i32::MAX).max(1)
 }
 
-fn c_string(name: &str) -> Result<CString, Code> {
+pub(super) fn c_string(name: &str) -> Result<CString, Code> {
     CString::new(name).map_err(|_| Code::InvalidArgument)
 }
 
@@ -45,11 +45,12 @@ pub(crate) fn send_offsets<C: ClientContext>(
     }
 }
 
-/// Returns the committed offsets of a group. A partition with an open transaction has an error.
-pub(crate) fn stable_offsets<C: ClientContext>(
+/// Returns the committed offsets of a group. Of the named `partitions`, one with an open transaction
+/// has an error. Without any, this returns all offsets, and ignores open transactions.
+pub(crate) fn group_offsets<C: ClientContext>(
     client: &Client<C>,
     group: &str,
-    partitions: &TopicPartitionList,
+    partitions: Option<&TopicPartitionList>,
     wait: Duration,
 ) -> Result<Vec<RawTopicPartition>, Code> {
     let group = c_string(group)?;
@@ -58,10 +59,15 @@ pub(crate) fn stable_offsets<C: ClientContext>(
     // once. Setting the option fails only for another operation. A successful event has a result
     // for the one group, with a list or null.
     unsafe {
-        let mut asked =
-            sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions.ptr());
+        let mut asked = sys::rd_kafka_ListConsumerGroupOffsets_new(
+            group.as_ptr(),
+            partitions.map_or(ptr::null_mut(), TopicPartitionList::ptr),
+        );
         let send = |options: *mut _, queue| {
-            sys::rd_kafka_AdminOptions_set_require_stable_offsets(options, 1);
+            sys::rd_kafka_AdminOptions_set_require_stable_offsets(
+                options,
+                partitions.is_some().into(),
+            );
             sys::rd_kafka_ListConsumerGroupOffsets(
                 client.native_ptr(),
                 &mut asked,
@@ -81,31 +87,6 @@ pub(crate) fn stable_offsets<C: ClientContext>(
             }
         });
         sys::rd_kafka_ListConsumerGroupOffsets_destroy(asked);
-        result
-    }
-}
-
-/// Creates a topic with one partition, and with the brokers' default number of replicas.
-pub(crate) fn create_topic<C: ClientContext>(
-    client: &Client<C>,
-    name: &str,
-    wait: Duration,
-) -> Result<(), Code> {
-    let name = c_string(name)?;
-    let op = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATETOPICS;
-    // SAFETY: these numbers are valid, so the topic is not null. It is copied by the call, and is
-    // destroyed once. A successful event has a result for the one topic.
-    unsafe {
-        let mut topic = sys::rd_kafka_NewTopic_new(name.as_ptr(), 1, -1, ptr::null_mut(), 0);
-        let send = |options: *mut _, queue| {
-            sys::rd_kafka_CreateTopics(client.native_ptr(), &mut topic, 1, options, queue);
-        };
-        let result = admin_request(client, op, wait, send, |event| {
-            let result = sys::rd_kafka_event_CreateTopics_result(event);
-            let topic = *sys::rd_kafka_CreateTopics_result_topics(result, &mut 0);
-            error_code(sys::rd_kafka_topic_result_error(topic)).map_or(Ok(()), Err)
-        });
-        sys::rd_kafka_NewTopic_destroy(topic);
         result
     }
 }

@@ -139,6 +139,20 @@ fn commands() -> Vec<Command> {
         delete_queue("q", revision.next()),
         remove_queue("q", revision.next().next()),
         put_queue_as("billing", "q", revision),
+        Command::Resubscribe {
+            claim: claim("c", 2),
+            subscription: crate::NewSubscription {
+                topics: vec!["orders".parse().unwrap()],
+                options: sluice_types::SessionOptions {
+                    selector: Some(sluice_types::TopicSelector::Pattern("o.*".to_owned())),
+                    note: Some("n".to_owned()),
+                    ..Default::default()
+                },
+                initial_partition_counts: BTreeMap::from([("orders".parse().unwrap(), 0)]),
+                known_partition_counts: BTreeMap::from([("orders".parse().unwrap(), 12)]),
+                handover: Some(handover()),
+            },
+        },
     ]
 }
 
@@ -161,6 +175,7 @@ fn golden_name(command: &Command) -> &'static str {
         Command::RaiseVersion { .. } => "raise-version",
         Command::Recover { .. } => "recover",
         Command::PutQueue { .. } => "put-queue",
+        Command::Resubscribe { .. } => "resubscribe",
         Command::PutQueueAs { .. } => "put-queue-as",
         Command::DeleteQueue { .. } => "delete-queue",
         Command::RemoveQueue { .. } => "remove-queue",

@@ -1,0 +1,365 @@
+//! Polls a consumer instance, commits its offsets, and moves it to others.
+
+use std::num::{NonZeroU32, NonZeroU64};
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::http::Method;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sluice_actors::{AnswerSummary, AnswerWriter, Commit, PollRequest, ResumeFrom, Seek};
+use sluice_cluster::ownership::{Error, LocalSession};
+use sluice_formats::{MessageFormat, PayloadWriter, write_integer, write_position, write_string};
+use sluice_http::error::Code;
+use sluice_http::reply::JSON;
+use sluice_http::request_times::TimeLimit;
+use sluice_kafka::{Error as SessionError, SeekTarget};
+use sluice_runtime::Deadline;
+use sluice_types::{ConsumerId, Offset, Offsets, RecordRef, SessionSpec, TopicPartition};
+
+use super::errors::illegal_state;
+use super::input::{Position, accepted_formats, format_name, invalid, read};
+use super::instances::{
+    MAX_WAIT_MS, NamedPartitions, Server, Settings, is_assigned, is_subscribed, path_instance,
+};
+use crate::prelude::*;
+
+const DEFAULT_MAX_BYTES: u64 = 1 << 20;
+const MAX_BYTES: u64 = 64 << 20;
+/// How long a seek waits for the group to assign its partitions.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug)]
+struct RecordsWriter {
+    /// Whether records have `timestamp` and `headers`, as with Strimzi. The parsers of other
+    /// clients may refuse members that they do not know.
+    is_full: bool,
+}
+
+impl AnswerWriter for RecordsWriter {
+    fn format(&self, spec: &SessionSpec) -> MessageFormat {
+        MessageFormat {
+            is_standard_json: true,
+            ..MessageFormat::of(spec)
+        }
+    }
+
+    fn begin(&self, body: &mut Vec<u8>) {
+        body.push(b'[');
+    }
+
+    fn write_record(
+        &self,
+        body: &mut Vec<u8>,
+        index: usize,
+        record: &RecordRef<'_>,
+        payloads: PayloadWriter<'_>,
+    ) {
+        body.extend_from_slice(if index == 0 { b"{" } else { b",{" });
+        write_position(body, record);
+        payloads.write(body, record);
+        if self.is_full {
+            body.extend_from_slice(b",\"timestamp\":");
+            write_integer(body, record.timestamp);
+        }
+        if self.is_full && !record.headers.is_empty() {
+            for (index, header) in record.headers.iter().enumerate() {
+                body.extend_from_slice(if index == 0 {
+                    b",\"headers\":[{\"key\":"
+                } else {
+                    b",{\"key\":"
+                });
+                write_string(body, &String::from_utf8_lossy(header.name));
+                body.extend_from_slice(b",\"value\":");
+                match header.value {
+                    Some(value) => write_string(body, &STANDARD.encode(value)),
+                    None => body.extend_from_slice(b"null"),
+                }
+                body.push(b'}');
+            }
+            body.push(b']');
+        }
+        body.push(b'}');
+    }
+
+    fn finish(&self, body: &mut Vec<u8>, _: &AnswerSummary<'_>) {
+        body.push(b']');
+    }
+}
+
+pub(super) struct Poll {
+    id: ConsumerId,
+    wait: Duration,
+    max_bytes: NonZeroU64,
+    /// The embedded formats that `Accept` names, separated by spaces.
+    formats: String,
+}
+
+/// Returns a query parameter. Confluent's clients send -1 for its default.
+fn query_number(request: &RequestContext, name: &str) -> Result<Option<u64>, Problem> {
+    let mut pairs = request
+        .query()
+        .0
+        .split('&')
+        .filter_map(|pair| pair.split_once('='));
+    let number = pairs.rfind(|(sent, text)| *sent == name && !text.is_empty());
+    let number = number.map(|(_, text)| text.parse::<i64>()).transpose();
+    let number = number.map_err(|_| invalid(name, "must be an integer"))?;
+    Ok(number.and_then(|number| u64::try_from(number).ok()))
+}
+
+impl Input for Poll {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        if request.method() == Method::HEAD {
+            let detail =
+                "This path supports only GET: the records of a HEAD request would be lost.";
+            return Err(Problem::new(Code::MethodNotAllowed, detail));
+        }
+        let id = path_instance(request)?;
+        request.read_json().await?;
+        let timeout = query_number(request, "timeout")?;
+        let max_bytes = query_number(request, "max_bytes")?.unwrap_or(DEFAULT_MAX_BYTES);
+        // Both nodes need the same time limits, and only the entry node has `Accept`.
+        let decided = request.decide_at_entry(|request| {
+            let note = || request.state().ownership.note_of(&id);
+            let wait_ms = timeout.unwrap_or_else(|| {
+                Settings::parse(note().as_deref()).map_or(1_000, |it| it.wait_ms)
+            });
+            let formats: Vec<_> = accepted_formats(request.headers())
+                .map(format_name)
+                .collect();
+            format!("{};{}", wait_ms.min(MAX_WAIT_MS), formats.join(" "))
+        });
+        let (wait_ms, formats) = decided.split_once(';').unwrap_or_default();
+        Ok(Self {
+            id,
+            wait: Duration::from_millis(wait_ms.parse().unwrap_or_default()),
+            max_bytes: NonZeroU64::new(max_bytes.min(MAX_BYTES)).unwrap_or(NonZeroU64::MIN),
+            formats: formats.to_owned(),
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+
+    fn time_limit(&self) -> TimeLimit {
+        TimeLimit::Poll {
+            wait: self.wait,
+            join: Duration::ZERO,
+        }
+    }
+}
+
+impl RoutedInput for Poll {
+    type Target = LocalSession;
+
+    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
+        let deadline = request.times().wait_deadline;
+        request.find_session(&self.id, deadline).await
+    }
+
+    fn answer_without_target(
+        &self,
+        error: Error,
+        request: &RequestContext,
+    ) -> Result<Reply, Problem> {
+        match request.is_wait_over(&error, request.times().wait_deadline.instant()) {
+            true => Ok(no_records()),
+            false => Err(error.into()),
+        }
+    }
+}
+
+fn no_records() -> Reply {
+    Reply::new(JSON, "[]").with_record_count(0)
+}
+
+pub(super) async fn poll(
+    request: &RequestContext,
+    input: &Poll,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let (handle, settings, times) = (session.handle(), Settings::of(session)?, request.times());
+    let format = format_name(handle.spec().value_format);
+    if !input.formats.is_empty() && !input.formats.split(' ').any(|named| named == format) {
+        handle.renew();
+        let detail =
+            format!("The instance has the format {format}, which the Accept header does not name.");
+        return Err(Problem::new(Code::NotAcceptable, detail).into());
+    }
+    if !is_subscribed(session) && !is_assigned(session) {
+        handle.renew();
+        return Err(
+            illegal_state("The instance has no subscription and no assigned partitions.").into(),
+        );
+    }
+    let poll = PollRequest {
+        wait: times.wait_deadline.remaining(),
+        max_records: NonZeroU32::new(settings.max_records).unwrap_or(NonZeroU32::MIN),
+        max_bytes: input.max_bytes.min(request.max_answer_bytes()),
+        writer: Arc::new(RecordsWriter {
+            is_full: settings.server == Server::Strimzi,
+        }),
+        cursor: None,
+        shared: None,
+        body_chunks: request.answer_chunks(),
+        principal: request.caller().sharing_principal().cloned(),
+    };
+    let answer = match handle.poll(poll, times.work_deadline).await {
+        Err(SessionError::Superseded) => return Ok(no_records()),
+        answer => answer?,
+    };
+    session.check_caller(&request.caller_after_wait()?)?;
+    Ok(Reply::from_answer(answer))
+}
+
+/// Holds the offsets of a commit or a seek. `partitions` is the form of Redpanda's proxy.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SentOffsets {
+    offsets: Option<Vec<Position>>,
+    partitions: Option<Vec<Position>>,
+}
+
+impl Input for SentOffsets {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        read(request).await
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+pub(super) struct CommitInput(SentOffsets);
+
+impl Input for CommitInput {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        request.set_acknowledgement();
+        read(request).await.map(Self)
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+/// If a partition is named more than once, the last offset counts.
+fn offsets_of(positions: &[Position], added: i64) -> Result<Offsets, Problem> {
+    let offsets = positions.iter().map(|position| {
+        let number = position.offset.and_then(|it| it.0.checked_add(added));
+        let offset = number
+            .filter(|it| *it <= ApiOffset::MAX)
+            .and_then(|it| Offset::new(it).ok());
+        let offset =
+            offset.ok_or_else(|| invalid("offset", "is required, and must not be negative"))?;
+        Ok((position.at(), offset))
+    });
+    offsets.collect()
+}
+
+pub(super) async fn commit(
+    request: &RequestContext,
+    CommitInput(sent): &CommitInput,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let server = Settings::of(session)?.server;
+    let what = match (&sent.offsets, &sent.partitions) {
+        (Some(_), Some(_)) => {
+            return Err(invalid("partitions", "cannot be combined with offsets").into());
+        }
+        (Some(last_read), None) => {
+            Commit::Offsets(offsets_of(last_read, (server != Server::Strimzi).into())?)
+        }
+        (None, Some(next)) => Commit::Offsets(offsets_of(next, 0)?),
+        (None, None) => Commit::Delivered,
+    };
+    if !matches!(&what, Commit::Offsets(offsets) if offsets.is_empty()) {
+        match session
+            .handle()
+            .commit(what, request.times().work_deadline)
+            .await
+        {
+            Ok(_) | Err(SessionError::NotAssigned(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(match server {
+        Server::Confluent => Reply::new(JSON, "[]"),
+        Server::Strimzi | Server::Karapace => Reply::no_content(),
+    })
+}
+
+pub(super) async fn committed(
+    request: &RequestContext,
+    NamedPartitions(named): &NamedPartitions,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let committed = request
+        .admin()
+        .committed(session.handle().spec().group_id.clone())
+        .await?;
+    let offsets = named.iter().filter(|at| request.caller().can_read_some(&at.topic)).filter_map(|at| {
+        let (offset, metadata) = committed.get(&at)?;
+        Some(json!({"topic": at.topic, "partition": at.partition, "offset": offset, "metadata": metadata}))
+    });
+    Ok(Reply::json(
+        &json!({"offsets": offsets.collect::<Value>()}),
+    )?)
+}
+
+pub(super) async fn seek(
+    request: &RequestContext,
+    sent: &SentOffsets,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let positions = sent.offsets.as_ref().or(sent.partitions.as_ref());
+    let offsets = offsets_of(
+        positions.ok_or_else(|| invalid("offsets", "is required"))?,
+        0,
+    )?;
+    let targets = offsets
+        .iter()
+        .map(|(at, offset)| (at, SeekTarget::Offset(*offset)));
+    seek_when_assigned(request, targets.collect(), session).await
+}
+
+pub(super) async fn seek_to_beginning(
+    request: &RequestContext,
+    named: &NamedPartitions,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let targets = named.0.iter().map(|at| (at, SeekTarget::Earliest));
+    seek_when_assigned(request, targets.collect(), session).await
+}
+
+pub(super) async fn seek_to_end(
+    request: &RequestContext,
+    named: &NamedPartitions,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let targets = named.0.iter().map(|at| (at, SeekTarget::Latest));
+    seek_when_assigned(request, targets.collect(), session).await
+}
+
+/// Clients seek right after they have subscribed, when the group has not assigned anything yet.
+async fn seek_when_assigned(
+    request: &RequestContext,
+    targets: Vec<(TopicPartition, SeekTarget)>,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let (handle, deadline) = (session.handle(), request.times().work_deadline);
+    if !targets.is_empty() {
+        let until = deadline.min(Deadline::after(ASSIGNMENT_TIMEOUT));
+        match handle.wait_until_ready(ResumeFrom::Position, until).await {
+            // The seek gives these partitions their start.
+            Ok(_) | Err(SessionError::NoCommittedOffset(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
+        handle.seek(Seek::Partitions(targets), deadline).await?;
+    }
+    Ok(Reply::no_content())
+}

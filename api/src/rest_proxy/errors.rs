@@ -1,0 +1,111 @@
+//! Writes errors as `{"error_code", "message"}`. The first three digits of the number are the status.
+
+use actix_web::http::StatusCode;
+use serde_json::{Value, json};
+use sluice_http::error::Code;
+
+use super::input::Path;
+use crate::prelude::*;
+
+/// The member of a [`Problem`] with a number that does not follow from its code.
+const NUMBER: &str = "error_code";
+
+/// The number of a record that Kafka or Sluice refuses for good.
+pub(super) const REFUSED: u64 = 50002;
+/// The number of a fault that can pass, and of an unknown outcome.
+pub(super) const RETRIABLE: u64 = 50003;
+
+pub(super) trait Numbered {
+    fn numbered(self, number: u64) -> Self;
+}
+
+impl Numbered for Problem {
+    fn numbered(self, number: u64) -> Self {
+        self.with(NUMBER, number)
+    }
+}
+
+pub(super) fn number(problem: &Problem) -> u64 {
+    let chosen = problem.extensions.get(NUMBER).and_then(Value::as_u64);
+    chosen.unwrap_or_else(|| match problem.code {
+        Code::Unauthorized => 40101,
+        Code::AccessDenied | Code::KafkaAccessDenied | Code::TopicManagementDisabled => 40301,
+        Code::TopicNotFound => 40401,
+        Code::PartitionNotFound => 40402,
+        Code::ConsumerNotFound => 40403,
+        Code::NotAcceptable => 40601,
+        Code::ConsumerExists => 40902,
+        Code::PartitionNotAssigned => 40903,
+        Code::SchemaMismatch => 42203,
+        Code::SchemaNotFound | Code::SchemaRefused => 42205,
+        Code::KafkaUnavailable
+        | Code::KafkaTimeout
+        | Code::OutcomeUnknown
+        | Code::PartitionUnavailable
+        | Code::SchemaRegistryUnavailable => RETRIABLE,
+        code => code.info().status.as_u16().into(),
+    })
+}
+
+pub(super) fn v3_number(problem: &Problem) -> u64 {
+    match problem.code {
+        Code::TopicExists | Code::TopicRefused => 40002,
+        Code::TopicNotFound | Code::PartitionNotFound => 404,
+        Code::InvalidField | Code::InvalidRecord | Code::InvalidBase64 => 400,
+        _ => number(problem),
+    }
+}
+
+fn status_of(number: u64) -> StatusCode {
+    let status = if number > 999 { number / 100 } else { number };
+    let status = u16::try_from(status)
+        .ok()
+        .and_then(|it| StatusCode::from_u16(it).ok());
+    status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+}
+
+pub(super) fn status(problem: &Problem) -> StatusCode {
+    status_of(number(problem))
+}
+
+pub(super) fn v3_status(problem: &Problem) -> StatusCode {
+    status_of(v3_number(problem))
+}
+
+pub(super) fn body(problem: &Problem) -> Value {
+    let message = match problem.code {
+        Code::ConsumerNotFound => {
+            "Consumer instance not found: it was deleted or has expired. Create it again."
+        }
+        Code::ConsumerExists => "The group already has a consumer instance with this name.",
+        _ => &problem.detail,
+    };
+    let mut body = json!({"error_code": number(problem), "message": message});
+    if let Some(offsets) = problem.extensions.get("offsets") {
+        body["offsets"] = offsets.clone();
+    }
+    body
+}
+
+pub(super) fn v3_body(problem: &Problem) -> Value {
+    json!({"error_code": v3_number(problem), "message": problem.detail})
+}
+
+/// Returns the error of a request that the state of its instance does not allow.
+pub(super) fn illegal_state(detail: &'static str) -> Problem {
+    Problem::new(Code::PartitionNotAssigned, detail)
+}
+
+pub(super) fn not_found(what: &str) -> Problem {
+    Problem::new(Code::RouteNotFound, format!("There is no such {what}."))
+}
+
+pub(super) async fn v1_read(_: &RequestContext, _: Path) -> Result<Reply, Problem> {
+    let detail = "Reading a topic by its path belongs to version 1, which Sluice does not have: POST the subscription of the instance, and GET its records.";
+    Err(Problem::new(Code::RouteNotFound, detail).numbered(501))
+}
+
+pub(super) async fn left_out(_: &RequestContext, _: Path) -> Result<Reply, Problem> {
+    let detail = "Sluice does not have this part of version 3. It writes records, creates and deletes topics, and describes clusters, brokers, topics, partitions, consumer groups and their lag. Use Kafka's own tools for the rest.";
+    Err(Problem::new(Code::RouteNotFound, detail).numbered(501))
+}

@@ -1,0 +1,300 @@
+//! Parses media types, paths and bodies.
+//!
+//! Clients send what their server has accepted: a slash at the end of a path, unknown query
+//! parameters, a body with `GET`, numbers and booleans as strings.
+
+use std::fmt::{self, Display};
+use std::marker::PhantomData;
+use std::str::FromStr;
+
+use actix_web::http::header::{ACCEPT, CONTENT_TYPE, HeaderMap};
+use percent_encoding::percent_decode_str;
+use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
+use sluice_http::error::{Code, FieldError, invalid_fields};
+use sluice_http::input::json::error_reason;
+use sluice_http::reply::JSON;
+use sluice_types::{Format, GroupId, Partition, TopicName, TopicPartition};
+
+use crate::prelude::*;
+
+const VENDOR: &str = "application/vnd.kafka.";
+
+pub(super) const MEDIA_TYPES: &[&str] = &[
+    "application/vnd.kafka.v2+json",
+    "application/vnd.kafka.binary.v2+json",
+    "application/vnd.kafka.json.v2+json",
+    "application/vnd.kafka.avro.v2+json",
+    "application/vnd.kafka.protobuf.v2+json",
+    "application/vnd.kafka.jsonschema.v2+json",
+    "application/vnd.kafka.text.v2+json",
+    "application/vnd.kafka.v1+json",
+    "application/vnd.kafka.binary.v1+json",
+    "application/vnd.kafka.json.v1+json",
+    "application/vnd.kafka.avro.v1+json",
+    "application/vnd.kafka+json",
+    "application/octet-stream",
+    JSON,
+];
+
+/// The names of the embedded formats. Strimzi has `text`, and v3 `string`.
+const FORMATS: [(&str, Format); 7] = [
+    ("binary", Format::Binary),
+    ("json", Format::Json),
+    ("avro", Format::Avro),
+    ("protobuf", Format::Protobuf),
+    ("jsonschema", Format::JsonSchema),
+    ("string", Format::String),
+    ("text", Format::String),
+];
+
+pub(super) fn format_name(format: Format) -> &'static str {
+    let found = FORMATS.iter().find(|(_, known)| *known == format);
+    found.map_or("", |(name, _)| name)
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct EmbeddedFormat(pub(super) Format);
+
+impl FromStr for EmbeddedFormat {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let found = FORMATS
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case(text));
+        let found = found.map(|(_, format)| Self(*format));
+        found.ok_or("must be binary, json, text, avro, protobuf or jsonschema")
+    }
+}
+
+/// Returns the media types in a header that this API has, in their order.
+fn known_types<'h>(
+    headers: &'h HeaderMap,
+    name: &str,
+) -> impl Iterator<Item = &'static str> + use<'h> {
+    let sent = headers
+        .get_all(name)
+        .filter_map(|value| value.to_str().ok());
+    sent.flat_map(|value| value.split(',')).filter_map(|range| {
+        let name = range.split(';').next()?.trim();
+        MEDIA_TYPES
+            .iter()
+            .copied()
+            .find(|known| known.eq_ignore_ascii_case(name))
+    })
+}
+
+fn embedded_format(media_type: &str) -> Option<Format> {
+    let (name, _) = media_type.strip_prefix(VENDOR)?.split_once('.')?;
+    Some(name.parse::<EmbeddedFormat>().ok()?.0)
+}
+
+/// Returns the first type of JSON that the client names.
+pub(super) fn accepted_type(headers: &HeaderMap) -> Option<&'static str> {
+    known_types(headers, ACCEPT.as_str()).find(|name| name.ends_with("json"))
+}
+
+/// Returns the embedded formats that the client names.
+pub(super) fn accepted_formats(headers: &HeaderMap) -> impl Iterator<Item = Format> {
+    known_types(headers, ACCEPT.as_str()).filter_map(embedded_format)
+}
+
+pub(super) fn sent_format(headers: &HeaderMap) -> Format {
+    let sent = known_types(headers, CONTENT_TYPE.as_str()).next();
+    sent.and_then(embedded_format).unwrap_or(Format::Binary)
+}
+
+/// Confluent Cloud has v3 under `/kafka`.
+pub(super) fn correct_path(path: &str) -> Option<&str> {
+    let corrected = path
+        .strip_prefix("/kafka")
+        .filter(|rest| rest.starts_with("/v3/"));
+    let corrected = corrected.unwrap_or(path);
+    let corrected = corrected.strip_suffix('/').unwrap_or(corrected);
+    (corrected.len() < path.len() && !corrected.is_empty()).then_some(corrected)
+}
+
+pub(super) fn invalid(field: &str, message: impl Display) -> Problem {
+    invalid_fields(vec![FieldError::new(field, message.to_string())])
+}
+
+/// Returns a parameter of the path; `None` if the route has none with this name.
+pub(super) fn parameter<T: FromStr<Err: Display>>(
+    request: &RequestContext,
+    name: &str,
+) -> Result<Option<T>, Problem> {
+    let text = percent_decode_str(request.path_param(name)).decode_utf8_lossy();
+    let parsed = Some(text)
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse());
+    parsed.transpose().map_err(|error| invalid(name, error))
+}
+
+pub(super) fn path_partition(request: &RequestContext) -> Result<Option<Partition>, Problem> {
+    let partition = parameter::<PartitionNumber>(request, "partition");
+    Ok(partition.map_err(|_| no_partition())?.map(|it| it.0))
+}
+
+pub(super) fn no_partition() -> Problem {
+    Problem::new(Code::PartitionNotFound, "The topic has no such partition.")
+}
+
+/// Holds the path of a request that describes a topic or a group.
+pub(super) struct Path {
+    pub(super) topic: Option<TopicName>,
+    pub(super) partition: Option<Partition>,
+    pub(super) group: Option<GroupId>,
+    /// Whether the caller may neither read nor write the topic.
+    is_hidden: bool,
+}
+
+impl Input for Path {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        request.read_json().await?;
+        let has_topic = !request.path_param("topic").is_empty();
+        let topic = has_topic.then(|| request.path_topic()).transpose()?;
+        let is_hidden =
+            |topic: &TopicName| topic.is_reserved() || !request.caller().can_describe(topic);
+        Ok(Self {
+            is_hidden: topic.as_ref().is_some_and(is_hidden),
+            topic,
+            partition: path_partition(request)?,
+            group: parameter(request, "group")?,
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            read: self.topic.iter().filter(|_| self.is_hidden).collect(),
+            group: self.group.as_ref(),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+/// Returns whether the caller gets this topic in lists.
+pub(super) fn is_listed(request: &RequestContext, topic: &TopicName) -> bool {
+    !topic.as_str().starts_with("__") && request.caller().can_describe(topic)
+}
+
+/// Reads a body. None is the same as `{}`.
+pub(super) async fn read<T: DeserializeOwned>(request: &mut RequestContext) -> Result<T, Problem> {
+    let body = request.read_json().await?.filter(|body| !body.is_null());
+    serde_json::from_value(body.unwrap_or_else(|| json!({}))).map_err(|error| invalid_body(&error))
+}
+
+pub(super) fn invalid_body(error: &serde_json::Error) -> Problem {
+    let code = match error.is_data() {
+        true => Code::InvalidField,
+        false => Code::MalformedJson,
+    };
+    Problem::new(
+        code,
+        format!("The body is not valid: {}.", error_reason(error)),
+    )
+}
+
+/// A value that is parsed from a string, or from the text of a number or a boolean.
+#[derive(Clone, Copy)]
+pub(super) struct Lenient<T>(pub(super) T);
+
+impl<'de, T: FromStr<Err: Display>> Deserialize<'de> for Lenient<T> {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
+        struct Scalar<T>(PhantomData<T>);
+
+        impl<T: FromStr<Err: Display>> Visitor<'_> for Scalar<T> {
+            type Value = T;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a string, an integer or a boolean")
+            }
+
+            fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
+                text.parse()
+                    .map_err(|error| E::custom(format!("\"{text:.64}\": {error}")))
+            }
+
+            fn visit_bool<E: Error>(self, value: bool) -> Result<T, E> {
+                self.visit_str(&value.to_string())
+            }
+
+            fn visit_i64<E: Error>(self, value: i64) -> Result<T, E> {
+                self.visit_str(&value.to_string())
+            }
+
+            fn visit_u64<E: Error>(self, value: u64) -> Result<T, E> {
+                self.visit_str(&value.to_string())
+            }
+        }
+
+        json.deserialize_any(Scalar(PhantomData)).map(Self)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct PartitionNumber(pub(super) Partition);
+
+impl FromStr for PartitionNumber {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let partition = text.parse().ok().and_then(|it| Partition::new(it).ok());
+        partition
+            .map(Self)
+            .ok_or("a partition must be an integer from 0 to 2147483647")
+    }
+}
+
+/// An array that is refused before it takes much more memory than its text.
+pub(super) struct Bounded<T>(pub(super) Vec<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Bounded<T> {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
+        const MAX_ITEMS: usize = 100_000;
+
+        impl<'de, T: Deserialize<'de>> Visitor<'de> for Bounded<T> {
+            type Value = Self;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("an array")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
+                while let Some(item) = items.next_element()? {
+                    if self.0.len() == MAX_ITEMS {
+                        return Err(A::Error::custom(format!(
+                            "an array has over {MAX_ITEMS} items"
+                        )));
+                    }
+                    self.0.push(item);
+                }
+                Ok(self)
+            }
+        }
+
+        json.deserialize_seq(Self(Vec::new()))
+    }
+}
+
+/// Names a partition, and in some requests an offset.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Position {
+    topic: TopicName,
+    partition: Lenient<PartitionNumber>,
+    pub(super) offset: Option<Lenient<i64>>,
+    /// Dropped, because Sluice stores its own with a commit.
+    #[serde(rename = "metadata")]
+    _metadata: Option<Value>,
+}
+
+impl Position {
+    pub(super) fn at(&self) -> TopicPartition {
+        TopicPartition {
+            topic: self.topic.clone(),
+            partition: self.partition.0.0,
+        }
+    }
+}

@@ -1,0 +1,541 @@
+//! Creates and deletes consumer instances, and chooses what they read.
+//!
+//! An instance is a session that begins without topics. Its id follows from its group and its name,
+//! and its [`Settings`] are the session's note.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use sluice_actors::{Commit, ResumeFrom};
+use sluice_cluster::ownership::{
+    Error, LocalSession, SessionLeft, SubscribeResult, compile_pattern,
+};
+use sluice_config::RestServer;
+use sluice_formats::needs_schema;
+use sluice_http::error::schema_registry_not_configured;
+use sluice_raft::SessionView;
+use sluice_types::{
+    AssignmentMode, ConsumerId, Filter, Format, GroupId, IsolationLevel, OffsetReset, Partitions,
+    ProtobufJson, ReadFilter, SessionOptions, SessionSpec, TopicName, TopicSelector,
+};
+use uuid::Uuid;
+
+use super::errors::{Numbered, illegal_state};
+use super::input::{EmbeddedFormat, Lenient, Position, invalid, parameter, read};
+use crate::prelude::*;
+
+const MAX_NAME_LENGTH: usize = 249;
+pub(super) const MAX_WAIT_MS: u64 = 300_000;
+/// The characters that a segment of a path cannot have (RFC 3986, section 2.3).
+pub(super) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
+/// Holds what an instance has beyond its session. It is stored in the registry: add only optional
+/// members.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Settings {
+    pub(super) server: Server,
+    pub(super) wait_ms: u64,
+    pub(super) max_records: u32,
+    /// Differs in each request. So a second one with the same name is refused, while a second
+    /// attempt of the same request finds its session.
+    request: Uuid,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Server {
+    Confluent,
+    Strimzi,
+    Karapace,
+}
+
+impl Settings {
+    pub(super) fn parse(note: Option<&str>) -> Result<Self, Error> {
+        note.and_then(|note| serde_json::from_str(note).ok())
+            .ok_or(Error::ConsumerNotFound)
+    }
+
+    pub(super) fn of(session: &LocalSession) -> Result<Self, Error> {
+        Self::parse(session.handle().spec().options.note.as_deref())
+    }
+}
+
+#[derive(Deserialize)]
+struct CreateBody {
+    name: Option<String>,
+    /// The name, in version 1.
+    id: Option<String>,
+    format: Option<Lenient<EmbeddedFormat>>,
+    #[serde(rename = "auto.offset.reset")]
+    offset_reset: Option<String>,
+    #[serde(rename = "auto.commit.enable")]
+    auto_commit_enable: Option<Lenient<bool>>,
+    #[serde(rename = "enable.auto.commit")]
+    enable_auto_commit: Option<Lenient<bool>>,
+    #[serde(rename = "isolation.level")]
+    isolation_level: Option<IsolationLevel>,
+    #[serde(rename = "consumer.request.timeout.ms")]
+    wait_ms: Option<Lenient<i64>>,
+    #[serde(rename = "max.poll.records")]
+    max_records: Option<Lenient<u32>>,
+}
+
+pub(super) struct Create {
+    id: ConsumerId,
+    name: String,
+    base_url: String,
+    spec: SessionSpec,
+}
+
+impl Create {
+    async fn read(request: &mut RequestContext) -> Result<Self, Problem> {
+        let group: GroupId = parameter(request, "group")?.ok_or(Error::ConsumerNotFound)?;
+        let body: CreateBody = read(request).await?;
+        let decided = request.decide_at_entry(|request| {
+            let configured = request.state().rest_proxy.base_url.clone();
+            format!(
+                "{} {}",
+                Uuid::new_v4(),
+                configured.unwrap_or_else(|| request.client_origin())
+            )
+        });
+        let (uuid, base_url) = decided.split_once(' ').unwrap_or_default();
+        let name = body
+            .name
+            .or(body.id)
+            .unwrap_or_else(|| format!("rest-consumer-{uuid}"));
+        check_length(name.chars().count(), MAX_NAME_LENGTH).map_err(|it| invalid("name", it))?;
+        let id = ConsumerId::named(&group, &name);
+        request.set_consumer_id(id.clone());
+        let (state, caller) = (request.state(), request.caller());
+        let is_strimzi = body.enable_auto_commit.is_some() || body.isolation_level.is_some();
+        let server = match (
+            body.auto_commit_enable.is_some(),
+            is_strimzi,
+            state.rest_proxy.replaces,
+        ) {
+            // Adding 1 by mistake loses a record, so Strimzi's names count first.
+            (_, true, _) | (false, _, RestServer::Strimzi) => Server::Strimzi,
+            (_, _, RestServer::Karapace) => Server::Karapace,
+            _ => Server::Confluent,
+        };
+        let settings = Settings {
+            server,
+            wait_ms: body
+                .wait_ms
+                .and_then(|it| u64::try_from(it.0).ok())
+                .map_or(1_000, |it| it.min(MAX_WAIT_MS)),
+            max_records: body.max_records.map_or(500, |it| it.0.clamp(1, 10_000)),
+            request: uuid.parse().unwrap_or_default(),
+        };
+        let auto_offset_reset = match body.offset_reset.as_deref() {
+            Some("earliest" | "smallest") => OffsetReset::Earliest,
+            Some("latest" | "largest") | None => OffsetReset::Latest,
+            Some("none") => OffsetReset::None,
+            Some(_) => {
+                return Err(invalid(
+                    "auto.offset.reset",
+                    "must be earliest, latest or none",
+                ));
+            }
+        };
+        let format = body.format.map_or(Format::Binary, |it| it.0.0);
+        if needs_schema(format) && !state.kafka.has_schema_registry() {
+            return Err(schema_registry_not_configured());
+        }
+        let spec = SessionSpec {
+            principal: caller.principal().cloned(),
+            kafka_user: caller.kafka_user().cloned(),
+            group_id: group,
+            topics: Vec::new(),
+            auto_offset_reset,
+            session_timeout: state.rest_proxy.instance_timeout,
+            auto_commit: body
+                .enable_auto_commit
+                .or(body.auto_commit_enable)
+                .is_none_or(|it| it.0),
+            auto_commit_interval: Duration::from_secs(5),
+            isolation_level: body
+                .isolation_level
+                .unwrap_or(IsolationLevel::ReadCommitted),
+            key_format: format,
+            value_format: format,
+            assignment_strategy: state.assignment_strategy,
+            client_id: caller
+                .principal()
+                .map_or_else(|| "sluice".to_owned(), |it| it.name.to_string()),
+            options: SessionOptions {
+                protobuf: ProtobufJson {
+                    defaults: true,
+                    ..ProtobufJson::default()
+                },
+                note: Some(json!(settings).to_string()),
+                ..SessionOptions::default()
+            },
+        };
+        Ok(Self {
+            id,
+            name,
+            base_url: base_url.to_owned(),
+            spec,
+        })
+    }
+}
+
+impl Input for Create {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        Self::read(request)
+            .await
+            .map_err(|problem| match problem.code.info().status.as_u16() {
+                422 => problem.numbered(42204),
+                _ => problem,
+            })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            group: Some(&self.spec.group_id),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+impl RoutedInput for Create {
+    type Target = SubscribeResult;
+
+    async fn find_target(&self, request: &mut RequestContext) -> Result<SubscribeResult, Error> {
+        let (id, spec, deadlines) = (
+            self.id.clone(),
+            self.spec.clone(),
+            request.times().subscribe_deadlines(),
+        );
+        let ownership = &request.state().ownership;
+        ownership
+            .subscribe(id, spec, ResumeFrom::Position, deadlines, request.routed())
+            .await
+    }
+}
+
+pub(super) async fn create(
+    _: &RequestContext,
+    input: &Create,
+    _: &SubscribeResult,
+) -> Result<Reply, HandlerError> {
+    let [group, name] =
+        [input.spec.group_id.as_str(), &input.name].map(|it| utf8_percent_encode(it, RESERVED));
+    let base_uri = format!("{}/consumers/{group}/instances/{name}", input.base_url);
+    Ok(Reply::json(
+        &json!({"instance_id": input.name, "base_uri": base_uri}),
+    )?)
+}
+
+/// Returns the id of the session whose instance the path names.
+pub(super) fn path_instance(request: &mut RequestContext) -> Result<ConsumerId, Problem> {
+    let group = parameter::<GroupId>(request, "group").ok().flatten();
+    let named = group.zip(parameter::<String>(request, "instance")?);
+    let (group, name) = named.ok_or(Error::ConsumerNotFound)?;
+    let id = ConsumerId::named(&group, &name);
+    request.set_consumer_id(id.clone());
+    Ok(id)
+}
+
+/// The input of a request whose body means nothing.
+pub(super) struct NoBody;
+
+impl Input for NoBody {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        request.read_json().await.map(|_| Self)
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+pub(super) struct ToInstance<P>(ConsumerId, P);
+
+impl<P: Input> Input for ToInstance<P> {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        Ok(Self(path_instance(request)?, P::parse(request).await?))
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        self.1.required_rights()
+    }
+}
+
+impl<P: Input> RoutedInput for ToInstance<P> {
+    type Target = LocalSession;
+
+    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
+        let deadline = request.times().wait_deadline;
+        request.find_session(&self.0, deadline).await
+    }
+}
+
+/// Serves a request to an instance on its owner. Every request renews the instance.
+pub(super) async fn serve_instance<P: Input>(
+    request: RequestContext,
+    run: impl AsyncFn(&RequestContext, &P, &LocalSession) -> Result<Reply, HandlerError>,
+) -> Result<Reply, Problem> {
+    let run = async |request: &RequestContext, input: &ToInstance<P>, session: &LocalSession| {
+        session.handle().renew();
+        run(request, &input.1, session).await
+    };
+    serve_at_owner(request, run).await
+}
+
+pub(super) struct Delete(ConsumerId);
+
+impl Input for Delete {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        ToInstance::<NoBody>::parse(request)
+            .await
+            .map(|it| Self(it.0))
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+impl RoutedInput for Delete {
+    type Target = SessionView;
+
+    async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
+        let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+        ownership
+            .find_to_delete(&self.0, deadline, request.routed())
+            .await
+    }
+}
+
+pub(super) async fn delete(
+    request: &RequestContext,
+    _: &Delete,
+    session: &SessionView,
+) -> Result<Reply, HandlerError> {
+    let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+    ownership.delete_session(session.clone(), deadline).await?;
+    Ok(Reply::no_content())
+}
+
+pub(super) fn is_assigned(session: &LocalSession) -> bool {
+    session.entry().mode != AssignmentMode::Subscribed
+}
+
+pub(super) fn is_subscribed(session: &LocalSession) -> bool {
+    let spec = session.handle().spec();
+    !is_assigned(session) && (spec.options.selector.is_some() || !spec.topics.is_empty())
+}
+
+const EXCLUSIVE: &str = "Topics, a pattern and assigned partitions exclude each other: send one of them, and DELETE the subscription before you change to partitions or from them.";
+
+#[derive(Deserialize)]
+struct SubscribeBody {
+    topics: Option<BTreeSet<TopicName>>,
+    topic_pattern: Option<String>,
+}
+
+pub(super) struct Subscribe {
+    selector: Option<TopicSelector>,
+    names: Vec<TopicName>,
+    filter: ReadFilter,
+}
+
+impl Input for Subscribe {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let body: SubscribeBody = read(request).await?;
+        let names: Vec<TopicName> = body.topics.iter().flatten().cloned().collect();
+        let selector = match body.topic_pattern {
+            Some(_) if !names.is_empty() => return Err(illegal_state(EXCLUSIVE)),
+            Some(pattern) => {
+                compile_pattern(&pattern).map_err(|it| invalid("topic_pattern", it))?;
+                Some(TopicSelector::Pattern(pattern))
+            }
+            None if body.topics.is_none() || names.len() > MAX_TOPICS => {
+                return Err(invalid(
+                    "topics",
+                    format!("or topic_pattern is required, with at most {MAX_TOPICS} topics"),
+                ));
+            }
+            None => (!names.is_empty()).then(|| TopicSelector::Names(names.clone())),
+        };
+        let filter = request.caller().read_filter(Filter::default(), &names);
+        Ok(Self {
+            selector,
+            names,
+            filter,
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            read: self.names.iter().collect(),
+            filter: Some(&self.filter),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+pub(super) async fn subscribe(
+    request: &RequestContext,
+    input: &Subscribe,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    match &input.selector {
+        Some(_) if is_assigned(session) => Err(illegal_state(EXCLUSIVE).into()),
+        Some(selector) if session.handle().spec().options.selector.as_ref() == Some(selector) => {
+            Ok(Reply::no_content())
+        }
+        selector => select(request, selector.clone(), session).await,
+    }
+}
+
+pub(super) async fn unsubscribe(
+    request: &RequestContext,
+    _: &NoBody,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    select(request, None, session).await
+}
+
+async fn select(
+    request: &RequestContext,
+    selector: Option<TopicSelector>,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+    let mut spec = session.handle().spec().clone();
+    (spec.topics, spec.options.selector) = (Vec::new(), selector);
+    let spec = ownership
+        .select_topics(spec, request.caller(), deadline)
+        .await?;
+    if spec.auto_commit && !session.handle().assignment().await?.assignment.is_empty() {
+        // As with Java's consumer. If this fails, the last answer is repeated.
+        let _ = session.handle().commit(Commit::Delivered, deadline).await;
+    }
+    ownership.resubscribe(session, spec, deadline).await?;
+    Ok(Reply::no_content())
+}
+
+pub(super) async fn subscription(
+    _: &RequestContext,
+    _: &NoBody,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let spec = session.handle().spec();
+    let mut answer = match &spec.options.selector {
+        Some(TopicSelector::Names(names)) => json!({"topics": names}),
+        Some(TopicSelector::Pattern(_)) | None => json!({"topics": spec.topics}),
+    };
+    if Settings::of(session)?.server == Server::Strimzi {
+        let assigned = session.handle().assignment().await?.assignment;
+        let topics = assigned.topics().iter();
+        answer["partitions"] = topics
+            .map(|(topic, numbers)| json!({topic.as_str(): numbers}))
+            .collect();
+    }
+    Ok(Reply::json(&answer)?)
+}
+
+#[derive(Deserialize)]
+pub(super) struct PartitionsBody {
+    partitions: Vec<Position>,
+}
+
+/// Holds the partitions in a body, and needs no right for them.
+pub(super) struct NamedPartitions(pub(super) Partitions);
+
+impl Input for NamedPartitions {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let body: PartitionsBody = read(request).await?;
+        let partitions: Partitions = body.partitions.iter().map(Position::at).collect();
+        match partitions.topics().len() <= MAX_TOPICS && partitions.len() <= 10_000 {
+            true => Ok(Self(partitions)),
+            false => Err(invalid(
+                "partitions",
+                format!("must have at most 10,000 partitions of {MAX_TOPICS} topics"),
+            )),
+        }
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+pub(super) struct Assign(Partitions, ReadFilter);
+
+impl Input for Assign {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let NamedPartitions(partitions) = NamedPartitions::parse(request).await?;
+        let topics: Vec<_> = partitions.topics().keys().cloned().collect();
+        Ok(Self(
+            partitions,
+            request.caller().read_filter(Filter::default(), &topics),
+        ))
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            read: self.0.topics().keys().collect(),
+            filter: Some(&self.1),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+pub(super) async fn assign(
+    request: &RequestContext,
+    input: &Assign,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let (handle, deadline) = (session.handle(), request.times().work_deadline);
+    if is_subscribed(session) {
+        return Err(illegal_state(EXCLUSIVE).into());
+    }
+    if input.0.is_empty() {
+        return select(request, None, session).await;
+    }
+    let applied = RequiredRights {
+        filter: Some(&handle.spec().options.filter),
+        ..input.required_rights()
+    };
+    if !request.caller().has_rights(&applied) {
+        // The session is opened again with the filter for these topics, and is found again.
+        let mut spec = handle.spec().clone();
+        spec.options.filter = input.1.clone();
+        request
+            .state()
+            .ownership
+            .resubscribe(session, spec, deadline)
+            .await?;
+        return Err(HandlerError::SessionLeft(SessionLeft::Ended));
+    }
+    if handle.assignment().await?.assignment != input.0 {
+        handle.assign(input.0.clone(), deadline).await?;
+    }
+    Ok(Reply::no_content())
+}
+
+pub(super) async fn assignment(
+    _: &RequestContext,
+    _: &NoBody,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let assigned = session.handle().assignment().await?.assignment;
+    let partitions = assigned
+        .iter()
+        .map(|at| json!({"topic": at.topic, "partition": at.partition}));
+    Ok(Reply::json(
+        &json!({"partitions": partitions.collect::<Value>()}),
+    )?)
+}

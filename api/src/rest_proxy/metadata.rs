@@ -1,0 +1,98 @@
+//! Describes brokers, topics and partitions, in version 2.
+
+use serde_json::{Value, json};
+use sluice_kafka::admin::{MetadataScope, PartitionMetadata};
+use sluice_kafka::client::require_all;
+use sluice_types::{Partitions, TopicPartition};
+
+use super::input::{Path, is_listed, no_partition};
+use crate::prelude::*;
+
+pub(super) async fn root(_: &RequestContext, _: Path) -> Result<Reply, Problem> {
+    Reply::json(&json!({}))
+}
+
+pub(super) async fn brokers(request: &RequestContext, _: Path) -> Result<Reply, Problem> {
+    let metadata = request.admin().metadata(MetadataScope::NoTopics).await?;
+    let ids: Vec<i32> = metadata.brokers.iter().map(|broker| broker.id).collect();
+    Reply::json(&json!({"brokers": ids}))
+}
+
+pub(super) async fn topics(request: &RequestContext, _: Path) -> Result<Reply, Problem> {
+    let admin = request.admin();
+    let topics = admin
+        .kafka
+        .list_topics(&admin.identity, admin.deadline)
+        .await?;
+    let listed = topics.keys().filter(|topic| is_listed(request, topic));
+    Reply::json(&listed.collect::<Vec<_>>())
+}
+
+/// Returns the partitions of the topic in the path, or the one that it names.
+async fn find_partitions(
+    request: &RequestContext,
+    path: &Path,
+) -> Result<Vec<PartitionMetadata>, Problem> {
+    let scope = MetadataScope::Topic(request.path_topic()?);
+    let all = request
+        .admin()
+        .metadata(scope)
+        .await?
+        .topics
+        .into_values()
+        .flatten();
+    let found = all.filter(|it| path.partition.is_none_or(|named| named == it.partition));
+    Some(found.collect::<Vec<_>>())
+        .filter(|found| !found.is_empty())
+        .ok_or_else(no_partition)
+}
+
+fn describe(partition: &PartitionMetadata) -> Value {
+    let replicas = partition.replicas.iter().map(|broker| {
+        json!({
+            "broker": broker,
+            "leader": partition.leader == Some(*broker),
+            "in_sync": partition.in_sync_replicas.contains(broker),
+        })
+    });
+    json!({
+        "partition": partition.partition,
+        "leader": partition.leader.unwrap_or(-1),
+        "replicas": replicas.collect::<Value>(),
+    })
+}
+
+pub(super) async fn topic(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
+    let partitions: Value = find_partitions(request, &path)
+        .await?
+        .iter()
+        .map(describe)
+        .collect();
+    let configs = request.admin().topic_configs(request.path_topic()?).await?;
+    Reply::json(&json!({"name": path.topic, "configs": configs, "partitions": partitions}))
+}
+
+pub(super) async fn partitions(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
+    Reply::json(
+        &find_partitions(request, &path)
+            .await?
+            .iter()
+            .map(describe)
+            .collect::<Value>(),
+    )
+}
+
+pub(super) async fn partition(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
+    Reply::json(&find_partitions(request, &path).await?.first().map(describe))
+}
+
+pub(super) async fn offsets(request: &RequestContext, path: Path) -> Result<Reply, Problem> {
+    let at = TopicPartition {
+        topic: request.path_topic()?,
+        partition: find_partitions(request, &path).await?[0].partition,
+    };
+    let asked = Partitions::from_iter([at.clone()]);
+    let bounds = require_all(request.admin().bounds(asked.clone()).await?, &asked)?;
+    let describe = |log: &sluice_kafka::client::LogBounds| json!({"beginning_offset": log.first, "end_offset": log.end});
+    Reply::json(&bounds.get(&at).map(describe))
+}

@@ -1,0 +1,286 @@
+//! Writes records, in version 2.
+//!
+//! Most clients look only at the status. So it is 200 only if sending the request again cannot help.
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+use sluice_formats::{SchemaId, needs_schema};
+use sluice_http::error::{Code, record_problem};
+use sluice_http::input::body::parse_body;
+use sluice_kafka::{ProduceRequest, ProducerHeaders, ProducerRecord, RecordError, RecordOutcome};
+use sluice_runtime::BufferedBytes;
+use sluice_types::{Format, Offset, Partition, Timestamp, TopicName};
+
+use super::errors::{Numbered, REFUSED, RETRIABLE};
+use super::input::{
+    Bounded, Lenient, PartitionNumber, invalid, invalid_body, path_partition, sent_format,
+};
+use super::writing::{
+    Converter, Encoding, Header, MAX_INLINE_BYTES, decode_headers, register, run, send,
+};
+use crate::prelude::*;
+
+#[derive(Deserialize)]
+struct Body<'a> {
+    #[serde(borrow)]
+    records: Bounded<SentRecord<'a>>,
+    key_schema: Option<String>,
+    key_schema_id: Option<Lenient<u32>>,
+    value_schema: Option<String>,
+    value_schema_id: Option<Lenient<u32>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SentRecord<'a> {
+    #[serde(borrow)]
+    key: Option<&'a RawValue>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    partition: Option<Lenient<PartitionNumber>>,
+    timestamp: Option<Lenient<i64>>,
+    headers: Option<Bounded<Header>>,
+}
+
+/// Tells how the keys or the values are written.
+enum Source {
+    Known(Encoding),
+    New {
+        format: Format,
+        subject: String,
+        text: String,
+    },
+}
+
+pub(super) struct Produce {
+    topic: TopicName,
+    partition: Option<Partition>,
+    records: Vec<ProducerRecord>,
+    sources: [Source; 2],
+    body_bytes: usize,
+    buffered: BufferedBytes,
+}
+
+impl Input for Produce {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let (topic, partition) = (request.path_topic()?, path_partition(request)?);
+        let (body, buffered) = request.read_records().await?;
+        let (format, max_records) = (
+            sent_format(request.headers()),
+            request.state().produce_records,
+        );
+        let (body_bytes, name) = (body.len(), topic.clone());
+        let parsing = parse_body(body, move |body| {
+            parse(body, &name, partition, format, max_records)
+        });
+        let (records, sources) = parsing.await?;
+        Ok(Self {
+            topic,
+            partition,
+            records,
+            sources,
+            body_bytes,
+            buffered,
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        let subjects = self.sources.iter().filter_map(|source| match source {
+            Source::New { subject, .. } => Some(subject.as_str()),
+            Source::Known(_) => None,
+        });
+        RequiredRights {
+            write: vec![&self.topic],
+            register_schemas: subjects.collect(),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+fn parse(
+    bytes: &Bytes,
+    topic: &TopicName,
+    partition: Option<Partition>,
+    format: Format,
+    max_records: usize,
+) -> Result<(Vec<ProducerRecord>, [Source; 2]), Problem> {
+    let body: Body<'_> = serde_json::from_slice(bytes).map_err(|error| invalid_body(&error))?;
+    let (count, mut header_count) = (body.records.0.len(), 0);
+    if !(1..=max_records).contains(&count) {
+        return Err(invalid(
+            "records",
+            format!("must have 1 to {max_records} records, not {count}"),
+        ));
+    }
+    let slice = |text: &RawValue| bytes.slice_ref(text.get().as_bytes());
+    let mut records = Vec::with_capacity(count);
+    for sent in body.records.0 {
+        let headers = decode_headers(sent.headers)?;
+        header_count += headers.len();
+        // For Kafka's clients, 0 means the current time.
+        if sent.timestamp.is_some_and(|it| it.0 < 1) {
+            return Err(invalid("timestamp", "must be at least 1"));
+        }
+        records.push(ProducerRecord {
+            key: sent.key.map(slice),
+            value: sent.value.map(slice),
+            partition: partition.or(sent.partition.map(|it| it.0.0)),
+            timestamp: sent.timestamp.map(|it| Timestamp::from_millis(it.0)),
+            headers: ProducerHeaders::of(headers),
+            ..ProducerRecord::default()
+        });
+    }
+    if header_count > ProduceRequest::MAX_HEADERS {
+        return Err(invalid(
+            "records",
+            format!(
+                "must have at most {} headers in total",
+                ProduceRequest::MAX_HEADERS
+            ),
+        ));
+    }
+    let source = |part: &str, is_used: bool, id: Option<Lenient<u32>>, text, number| {
+        let known = |format, schema| Ok(Source::Known(Encoding { format, schema }));
+        match (id.and_then(|id| SchemaId::new(id.0)), text) {
+            _ if !needs_schema(format) => known(format, None),
+            (Some(id), _) => known(format, Some(id)),
+            (None, Some(text)) => Ok(Source::New {
+                format,
+                subject: format!("{topic}-{part}"),
+                text,
+            }),
+            (None, None) if !is_used => known(Format::Binary, None),
+            (None, None) => {
+                let message =
+                    format!("or {part}_schema_id is required, because a record has a {part}");
+                Err(invalid(&format!("{part}_schema"), message).numbered(number))
+            }
+        }
+    };
+    let has_keys = records.iter().any(|record| record.key.is_some());
+    let has_values = records.iter().any(|record| record.value.is_some());
+    let sources = [
+        source("key", has_keys, body.key_schema_id, body.key_schema, 42201)?,
+        source(
+            "value",
+            has_values,
+            body.value_schema_id,
+            body.value_schema,
+            42202,
+        )?,
+    ];
+    Ok((records, sources))
+}
+
+impl Source {
+    async fn into_encoding(self, request: &RequestContext) -> Result<Encoding, Problem> {
+        match self {
+            Self::Known(encoding) => Ok(encoding),
+            Self::New {
+                format,
+                subject,
+                text,
+            } => {
+                let schema = Some(register(request, subject, format, text).await?);
+                Ok(Encoding { format, schema })
+            }
+        }
+    }
+}
+
+/// The entry of a written record is short, because Fluent Bit reads only 4 KB of an answer.
+#[derive(Serialize)]
+struct Entry {
+    partition: Option<Partition>,
+    offset: Option<Offset>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error_code: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Answer {
+    offsets: Vec<Entry>,
+    key_schema_id: Option<u32>,
+    value_schema_id: Option<u32>,
+}
+
+pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Problem> {
+    let Produce {
+        topic,
+        mut records,
+        sources: [key, value],
+        ..
+    } = input;
+    let encodings = [
+        key.into_encoding(request).await?,
+        value.into_encoding(request).await?,
+    ];
+    let converter = Converter::new(request, &topic, encodings).await?;
+    let (name, mut bytes_left) = (topic.clone(), request.state().body_bytes);
+    let is_long = converter.may_block() || input.body_bytes > MAX_INLINE_BYTES;
+    let converting = run(is_long, move || {
+        for (index, record) in records.iter_mut().enumerate() {
+            let size = converter.convert(record).map_err(|error| {
+                let problem = record_problem(&error, &name);
+                let detail = format!("No record was written. Record {index}: {}", problem.detail);
+                Problem::new(problem.code, detail)
+            })?;
+            // The defaults of a schema can make records much longer than their text.
+            bytes_left = bytes_left.checked_sub(size).ok_or_else(|| {
+                Problem::new(
+                    Code::BodyTooLarge,
+                    "The encoded records are larger than limits.body_bytes: send fewer.",
+                )
+            })?;
+        }
+        Ok(records)
+    });
+    let outcomes = send(request, &topic, converting.await?, input.buffered).await?;
+    let offsets: Vec<Entry> = outcomes.iter().map(|it| entry(it, &topic)).collect();
+    let errors = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+    let is_for_request = |error: &&RecordError| match error {
+        RecordError::PartitionNotFound(_) => input.partition.is_some(),
+        error => matches!(
+            error,
+            RecordError::TopicNotFound | RecordError::AccessDenied(_)
+        ),
+    };
+    let passing = errors().find(|error| can_pass(error));
+    if let Some(error) = passing.or_else(|| errors().find(is_for_request)) {
+        let problem = record_problem(error, &topic).with("offsets", json!(offsets));
+        return Err(if passing.is_some() {
+            problem.numbered(RETRIABLE)
+        } else {
+            problem
+        });
+    }
+    let [key_schema_id, value_schema_id] = encodings.map(Encoding::schema_number);
+    let answer = Reply::json(&Answer {
+        offsets,
+        key_schema_id,
+        value_schema_id,
+    })?;
+    Ok(answer.with_record_count(outcomes.len() - errors().count()))
+}
+
+fn can_pass(error: &RecordError) -> bool {
+    use RecordError::{Internal, KafkaTimeout, KafkaUnavailable, OutcomeUnknown, QueueFull};
+    matches!(
+        error,
+        QueueFull | KafkaUnavailable(_) | KafkaTimeout | OutcomeUnknown(_) | Internal(_)
+    )
+}
+
+fn entry(outcome: &RecordOutcome, topic: &TopicName) -> Entry {
+    let (written, error) = (outcome.as_ref().ok(), outcome.as_ref().err());
+    Entry {
+        partition: written.map(|it| it.partition),
+        offset: written.and_then(|it| it.offset),
+        error_code: error.map(|it| if can_pass(it) { RETRIABLE } else { REFUSED }),
+        error: error.map(|it| record_problem(it, topic).detail.into_owned()),
+    }
+}

@@ -1,0 +1,442 @@
+//! Writes records, in version 3. The body is a sequence of JSON objects, and the answer has one
+//! line for each. If the body is chunked, the lines are sent while it still arrives.
+
+use std::collections::HashMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use actix_web::http::header::TRANSFER_ENCODING;
+use bytes::{Buf, Bytes, BytesMut};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use sluice_formats::{SchemaError, SchemaId, SchemaQuery, SchemaRef, needs_schema};
+use sluice_http::error::{Code, kafka_timeout, record_problem, schema_registry_not_configured};
+use sluice_http::record_stream::RecordStream;
+use sluice_http::reply::JSON;
+use sluice_kafka::{Error, ProduceRequest, ProducerHeaders, ProducerRecord};
+use sluice_runtime::BufferedBytes;
+use sluice_types::{Format, Timestamp, TopicName};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use super::errors::v3_body;
+use super::input::{
+    Bounded, EmbeddedFormat, Lenient, PartitionNumber, format_name, invalid, invalid_body,
+};
+use super::writing::{
+    Converter, Encoding, Header, MAX_INLINE_BYTES, decode_headers, register, run, send,
+};
+use crate::prelude::*;
+
+/// How long a stream may be silent between two records.
+const MAX_IDLE_TIME: Duration = Duration::from_secs(300);
+/// How long one record of a stream may take to arrive.
+const MAX_RECORD_TIME: Duration = Duration::from_secs(30);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SentRecord<'a> {
+    partition_id: Option<Lenient<PartitionNumber>>,
+    headers: Option<Bounded<Header>>,
+    #[serde(borrow)]
+    key: Option<SentPart<'a>>,
+    #[serde(borrow)]
+    value: Option<SentPart<'a>>,
+    timestamp: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SentPart<'a> {
+    r#type: Option<Lenient<EmbeddedFormat>>,
+    subject: Option<String>,
+    subject_name_strategy: Option<String>,
+    schema_id: Option<Lenient<u32>>,
+    schema_version: Option<Lenient<u32>>,
+    schema: Option<String>,
+    #[serde(borrow)]
+    data: Option<&'a RawValue>,
+}
+
+struct Produce {
+    topic: TopicName,
+    /// `None` if the body is chunked, and has not been read.
+    body: Option<(Bytes, BufferedBytes)>,
+}
+
+impl Input for Produce {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let topic = request.path_topic()?;
+        let body = match request.headers().contains_key(TRANSFER_ENCODING) {
+            true => None,
+            false => Some(request.read_records().await?),
+        };
+        Ok(Self { topic, body })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            write: vec![&self.topic],
+            ..RequiredRights::default()
+        }
+    }
+}
+
+pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, Problem> {
+    let input: Produce = sluice_http::dispatch::parse(&mut request).await?;
+    let Some((body, buffered)) = &input.body else {
+        let (stream, (lines, parts)) = (RecordStream::new(request)?, mpsc::channel(1));
+        let streaming = async move {
+            if let Err(problem) = write_stream(stream, &input, &lines).await {
+                let _ = lines
+                    .send(format!("{}\r\n", v3_body(&problem)).into())
+                    .await;
+            }
+        };
+        actix_web::rt::spawn(streaming.in_current_span());
+        return Ok(Reply::new(JSON, "").with_parts(parts));
+    };
+    let mut splitter = Splitter::default();
+    splitter.buffer.extend_from_slice(body);
+    let max_records = request.state().produce_records;
+    let texts = splitter.take_objects(max_records);
+    splitter
+        .check_end()
+        .map_err(|problem| match texts.len() == max_records {
+            true => invalid(
+                "body",
+                format!("must have at most {max_records} records, unless it is chunked"),
+            ),
+            false => problem,
+        })?;
+    if texts.is_empty() {
+        return Err(invalid("body", "must have a record"));
+    }
+    let (mut lines, written) = write(&request, &input.topic, texts, buffered.begin_more()).await;
+    // Every JSON answer gets its last line break when it is sent.
+    lines.pop();
+    Ok(Reply::new(JSON, lines).with_record_count(written))
+}
+
+async fn write_stream(
+    mut stream: RecordStream,
+    input: &Produce,
+    lines: &mpsc::Sender<Bytes>,
+) -> Result<(), Problem> {
+    let state = stream.request.state();
+    let (max_records, max_bytes) = (state.produce_records, state.body_bytes);
+    let (mut splitter, mut buffered) = (Splitter::default(), stream.begin_buffering());
+    let mut until = Instant::now() + MAX_IDLE_TIME;
+    while let Some(part) = stream
+        .next(&input.required_rights(), &mut buffered, until)
+        .await?
+    {
+        let mut is_new_record = splitter.buffer.is_empty();
+        splitter.buffer.extend_from_slice(&part);
+        loop {
+            let texts = splitter.take_objects(max_records);
+            if texts.is_empty() {
+                break;
+            }
+            is_new_record = true;
+            let bytes = texts.iter().map(Bytes::len).sum();
+            let (answer, written) =
+                write(&stream.request, &input.topic, texts, buffered.begin_more()).await;
+            stream.audit(written, bytes);
+            if lines.send(answer.into()).await.is_err() {
+                return Ok(());
+            }
+        }
+        let rest = splitter.buffer.len();
+        if rest > max_bytes {
+            let detail =
+                format!("A record has more than {max_bytes} bytes, which ends the stream.");
+            return Err(Problem::new(Code::BodyTooLarge, detail));
+        } else if rest > 0 && splitter.depth == 0 {
+            break;
+        } else if is_new_record {
+            // Frees the memory of the earlier records.
+            splitter.buffer = BytesMut::from(&splitter.buffer[..]);
+            buffered = stream.begin_buffering();
+            buffered.grow_beyond_limit(rest as u64);
+            until = Instant::now()
+                + if rest == 0 {
+                    MAX_IDLE_TIME
+                } else {
+                    MAX_RECORD_TIME
+                };
+        }
+    }
+    splitter.check_end()
+}
+
+/// Finds the ends of JSON objects in bytes that arrive in parts. It reads each byte once.
+#[derive(Default)]
+pub(super) struct Splitter {
+    pub(super) buffer: BytesMut,
+    scanned: usize,
+    depth: usize,
+    is_in_string: bool,
+}
+
+impl Splitter {
+    /// Removes up to `max` complete objects. It stops at anything else.
+    pub(super) fn take_objects(&mut self, max: usize) -> Vec<Bytes> {
+        let mut objects = Vec::new();
+        while let Some(&byte) = self.buffer.get(self.scanned) {
+            match byte {
+                _ if self.depth == 0 && byte.is_ascii_whitespace() => {
+                    self.buffer.advance(1);
+                    continue;
+                }
+                _ if self.depth == 0 && (byte != b'{' || objects.len() == max) => break,
+                b'"' => self.is_in_string = !self.is_in_string,
+                b'\\' if self.is_in_string => self.scanned += 1,
+                b'{' if !self.is_in_string => self.depth += 1,
+                b'}' if !self.is_in_string => self.depth -= 1,
+                _ => {}
+            }
+            self.scanned += 1;
+            if self.depth == 0 {
+                objects.push(
+                    self.buffer
+                        .split_to(std::mem::take(&mut self.scanned))
+                        .freeze(),
+                );
+            }
+        }
+        objects
+    }
+
+    pub(super) fn check_end(&self) -> Result<(), Problem> {
+        match self.buffer.is_empty() {
+            true => Ok(()),
+            false => Err(Problem::new(
+                Code::MalformedJson,
+                "The body must consist of complete JSON objects, one for each record.",
+            )),
+        }
+    }
+}
+
+/// Writes records. Returns a line for each, and how many were written.
+async fn write(
+    request: &RequestContext,
+    topic: &TopicName,
+    texts: Vec<Bytes>,
+    buffered: BufferedBytes,
+) -> (Vec<u8>, usize) {
+    let mut batch = Batch {
+        request,
+        topic,
+        versions: HashMap::new(),
+        bytes_left: request.state().body_bytes,
+        headers_left: ProduceRequest::MAX_HEADERS,
+    };
+    let (mut records, mut prepared) = (Vec::new(), Vec::new());
+    for text in texts {
+        prepared.push(batch.prepare(text).await.map(|(record, parts)| {
+            records.push(record);
+            parts
+        }));
+    }
+    let mut outcomes = match records.is_empty() {
+        true => Ok(Vec::new().into_iter()),
+        false => send(request, topic, records, buffered)
+            .await
+            .map(Vec::into_iter),
+    };
+    let (mut lines, mut written) = (Vec::new(), 0);
+    for parts in prepared {
+        let line = parts.and_then(|[key, value]| {
+            let outcome = outcomes.as_mut().map_err(|problem| problem.clone())?.next();
+            let outcome = outcome.ok_or_else(|| Problem::internal("a record has no outcome"))?;
+            let record = outcome.map_err(|error| record_problem(&error, topic))?;
+            written += 1;
+            Ok(json!({
+                "error_code": 200,
+                "cluster_id": request.path_param("cluster"),
+                "topic_name": topic,
+                "partition_id": record.partition,
+                "offset": record.offset,
+                "timestamp": record.timestamp.and_then(Timestamp::rfc3339).map(|it| it.to_string()),
+                "key": key,
+                "value": value,
+            }))
+        });
+        lines.extend(format!("{}\r\n", line.unwrap_or_else(|problem| v3_body(&problem))).bytes());
+    }
+    (lines, written)
+}
+
+/// Holds what the records that are sent together share.
+struct Batch<'a> {
+    request: &'a RequestContext,
+    topic: &'a TopicName,
+    /// The ids of versions of subjects, for which the node has no cache.
+    versions: HashMap<(String, u32), SchemaId>,
+    bytes_left: usize,
+    headers_left: usize,
+}
+
+impl Batch<'_> {
+    /// Returns the converted record, and the descriptions of its key and value.
+    async fn prepare(&mut self, text: Bytes) -> Result<(ProducerRecord, [Value; 2]), Problem> {
+        if self.request.times().work_deadline.remaining().is_zero() {
+            return Err(kafka_timeout());
+        }
+        let sent: SentRecord<'_> =
+            serde_json::from_slice(&text).map_err(|error| invalid_body(&error))?;
+        let data = |part: &Option<SentPart<'_>>| {
+            Some(text.slice_ref(part.as_ref()?.data?.get().as_bytes()))
+        };
+        let headers = decode_headers(sent.headers)?;
+        let header_count = headers.len();
+        let mut record = ProducerRecord {
+            key: data(&sent.key),
+            value: data(&sent.value),
+            partition: sent.partition_id.map(|it| it.0.0),
+            timestamp: sent.timestamp.as_deref().map(parse_time).transpose()?,
+            headers: ProducerHeaders::of(headers),
+            ..ProducerRecord::default()
+        };
+        let encodings = [
+            self.encoding("key", sent.key).await?,
+            self.encoding("value", sent.value).await?,
+        ];
+        let (converter, topic) = (
+            Converter::new(self.request, self.topic, encodings).await?,
+            self.topic.clone(),
+        );
+        let converting = run(
+            converter.may_block() || text.len() > MAX_INLINE_BYTES,
+            move || {
+                let size = converter
+                    .convert(&mut record)
+                    .map_err(|error| record_problem(&error, &topic))?;
+                Ok((record, size))
+            },
+        );
+        let (record, size) = converting.await?;
+        let left = self
+            .bytes_left
+            .checked_sub(size)
+            .zip(self.headers_left.checked_sub(header_count));
+        (self.bytes_left, self.headers_left) = left.ok_or_else(|| {
+            Problem::new(
+                Code::BodyTooLarge,
+                "With the records before it, this one has too many bytes or headers.",
+            )
+        })?;
+        let describe = |bytes: &Option<Bytes>, encoding: Encoding| {
+            let format = format_name(encoding.format).to_uppercase();
+            match (bytes, encoding.schema_number()) {
+                (None, _) => Value::Null,
+                (Some(bytes), None) => json!({"type": format, "size": bytes.len()}),
+                (Some(bytes), Some(id)) => {
+                    json!({"type": format, "size": bytes.len(), "schema_id": id})
+                }
+            }
+        };
+        let parts = [
+            describe(&record.key, encodings[0]),
+            describe(&record.value, encodings[1]),
+        ];
+        Ok((record, parts))
+    }
+
+    async fn encoding(
+        &mut self,
+        name: &str,
+        part: Option<SentPart<'_>>,
+    ) -> Result<Encoding, Problem> {
+        let Some(part) = part.filter(|part| part.data.is_some()) else {
+            return Ok(Encoding {
+                format: Format::Binary,
+                schema: None,
+            });
+        };
+        let format = part.r#type.map(|it| it.0.0);
+        if let Some(format) = format.filter(|format| !needs_schema(*format)) {
+            return Ok(Encoding {
+                format,
+                schema: None,
+            });
+        }
+        let subject = match (part.subject, part.subject_name_strategy.as_deref()) {
+            (Some(subject), _) => subject,
+            (None, Some(strategy)) if strategy != "TOPIC_NAME" && part.schema_id.is_none() => {
+                return Err(invalid(
+                    &format!("{name}.subject"),
+                    "is required with this subject_name_strategy",
+                ));
+            }
+            (None, _) => format!("{}-{name}", self.topic),
+        };
+        let (request, deadline) = (self.request, self.request.times().work_deadline);
+        let registry = request.state().kafka.schemas.as_ref();
+        let registry = registry.ok_or_else(schema_registry_not_configured)?;
+        let unusable = |error| match error {
+            SchemaError::Unavailable(reason) => Error::SchemaRegistryUnavailable(reason).into(),
+            error => Problem::new(
+                Code::SchemaNotFound,
+                format!("The schema for the {name} cannot be used: {error}."),
+            ),
+        };
+        let by_number = |id: Option<u32>| {
+            id.and_then(SchemaId::new)
+                .ok_or_else(|| unusable(SchemaError::NotFound))
+        };
+        let Ok(latest @ SchemaRef::Latest(_)) = subject.parse::<SchemaRef>() else {
+            return Err(invalid(
+                &format!("{name}.subject"),
+                "is not the name of a subject",
+            ));
+        };
+        let schema = match (part.schema_id, part.schema, part.schema_version) {
+            (Some(id), _, _) => SchemaRef::Id(by_number(Some(id.0))?),
+            (None, Some(text), _) => {
+                let format = format
+                    .ok_or_else(|| invalid(&format!("{name}.type"), "is required with a schema"))?;
+                request.caller_after_wait()?.check(&RequiredRights {
+                    register_schemas: vec![&subject],
+                    ..RequiredRights::default()
+                })?;
+                SchemaRef::Id(register(request, subject, format, text).await?)
+            }
+            (None, None, Some(Lenient(version))) => {
+                let key = (subject.clone(), version);
+                if !self.versions.contains_key(&key) {
+                    let found = registry
+                        .look_up(SchemaQuery::Version(subject, Some(version)), deadline)
+                        .await;
+                    self.versions
+                        .insert(key.clone(), by_number(found.map_err(unusable)?.id)?);
+                }
+                SchemaRef::Id(self.versions[&key])
+            }
+            (None, None, None) => latest,
+        };
+        let found = registry.find(&schema, deadline).await.map_err(unusable)?;
+        Ok(Encoding {
+            format: format.unwrap_or(found.format()),
+            schema: Some(found.id()),
+        })
+    }
+}
+
+fn parse_time(text: &str) -> Result<Timestamp, Problem> {
+    let time = humantime::parse_rfc3339(text).ok();
+    let millis =
+        time.and_then(|time| i64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
+    let time = millis
+        .filter(|millis| *millis > 0)
+        .map(Timestamp::from_millis);
+    time.ok_or_else(|| {
+        invalid(
+            "timestamp",
+            "must be a time in UTC, such as 2024-01-06T10:40:00Z",
+        )
+    })
+}

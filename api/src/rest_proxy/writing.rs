@@ -1,0 +1,251 @@
+//! Converts records to bytes and sends them, for both versions.
+//!
+//! The records of a request are converted before any is sent, so that a wrong one can refuse all.
+
+use std::borrow::Cow;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
+use bytes::Bytes;
+use serde::Deserialize;
+use sluice_config::RestServer;
+use sluice_formats::{
+    RegistrationError, SchemaChoice, SchemaDefinition, SchemaId, SchemaRef, Serializer,
+};
+use sluice_http::error::{Code, schema_registry_not_configured};
+use sluice_kafka::{
+    Compression, Error, ProduceRequest, ProducerHeaders, ProducerRecord, RecordError, RecordOutcome,
+};
+use sluice_runtime::BufferedBytes;
+use sluice_types::{Format, Partition, RecordHeaders, TopicName};
+
+use super::input::{Bounded, invalid};
+use crate::prelude::*;
+
+/// Strimzi names a header by `key`, and version 3 by `name`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Header {
+    #[serde(alias = "name")]
+    key: String,
+    value: Option<String>,
+}
+
+pub(super) fn decode_headers(sent: Option<Bounded<Header>>) -> Result<RecordHeaders, Problem> {
+    let mut headers = RecordHeaders::default();
+    for Header { key, value } in sent.into_iter().flat_map(|sent| sent.0) {
+        let value = value
+            .map(|text| STANDARD_PAD_INDIFFERENT.decode(text))
+            .transpose();
+        let value = value.map_err(|_| invalid("headers", "must have values in base64"))?;
+        headers.push(key.as_bytes(), value.as_deref());
+    }
+    Ok(headers)
+}
+
+/// Registers a schema, unless it is a version of the subject already.
+pub(super) async fn register(
+    request: &RequestContext,
+    subject: String,
+    format: Format,
+    text: String,
+) -> Result<SchemaId, Problem> {
+    let registry = request.state().kafka.schemas.as_ref();
+    let registry = registry.ok_or_else(schema_registry_not_configured)?;
+    let references = Vec::new();
+    let (schema, deadline) = (
+        SchemaDefinition { text, references },
+        request.times().work_deadline,
+    );
+    let registered = registry
+        .register(subject.clone(), format, schema, deadline)
+        .await;
+    registered.map_err(|error| match error {
+        RegistrationError::Unavailable(reason) => Error::SchemaRegistryUnavailable(reason).into(),
+        RegistrationError::Refused(reason) => Problem::new(
+            Code::SchemaRefused,
+            format!("The schema for the subject {subject} is refused: {reason}."),
+        ),
+    })
+}
+
+/// Holds the format of the keys or of the values, with their schema.
+#[derive(Clone, Copy)]
+pub(super) struct Encoding {
+    pub(super) format: Format,
+    pub(super) schema: Option<SchemaId>,
+}
+
+impl Encoding {
+    pub(super) fn schema_number(self) -> Option<u32> {
+        match self.schema? {
+            SchemaId::Number(number) | SchemaId::Global(number) => Some(number),
+            SchemaId::Guid(_) => None,
+        }
+    }
+}
+
+/// Replaces the JSON texts in records by the bytes for Kafka.
+pub(super) struct Converter {
+    serializers: [Serializer; 2],
+    has_json_keys: bool,
+    max_record_bytes: usize,
+}
+
+impl Converter {
+    pub(super) async fn new(
+        request: &RequestContext,
+        topic: &TopicName,
+        [key, value]: [Encoding; 2],
+    ) -> Result<Self, Problem> {
+        let [key_schema, value_schema] = [key, value].map(|it| SchemaChoice {
+            schema: it.schema.map(SchemaRef::Id),
+            message_type: None,
+        });
+        let (registry, deadline) = (
+            request.state().kafka.schemas.as_ref(),
+            request.times().work_deadline,
+        );
+        let pair = Serializer::pair(
+            topic,
+            (key.format, &key_schema),
+            (value.format, &value_schema),
+            registry,
+            deadline,
+        );
+        let serializers: [Serializer; 2] = pair.await.map_err(Error::from)?.into();
+        Ok(Self {
+            serializers: serializers.map(Serializer::with_standard_json),
+            has_json_keys: matches!(key.format, Format::Json | Format::JsonSchema),
+            max_record_bytes: request.producers(topic)?.max_record_bytes(),
+        })
+    }
+
+    pub(super) fn may_block(&self) -> bool {
+        self.serializers.iter().any(Serializer::may_block)
+    }
+
+    /// Returns the number of bytes of key and value.
+    pub(super) fn convert(&self, record: &mut ProducerRecord) -> Result<usize, RecordError> {
+        if let Some(key) = record.key.as_mut().filter(|_| self.has_json_keys) {
+            compact(key);
+        }
+        let headers = match &record.headers {
+            ProducerHeaders::Sent(headers) => headers,
+            ProducerHeaders::None | ProducerHeaders::Copied(_) => RecordHeaders::empty(),
+        };
+        let mut size = 0;
+        for (part, serializer) in [&mut record.key, &mut record.value]
+            .into_iter()
+            .zip(&self.serializers)
+        {
+            let Some(text) = part else { continue };
+            *text = match serializer.serialize(text, false, headers, self.max_record_bytes)? {
+                Cow::Borrowed(bytes) => text.slice_ref(bytes),
+                Cow::Owned(bytes) => bytes.into(),
+            };
+            size += text.len();
+        }
+        if record.key.is_none() && record.value.is_none() {
+            // Only the copy of a record may have neither.
+            let copy = headers.iter().map(|it| {
+                (
+                    Bytes::copy_from_slice(it.name),
+                    it.value.map(Bytes::copy_from_slice),
+                )
+            });
+            record.headers = ProducerHeaders::Copied(copy.collect());
+        }
+        Ok(size)
+    }
+}
+
+/// Writes a valid JSON text as the other servers do before they hash it: without spaces, and with
+/// only the escapes that are needed. Members keep their order.
+pub(super) fn compact(json: &mut Bytes) {
+    if !json
+        .iter()
+        .any(|byte| byte.is_ascii_whitespace() || *byte == b'\\')
+    {
+        return;
+    }
+    let (mut out, mut rest) = (Vec::with_capacity(json.len()), &json[..]);
+    while let Some(&byte) = rest.first() {
+        let mut length = 1;
+        if byte == b'"' {
+            while let Some(next) = rest.get(length).filter(|next| **next != b'"') {
+                length += if *next == b'\\' { 2 } else { 1 };
+            }
+            length = rest.len().min(length + 1);
+            // A lone surrogate stays as it is.
+            match serde_json::from_slice::<String>(&rest[..length]) {
+                Ok(text) => out.extend(serde_json::Value::String(text).to_string().bytes()),
+                Err(_) => out.extend(&rest[..length]),
+            }
+        } else if !byte.is_ascii_whitespace() {
+            out.push(byte);
+        }
+        rest = &rest[length..];
+    }
+    *json = out.into();
+}
+
+/// Runs work that can take long on a thread for blocking work.
+pub(super) async fn run<T: Send + 'static>(
+    is_long: bool,
+    work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
+) -> Result<T, Problem> {
+    match is_long {
+        false => work(),
+        true => actix_web::web::block(work)
+            .await
+            .unwrap_or_else(|error| Err(Problem::internal(error.to_string()))),
+    }
+}
+
+/// Texts over this size are converted on a thread for blocking work.
+pub(super) const MAX_INLINE_BYTES: usize = 256 * 1024;
+
+/// Sends converted records, and waits for their outcomes.
+pub(super) async fn send(
+    request: &RequestContext,
+    topic: &TopicName,
+    mut records: Vec<ProducerRecord>,
+    buffered: BufferedBytes,
+) -> Result<Vec<RecordOutcome>, Problem> {
+    let (producers, identity) = (request.producers(topic)?, request.caller().kafka_identity());
+    let deadline = request.times().work_deadline;
+    if request.state().rest_proxy.replaces == RestServer::Karapace {
+        // librdkafka's default partitioner, `consistent_random`.
+        let count = producers
+            .partition_count(topic, &identity, deadline)
+            .await?;
+        for record in records
+            .iter_mut()
+            .filter(|record| record.partition.is_none())
+        {
+            let hash = record
+                .key
+                .as_deref()
+                .filter(|key| !key.is_empty())
+                .map(crc32fast::hash);
+            let number = hash.and_then(|hash| hash.checked_rem(count.unsigned_abs()));
+            record.partition = number.and_then(|number| Partition::new(number.cast_signed()).ok());
+        }
+    }
+    let records = ProduceRequest {
+        topic: topic.clone(),
+        // With this format, bytes are written unchanged.
+        key_format: Format::Json,
+        value_format: Format::Json,
+        key_schema: SchemaChoice::default(),
+        value_schema: SchemaChoice::default(),
+        compression: Compression::None,
+        is_async: false,
+        records,
+    };
+    let delivery = producers
+        .enqueue(records, buffered, &identity, deadline)
+        .await?;
+    Ok(delivery.outcomes(deadline).await)
+}

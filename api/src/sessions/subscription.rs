@@ -1,0 +1,114 @@
+//! Changes the topics of a session.
+
+use serde_json::json;
+use sluice_cluster::ownership::{Error, LocalSession};
+use sluice_types::{ConsumerId, Filter, ReadFilter, TopicName, TopicSelector};
+
+use super::SESSION_ERRORS;
+use super::subscribe::require_topics;
+use crate::prelude::*;
+
+operation! {
+    /// Replaces the topics of the session.
+    ///
+    /// The session leaves its group and joins it again, which causes a rebalance. It continues at its
+    /// positions in the partitions that it gets back, and at the committed offsets in all others. A
+    /// manually assigned session becomes a subscribed one. The same subscription again changes nothing.
+    ///
+    /// A later subscribe with this `consumer_id` must have the new topics.
+    RESUBSCRIBE: PUT "/api/consumers/{id}/subscription" => serve_at_owner(resubscribe),
+    access: Principals,
+    effect: Write,
+    audit: Subscribe,
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, OWNER_ERRORS, SESSION_ERRORS, &[
+        TopicNotFound, RebalanceInProgress, UpgradeInProgress, OutcomeUnknown,
+    ]],
+    openapi: {
+        operation_id = "resubscribe",
+        params(("id" = ApiConsumerId, Path, description = "The session")),
+        request_body = SubscriptionRequest,
+        responses((status = 200, description = "The topics of the session", body = SubscriptionAnswer)),
+    }
+}
+
+/// The new subscription: either `topics` or `topic_pattern`.
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"topics": ["orders"]}))]
+struct SubscriptionRequest {
+    /// The topics to read: {min} to {max}, all different.
+    topics: Option<Topics>,
+    /// A regular expression for the whole names of the topics, as in a subscribe request.
+    topic_pattern: Option<TopicPattern>,
+}
+
+/// The topics that a session reads.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"topics": ["orders"]}))]
+struct SubscriptionAnswer {
+    /// With a pattern, those that match now.
+    #[schema(value_type = Vec<ApiTopicName>)]
+    topics: Vec<TopicName>,
+}
+
+struct Resubscribe {
+    id: ConsumerId,
+    topics: Vec<TopicName>,
+    selector: Option<TopicSelector>,
+    /// What the rules require for `topics`.
+    filter: ReadFilter,
+}
+
+impl Input for Resubscribe {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let (id, body) = (
+            request.path_consumer_id()?,
+            request.read_required_json().await?,
+        );
+        let mut fields = Fields::<SubscriptionRequest>::from_body(body, request.query_errors());
+        require_topics(&mut fields);
+        let body = fields.parse()?;
+        let topics = body.topics.map(|it| it.0).unwrap_or_default();
+        Ok(Self {
+            id,
+            filter: request.caller().read_filter(Filter::default(), &topics),
+            topics,
+            selector: body.topic_pattern.map(|it| TopicSelector::Pattern(it.0)),
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            read: self.topics.iter().collect(),
+            filter: Some(&self.filter),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+impl RoutedInput for Resubscribe {
+    type Target = LocalSession;
+
+    async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
+        request.state().ownership.require_session_options().await?;
+        let deadline = request.times().wait_deadline;
+        request.find_session(&self.id, deadline).await
+    }
+}
+
+async fn resubscribe(
+    request: &RequestContext,
+    input: &Resubscribe,
+    session: &LocalSession,
+) -> Result<Reply, HandlerError> {
+    let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+    session.handle().renew();
+    let mut spec = session.handle().spec().clone();
+    (spec.topics, spec.options.selector) = (input.topics.clone(), input.selector.clone());
+    let spec = ownership
+        .select_topics(spec, request.caller(), deadline)
+        .await?;
+    let topics = spec.topics.clone();
+    ownership.resubscribe(session, spec, deadline).await?;
+    Ok(Reply::json(&SubscriptionAnswer { topics })?)
+}

@@ -1,0 +1,378 @@
+//! Changes the topics of a session: for its client, or because its [`TopicSelector`] selects others
+//! now.
+//!
+//! ```text
+//!   the session stops and ---> its member leaves ---> Resubscribe: new topics, ---> it is opened,
+//!   returns its positions      the group              positions and epoch           and joins again
+//! ```
+//! Kafka gives a static member that joins again its old partitions, whatever its topics are. So the
+//! member leaves before the registry changes. If the owner is lost in between, the session
+//! continues with its old topics, at the committed offsets.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use regex::bytes::{Regex, RegexBuilder};
+use sluice_access::{Caller, CredentialKind};
+use sluice_kafka::Error;
+use sluice_kafka::member::retain_topics;
+use sluice_raft::{Command, CommandOutcome, Move, NewSubscription, SessionView};
+use sluice_runtime::Deadline;
+use sluice_types::{AssignmentMode, KafkaIdentity, SessionSpec, TopicName, TopicSelector};
+
+use super::core::Core;
+use super::{LocalHost, LocalSession, Ownership};
+
+/// How often the owner looks for topics that a session has named, and that were missing.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Patterns need the list of all topics, so they are matched only in every fifth check.
+const CHECKS_PER_LISTING: u64 = 5;
+/// How long each of the steps may take.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_CONCURRENT_CHANGES: usize = 64;
+const MAX_PATTERN_LENGTH: usize = 1_000;
+/// Limits the memory of a compiled pattern, and with it the time for one name.
+const MAX_PATTERN_BYTES: usize = 64 << 10;
+
+type PartitionCounts = BTreeMap<TopicName, i32>;
+
+/// Compiles the pattern of a [`TopicSelector`]. The error completes the sentence "The pattern …".
+pub fn compile_pattern(pattern: &str) -> Result<Regex, String> {
+    if !(1..=MAX_PATTERN_LENGTH).contains(&pattern.chars().count()) {
+        return Err(format!("must have 1 to {MAX_PATTERN_LENGTH} characters"));
+    }
+    let compile = |text: &str| {
+        RegexBuilder::new(text)
+            .unicode(false)
+            .size_limit(MAX_PATTERN_BYTES)
+            .build()
+    };
+    // Alone first, because `a)|(b` would be valid within the parentheses.
+    let whole = compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")));
+    whole.map_err(|error| {
+        let reason = error.to_string();
+        let reason = reason.lines().last().unwrap_or_default();
+        format!("must be a regular expression without look-around and backreferences ({reason})")
+    })
+}
+
+/// Returns the specification with the topics that its selector selects among the `existing` ones,
+/// and with the filter that the rules require for them.
+fn select(
+    mut spec: SessionSpec,
+    existing: &PartitionCounts,
+    caller: &Caller,
+) -> Result<SessionSpec, Error> {
+    let readable = existing.keys().filter(|topic| caller.can_read_some(topic));
+    match &spec.options.selector {
+        None => {}
+        Some(TopicSelector::Names(names)) => {
+            spec.topics = readable
+                .filter(|topic| names.contains(topic))
+                .cloned()
+                .collect();
+        }
+        Some(TopicSelector::Pattern(pattern)) => {
+            let pattern = compile_pattern(pattern).map_err(Error::Internal)?;
+            let is_match =
+                |name: &str| !name.starts_with("__") && pattern.is_match(name.as_bytes());
+            spec.topics = readable
+                .filter(|topic| is_match(topic.as_str()))
+                .cloned()
+                .collect();
+        }
+    }
+    if spec.topics.len() > TopicSelector::MAX_TOPICS {
+        return Err(Error::TooManyTopics(spec.topics.len()));
+    }
+    spec.options.filter = caller.read_filter(spec.options.filter.requested, &spec.topics);
+    if let Some(identity) = caller
+        .identity()
+        .filter(|_| spec.options.selector.is_some())
+    {
+        // The filters of later topics are filled in without the client's token.
+        spec.options.filter.claims = identity.claims().clone();
+    }
+    Ok(spec)
+}
+
+impl Ownership {
+    /// Fills in the topics of a specification that has a selector, and the filter of any.
+    ///
+    /// # Errors
+    /// [`Error::TooManyTopics`], and those of [`Kafka::list_topics`](sluice_kafka::Kafka::list_topics).
+    pub async fn select_topics(
+        &self,
+        spec: SessionSpec,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<SessionSpec, Error> {
+        let (kafka, identity) = (&self.core.host.kafka, caller.kafka_identity());
+        let existing = match &spec.options.selector {
+            None => return select(spec, &PartitionCounts::new(), caller),
+            Some(TopicSelector::Names(names)) => {
+                kafka.describe_topics(names, &identity, deadline).await?
+            }
+            Some(TopicSelector::Pattern(_)) => kafka.list_topics(&identity, deadline).await?,
+        };
+        let caller = caller.clone();
+        kafka
+            .blocking
+            .run(move || select(spec, &existing, &caller))
+            .await?
+    }
+
+    /// Gives a session the topics and options of `spec`. If that is a change, it
+    /// is opened again, with its positions in the topics that stay. Check
+    /// [`require_session_options`](Self::require_session_options) before.
+    ///
+    /// The change continues if the future is dropped.
+    ///
+    /// # Errors
+    /// [`Error::TopicNotFound`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`], and those of a
+    /// handover.
+    pub async fn resubscribe(
+        &self,
+        session: &LocalSession,
+        spec: SessionSpec,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
+        // The view of the request can be from before a manual assignment.
+        let session = current(&self.core, &session.session)?;
+        if session.mode == AssignmentMode::Subscribed && session.spec == spec {
+            return Ok(());
+        }
+        let span = tracing::info_span!("resubscribe", consumer_id = %session.id);
+        let changing = change(self.core.clone(), session, spec, Cause::Client, deadline);
+        let changed = self.core.spawn(span, changing).await;
+        changed.map_err(|error| Error::Internal(error.to_string()))?
+    }
+
+    /// Starts the task that keeps the topics of this node's sessions in line with their selectors.
+    /// It runs until the node stops.
+    pub fn start_selecting_topics(&self) {
+        let core = self.core.clone();
+        self.core
+            .spawn(tracing::info_span!("select_topics"), async move {
+                let checking = async {
+                    for number in 1_u64.. {
+                        tokio::time::sleep(CHECK_INTERVAL).await;
+                        check_selectors(&core, number.is_multiple_of(CHECKS_PER_LISTING)).await;
+                    }
+                };
+                tokio::select! {
+                    () = checking => {}
+                    () = core.wait_until_stopped() => {}
+                }
+            });
+    }
+}
+
+impl LocalSession {
+    /// Returns the registry's entry of the session, from when it was found.
+    pub fn entry(&self) -> &SessionView {
+        &self.session
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Cause {
+    Client,
+    /// The added topics are newer than the subscription, so they are read from their beginning.
+    NewTopics,
+}
+
+fn current(core: &Core<LocalHost>, session: &SessionView) -> Result<SessionView, Error> {
+    let now = core.registry.lookup(&session.id);
+    now.filter(|now| now.epoch == session.epoch)
+        .ok_or(Error::NotOnThisNode)
+}
+
+async fn check_selectors(core: &Arc<Core<LocalHost>>, with_patterns: bool) {
+    let kafka = &core.host.kafka;
+    let (mut listed, mut changes) = (HashMap::new(), Vec::new());
+    for session in core.registry.owned_by(&core.identity.node()) {
+        let (spec, deadline) = (&session.spec, Deadline::after(STEP_TIMEOUT));
+        let missing: Vec<TopicName> = match &spec.options.selector {
+            _ if session.is_deleting() || session.mode != AssignmentMode::Subscribed => continue,
+            Some(TopicSelector::Names(names)) if names.len() > spec.topics.len() => names
+                .iter()
+                .filter(|name| !spec.topics.contains(name))
+                .cloned()
+                .collect(),
+            Some(TopicSelector::Pattern(_)) if with_patterns => Vec::new(),
+            _ => continue,
+        };
+        // Sessions that ask the same share the answer. Patterns ask for all topics.
+        let question = (spec.kafka_user.clone(), missing);
+        if !listed.contains_key(&question) {
+            let identity = KafkaIdentity::shared(spec.kafka_user.clone());
+            let answer = match question.1.as_slice() {
+                [] => kafka.list_topics(&identity, deadline).await,
+                missing => kafka.describe_topics(missing, &identity, deadline).await,
+            };
+            listed.insert(question.clone(), answer.map(Arc::new));
+        }
+        let mut existing = match &listed[&question] {
+            Ok(existing) => Arc::clone(existing),
+            Err(error) => {
+                tracing::debug!(%error, "cannot look for new topics");
+                continue;
+            }
+        };
+        if !question.1.is_empty() {
+            Arc::make_mut(&mut existing).extend(spec.topics.iter().map(|topic| (topic.clone(), 0)));
+        }
+        let (wanted, caller) = (spec.clone(), caller_of(core, spec));
+        let selected = kafka
+            .blocking
+            .run(move || select(wanted, &existing, &caller))
+            .await;
+        match selected.unwrap_or_else(|error| Err(error.into())) {
+            Ok(selected) if selected.topic_set() == spec.topic_set() => {}
+            Ok(selected) => changes.push((session, selected)),
+            Err(error) => {
+                tracing::warn!(consumer_id = %session.id, %error, "the session keeps its topics")
+            }
+        }
+    }
+    let changing = futures::stream::iter(changes).for_each_concurrent(MAX_CONCURRENT_CHANGES, |(session, spec)| async move {
+        let (id, deadline) = (session.id.clone(), Deadline::after(STEP_TIMEOUT));
+        if let Err(error) = change(core.clone(), session, spec, Cause::NewTopics, deadline).await {
+            tracing::info!(consumer_id = %id, %error, "the topics of the session cannot be changed now");
+        }
+    });
+    changing.await;
+}
+
+/// Returns the session's principal, with the rights that it has now.
+fn caller_of(core: &Core<LocalHost>, spec: &SessionSpec) -> Caller {
+    let rules = core.rules.borrow().clone();
+    let Some((rules, principal)) = rules.zip(spec.principal.clone()) else {
+        return Caller::UNRESTRICTED;
+    };
+    let identity = rules.identify_with_claims(principal, spec.options.filter.claims.clone());
+    // Rights do not depend on the kind of credential.
+    Caller::restricted(identity, CredentialKind::ApiKey, rules.mode())
+}
+
+async fn change(
+    core: Arc<Core<LocalHost>>,
+    session: SessionView,
+    spec: SessionSpec,
+    cause: Cause,
+    deadline: Deadline,
+) -> Result<(), Error> {
+    let added = spec
+        .topics
+        .iter()
+        .filter(|topic| !session.spec.topics.contains(topic));
+    let added: Vec<TopicName> = added.cloned().collect();
+    let identity = KafkaIdentity::shared(spec.kafka_user.clone());
+    let counts = core
+        .host
+        .kafka
+        .describe_topics_with_ids(&added, &identity, deadline)
+        .await?;
+    let missing = added.iter().filter(|topic| !counts.contains_key(*topic));
+    let missing: Vec<TopicName> = missing.cloned().collect();
+    if !missing.is_empty() {
+        return Err(Error::TopicNotFound(missing));
+    }
+    if core.identity.remaining_lease().is_zero() {
+        return Err(Error::NoQuorum);
+    }
+    let _reconcile_pause = core.pause_reconcile(session.creation_stamp);
+    let running = core.running_session(&session).ok_or(Error::NotOnThisNode)?;
+    let mut handover = running
+        .hand_over(deadline.min(Deadline::after(STEP_TIMEOUT)))
+        .await?;
+    let session = match current(&core, &session) {
+        Ok(now) if cause == Cause::Client || now.mode == AssignmentMode::Subscribed => now,
+        _ => {
+            running.resume();
+            return Err(Error::NotOnThisNode);
+        }
+    };
+    if let Some(handover) = handover.as_mut().filter(|_| cause == Cause::Client) {
+        handover.idle_time = Duration::ZERO;
+    }
+    if !running.leave(Deadline::after(STEP_TIMEOUT)).await {
+        let (epoch, to) = (session.epoch, session.owner.clone());
+        let moves = [(
+            session.id.clone(),
+            Move {
+                epoch,
+                to,
+                handover,
+            },
+        )]
+        .into();
+        // Otherwise, it is opened again at the committed offsets.
+        let _ = core.registry.propose(Command::Move { moves }).await;
+        return Err(Error::Rebalancing);
+    }
+    let [mut initial, known] = [
+        &session.initial_partition_counts,
+        &session.known_partition_counts,
+    ]
+    .map(|old| {
+        let mut entries = PartitionCounts::from(old);
+        retain_topics(&mut entries, &spec.topics);
+        entries.extend(counts.clone());
+        entries
+    });
+    if cause == Cause::NewTopics {
+        initial.extend(added.into_iter().map(|topic| (topic, 0)));
+    }
+    let topics = spec.topics.len();
+    let subscription = NewSubscription {
+        topics: spec.topics,
+        options: spec.options,
+        initial_partition_counts: initial,
+        known_partition_counts: known,
+        handover,
+    };
+    let claim = session.claim();
+    match core
+        .registry
+        .propose(Command::Resubscribe {
+            claim,
+            subscription,
+        })
+        .await
+    {
+        Ok(CommandOutcome::SessionChanged(_)) => {
+            tracing::info!(consumer_id = %session.id, topics, "the session has other topics");
+            Ok(())
+        }
+        Ok(_) => Err(Error::NotOnThisNode),
+        Err(sluice_raft::Error::NoQuorum) => Err(Error::NoQuorum),
+        Err(sluice_raft::Error::OutcomeUnknown) => Err(Error::OutcomeUnknown(
+            "the registry did not confirm the subscription in time".to_owned(),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_matches_whole_names() {
+        let pattern = compile_pattern(r"orders|eu\.\w+").unwrap();
+        for (name, is_match) in [
+            ("orders", true),
+            ("eu.a_1", true),
+            ("orders2", false),
+            ("x-eu.a", false),
+        ] {
+            assert_eq!(pattern.is_match(name.as_bytes()), is_match, "{name}");
+        }
+        for invalid in ["", "a)|(b", "(?=a)", "(a{100}){100}"] {
+            assert!(compile_pattern(invalid).is_err(), "{invalid}");
+        }
+    }
+}

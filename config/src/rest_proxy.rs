@@ -1,0 +1,51 @@
+//! Defines `[rest_proxy]`: the API of Confluent's REST Proxy.
+
+use std::time::Duration;
+
+use crate::key::Kind;
+use crate::section::section;
+use crate::value::{boolean, duration, one_of};
+
+/// Names a server whose clients use the REST Proxy's API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestServer {
+    Confluent,
+    Strimzi,
+    Karapace,
+}
+
+section! {
+    /// The API of Confluent's REST Proxy, Strimzi's bridge and Karapace: see
+    /// [migrating](../guides/migrate.md).
+    ["rest_proxy"]
+    pub struct RestProxySettings {
+        /// The server that the clients were written for. It decides whether a commit adds 1 to its
+        /// offsets, for consumer instances whose settings do not show it. With `karapace`, the
+        /// partition of a key follows from CRC32 instead of murmur2.
+        pub replaces: RestServer = one_of([
+            ("confluent", RestServer::Confluent),
+            ("strimzi", RestServer::Strimzi),
+            ("karapace", RestServer::Karapace),
+        ])
+        .default("confluent"),
+        /// Whether `GET /` and `GET /topics` also answer in this API if the `Accept` header names
+        /// none of its media types.
+        pub is_default: bool = boolean().default(false),
+        /// How long a consumer instance lives without a request. A longer time lets clients work
+        /// longer between two polls, and leaves the partitions of a lost client unread for longer.
+        pub instance_timeout: Duration = duration("1s"..="1h").default("5min"),
+        /// The beginning of the `base_uri` of consumer instances. It is needed if a load balancer
+        /// removes a prefix from the path. Otherwise it follows from the `Host` header, and from
+        /// `Forwarded` or `X-Forwarded-*` of `http.trusted_proxies`.
+        pub base_url: Option<String> = base_url().optional("https://gateway.example/kafka"),
+    }
+}
+
+fn base_url() -> Kind<String> {
+    Kind::new("a URL that begins with http:// or https://", |value| {
+        let url = value.as_str()?.trim().trim_end_matches('/');
+        let is_valid = (url.starts_with("http://") || url.starts_with("https://"))
+            && url.bytes().all(|byte| byte.is_ascii_graphic());
+        is_valid.then(|| url.to_owned())
+    })
+}

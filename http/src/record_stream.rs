@@ -1,0 +1,119 @@
+//! Reads the body of a produce request in parts, for as long as its client sends records. The
+//! limits and the access rules apply to each part as they do to a whole request.
+
+use actix_web::dev::Payload;
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use futures::{FutureExt, StreamExt};
+use sluice_access::RequiredRights;
+use sluice_runtime::BufferedBytes;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::audit::{AuditedAction, AuditedRequest, Counts, Operation};
+use crate::context::{RequestContext, request_timeout};
+use crate::error::{Code, Problem, queue_full, shutting_down};
+use crate::input::body::check_content_type;
+
+pub struct RecordStream {
+    pub request: RequestContext,
+    payload: Payload,
+    /// Ends when the caller's credential does, or when the node stops.
+    end: LocalBoxFuture<'static, Problem>,
+    operation: Operation,
+}
+
+impl RecordStream {
+    /// # Errors
+    /// 415 if the body is not declared as uncompressed JSON.
+    pub fn new(mut request: RequestContext) -> Result<Self, Problem> {
+        check_content_type(request.headers(), request.dialect)?;
+        let access_end = request.access_end(&RequiredRights::default());
+        let stopping = request.state().streams.wait_for_end();
+        let end = async move {
+            tokio::select! {
+                problem = access_end => problem,
+                () = stopping => shutting_down(),
+            }
+        };
+        Ok(Self {
+            payload: request.take_payload(),
+            end: end.boxed_local(),
+            operation: Operation {
+                action: AuditedAction::Produce,
+                ..Operation::end_of_stream(&request)
+            },
+            request,
+        })
+    }
+
+    /// Returns an empty part of the producers' budget.
+    pub fn begin_buffering(&self) -> BufferedBytes {
+        let budget = self.request.state().producers.unchecked().budget();
+        budget.begin_buffering(self.request.caller().sharing_principal())
+    }
+
+    /// Returns the next bytes of the body, and counts them in `buffered`; `None` at its end. A
+    /// caller that is over its rate is slowed down. The time limits of the request begin again.
+    ///
+    /// # Errors
+    /// If nothing arrives by `until`, or the caller no longer has the `required` rights. The stream
+    /// must not be used after an error.
+    pub async fn next(
+        &mut self,
+        required: &RequiredRights<'_>,
+        buffered: &mut BufferedBytes,
+        until: Instant,
+    ) -> Result<Option<Bytes>, Problem> {
+        let (request, payload) = (&self.request, &mut self.payload);
+        let reading = async {
+            let Some(part) = payload.next().await else {
+                return Ok(None);
+            };
+            let part =
+                part.map_err(|_| Problem::new(Code::MalformedJson, "The body is incomplete."))?;
+            loop {
+                let caller = request.caller_after_wait()?;
+                caller.check(required)?;
+                let limited = request.state().limits.begin_records(&caller);
+                match limited
+                    .map(|counter| counter.add(part.len()))
+                    .map_err(Problem::from)
+                {
+                    Ok(()) => break,
+                    Err(problem) => sleep(problem.retry_after.ok_or(problem)?).await,
+                }
+            }
+            buffered.grow(part.len() as u64).map_err(|_| queue_full())?;
+            Ok(Some(part))
+        };
+        let part = tokio::select! {
+            biased;
+            problem = &mut self.end => Err(problem),
+            part = reading => part,
+            () = sleep_until(until) => Err(request_timeout()),
+        };
+        self.request.restart_times();
+        part
+    }
+
+    /// Adds written records to the audit log, which has already recorded the request itself.
+    pub fn audit(&self, records: usize, bytes: usize) {
+        let audit = &self.request.state().recorder.audit;
+        if !audit.is_on() {
+            return;
+        }
+        let request = AuditedRequest {
+            request_id: self.request.request_id.to_str().unwrap_or_default(),
+            address: None,
+            operation: self.operation.clone(),
+            session: None,
+            target: None,
+        };
+        let counts = Counts {
+            requests: 1,
+            records: Some(records as u64),
+            bytes: Some(bytes as u64),
+        };
+        audit.record(request, counts);
+    }
+}

@@ -1,0 +1,329 @@
+//! Describes brokers, topics and consumer groups, and creates and deletes topics.
+//!
+//! All requests can fail like [`Kafka::describe_topics`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rdkafka::error::RDKafkaErrorCode as Code;
+use sluice_runtime::Deadline;
+use sluice_types::{
+    GroupId, KafkaIdentity, Offset, Partition, PartitionMap, Partitions, TopicName,
+};
+
+use crate::client::{KafkaCluster, LogBounds, code_to_error, ffi, to_topic_partition};
+use crate::{Error, Kafka};
+
+/// How long to wait until the brokers know of a new topic, between two requests.
+const METADATA_DELAY: Duration = Duration::from_millis(20);
+
+/// Holds Kafka's answer to a `Metadata` request.
+#[derive(Clone, Debug)]
+pub struct ClusterMetadata {
+    /// Empty if the brokers report none.
+    pub cluster_id: String,
+    pub brokers: Vec<BrokerMetadata>,
+    /// The partitions of each topic, in their order.
+    pub topics: BTreeMap<TopicName, Vec<PartitionMetadata>>,
+}
+
+#[derive(Clone, Debug)]
+pub struct BrokerMetadata {
+    pub id: i32,
+    pub host: String,
+    pub port: i32,
+}
+
+/// Names the brokers of a partition by their ids.
+#[derive(Clone, Debug)]
+pub struct PartitionMetadata {
+    pub partition: Partition,
+    pub leader: Option<i32>,
+    pub replicas: Vec<i32>,
+    pub in_sync_replicas: Vec<i32>,
+}
+
+/// Selects the topics of [`ClusterMetadata`].
+#[derive(Clone, Debug)]
+pub enum MetadataScope {
+    NoTopics,
+    Topic(TopicName),
+    AllTopics,
+}
+
+/// Describes a topic to create. What is not set has the brokers' default.
+#[derive(Clone, Debug, Default)]
+pub struct TopicSettings {
+    pub partitions: Option<i32>,
+    pub replicas: Option<i32>,
+    pub configs: BTreeMap<String, String>,
+    /// Whether Kafka only checks that it could create the topic.
+    pub is_validate_only: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct GroupDescription {
+    pub id: String,
+    /// As Kafka names it, such as `PreparingRebalance`.
+    pub state: String,
+    /// Whether the group only has committed offsets, and never had a member.
+    pub is_simple: bool,
+    pub assignor: String,
+    pub coordinator: Option<i32>,
+    pub members: Vec<MemberDescription>,
+}
+
+#[derive(Clone, Debug)]
+pub struct MemberDescription {
+    pub member_id: String,
+    pub instance_id: Option<String>,
+    pub client_id: String,
+    pub partitions: Partitions,
+}
+
+/// Sends requests as one Kafka identity, and until one deadline.
+pub struct Admin<'a> {
+    pub kafka: &'a Kafka,
+    pub identity: KafkaIdentity,
+    pub deadline: Deadline,
+}
+
+impl Admin<'_> {
+    async fn run<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&KafkaCluster, Deadline) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.kafka.check_circuit_breaker()?;
+        let (account, deadline) = (
+            self.kafka.accounts.get(&self.identity).await?,
+            self.deadline,
+        );
+        let blocking = account.blocking.clone();
+        blocking
+            .run(move || request(&account.cluster, deadline))
+            .await?
+    }
+
+    fn require_real_broker(&self, what: &'static str) -> Result<(), Error> {
+        match self.kafka.config.has_embedded_broker {
+            true => Err(Error::Unsupported(what)),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the brokers and topics. A single topic is [`Error::TopicNotFound`] if it is missing.
+    pub async fn metadata(&self, scope: MetadataScope) -> Result<ClusterMetadata, Error> {
+        self.run(move |cluster, deadline| {
+            let asked = match &scope {
+                // librdkafka cannot ask for no topic.
+                MetadataScope::NoTopics => Some("__consumer_offsets"),
+                MetadataScope::Topic(topic) => Some(topic.as_str()),
+                MetadataScope::AllTopics => None,
+            };
+            let metadata = cluster.fetch_metadata(asked, deadline)?;
+            let brokers = metadata.brokers().iter().map(|broker| BrokerMetadata {
+                id: broker.id(),
+                host: broker.host().to_owned(),
+                port: broker.port(),
+            });
+            let mut brokers: Vec<_> = brokers.collect();
+            brokers.sort_by_key(|broker| broker.id);
+            let topics = metadata.topics().iter().filter_map(|topic| {
+                let partitions = topic.partitions().iter().filter_map(|partition| {
+                    Some(PartitionMetadata {
+                        partition: Partition::new(partition.id()).ok()?,
+                        leader: Some(partition.leader()).filter(|id| *id >= 0),
+                        replicas: partition.replicas().to_vec(),
+                        in_sync_replicas: partition.isr().to_vec(),
+                    })
+                });
+                let mut partitions: Vec<_> = partitions.collect();
+                partitions.sort_by_key(|it| it.partition);
+                let name = topic.name().parse().ok()?;
+                (!partitions.is_empty()).then_some((name, partitions))
+            });
+            let mut topics: BTreeMap<_, _> = topics.collect();
+            match scope {
+                MetadataScope::NoTopics => topics.clear(),
+                MetadataScope::Topic(topic) if topics.is_empty() => {
+                    let error = metadata.topics().first().and_then(|it| it.error());
+                    return Err(match error.map(Code::from) {
+                        Some(code @ Code::TopicAuthorizationFailed) => code_to_error(code),
+                        _ => Error::TopicNotFound(vec![topic]),
+                    });
+                }
+                MetadataScope::Topic(_) | MetadataScope::AllTopics => {}
+            }
+            Ok(ClusterMetadata {
+                cluster_id: ffi::cluster_id(cluster.client(), deadline.remaining()),
+                brokers,
+                topics,
+            })
+        })
+        .await
+    }
+
+    /// Returns where the logs begin and end for `read_committed`. Partitions without a leader are
+    /// left out.
+    pub async fn bounds(&self, partitions: Partitions) -> Result<PartitionMap<LogBounds>, Error> {
+        self.run(move |cluster, deadline| {
+            cluster
+                .offset_lookup()
+                .bounds(&partitions, deadline.remaining())
+        })
+        .await
+    }
+
+    /// Returns the settings of a topic; none if Kafka's ACLs hide them.
+    pub async fn topic_configs(&self, topic: TopicName) -> Result<BTreeMap<String, String>, Error> {
+        if self.kafka.config.has_embedded_broker {
+            return Ok(BTreeMap::new());
+        }
+        self.run(move |cluster, deadline| {
+            match ffi::topic_configs(
+                cluster.client().client(),
+                topic.as_str(),
+                deadline.remaining(),
+            ) {
+                Err(Code::TopicAuthorizationFailed) => Ok(BTreeMap::new()),
+                Err(Code::UnknownTopicOrPartition) => Err(Error::TopicNotFound(vec![topic])),
+                configs => configs.map_err(code_to_error),
+            }
+        })
+        .await
+    }
+
+    /// Creates a topic, and returns its partitions when a broker reports them. There are none if
+    /// the settings were only validated.
+    ///
+    /// # Errors
+    /// [`Error::TopicExists`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
+    pub async fn create_topic(
+        &self,
+        topic: &TopicName,
+        settings: TopicSettings,
+    ) -> Result<Vec<PartitionMetadata>, Error> {
+        self.require_real_broker("create topics on request")?;
+        let (name, is_validate_only) = (topic.clone(), settings.is_validate_only);
+        self.run(move |cluster, deadline| {
+            ffi::create_topic(
+                cluster.client().client(),
+                name.as_str(),
+                &settings,
+                deadline.remaining(),
+            )
+            .map_err(|refusal| change_error(name, refusal))
+        })
+        .await?;
+        if is_validate_only {
+            return Ok(Vec::new());
+        }
+        loop {
+            match self.metadata(MetadataScope::Topic(topic.clone())).await {
+                Ok(metadata) => return Ok(metadata.topics.into_values().flatten().collect()),
+                Err(Error::TopicNotFound(_)) if self.deadline.remaining() > METADATA_DELAY => {
+                    tokio::time::sleep(METADATA_DELAY).await;
+                }
+                Err(error) => {
+                    return Err(Error::OutcomeUnknown(format!(
+                        "the topic was created, but cannot be described: {error}"
+                    )));
+                }
+            }
+        }
+    }
+
+    /// # Errors
+    /// [`Error::TopicNotFound`], [`Error::TopicRefused`], [`Error::OutcomeUnknown`].
+    pub async fn delete_topic(&self, topic: TopicName) -> Result<(), Error> {
+        self.require_real_broker("delete topics")?;
+        self.run(move |cluster, deadline| {
+            ffi::delete_topic(
+                cluster.client().client(),
+                topic.as_str(),
+                deadline.remaining(),
+            )
+            .map_err(|refusal| change_error(topic, refusal))
+        })
+        .await
+    }
+
+    /// Returns the consumer groups that Kafka shows, sorted.
+    pub async fn list_groups(&self) -> Result<Vec<GroupId>, Error> {
+        self.require_real_broker("describe groups")?;
+        self.run(|cluster, deadline| {
+            let ids = ffi::list_groups(cluster.client().client(), deadline.remaining());
+            let ids = ids.map_err(code_to_error)?;
+            let mut ids: Vec<GroupId> = ids.iter().filter_map(|id| id.parse().ok()).collect();
+            ids.sort();
+            ids.dedup();
+            Ok(ids)
+        })
+        .await
+    }
+
+    /// Describes different groups. Those that are not consumer groups in Kafka are left out.
+    pub async fn describe_groups(&self, ids: Vec<GroupId>) -> Result<Vec<GroupDescription>, Error> {
+        self.require_real_broker("describe groups")?;
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.run(move |cluster, deadline| {
+            let ids: Vec<&str> = ids.iter().map(GroupId::as_str).collect();
+            let groups =
+                ffi::describe_groups(cluster.client().client(), &ids, deadline.remaining());
+            let groups = groups.map_err(code_to_error)?.into_iter();
+            let existing = groups.filter(|group| match group {
+                Ok(group) => group.state != "Dead",
+                Err(code) => *code != Code::GroupIdNotFound,
+            });
+            existing.map(|group| group.map_err(code_to_error)).collect()
+        })
+        .await
+    }
+
+    /// Returns all offsets that a group has committed, with their metadata.
+    pub async fn committed(&self, group: GroupId) -> Result<PartitionMap<(Offset, String)>, Error> {
+        self.require_real_broker("list the offsets of a group")?;
+        self.run(move |cluster, deadline| {
+            let listed = match ffi::group_offsets(
+                cluster.client().client(),
+                group.as_str(),
+                None,
+                deadline.remaining(),
+            ) {
+                Err(Code::GroupIdNotFound) => Vec::new(),
+                listed => listed.map_err(code_to_error)?,
+            };
+            let commits = listed.into_iter().filter_map(|listed| {
+                Some((
+                    to_topic_partition(&listed)?,
+                    (Offset::new(listed.offset).ok()?, listed.metadata),
+                ))
+            });
+            Ok(commits.collect())
+        })
+        .await
+    }
+}
+
+fn change_error(topic: TopicName, (code, reason): (Code, String)) -> Error {
+    match code {
+        Code::TopicAlreadyExists => Error::TopicExists(topic),
+        Code::UnknownTopicOrPartition => Error::TopicNotFound(vec![topic]),
+        Code::InvalidArgument
+        | Code::InvalidTopic
+        | Code::InvalidPartitions
+        | Code::InvalidReplicationFactor
+        | Code::InvalidConfig
+        | Code::InvalidRequest
+        | Code::PolicyViolation
+        | Code::TopicDeletionDisabled => Error::TopicRefused(reason),
+        Code::OperationTimedOut | Code::RequestTimedOut | Code::BrokerTransportFailure => {
+            Error::OutcomeUnknown(format!(
+                "kafka did not confirm the change of the topic {topic}"
+            ))
+        }
+        code => code_to_error(code),
+    }
+}

@@ -1,0 +1,280 @@
+//! Creates and deletes topics, and describes their settings and consumer groups. All functions
+//! *block*.
+
+use std::collections::BTreeMap;
+use std::ptr;
+use std::time::Duration;
+
+use rdkafka::bindings::rd_kafka_admin_op_t as Op;
+use rdkafka::client::Client;
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::{ClientContext, bindings as sys};
+
+use super::conversion::{copy_list, copy_text, error_code};
+use super::writer_offsets::{admin_request, c_string};
+use crate::admin::{GroupDescription, MemberDescription, TopicSettings};
+use crate::client::to_topic_partition;
+
+/// An error, with the broker's explanation if there is one.
+pub(crate) type Refusal = (Code, String);
+
+fn unexplained(code: Code) -> Refusal {
+    (code, code.to_string())
+}
+
+/// Borrows an array whose length `get` returns in its argument.
+///
+/// # Safety
+/// `get` returns so many items, which are valid during `'a`.
+unsafe fn items<'a, T>(get: impl FnOnce(&mut usize) -> *mut T) -> &'a [T] {
+    let mut count = 0;
+    let start = get(&mut count);
+    match count {
+        0 => &[],
+        // SAFETY: as promised by the caller.
+        _ => unsafe { std::slice::from_raw_parts(start, count) },
+    }
+}
+
+/// # Safety
+/// `results` are valid.
+unsafe fn first_refusal(results: &[*const sys::rd_kafka_topic_result_t]) -> Result<(), Refusal> {
+    // SAFETY: as promised by the caller.
+    results.iter().try_for_each(|result| unsafe {
+        let reason = copy_text(sys::rd_kafka_topic_result_error_string(*result));
+        error_code(sys::rd_kafka_topic_result_error(*result))
+            .map_or(Ok(()), |code| Err((code, reason)))
+    })
+}
+
+pub(crate) fn create_topic<C: ClientContext>(
+    client: &Client<C>,
+    name: &str,
+    settings: &TopicSettings,
+    wait: Duration,
+) -> Result<(), Refusal> {
+    let name = c_string(name).map_err(unexplained)?;
+    let configs = settings.configs.iter();
+    let configs = configs.map(|(name, value)| Ok((c_string(name)?, c_string(value)?)));
+    let configs = configs
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(unexplained)?;
+    let [partitions, replicas] =
+        [settings.partitions, settings.replicas].map(|it| it.unwrap_or(-1));
+    // SAFETY: the topic copies all texts, is copied by the call, and is destroyed once. Setting the
+    // option fails only for another operation. A successful event has a result.
+    unsafe {
+        let mut topic =
+            sys::rd_kafka_NewTopic_new(name.as_ptr(), partitions, replicas, ptr::null_mut(), 0);
+        if topic.is_null() {
+            return Err(unexplained(Code::InvalidArgument));
+        }
+        for (name, value) in &configs {
+            sys::rd_kafka_NewTopic_set_config(topic, name.as_ptr(), value.as_ptr());
+        }
+        let send = |options: *mut _, queue| {
+            sys::rd_kafka_AdminOptions_set_validate_only(
+                options,
+                settings.is_validate_only.into(),
+                ptr::null_mut(),
+                0,
+            );
+            sys::rd_kafka_CreateTopics(client.native_ptr(), &mut topic, 1, options, queue);
+        };
+        let result = admin_request(
+            client,
+            Op::RD_KAFKA_ADMIN_OP_CREATETOPICS,
+            wait,
+            send,
+            |event| {
+                let result = sys::rd_kafka_event_CreateTopics_result(event);
+                Ok(first_refusal(items(|count| {
+                    sys::rd_kafka_CreateTopics_result_topics(result, count)
+                })))
+            },
+        );
+        sys::rd_kafka_NewTopic_destroy(topic);
+        result.map_err(unexplained)?
+    }
+}
+
+pub(crate) fn delete_topic<C: ClientContext>(
+    client: &Client<C>,
+    name: &str,
+    wait: Duration,
+) -> Result<(), Refusal> {
+    let name = c_string(name).map_err(unexplained)?;
+    // SAFETY: the topic copies its name, is copied by the call, and is destroyed once. A successful
+    // event has a result.
+    unsafe {
+        let mut topic = sys::rd_kafka_DeleteTopic_new(name.as_ptr());
+        let send = |options: *mut _, queue| {
+            sys::rd_kafka_DeleteTopics(client.native_ptr(), &mut topic, 1, options, queue);
+        };
+        let result = admin_request(
+            client,
+            Op::RD_KAFKA_ADMIN_OP_DELETETOPICS,
+            wait,
+            send,
+            |event| {
+                let result = sys::rd_kafka_event_DeleteTopics_result(event);
+                Ok(first_refusal(items(|count| {
+                    sys::rd_kafka_DeleteTopics_result_topics(result, count)
+                })))
+            },
+        );
+        sys::rd_kafka_DeleteTopic_destroy(topic);
+        result.map_err(unexplained)?
+    }
+}
+
+/// Returns the settings of a topic. Kafka sends no values of sensitive ones.
+pub(crate) fn topic_configs<C: ClientContext>(
+    client: &Client<C>,
+    name: &str,
+    wait: Duration,
+) -> Result<BTreeMap<String, String>, Code> {
+    let name = c_string(name)?;
+    // SAFETY: with a name that is not empty, the resource is not null. It is copied by the call,
+    // and is destroyed once. A successful event has a result.
+    unsafe {
+        let kind = sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
+        let mut topic = sys::rd_kafka_ConfigResource_new(kind, name.as_ptr());
+        let send = |options: *mut _, queue| {
+            sys::rd_kafka_DescribeConfigs(client.native_ptr(), &mut topic, 1, options, queue);
+        };
+        let result = admin_request(
+            client,
+            Op::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS,
+            wait,
+            send,
+            |event| {
+                let result = sys::rd_kafka_event_DescribeConfigs_result(event);
+                let mut configs = BTreeMap::new();
+                for topic in
+                    items(|count| sys::rd_kafka_DescribeConfigs_result_resources(result, count))
+                {
+                    error_code(sys::rd_kafka_ConfigResource_error(*topic)).map_or(Ok(()), Err)?;
+                    for entry in items(|count| sys::rd_kafka_ConfigResource_configs(*topic, count))
+                    {
+                        let name = copy_text(sys::rd_kafka_ConfigEntry_name(*entry));
+                        configs.insert(name, copy_text(sys::rd_kafka_ConfigEntry_value(*entry)));
+                    }
+                }
+                Ok(configs)
+            },
+        );
+        sys::rd_kafka_ConfigResource_destroy(topic);
+        result
+    }
+}
+
+/// Returns the ids of all consumer groups. It fails if one broker does.
+pub(crate) fn list_groups<C: ClientContext>(
+    client: &Client<C>,
+    wait: Duration,
+) -> Result<Vec<String>, Code> {
+    // SAFETY: a successful event has a result.
+    unsafe {
+        let send = |options: *mut _, queue| {
+            sys::rd_kafka_ListConsumerGroups(client.native_ptr(), options, queue);
+        };
+        admin_request(
+            client,
+            Op::RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS,
+            wait,
+            send,
+            |event| {
+                let result = sys::rd_kafka_event_ListConsumerGroups_result(event);
+                for error in
+                    items(|count| sys::rd_kafka_ListConsumerGroups_result_errors(result, count))
+                {
+                    error_code(sys::rd_kafka_error_code(*error)).map_or(Ok(()), Err)?;
+                }
+                let groups =
+                    items(|count| sys::rd_kafka_ListConsumerGroups_result_valid(result, count));
+                let id = |group: &*const _| {
+                    copy_text(sys::rd_kafka_ConsumerGroupListing_group_id(*group))
+                };
+                Ok(groups.iter().map(id).collect())
+            },
+        )
+    }
+}
+
+/// Describes different groups, at least one.
+pub(crate) fn describe_groups<C: ClientContext>(
+    client: &Client<C>,
+    ids: &[&str],
+    wait: Duration,
+) -> Result<Vec<Result<GroupDescription, Code>>, Code> {
+    let ids = ids
+        .iter()
+        .map(|id| c_string(id))
+        .collect::<Result<Vec<_>, _>>()?;
+    let mut names: Vec<_> = ids.iter().map(|id| id.as_ptr()).collect();
+    // SAFETY: the call copies the names. A successful event has a result.
+    unsafe {
+        let send = |options: *mut _, queue| {
+            sys::rd_kafka_DescribeConsumerGroups(
+                client.native_ptr(),
+                names.as_mut_ptr(),
+                ids.len(),
+                options,
+                queue,
+            );
+        };
+        admin_request(
+            client,
+            Op::RD_KAFKA_ADMIN_OP_DESCRIBECONSUMERGROUPS,
+            wait,
+            send,
+            |event| {
+                let result = sys::rd_kafka_event_DescribeConsumerGroups_result(event);
+                let groups = items(|count| {
+                    sys::rd_kafka_DescribeConsumerGroups_result_groups(result, count)
+                });
+                Ok(groups.iter().map(|group| copy_group(*group)).collect())
+            },
+        )
+    }
+}
+
+/// # Safety
+/// `group` is valid.
+unsafe fn copy_group(
+    group: *const sys::rd_kafka_ConsumerGroupDescription_t,
+) -> Result<GroupDescription, Code> {
+    // SAFETY: a valid group has as many members as it says, each with an assignment. Its texts, its
+    // error and its coordinator can be null.
+    unsafe {
+        let error = sys::rd_kafka_ConsumerGroupDescription_error(group);
+        error_code(sys::rd_kafka_error_code(error)).map_or(Ok(()), Err)?;
+        let member = |index| {
+            let member = sys::rd_kafka_ConsumerGroupDescription_member(group, index);
+            let assignment = sys::rd_kafka_MemberDescription_assignment(member);
+            let partitions = copy_list(sys::rd_kafka_MemberAssignment_partitions(assignment));
+            let instance_id = copy_text(sys::rd_kafka_MemberDescription_group_instance_id(member));
+            MemberDescription {
+                member_id: copy_text(sys::rd_kafka_MemberDescription_consumer_id(member)),
+                instance_id: Some(instance_id).filter(|id| !id.is_empty()),
+                client_id: copy_text(sys::rd_kafka_MemberDescription_client_id(member)),
+                partitions: partitions.iter().filter_map(to_topic_partition).collect(),
+            }
+        };
+        let state = sys::rd_kafka_ConsumerGroupDescription_state(group);
+        let coordinator = sys::rd_kafka_ConsumerGroupDescription_coordinator(group);
+        Ok(GroupDescription {
+            id: copy_text(sys::rd_kafka_ConsumerGroupDescription_group_id(group)),
+            state: copy_text(sys::rd_kafka_consumer_group_state_name(state)),
+            is_simple: sys::rd_kafka_ConsumerGroupDescription_is_simple_consumer_group(group) != 0,
+            assignor: copy_text(sys::rd_kafka_ConsumerGroupDescription_partition_assignor(
+                group,
+            )),
+            coordinator: (!coordinator.is_null()).then(|| sys::rd_kafka_Node_id(coordinator)),
+            members: (0..sys::rd_kafka_ConsumerGroupDescription_member_count(group))
+                .map(member)
+                .collect(),
+        })
+    }
+}

@@ -5,7 +5,7 @@ CARGO ?= cargo
 TOOLS := .cache/tools
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help verify fix reference test soak examples bench-compare bench-drain bench-latency bench-idle bench-produce bench-transaction bench-rest-proxy bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser stream-clients rest-clients contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -25,6 +25,7 @@ test: ## run all tests; they start their own Kafka (Java 17 and Maven)
 soak: ## run the long tests, one after another: 500 sessions, and faults for ten minutes or SLUICE_FAULT_MINUTES
 	$(CARGO) test --workspace --locked --test all -- --ignored --nocapture --test-threads 1
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(CARGO) test --workspace --locked --test all -- failover::random_faults --nocapture --test-threads 1
+	$(MAKE) rest-clients
 
 examples: ## run the examples against a real Kafka (Python 3, Node 20, Go)
 	examples/run
@@ -46,6 +47,9 @@ bench-produce: ## measure how fast records are written, compared with librdkafka
 
 bench-transaction: ## measure reading and writing in transactions, compared with librdkafka; options in ARGS
 	$(BENCH) transaction $(ARGS)
+
+bench-rest-proxy: ## measure reading and writing through the REST Proxy's API, compared with Sluice's own; options in ARGS
+	$(BENCH) rest-proxy $(ARGS)
 
 bench-failover: ## measure how long clients wait when a node ends; options in ARGS
 	$(BENCH) failover $(ARGS)
@@ -100,6 +104,9 @@ browser: ## try to use a node from web pages in a real Chromium (Debian: chromiu
 
 stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium and with SSE libraries, and kill nodes (Debian: chromium nginx-light)
 	$(TOOLS)/python/bin/python .ci/check-stream-clients
+
+rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python 3.12 as PYTHON, Node; Debian: haproxy)
+	.ci/check-rest-clients
 
 contract: $(TOOLS)/python ## test both ports against their /openapi.json, with schemathesis and three nodes
 	$(TOOLS)/python/bin/python .ci/check-contract $(ARGS)

@@ -46,6 +46,8 @@ REFUSED_FIELDS = {
     "from": "a time cannot be described by a pattern",
     "register_key_schema": "it depends on the format in the query",
     "register_value_schema": "it depends on the format in the query",
+    "topics": "either it or topic_pattern is required",
+    "topic_pattern": "it must be a regular expression, and excludes topics",
     "version": "an id has no version",
     "request": "the other errors are not listed, because there are too many",
 }

@@ -25,6 +25,7 @@ mod idle;
 mod latency;
 mod produce;
 mod queue;
+mod rest_proxy;
 mod stream;
 mod subscribe;
 mod transaction;
@@ -55,6 +56,7 @@ enum Benchmark {
     Idle(idle::Options),
     Produce(produce::Options),
     Transaction(transaction::Options),
+    RestProxy(rest_proxy::Options),
     Failover(failover::Options),
     Forward(forward::Options),
     Subscribe(subscribe::Options),
@@ -82,6 +84,7 @@ async fn main() -> Result<(), Error> {
         Benchmark::Idle(options) => idle::run(kafka, options).await,
         Benchmark::Produce(options) => produce::run(kafka, options).await,
         Benchmark::Transaction(options) => transaction::run(kafka, options).await,
+        Benchmark::RestProxy(options) => rest_proxy::run(kafka, options).await,
         Benchmark::Failover(options) => failover::run(kafka, options).await,
         Benchmark::Forward(options) => forward::run(kafka, options).await,
         Benchmark::Subscribe(options) => subscribe::run(kafka, options).await,

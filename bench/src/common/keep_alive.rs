@@ -16,6 +16,7 @@ use super::relay::find_body;
 pub(crate) struct KeepAliveConnection {
     stream: TcpStream,
     authorization: String,
+    content_type: &'static str,
     request: Vec<u8>,
     answer: Vec<u8>,
     /// Where the body of the answer is.
@@ -35,6 +36,7 @@ impl KeepAliveConnection {
         Self {
             stream,
             authorization: String::new(),
+            content_type: "application/json",
             request: Vec::new(),
             answer: Vec::new(),
             body: 0..0,
@@ -48,6 +50,14 @@ impl KeepAliveConnection {
         self
     }
 
+    #[must_use]
+    pub(crate) fn with_type(self, content_type: &'static str) -> Self {
+        Self {
+            content_type,
+            ..self
+        }
+    }
+
     /// Sends a POST request with a JSON body. Returns the body of the answer.
     ///
     /// # Panics
@@ -56,8 +66,9 @@ impl KeepAliveConnection {
         self.request.clear();
         write!(
             self.request,
-            "POST {path} HTTP/1.1\r\nhost: node\r\ncontent-type: application/json\r\n\
+            "POST {path} HTTP/1.1\r\nhost: node\r\ncontent-type: {}\r\n\
              {}content-length: {}\r\n\r\n{body}",
+            self.content_type,
             self.authorization,
             body.len()
         )

@@ -31,3 +31,4 @@ mod panics;
 mod seek;
 mod stream;
 mod subscribe;
+mod subscription;

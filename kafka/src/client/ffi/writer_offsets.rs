@@ -61,7 +61,7 @@ pub(crate) fn group_offsets<C: ClientContext>(
     unsafe {
         let mut asked = sys::rd_kafka_ListConsumerGroupOffsets_new(
             group.as_ptr(),
-            partitions.map_or(ptr::null_mut(), TopicPartitionList::ptr),
+            partitions.map_or(ptr::null(), |list| list.ptr().cast_const()),
         );
         let send = |options: *mut _, queue| {
             sys::rd_kafka_AdminOptions_set_require_stable_offsets(

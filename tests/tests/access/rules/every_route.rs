@@ -56,6 +56,11 @@ async fn call_of(
         ("POST", "/api/tickets") => (EveryPrincipal, 200, json!(null)),
         ("POST", "/api/consumers/subscribe") => (WithRights, 200, billing_session(topic)),
         ("POST", "/api/topics/{topic}/produce") => (WithRights, 200, one_record.clone()),
+        ("GET", "/api/topics/{topic}") => (WithRights, 200, json!(null)),
+        ("POST", "/api/topics") => (WithRights, 201, json!({"topic": unique("billing.new")})),
+        ("PUT", "/api/consumers/{id}/subscription") => {
+            (Owner, 200, json!({"topic_pattern": topic}))
+        }
         ("POST", "/api/transactions") => (
             WithRights,
             200,
@@ -339,4 +344,110 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
         .expect(200);
     let polled = alice.consume(&id, json!({})).await.expect(200);
     assert_eq!(polled.records()[0]["value"], "hers");
+}
+
+// INV-230, INV-231, INV-462, INV-559
+/// The document does not have these routes. A unit test keeps the page equal to the route table.
+#[tokio::test]
+async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
+    let (node, topic) = (
+        NodeWithRules::shared().await,
+        create_topic("billing", 0).await,
+    );
+    let records = [("bob", "foreign"), ("alice", "hers")];
+    let records = records.map(|(key, value)| TestRecord::value(value).key(key));
+    TestKafka::shared()
+        .await
+        .produce(&topic, records)
+        .await
+        .unwrap();
+    let (alice, group, new_topic) = (
+        node.client("alice"),
+        unique("billing-group"),
+        unique("billing.new"),
+    );
+    let clusters = alice
+        .call(Method::GET, "/v3/clusters", ())
+        .await
+        .expect(200);
+    let page = include_str!("../../../../docs/reference/rest-proxy.md");
+    let rows = page.lines().filter_map(|line| {
+        line.strip_prefix("| `")?
+            .split('`')
+            .next()?
+            .split_once(" /")
+    });
+    let mut routes: Vec<(&str, &str)> = rows.collect();
+    // The other requests need the instance.
+    routes.sort_by_key(|route| *route == ("DELETE", "consumers/{group}/instances/{instance}"));
+    let at = json!([{"topic": topic, "partition": 0, "offset": 0}]);
+    for (method, template) in routes.into_iter().filter(|(_, path)| !path.is_empty()) {
+        let end = template.rsplit('/').next().unwrap();
+        let body = match (method, end) {
+            ("POST", "{group}") => {
+                json!({"name": "i", "format": "text", "auto.offset.reset": "earliest"})
+            }
+            ("POST", "{topic}" | "{partition}") => json!({"records": [{"value": "dg=="}]}),
+            ("POST", "topics") if template.starts_with("v3") => json!({"topic_name": new_topic}),
+            ("POST", "topics") => json!({"topic_name": unique("billing.new")}),
+            ("POST", "subscription") => json!({"topics": [topic]}),
+            (_, "assignments" | "offsets" | "positions" | "beginning" | "end") => {
+                json!({"partitions": at})
+            }
+            _ => json!({}),
+        };
+        let path = format!("/{template}/?timeout=60000")
+            .replace(
+                "{topic}",
+                if method == "DELETE" {
+                    &new_topic
+                } else {
+                    &topic
+                },
+            )
+            .replace(
+                "{cluster}",
+                clusters["data"][0]["cluster_id"].as_str().unwrap(),
+            )
+            .replace("{group}", &group)
+            .replace("{instance}", "i");
+        let path = ["{partition}", "{broker}", "{consumer}"]
+            .iter()
+            .fold(path, |path, name| path.replace(name, "0"));
+        let ask = async |client: &ApiClient| {
+            client
+                .call(method.parse().unwrap(), &path, &body)
+                .await
+                .answer()
+        };
+        assert_eq!(
+            ask(&node.node.client()).await["error_code"],
+            40101,
+            "{method} {path}"
+        );
+        let other = ask(&node.client("shop")).await;
+        if template.contains("{instance}") && end != "{topic}" {
+            assert_eq!(
+                ask(&node.client("twin")).await["error_code"],
+                40403,
+                "{method} {path}"
+            );
+        } else if template.contains("{topic}") || template.contains("{group}") || method == "POST" {
+            assert_eq!(other["error_code"], 40301, "{method} {path}");
+        }
+        assert!(
+            other.status != 200 || !other.text.contains("billing"),
+            "{method} {path}: {}",
+            other.text
+        );
+        let own = ask(&alice).await;
+        let is_expected = match (method, end) {
+            (_, "{broker}" | "{consumer}") => [200, 404].contains(&own.status),
+            ("PATCH", _) => own.status == 501,
+            (_, "{topic}") if template.contains("{instance}") => own.status == 501,
+            ("GET", "records") => own.text.contains("hers") && !own.text.contains("foreign"),
+            _ => own.status < 300,
+        };
+        assert!(is_expected, "{method} {path}: {} {}", own.status, own.text);
+    }
 }

@@ -126,7 +126,7 @@ async fn a_principal_is_told_who_it_is_and_what_it_may_do() {
         "access": "observe", "principal": "billing", "credential": "api_key", "roles": ["billing"],
         "read": ["orders", "payments.*"], "write": ["billing.*"], "groups": ["billing-*"],
         "view_queues": ["*"], "manage_queues": ["billing-jobs"],
-        "view_schemas": [], "register_schemas": [],
+        "view_schemas": [], "register_schemas": [], "manage_topics": [],
         "deny": ["payments.cards"], "admin": null,
         "limits": {"sessions": 20, "requests_per_second": 200,
                    "produce_bytes_per_second": 20 << 20},
@@ -149,7 +149,7 @@ async fn without_access_control_everybody_may_do_everything() {
     let expected = json!({
         "access": "off", "principal": null, "credential": null, "roles": [], "read": ["*"], "write": ["*"],
         "groups": ["*"], "view_queues": ["*"], "manage_queues": ["*"], "deny": [], "admin": "write",
-        "view_schemas": ["*"], "register_schemas": ["*"],
+        "view_schemas": ["*"], "register_schemas": ["*"], "manage_topics": [],
         "limits": {"sessions": null, "requests_per_second": null,
                    "produce_bytes_per_second": null},
     });

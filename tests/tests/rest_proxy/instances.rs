@@ -1,0 +1,246 @@
+//! Tests consumer instances.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{TestCluster, TestKafka, TestNode, TestTopic, eventually, unique};
+
+use super::{DEADLINE, Instance, expect_error};
+
+async fn write(kafka: &TestKafka, topic: &str, values: &[&str]) {
+    kafka
+        .produce(topic, values.iter().map(|value| TestRecord::value(*value)))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn an_instance_exists_from_its_creation_to_its_deletion() {
+    let topic = TestTopic::create(1).await;
+    topic
+        .produce([TestRecord::value("{"), TestRecord::value("1")])
+        .await;
+    let (client, settings) = (topic.client(), json!({"name": "a/b é%", "format": "json"}));
+    let instance = Instance::create(client, settings.clone()).await;
+    let group = format!("/consumers/{}", instance.group);
+    expect_error(
+        client.call(Method::POST, &group, &settings).await,
+        409,
+        40902,
+    );
+    expect_error(
+        client
+            .call(Method::POST, &group, json!({"format": "xml"}))
+            .await,
+        422,
+        42204,
+    );
+    assert_eq!(
+        instance.get("/subscription").await.expect(200).json,
+        json!({"topics": []})
+    );
+    expect_error(instance.get("/records").await, 409, 40903);
+    instance.post("/offsets", Value::Null).await.expect(200);
+    let partitions = json!({"partitions": [{"topic": topic.name(), "partition": 0}]});
+    expect_error(
+        instance.post("/positions/end", partitions.clone()).await,
+        409,
+        40903,
+    );
+    expect_error(instance.get("/topics/orders").await, 501, 501);
+
+    instance
+        .post("/assignments", partitions.clone())
+        .await
+        .expect(204);
+    assert_eq!(
+        instance.get("/assignments").await.expect(200).json,
+        partitions
+    );
+    let subscription = json!({"topics": [topic.name()]});
+    expect_error(
+        instance.post("/subscription", subscription.clone()).await,
+        409,
+        40903,
+    );
+    let records = format!("{}/records", instance.path);
+    client.call(Method::HEAD, &records, ()).await.expect(405);
+    let avro = client
+        .request(Method::GET, &records)
+        .header("accept", "application/vnd.kafka.avro.v2+json");
+    expect_error(client.send(avro).await, 406, 40601);
+    let read = instance.read(2).await;
+    assert_eq!(
+        (&read[0]["value"], &read[0]["value_encoding"]),
+        (&json!("ew=="), &json!("base64"))
+    );
+    let position = json!({"offsets": [{"topic": topic.name(), "partition": 0, "offset": 1}]});
+    instance.post("/positions", position).await.expect(204);
+    assert_eq!(instance.read_values(1).await, json!([1]));
+
+    instance
+        .call(Method::DELETE, "/subscription", json!({}))
+        .await
+        .expect(204);
+    expect_error(instance.get("/records").await, 409, 40903);
+    instance.subscribe(&[topic.name()]).await;
+    expect_error(instance.post("/assignments", partitions).await, 409, 40903);
+    topic.produce([TestRecord::value("2")]).await;
+    assert_eq!(instance.read_values(1).await, json!([2]));
+    instance
+        .call(Method::DELETE, "", json!({}))
+        .await
+        .expect(204);
+    assert_eq!(
+        topic
+            .kafka()
+            .committed(&instance.group, topic.name())
+            .await
+            .unwrap(),
+        [(0, 3)].into()
+    );
+    expect_error(instance.get("/records").await, 404, 40403);
+    Instance::create_in(client, &instance.group, settings).await;
+}
+
+// INV-554
+#[tokio::test]
+async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
+    let topic = TestTopic::create(1).await;
+    topic
+        .produce(["a", "b", "c"].map(|value| TestRecord::value(value).header("h", "v")))
+        .await;
+    let check = async |(setting, status, stored): (&str, u16, i64)| {
+        let instance = Instance::create(topic.client(), json!({setting: false})).await;
+        instance.subscribe(&[topic.name()]).await;
+        let headers = instance.read(3).await[0]["headers"].clone();
+        assert_eq!(
+            headers == json!([{"key": "h", "value": "dg=="}]),
+            status == 204
+        );
+        let at = |partition, offset| json!({"topic": topic.name(), "partition": partition, "offset": offset, "metadata": "m"});
+        for (body, stored) in [
+            (json!({"offsets": [at(0, 1), at(7, 1)]}), stored),
+            (json!({"offsets": []}), stored),
+            (json!({"offsets": [at(7, 1)]}), stored),
+            (json!({"partitions": [at(0, 2)]}), 2),
+            (json!({}), 3),
+        ] {
+            instance.post("/offsets", body).await.expect(status);
+            let asked = json!({"partitions": [{"topic": topic.name(), "partition": 0}]});
+            let committed = instance
+                .call(Method::GET, "/offsets", asked)
+                .await
+                .expect(200);
+            assert_eq!(committed["offsets"][0]["offset"], stored);
+        }
+        expect_error(
+            instance.post("/offsets", json!({"ofsets": []})).await,
+            422,
+            422,
+        );
+    };
+    futures::future::join_all(
+        [
+            ("auto.commit.enable", 200, 2),
+            ("enable.auto.commit", 204, 1),
+        ]
+        .map(check),
+    )
+    .await;
+}
+
+// INV-555, INV-556
+#[tokio::test]
+async fn a_subscription_changes_and_finds_topics_that_come_later() {
+    let topic = TestTopic::create(1).await;
+    let (kafka, first, late) = (topic.kafka(), topic.name(), unique("late"));
+    let settings = json!({"auto.commit.enable": false, "auto.offset.reset": "latest"});
+    let instance = Instance::create(topic.client(), settings).await;
+    kafka
+        .commit(&instance.group, first, [(0, 0)])
+        .await
+        .unwrap();
+    write(kafka, first, &["a"]).await;
+    instance.subscribe(&[first]).await;
+    assert_eq!(instance.read_values(1).await, json!(["a"]));
+    // Nothing is committed, so a lost position would repeat a record.
+    for (topics, value) in [(&[first][..], "b"), (&[first, &late], "c")] {
+        instance.subscribe(topics).await;
+        write(kafka, first, &[value]).await;
+        assert_eq!(instance.read_values(1).await, json!([value]));
+    }
+    kafka.create_topic(&late, 1).await.unwrap();
+    write(kafka, &late, &["d"]).await;
+    assert_eq!(instance.read_values(1).await, json!(["d"]));
+    instance
+        .post(
+            "/subscription",
+            json!({"topic_pattern": format!("{late}|{}", &first[1..])}),
+        )
+        .await
+        .expect(204);
+    assert_eq!(
+        instance.get("/subscription").await.expect(200)["topics"],
+        json!([late])
+    );
+    write(kafka, first, &["not read"]).await;
+    write(kafka, &late, &["e"]).await;
+    assert_eq!(instance.read_values(1).await, json!(["e"]));
+}
+
+// INV-557
+#[tokio::test]
+async fn every_node_serves_an_instance_and_it_survives_its_owner() {
+    let (kafka, topic, group) = (TestKafka::shared().await, unique("orders"), unique("group"));
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
+    let settings = json!({"auto.commit.enable": false, "consumer.request.timeout.ms": 200});
+    let mut instance = Instance::create_in(&cluster.client(0), &group, settings.clone()).await;
+    let admin = cluster.node(0).admin();
+    let listed = admin.list_sessions(&[]).await.expect(200);
+    let id = listed["consumers"][0]["consumer_id"].as_str().unwrap();
+    let owner = cluster.owner(id).await.unwrap();
+    // This one has no topics when its owner is killed.
+    let mut waiting = Instance::create(&cluster.client(owner), settings).await;
+    instance.client = cluster.client((owner + 1) % 3);
+    instance.subscribe(&[&topic]).await;
+    write(kafka, &topic, &["a"]).await;
+    assert_eq!(instance.read_values(1).await, json!(["a"]));
+    instance.post("/offsets", Value::Null).await.expect(200);
+    write(kafka, &topic, &["b"]).await;
+    assert_eq!(instance.read_values(1).await, json!(["b"]));
+
+    cluster.kill(owner).await;
+    cluster.wait_until_moved(id, owner).await;
+    instance.client = cluster.client((owner + 2) % 3);
+    assert_eq!(instance.read_values(1).await, json!(["b"]));
+    waiting.client = cluster.client((owner + 1) % 3);
+    waiting.subscribe(&[&topic]).await;
+    assert_eq!(waiting.read_values(2).await, json!(["a", "b"]));
+}
+
+// INV-558
+#[tokio::test]
+async fn a_forgotten_instance_gives_its_partitions_to_one_that_sends_any_request() {
+    let topic = TestTopic::create(2).await;
+    let node = TestNode::builder()
+        .kafka(topic.kafka())
+        .env("SLUICE_REST_PROXY__INSTANCE_TIMEOUT", "8s");
+    let node = node.start().await;
+    let slow = Instance::create(&node.client(), json!({})).await;
+    slow.subscribe(&[topic.name()]).await;
+    let forgotten = Instance::create_in(&node.client(), &slow.group, json!({})).await;
+    forgotten.subscribe(&[topic.name()]).await;
+    let never_used = Instance::create(&node.client(), json!({})).await;
+    eventually(DEADLINE, "only the slow instance is left", async || {
+        let assigned = slow.get("/assignments").await.expect(200);
+        let listed = node.admin().list_sessions(&[]).await.expect(200);
+        listed["consumers"].as_array().unwrap().len() == 1
+            && assigned["partitions"].as_array().unwrap().len() == 2
+    })
+    .await;
+    for gone in [forgotten, never_used] {
+        expect_error(gone.get("/assignments").await, 404, 40403);
+    }
+}

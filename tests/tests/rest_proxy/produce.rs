@@ -1,0 +1,247 @@
+//! Tests writing, in both versions.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::{TestKafka, TestNode, TestSchemaRegistry, TestTopic, unique};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::{DEADLINE, Instance, expect_error, produce};
+
+// INV-551
+#[tokio::test]
+async fn a_request_is_refused_as_a_whole_or_has_an_entry_for_each_record() {
+    let topic = TestTopic::create_with(2, &[("max.message.bytes", "2000")]).await;
+    let (client, path) = (topic.client(), format!("/topics/{}", topic.name()));
+    let good = json!({"key": "aw==", "value": "dg==", "partition": "1"});
+    let refused = produce(
+        client,
+        &path,
+        "binary",
+        json!({"records": [good, {"value": "!"}]}),
+    );
+    expect_error(refused.await, 422, 422);
+    let refused = produce(
+        client,
+        &path,
+        "binary",
+        json!({"records": [{"vaule": "dg=="}]}),
+    );
+    expect_error(refused.await, 422, 422);
+    let one = json!({"records": [good]});
+    expect_error(
+        produce(client, "/topics/missing-topic", "binary", &one).await,
+        404,
+        40401,
+    );
+    expect_error(
+        produce(client, &format!("{path}/partitions/2"), "binary", &one).await,
+        404,
+        40402,
+    );
+
+    let empty = json!({"partition": 1, "timestamp": 1_900_000_000_000_i64, "headers": [{"key": "h", "value": "/w=="}]});
+    let large = json!({"value": "AAAA".repeat(1_000), "partition": 0});
+    let records = json!({"records": [good, {"value": "dg==", "partition": 2}, empty, large]});
+    let answer = produce(client, &format!("{path}/"), "binary", records)
+        .await
+        .expect(200);
+    assert_eq!(
+        answer.header("content-type"),
+        Some("application/vnd.kafka.v2+json")
+    );
+    assert_eq!(answer["offsets"][0], json!({"partition": 1, "offset": 0}));
+    assert_eq!(answer["offsets"][1]["error_code"], 50002);
+    assert_eq!(answer["offsets"][3]["error_code"], 50002);
+    let stored = topic.kafka().read_all(topic.name()).await.unwrap();
+    assert_eq!((stored.len(), stored[0].text()), (2, "v"));
+    assert_eq!((&stored[1].key, &stored[1].value), (&None, &None));
+    assert_eq!(stored[1].headers, [("h".to_owned(), Some(vec![255]))]);
+    assert_eq!(stored[1].timestamp, Some(1_900_000_000_000));
+}
+
+// INV-551
+#[tokio::test]
+async fn a_fault_that_can_pass_is_not_answered_with_200() {
+    let node = TestNode::builder().bootstrap("127.0.0.1:1").start().await;
+    let client = node.client();
+    let request = client
+        .request(Method::POST, "/topics/orders")
+        .header("x-request-timeout-ms", 500);
+    let request = request.json(&json!({"records": [{"value": "dg=="}]}));
+    expect_error(client.send(request).await, 500, 50003);
+}
+
+// INV-550
+#[tokio::test]
+async fn a_key_lands_in_the_partition_that_the_replaced_server_chose() {
+    let topic = TestTopic::create(12).await;
+    let path = format!("/topics/{}", topic.name());
+    let partition = async |client, format, key: &str| {
+        let body = format!(r#"{{"records":[{{"key":{key},"value":"\u0076"}}]}}"#);
+        produce(client, &path, format, body).await.expect(200)["offsets"][0]["partition"].clone()
+    };
+    let (client, key) = (topic.client(), r#"{"name": "m\u00fcller"}"#);
+    let rewritten = json!(r#"{"name":"müller"}"#).to_string();
+    assert_eq!(
+        partition(client, "json", key).await,
+        partition(client, "text", &rewritten).await
+    );
+    // Kafka's UtilsTest has murmur2("foobar") = -790332482.
+    assert_eq!(
+        partition(client, "text", r#""foobar""#).await,
+        (-790_332_482 & i32::MAX) % 12
+    );
+    let karapace = TestNode::builder()
+        .kafka(topic.kafka())
+        .env("SLUICE_REST_PROXY__REPLACES", "karapace");
+    let karapace = karapace.start().await;
+    // The check value of CRC-32.
+    assert_eq!(
+        partition(&karapace.client(), "text", r#""123456789""#).await,
+        0xCBF4_3926_u32 % 12
+    );
+}
+
+// INV-552
+#[tokio::test]
+async fn schemas_come_in_the_request_or_by_id() {
+    let (kafka, registry) = (
+        TestKafka::shared().await,
+        TestSchemaRegistry::shared().await,
+    );
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .env("SLUICE_SCHEMA_REGISTRY__URL", registry.url());
+    let node = node.start().await;
+    let client = node.client();
+    let avro = json!({"type": "record", "name": "Order", "fields": [
+        {"name": "note", "type": ["null", "string"]},
+        {"name": "total", "type": {"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}},
+    ]});
+    let protobuf = r#"syntax = "proto3"; message Order { int32 order_id = 1; }"#;
+    let json_schema = json!({"type": "object", "required": ["id"]}).to_string();
+    let formats = [
+        (
+            "avro",
+            avro.to_string(),
+            json!({"note": {"string": "n"}, "total": "\u{4}\u{d2}"}),
+            json!({"note": "n", "total": "12.34"}),
+        ),
+        (
+            "protobuf",
+            protobuf.to_owned(),
+            json!({"orderId": 7}),
+            json!({"orderId": 7}),
+        ),
+        (
+            "jsonschema",
+            json_schema,
+            json!({"id": 1}),
+            json!({"id": 1}),
+        ),
+    ];
+    let check = async |(format, schema, value, own_json): (&str, String, Value, Value)| {
+        let topic = unique(format);
+        kafka.create_topic(&topic, 1).await.unwrap();
+        let (path, records) = (format!("/topics/{topic}"), json!([{"value": value}]));
+        expect_error(
+            produce(&client, &path, format, json!({"records": records})).await,
+            422,
+            42202,
+        );
+        let first = produce(
+            &client,
+            &path,
+            format,
+            json!({"value_schema": schema, "records": records}),
+        );
+        let id = first.await.expect(200)["value_schema_id"].clone();
+        let wrong =
+            json!({"value_schema_id": id, "records": [{"value": value}, {"value": {"x": 1}}]});
+        expect_error(produce(&client, &path, format, wrong).await, 422, 42203);
+        produce(
+            &client,
+            &path,
+            format,
+            json!({"value_schema_id": id, "records": records}),
+        )
+        .await
+        .expect(200);
+        let kind = format.to_uppercase();
+        for mut part in [
+            json!({"schema_id": id}),
+            json!({"schema_version": 1}),
+            json!({"type": kind, "schema": schema}),
+            json!({}),
+        ] {
+            part["data"] = value.clone();
+            let path = format!("/v3/clusters/any/topics/{topic}/records");
+            let line = client
+                .call(Method::POST, &path, json!({"value": part}))
+                .await
+                .expect(200);
+            assert_eq!(
+                (&line["value"]["schema_id"], &line["value"]["type"]),
+                (&id, &json!(kind)),
+                "{}",
+                line.text
+            );
+        }
+        let instance = Instance::create(&client, json!({"format": format})).await;
+        instance.subscribe(&[&topic]).await;
+        assert_eq!(instance.read_values(6).await, json!(vec![value; 6]));
+        let own = super::get(&client, &format!("/messages/{topic}?value_format=auto")).await;
+        assert_eq!(own[0]["value"], own_json);
+    };
+    futures::future::join_all(formats.map(check)).await;
+}
+
+// INV-553
+#[tokio::test]
+async fn a_stream_of_records_is_answered_while_it_is_sent() {
+    let topic = TestTopic::create(1).await;
+    let node = TestNode::builder()
+        .kafka(topic.kafka())
+        .env("SLUICE_LIMITS__BODY_BYTES", "1MiB");
+    let node = node.env("SLUICE_AUDIT__FILE", "stdout").start().await;
+    let mut stream = TcpStream::connect(node.url().trim_start_matches("http://"))
+        .await
+        .unwrap();
+    let head = format!(
+        "POST /v3/clusters/c/topics/{}/records HTTP/1.1\r\nhost: n\r\ntransfer-encoding: chunked\r\n\r\n",
+        topic.name()
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut exchange = async |parts: &[&str], expected: &str| {
+        for part in parts {
+            stream
+                .write_all(format!("{:x}\r\n{part}\r\n", part.len()).as_bytes())
+                .await
+                .unwrap();
+        }
+        let mut received = Vec::new();
+        while !String::from_utf8_lossy(&received).contains(expected) {
+            let read = tokio::time::timeout(DEADLINE, stream.read_buf(&mut received)).await;
+            assert!(
+                matches!(read, Ok(Ok(1..))),
+                "{expected}: {}",
+                String::from_utf8_lossy(&received)
+            );
+        }
+    };
+    // Together, the records are larger than a body can be.
+    let record = json!({"value": {"type": "STRING", "data": "}".repeat(400_000)}}).to_string();
+    for offset in 0..4 {
+        let (start, end) = record.split_at(20);
+        exchange(&[start, end], &format!("\"offset\":{offset}")).await;
+    }
+    exchange(
+        &[r#"{"value":{"type":"BINARY","data":"!"}}"#],
+        "\"error_code\":400",
+    )
+    .await;
+    exchange(&["{}"], "\"offset\":4").await;
+    exchange(&[&"{".repeat((1 << 20) + 1)], "\"error_code\":413").await;
+    assert_eq!(topic.kafka().read_all(topic.name()).await.unwrap().len(), 5);
+}

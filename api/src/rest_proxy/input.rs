@@ -252,29 +252,29 @@ pub(super) struct Bounded<T>(pub(super) Vec<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Bounded<T> {
     fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
-        const MAX_ITEMS: usize = 100_000;
-
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for Bounded<T> {
-            type Value = Self;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an array")
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
-                while let Some(item) = items.next_element()? {
-                    if self.0.len() == MAX_ITEMS {
-                        return Err(A::Error::custom(format!(
-                            "an array has over {MAX_ITEMS} items"
-                        )));
-                    }
-                    self.0.push(item);
-                }
-                Ok(self)
-            }
-        }
-
         json.deserialize_seq(Self(Vec::new()))
+    }
+}
+
+const MAX_ITEMS: usize = 100_000;
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Bounded<T> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
+        while let Some(item) = items.next_element()? {
+            if self.0.len() == MAX_ITEMS {
+                return Err(A::Error::custom(format!(
+                    "an array has over {MAX_ITEMS} items"
+                )));
+            }
+            self.0.push(item);
+        }
+        Ok(self)
     }
 }
 

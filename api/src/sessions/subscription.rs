@@ -1,6 +1,5 @@
 //! Changes the topics of a session.
 
-use serde_json::json;
 use sluice_cluster::ownership::{Error, LocalSession};
 use sluice_types::{ConsumerId, Filter, ReadFilter, TopicName, TopicSelector};
 

@@ -40,7 +40,7 @@ async fn a_request_is_refused_as_a_whole_or_has_an_entry_for_each_record() {
         40402,
     );
 
-    let empty = json!({"partition": 1, "timestamp": 1_900_000_000_000_i64, "headers": [{"key": "h", "value": "/w=="}]});
+    let empty = json!({"partition": 1, "timestamp": 1_700_000_000_000_i64, "headers": [{"key": "h", "value": "/w=="}]});
     let large = json!({"value": "AAAA".repeat(1_000), "partition": 0});
     let records = json!({"records": [good, {"value": "dg==", "partition": 2}, empty, large]});
     let answer = produce(client, &format!("{path}/"), "binary", records)
@@ -57,7 +57,7 @@ async fn a_request_is_refused_as_a_whole_or_has_an_entry_for_each_record() {
     assert_eq!((stored.len(), stored[0].text()), (2, "v"));
     assert_eq!((&stored[1].key, &stored[1].value), (&None, &None));
     assert_eq!(stored[1].headers, [("h".to_owned(), Some(vec![255]))]);
-    assert_eq!(stored[1].timestamp, Some(1_900_000_000_000));
+    assert_eq!(stored[1].timestamp, Some(1_700_000_000_000));
 }
 
 // INV-551

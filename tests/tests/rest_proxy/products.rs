@@ -139,7 +139,7 @@ async fn http4k_gets_one_line_for_each_record() {
     let topic = TestTopic::create(1).await;
     let path = format!("/kafka/v3/clusters/c/topics/{}/records", topic.name());
     let records = [
-        json!({"key": {"type": "STRING", "data": "k"}, "value": {"type": "BINARY", "data": "dg=="}, "timestamp": "2030-01-06T10:40:00Z"}),
+        json!({"key": {"type": "STRING", "data": "k"}, "value": {"type": "BINARY", "data": "dg=="}, "timestamp": "2024-01-06T10:40:00Z"}),
         json!({"partition_id": 9, "value": {"type": "JSON", "data": 1}}),
         json!({"headers": [{"name": "h", "value": "dg=="}], "value": {"type": "JSON", "data": 2}}),
     ];
@@ -165,6 +165,6 @@ async fn http4k_gets_one_line_for_each_record() {
         [200, 404, 200]
     );
     assert_eq!(lines[0]["key"], json!({"type": "STRING", "size": 1}));
-    assert_eq!(lines[0]["timestamp"], "2030-01-06T10:40:00.000000Z");
+    assert_eq!(lines[0]["timestamp"], "2024-01-06T10:40:00.000000Z");
     assert_eq!(lines[2]["offset"], 1);
 }

@@ -121,7 +121,10 @@ fn the_docs_page_is_up_to_date() {
         write!(page, "\n## {title}\n").unwrap();
         let document = serde_json::to_value(openapi_document(port, false)).unwrap();
         let apis = APIS.iter().filter(|api| api.is_on_port(port));
-        for route in apis.flat_map(|api| api.routes) {
+        for route in apis
+            .flat_map(|api| api.routes)
+            .filter(|it| it.describe.is_some())
+        {
             let (method, path) = (route.method.as_str(), route.path);
             let operation = &document["paths"][path][method.to_lowercase()];
             if let Some(summary) = operation["summary"].as_str() {

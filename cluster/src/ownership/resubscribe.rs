@@ -144,10 +144,7 @@ impl Ownership {
         if session.mode == AssignmentMode::Subscribed && session.spec == spec {
             return Ok(());
         }
-        let span = tracing::info_span!("resubscribe", consumer_id = %session.id);
-        let changing = change(self.core.clone(), session, spec, Cause::Client, deadline);
-        let changed = self.core.spawn(span, changing).await;
-        changed.map_err(|error| Error::Internal(error.to_string()))?
+        spawn_change(&self.core, session, spec, Cause::Client, deadline).await
     }
 
     /// Starts the task that keeps the topics of this node's sessions in line with their selectors.
@@ -240,7 +237,7 @@ async fn check_selectors(core: &Arc<Core<LocalHost>>, with_patterns: bool) {
     }
     let changing = futures::stream::iter(changes).for_each_concurrent(MAX_CONCURRENT_CHANGES, |(session, spec)| async move {
         let (id, deadline) = (session.id.clone(), Deadline::after(STEP_TIMEOUT));
-        if let Err(error) = change(core.clone(), session, spec, Cause::NewTopics, deadline).await {
+        if let Err(error) = spawn_change(core, session, spec, Cause::NewTopics, deadline).await {
             tracing::info!(consumer_id = %id, %error, "the topics of the session cannot be changed now");
         }
     });
@@ -256,6 +253,20 @@ fn caller_of(core: &Core<LocalHost>, spec: &SessionSpec) -> Caller {
     let identity = rules.identify_with_claims(principal, spec.options.filter.claims.clone());
     // Rights do not depend on the kind of credential.
     Caller::restricted(identity, CredentialKind::ApiKey, rules.mode())
+}
+
+async fn spawn_change(
+    core: &Arc<Core<LocalHost>>,
+    session: SessionView,
+    spec: SessionSpec,
+    cause: Cause,
+    deadline: Deadline,
+) -> Result<(), Error> {
+    let span = tracing::info_span!("resubscribe", consumer_id = %session.id);
+    let changed = core
+        .spawn(span, change(core.clone(), session, spec, cause, deadline))
+        .await;
+    changed.map_err(|error| Error::Internal(error.to_string()))?
 }
 
 async fn change(

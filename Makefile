@@ -6,7 +6,7 @@ TOOLS := .cache/tools
 DEBUG = $(or $(CARGO_TARGET_DIR),target)/debug
 BENCH = $(CARGO) run --release --locked --package sluice-bench --
 
-.PHONY: help dev-kafka senders verify fix reference test soak clients bench-compare bench-drain bench-protobuf bench-latency bench-idle bench-produce bench-transaction bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-console bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser console pictures stream-clients serializers contract skew fmt clippy doc deny deny-advisories logs links
+.PHONY: help dev-kafka senders verify fix reference test soak clients bench-compare bench-drain bench-protobuf bench-latency bench-idle bench-produce bench-transaction bench-rest-proxy bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-console bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer browser console pictures stream-clients serializers rest-clients contract skew fmt clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -32,6 +32,7 @@ soak: ## run the long tests, one after another: 500 sessions, and faults for ten
 	$(CARGO) test --workspace --locked --test all -- --ignored --nocapture --test-threads 1
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(CARGO) test --workspace --locked --test all -- failover::random_faults --nocapture --test-threads 1
 	$(MAKE) serializers
+	$(MAKE) rest-clients
 
 clients: $(TOOLS)/clients ## test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go; Debian: chromium)
 	$(TOOLS)/clients/bin/python .ci/check-clients $(ARGS)
@@ -58,6 +59,9 @@ bench-produce: ## measure how fast records are written, compared with librdkafka
 
 bench-transaction: ## measure reading and writing in transactions, compared with librdkafka; options in ARGS
 	$(BENCH) transaction $(ARGS)
+
+bench-rest-proxy: ## measure reading and writing through the REST Proxy's API, compared with Sluice's own; options in ARGS
+	$(BENCH) rest-proxy $(ARGS)
 
 bench-failover: ## measure how long clients wait when a node ends; options in ARGS
 	$(BENCH) failover $(ARGS)
@@ -129,6 +133,9 @@ stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium an
 
 serializers: $(TOOLS)/serializers ## exchange records with Confluent's serializers for Python and JavaScript, through a real schema registry
 	$(TOOLS)/serializers/bin/python .ci/check-serializers
+
+rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python 3.12 as PYTHON, Node; Debian: haproxy)
+	.ci/check-rest-clients
 
 contract: $(TOOLS)/python ## test both ports against their /openapi.json, with schemathesis and three nodes
 	$(TOOLS)/python/bin/python .ci/check-contract $(ARGS)

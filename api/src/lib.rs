@@ -7,8 +7,10 @@
 //! ingest/      writes bodies as they are: webhooks, logs, CloudEvents
 //! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
+//! rest_proxy/  the API of Confluent's REST Proxy and of Strimzi's bridge
 //! admin/       for operators: metrics, sessions, groups, queues, events, nodes
 //! console/     the web page that shows these
+//! topics.rs    describes and creates topics
 //! schemas.rs   looks schemas up
 //! whoami.rs    who the client is, and what it may do
 //! tickets.rs   credentials for the URLs of streams
@@ -38,12 +40,14 @@ mod one_call;
 mod prelude;
 mod produce;
 mod queues;
+mod rest_proxy;
 mod schemas;
 mod sessions;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod topics;
 mod whoami;
 
 use std::rc::Rc;
@@ -61,6 +65,7 @@ static APIS: &[&ApiDefinition] = &[
     &sessions::API,
     &produce::API,
     &ingest::API,
+    &topics::API,
     &produce::TRANSACTIONS_API,
     &queues::API,
     &streams::API,
@@ -68,6 +73,8 @@ static APIS: &[&ApiDefinition] = &[
     &schemas::API,
     &whoami::API,
     &tickets::API,
+    &rest_proxy::V2,
+    &rest_proxy::V3,
     &admin::API,
     &admin::AT_OWNER_API,
     &queues::ADMIN_API,

@@ -40,6 +40,7 @@ use crate::peer::{CLIENT_ADDRESS, MAX_ANSWER_BYTES, NEW_CONSUMER_ID, sender_head
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// Names the header with the client's trace context.
 pub(crate) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+const ENTRY_NOTE: HeaderName = HeaderName::from_static("sluice-entry-note");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 /// A client that sends this header expects that a repeated request writes nothing.
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -52,7 +53,7 @@ const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
 pub struct RequestContext {
     state: Arc<AppState>,
     route: &'static Route,
-    dialect: &'static Dialect,
+    pub(crate) dialect: &'static Dialect,
     port: PortKind,
     http: Request,
     /// The path without percent-encoding, if it has any.
@@ -70,6 +71,8 @@ pub struct RequestContext {
     consumer_id: Option<ConsumerId>,
     /// Whether this node has chosen the id of a new session.
     has_new_consumer_id: bool,
+    /// See [`decide_at_entry`](Self::decide_at_entry).
+    entry_note: Option<HeaderValue>,
     /// Whether the request has one of the places of its port.
     has_place: bool,
     is_acknowledgement: bool,
@@ -107,6 +110,7 @@ impl RequestContext {
             body: None,
             consumer_id: None,
             has_new_consumer_id: false,
+            entry_note: None,
             has_place: true,
             is_acknowledgement: false,
             outer_address: None,
@@ -291,6 +295,27 @@ impl RequestContext {
         self.has_new_consumer_id = true;
         self.set_consumer_id(id.clone());
         id
+    }
+
+    /// Returns a text that is the same on every node that serves the request: only the entry node
+    /// calls `decide`. A request has one such text.
+    pub fn decide_at_entry(&mut self, decide: impl FnOnce(&Self) -> String) -> String {
+        let text = self
+            .peer_header(&ENTRY_NOTE)
+            .unwrap_or_else(|| decide(self));
+        self.entry_note = HeaderValue::from_str(&text).ok();
+        text
+    }
+
+    /// Returns the scheme and the host by which the client has reached its entry node, such as
+    /// `https://sluice.example`.
+    pub fn client_origin(&self) -> String {
+        let proxies = &self.state.recorder.trusted_proxies;
+        proxies.origin(
+            self.http.peer_addr(),
+            self.http.headers(),
+            self.state.has_tls,
+        )
     }
 
     /// Returns the id of the request's session, if it is known.
@@ -498,7 +523,16 @@ impl RequestContext {
         Ok(body)
     }
 
-    /// Returns the headers as the client has sent them, with its credential.
+    pub(crate) fn take_payload(&mut self) -> Payload {
+        self.http.take_payload()
+    }
+
+    /// Lets the next part of a long request have the time of a whole one.
+    pub(crate) fn restart_times(&mut self) {
+        self.times = RequestTimes::before_parsing(Instant::now(), self.http.headers());
+    }
+
+    /// Returns the headers. If another node has forwarded the request, most are missing.
     pub fn headers(&self) -> &HeaderMap {
         self.http.headers()
     }
@@ -536,6 +570,9 @@ impl RequestContext {
         if let Some(Ok(address)) = self.client_address().map(|it| it.to_string().try_into()) {
             headers.insert(CLIENT_ADDRESS, address);
         }
+        if let Some(note) = &self.entry_note {
+            headers.insert(ENTRY_NOTE, note.clone());
+        }
         let sender = self.caller().sender();
         if let Some((name, value)) = sender.as_ref().and_then(sender_header) {
             headers.insert(name, value);
@@ -551,7 +588,7 @@ impl RequestContext {
     }
 }
 
-fn request_timeout() -> Problem {
+pub(crate) fn request_timeout() -> Problem {
     Problem::new(
         Code::RequestTimeout,
         "The body did not arrive completely before the request's deadline: send it again.",

@@ -7,6 +7,7 @@
 //!       │
 //!   kafka.rs   what they share, and questions about the cluster
 //!   groups.rs  questions about consumer groups, from outside of them
+//!   admin.rs   describes brokers, topics and groups; creates and deletes topics
 //!   accounts/  the clients of each Kafka user
 //!   client/    librdkafka's clients, their login and their callbacks
 //! ```
@@ -16,6 +17,7 @@
 //! them.
 
 pub mod accounts;
+pub mod admin;
 pub mod client;
 mod config;
 mod embedded;

@@ -25,6 +25,7 @@ mod node_process;
 mod observer;
 mod placement;
 mod reconcile;
+mod resubscribe;
 mod routed_request;
 mod session_registry;
 mod session_rights;
@@ -55,6 +56,7 @@ pub use host::LocalHost;
 pub use locate::LocalSession;
 pub use node_process::NodeProcess;
 pub use observer::{SessionChange, SessionObserver};
+pub use resubscribe::compile_pattern;
 pub use routed_request::{Owner, RoutedRequest, SessionLeft};
 pub use session_registry::ClusterSessionRegistry;
 pub use subscribe::SubscribeDeadlines;
@@ -299,6 +301,12 @@ impl<H: SessionHost> Ownership<H> {
     pub fn creation_stamp_of(&self, id: &ConsumerId) -> Option<CreationStamp> {
         let session = self.core.registry.lookup(id)?;
         Some(session.creation_stamp)
+    }
+
+    /// Returns the [note](sluice_types::SessionOptions::note) of a session, from the local copy of
+    /// the registry.
+    pub fn note_of(&self, id: &ConsumerId) -> Option<String> {
+        self.core.registry.lookup(id)?.spec.options.note.clone()
     }
 
     /// Returns the topics that a session reads, and its group, from the local copy of the registry.

@@ -10,7 +10,7 @@ use sluice_types::{
 
 use super::{KnownSchemas, PayloadWriter, json_at};
 use crate::schema::{Framed, Part};
-use crate::{SchemaId, needs_schema};
+use crate::{MessageFormat, SchemaId, needs_schema};
 
 impl PayloadWriter<'_> {
     /// Returns whether a record matches the filter. If it does, it can be written.
@@ -81,7 +81,7 @@ impl<'a> Field<'a> {
             return Err(framed.id);
         }
         let (mut json, names, defaults) = (Vec::new(), self.names, true);
-        let options = ProtobufJson { names, defaults };
+        let options = MessageFormat::new(None, None).with(ProtobufJson { names, defaults });
         let written = self.schemas.write(&mut json, framed, format, options);
         Ok(written.is_ok().then_some(json))
     }
@@ -178,7 +178,6 @@ mod tests {
     use sluice_types::{Offset, RecordHeaders};
 
     use super::*;
-    use crate::MessageFormat;
 
     const VALUE: &str = r#" {"user": {"id": 18446744073709551617, "na\u006de": "Zo\u00eb"},
         "tags": ["a", true], "a/b": null, "twice": 1, "twice": 2}"#;

@@ -9,7 +9,7 @@ mod context;
 mod errors;
 mod fetch_failures;
 #[allow(unsafe_code, reason = "only this module calls librdkafka directly")]
-mod ffi;
+pub(crate) mod ffi;
 mod kafka_consumer;
 mod librdkafka_client;
 mod librdkafka_log;
@@ -45,6 +45,7 @@ pub(crate) use login::KafkaLogin;
 pub use login::{AccountLogin, KafkaCredentials, KafkaUsers, NoKafkaUsers};
 pub use memory::trim_memory_soon;
 pub use oauth::{InvalidProperty, TokenSource, check_login};
+pub(crate) use offset_lookup::to_topic_partition;
 pub use offset_lookup::{LogBounds, SeekTarget, require_all};
 pub use rdkafka::error::RDKafkaErrorCode;
 pub use reachability::ReachabilityCache;

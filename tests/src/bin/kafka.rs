@@ -128,9 +128,9 @@ async fn run_broker(run: BrokerArgs) -> Result<(), Error> {
             println!("topic {name} with {partitions} partitions");
         }
         if run.schema_registry {
- let url = TestSchemaRegistry::shared().await.url();
- println!("the schema registry runs at {url}");
- }
+            let url = TestSchemaRegistry::shared().await.url();
+            println!("the schema registry runs at {url}");
+        }
         Ok::<_, Error>(kafka)
     };
     let mut stop = pin!(stop);

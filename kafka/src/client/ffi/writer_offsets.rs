@@ -16,7 +16,7 @@ fn millis(wait: Duration) -> i32 {
     i32::try_from(wait.as_millis()).unwrap_or(i32::MAX).max(1)
 }
 
-fn c_string(name: &str) -> Result<CString, Code> {
+pub(super) fn c_string(name: &str) -> Result<CString, Code> {
     CString::new(name).map_err(|_| Code::InvalidArgument)
 }
 
@@ -45,12 +45,12 @@ pub(crate) fn send_offsets<C: ClientContext>(
     }
 }
 
-/// Returns the committed offsets of a group. If they must be stable, a partition with an open
-/// transaction has an error.
+/// Returns the committed offsets of a group, in these partitions or in all. If they must be stable,
+/// a partition with an open transaction has an error.
 pub(crate) fn group_offsets<C: ClientContext>(
     client: &Client<C>,
     group: &str,
-    partitions: &TopicPartitionList,
+    partitions: Option<&TopicPartitionList>,
     must_be_stable: bool,
     wait: Duration,
 ) -> Result<Vec<RawTopicPartition>, Code> {
@@ -60,8 +60,10 @@ pub(crate) fn group_offsets<C: ClientContext>(
     // once. Setting the option fails only for another operation. A successful event has a result
     // for the one group, with a list or null.
     unsafe {
-        let mut asked =
-            sys::rd_kafka_ListConsumerGroupOffsets_new(group.as_ptr(), partitions.ptr());
+        let mut asked = sys::rd_kafka_ListConsumerGroupOffsets_new(
+            group.as_ptr(),
+            partitions.map_or(ptr::null(), |list| list.ptr().cast_const()),
+        );
         let send = |options: *mut _, queue| {
             sys::rd_kafka_AdminOptions_set_require_stable_offsets(options, must_be_stable.into());
             sys::rd_kafka_ListConsumerGroupOffsets(
@@ -83,31 +85,6 @@ pub(crate) fn group_offsets<C: ClientContext>(
             }
         });
         sys::rd_kafka_ListConsumerGroupOffsets_destroy(asked);
-        result
-    }
-}
-
-/// Creates a topic with one partition, and with the brokers' default number of replicas.
-pub(crate) fn create_topic<C: ClientContext>(
-    client: &Client<C>,
-    name: &str,
-    wait: Duration,
-) -> Result<(), Code> {
-    let name = c_string(name)?;
-    let op = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_CREATETOPICS;
-    // SAFETY: these numbers are valid, so the topic is not null. It is copied by the call, and is
-    // destroyed once. A successful event has a result for the one topic.
-    unsafe {
-        let mut topic = sys::rd_kafka_NewTopic_new(name.as_ptr(), 1, -1, ptr::null_mut(), 0);
-        let send = |options: *mut _, queue| {
-            sys::rd_kafka_CreateTopics(client.native_ptr(), &mut topic, 1, options, queue);
-        };
-        let result = admin_request(client, op, wait, send, |event| {
-            let result = sys::rd_kafka_event_CreateTopics_result(event);
-            let topic = *sys::rd_kafka_CreateTopics_result_topics(result, &mut 0);
-            error_code(sys::rd_kafka_topic_result_error(topic)).map_or(Ok(()), Err)
-        });
-        sys::rd_kafka_NewTopic_destroy(topic);
         result
     }
 }

@@ -197,6 +197,7 @@ pub(super) async fn poll(
         );
     }
     let poll = PollRequest {
+        trace: TraceSpan::current(),
         wait: times.wait_deadline.remaining(),
         max_records: NonZeroU32::new(settings.max_records).unwrap_or(NonZeroU32::MIN),
         max_bytes: input.max_bytes.min(request.max_answer_bytes()),

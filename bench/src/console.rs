@@ -38,6 +38,7 @@ const VIEWS: [(&str, &[(&str, u64)]); 7] = [
             ("/api/events?kind=node_dead,taken_over&limit=6", 2),
             ("/api/rates", 5),
             ("/api/queues", 10),
+            ("/api/groups", 30),
         ],
     ),
     (

@@ -7,14 +7,18 @@ import { CAUSES, sessionColumns } from './sessions.js';
 
 const FAILOVERS = 'node_dead,node_left,node_draining,taken_over,fenced,failed,expired';
 
+/** As in the alert SluiceLagGrowing. */
+const LAG_LIMIT = 1000;
+
 const isLost = node => node.state === 'dead' && !node.left;
-const names = list => list.join(', ');
+const names = list => list.slice(0, 5).join(', ') + (list.length > 5 ? ` and ${list.length - 5} more` : '');
 
 /** Returns what is wrong, the most serious first: `[tone, sentence, section of the runbook, link]`. */
-function problems(cluster, sessions, ready, queues) {
+function problems(cluster, sessions, ready, queues, groups) {
   const dead = cluster.nodes.filter(isLost).map(node => node.name);
   const { nodes_without_kafka: cutOff, silent_nodes: silent } = sessions;
   const stalled = queues.filter(queue => queue.stalled_ms != null || queue.error).map(queue => queue.queue);
+  const abandoned = groups.filter(group => !group.sessions && group.lag_records > LAG_LIMIT).map(group => group.group_id);
   const stuck = Object.entries(CAUSES).filter(([cause, it]) => sessions.causes[cause] && it.tone !== 'plain');
   return [
     !cluster.leader && ['bad', 'The cluster has no leader.', 'SluiceNoLeader'],
@@ -26,6 +30,7 @@ function problems(cluster, sessions, ready, queues) {
     ...stuck.map(([cause, it]) => [
       'warn', `${count(sessions.causes[cause], 'session')}: ${it.summary}.`, it.runbook, link('sessions', null, { cause }),
     ]),
+    abandoned.length && ['warn', `Records wait for groups without a session: ${names(abandoned)}.`, 'SluiceLagGrowing', link('groups')],
   ].filter(Boolean);
 }
 
@@ -62,8 +67,8 @@ function Nodes({ nodes }) {
     ['Node', node => html`<a href=${link('sessions', null, { node: node.name })}>${node.name}</a>`, 'name'],
     ['State', state],
     ['Role', node => text(node.role && words(node.role)), 'wide'],
-    ['Sessions', node => html`<span class="bar wide"><i style=${{ width: `${(100 * node.sessions) / most}%` }} /></span>${number(node.sessions)}`, 'n'],
     ['Version', node => node.version, 'wide'],
+    ['Sessions', node => html`<span class="bar wide"><i style=${{ width: `${(100 * node.sessions) / most}%` }} /></span>${number(node.sessions)}`, 'n'],
     ['', node => nodeAction(node, nodes), 'n'],
   ]} />`;
 }
@@ -86,10 +91,11 @@ export function Overview() {
   const rates = useData('api/rates', 5000);
   const events = useData(`api/events?kind=${FAILOVERS}&limit=6`);
   const queues = useData('api/queues', 10000);
+  const groups = useData('api/groups', 30000);
   const ready = useData('readyz', 5000);
   const samples = rates.data?.samples ?? [];
   const stuck = sessions.data?.consumers.filter(it => it.live?.diagnosis && it.live.diagnosis.cause !== 'no_partitions') ?? [];
-  const found = cluster.data && sessions.data && problems(cluster.data, sessions.data, ready, queues.data?.queues ?? []);
+  const found = cluster.data && sessions.data && problems(cluster.data, sessions.data, ready, queues.data?.queues ?? [], groups.data?.groups ?? []);
   const errors = sample => Object.values(sample.errors).reduce((sum, rate) => sum + rate, 0);
   return html`<${Page} title="Overview" sources=${[cluster, sessions, rates, events]}>
     ${found && !(cluster.isStale && !found.length) && html`<${Health} found=${found} cluster=${cluster.data} sessions=${sessions.data} />`}

@@ -94,6 +94,7 @@ def web_page(stage):
         def log_message(self, *_):
             pass
 
+    stage.kill_nodes()  # Chromium would take the CPU from the slow work of other scenarios.
     files = functools.partial(Files, directory=stage.folder / "node_modules/sluice-client")
     server = http.server.ThreadingHTTPServer(("127.0.0.1", stage.page_port), files)
     threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -16,7 +16,7 @@ class Proxy(http.server.ThreadingHTTPServer):
     (the last part of its path, or DELETE), of which each request uses up one:
 
     lose   the node gets the request, but the client no answer. Answers without records do not count
-    cut    the client gets the answer up to the middle of its third line
+    cut    the client gets the answer up to the middle of the line after its second record
     busy   429 with Retry-After
     half   only every second record is written; the others get `kafka_timeout`
     pass   none"""
@@ -62,7 +62,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.send_header("retry-after", answer.headers["retry-after"] or "0")
             self.end_headers()
             if fault == "cut":
-                return self.send_chunk(answer.readline() + answer.readline() + answer.readline()[:20])
+                text = b""
+                while text.count(b'"offset"') < 2 and (line := answer.readline()):
+                    text += line
+                return self.send_chunk(text + answer.readline()[:20])
             while chunk := answer.read1():
                 self.send_chunk(chunk)
             if answer.status != 204:

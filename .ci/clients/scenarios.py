@@ -39,8 +39,9 @@ def bad_record(stage):
     topic = stage.write([{**record, "partition": 0} for record in records])
     program = stage.call("consume", topic, {"commit": TWICE}, group=topic, consumer_id=topic, auto_offset_reset="earliest")
     program.finish(code=1)
-    stage.expect("committed records", stage.committed(topic), 5)
     stage.expect("the session after the exit", stage.ask("GET", f"/api/consumers/{topic}", status=404), None)
+    again = stage.call("consume", topic, group=topic, auto_offset_reset="earliest").finish(code=1)
+    stage.expect("records of the next run", numbers(again), [5])
     refused = stage.call("consume", "missing", group=topic).finish()
     stage.expect("the error for a missing topic", refused, [{"code": "topic_not_found"}])
 
@@ -49,8 +50,8 @@ def worker(stage):
     topic = stage.write(jobs([0], fail="raise") + jobs([1], fail="reject") + jobs([2], work_ms=SLOW_MS) + jobs(range(3, 10)))
     faults = {"receive": TWICE, "ack": TWICE, "release": ["lose"], "reject": ["lose"]}
     # The second worker would get the slow job if the first one did not extend it.
-    programs = [stage.call("work", topic, each, topics=[topic], visibility_ms=LIFETIME_MS, retry_delay_ms=10)
-                for each in (faults, {})]
+    programs = [stage.call("work", topic, faults, topics=[topic], visibility_ms=LIFETIME_MS, retry_delay_ms=10)
+                for _ in range(2)]
 
     def handled():
         return numbers(line for program in programs for line in program.lines())

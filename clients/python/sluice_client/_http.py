@@ -47,7 +47,9 @@ def repeat(seconds: float, request: Callable[[], Awaitable[object]]) -> asyncio.
                 delay = seconds
             except Exception as error:
                 log.warning("cannot renew a session or a message: %s", error)
-                delay = seconds / 10 if isinstance(error, SluiceError) and is_temporary(error) else seconds
+                delay = seconds
+                if isinstance(error, SluiceError) and is_temporary(error):
+                    delay = min(max(error.retry_after, seconds / 10), seconds)
 
     return asyncio.create_task(run())
 

@@ -121,22 +121,26 @@ export class Client {
     for (let attempt = 0; !signal?.aborted; attempt++) {
       let ending;
       try {
-        let rest = "";
-        for await (const chunk of this.http.open("GET", path, { query, signal, accept: "application/x-ndjson" })) {
-          const lines = (rest + chunk).split("\n");
-          rest = lines.pop()!;
-          for (const event of lines.map((line) => JSON.parse(line))) {
+        // Not NDJSON, which has no `end` with `until`: Node's `fetch` can take a broken connection for the end.
+        let [rest, retry_ms] = ["", 0];
+        for await (const chunk of this.http.open("GET", path, { query, signal, accept: "text/event-stream" })) {
+          const blocks = (rest + chunk).split("\n\n");
+          rest = blocks.pop()!;
+          for (const { event, id, data, retry } of blocks.map(fieldsOf)) {
             signal?.throwIfAborted();
-            query.after = event.cursor ?? query.after;
-            if (!event.event) {
+            query.after = id ?? query.after;
+            retry_ms = Number(retry ?? retry_ms);
+            if (!data) continue;
+            if (!event) {
               attempt = 0;
-              yield { ...decode(event, options), cursor: event.cursor };
-            } else if (["gap", "recreated"].includes(event.event)) on_gap(event);
-            else if (["end", "problem"].includes(event.event)) ending = event;
+              yield { ...decode(JSON.parse(data), options), cursor: id! };
+            } else if (event === "gap" || event === "recreated") on_gap({ event, ...JSON.parse(data) });
+            else if (event === "end" || event === "problem") ending = JSON.parse(data);
           }
         }
-        if (query.until && !ending) return;
-        throw new SluiceError({ code: "shutting_down", detail: "the stream has ended", ...ending });
+        if (ending?.reason === "complete") return;
+        this.http.useNextNode();
+        throw new SluiceError({ code: "shutting_down", detail: "the stream has ended", ...ending }, ending ? retry_ms : 0);
       } catch (error) {
         // A token that has expired during the stream may have a successor.
         if (!isTemporary(error) && ending?.code !== "unauthorized") return unlessAborted(error, signal);
@@ -162,4 +166,9 @@ export class Client {
 
 function unlessAborted(error: unknown, signal?: AbortSignal): void {
   if (!signal?.aborted || error !== signal.reason) throw error;
+}
+
+/** Parses a Server-Sent Event. Sluice writes each field on one line. */
+function fieldsOf(block: string): { [name: string]: string | undefined } {
+  return Object.fromEntries(block.split("\n").map((line) => /^(\w*):? ?(.*)/s.exec(line)!.slice(1)));
 }

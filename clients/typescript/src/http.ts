@@ -65,7 +65,7 @@ export class Http {
         yield decoder.decode(chunk.value, { stream: true });
       }
     } catch (error) {
-      if (isTemporary(error)) this.current = (node + 1) % this.urls.length;
+      if (isTemporary(error)) this.useNextNode(node);
       throw error;
     } finally {
       signal?.removeEventListener("abort", abort);
@@ -76,7 +76,16 @@ export class Http {
   async once(method: string, path: string, request: Request): Promise<any> {
     let text = "";
     for await (const chunk of this.open(method, path, request)) text += chunk;
-    return text && JSON.parse(text);
+    try {
+      return method === "DELETE" ? undefined : JSON.parse(text);
+    } catch {
+      this.useNextNode();
+      throw new SluiceError({ code: "outcome_unknown", detail: "the answer is incomplete, or is not JSON" });
+    }
+  }
+
+  useNextNode(failed = this.current): void {
+    this.current = (failed + 1) % this.urls.length;
   }
 
   /** Repeats an idempotent request until it succeeds or is refused. */
@@ -106,7 +115,7 @@ export class Http {
         delay = ms;
         await this.once(method, path, { body, signal, timeout: ms }).catch((error) => {
           if (!signal.aborted) this.log(`cannot renew a session or a message: ${error}`);
-          if (isTemporary(error)) delay = ms / 10;
+          if (isTemporary(error)) delay = Math.min(Math.max(error.retry_after_ms, ms / 10), ms);
         });
       }
     })();

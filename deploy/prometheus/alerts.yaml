@@ -124,7 +124,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Group {{ $labels.group }} falls behind in {{ $labels.topic }}
-          description: {{ $value | humanize }} records follow its committed offsets, and this lag has not fallen for 15 minutes.
+          description: Its lag is {{ $value | humanize }} records, and has not fallen for 15 minutes.
           runbook: docs/operate/runbook.md#sluicelaggrowing
 
       - alert: SluiceQueueGrowing

@@ -213,6 +213,7 @@ mod tests {
     fn dropped_records_are_not_read_again() {
         let mut whole = tail(0, 0, 4, 4);
         whole.extend_back();
+        let mut size = 0;
         for offset in 0..4 {
             let record = RecordRef {
                 topic: "t",
@@ -224,15 +225,16 @@ mod tests {
                 headers: RecordHeaders::empty(),
             };
             whole.add_record(&record, 9);
+            size = record.memory_size();
         }
         assert_eq!(
             (whole.oldest_timestamp(), whole.bytes()),
-            (Some(0), 4 * SIZE)
+            (Some(0), 4 * size)
         );
         whole.truncate_oldest();
         assert_eq!(
             (whole.oldest_timestamp(), whole.bytes()),
-            (Some(1), 3 * SIZE)
+            (Some(1), 3 * size)
         );
         whole.finish_read(9);
         assert_eq!(

@@ -110,7 +110,7 @@ impl Bank<'_> {
     /// Books transfers forever. After `polls` answers it deletes its session and begins again.
     async fn book_transfers(&self, id: &str, polls: usize) {
         let path = format!("/api/consumers/{id}");
-        let spec = json!({"consumer_id": id, "group_id": "bank", "topics": ["transfers"],
+        let spec = json!({"consumer_id": id, "group_id": "bank", "topics": ["transfers"], "value_format": "json",
                           "auto_offset_reset": "earliest", "session_timeout_ms": 120_000});
         loop {
             let mut last = self

@@ -92,6 +92,7 @@ struct ConsumeOnceRequest {
     /// How values are returned, by default as JSON, or as text if they are not JSON.
     value_format: Option<ApiFormat>,
     /// The names of the fields of Protobuf messages, by default `json`.
+    #[schema(default = "json")]
     protobuf_names: ApiProtobufNames,
     /// Whether fields of Protobuf messages that have their default value are returned too, by
     /// default `{default}`.

@@ -79,6 +79,7 @@ struct ReceiveRequest {
     #[schema(default = "string")]
     value_format: ApiFormat,
     /// The names of the fields of Protobuf messages, by default `json`.
+    #[schema(default = "json")]
     protobuf_names: ApiProtobufNames,
     /// Whether fields of Protobuf messages that have their default value are returned too, by
     /// default `{default}`.

@@ -96,10 +96,9 @@ impl CopyTask {
         block_on(self.measure(async || {
             let mut deliveries = Vec::with_capacity(self.records);
             while deliveries.len() < self.records {
-                let record = consumer
-                    .poll(TIMEOUT)
-                    .expect("there is input")
-                    .expect("no error");
+                // A poll also returns after a rebalance, without a record.
+                let record = (0..3).find_map(|_| consumer.poll(TIMEOUT));
+                let record = record.expect("there is input").expect("no error");
                 if deliveries.is_empty() {
                     producer.begin_transaction().expect("none is open");
                 }

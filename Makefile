@@ -39,7 +39,7 @@ bench-drain: ## measure how fast a topic is read, compared with librdkafka; opti
 bench-protobuf: $(TOOLS)/serializers ## measure how fast Protobuf is read as JSON, compared with confluent-kafka for Python
 	$(CARGO) build --release --locked --bin sluice
 	$(CARGO) build-tested --locked --bin kafka
-	$(TOOLS)/serializers/bin/python .ci/check-serializers --records 100000 --sluice target/release/sluice --kafka target/debug/kafka
+	$(TOOLS)/serializers/bin/python .ci/check-serializers --records 20000 --sluice target/release/sluice --kafka target/debug/kafka
 
 bench-latency: ## measure the delay until a record arrives, compared with librdkafka; options in ARGS
 	$(BENCH) latency $(ARGS)

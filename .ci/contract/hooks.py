@@ -47,6 +47,8 @@ REFUSED_FIELDS = {
     "register_key_schema": "it depends on the format in the query",
     "register_value_schema": "it depends on the format in the query",
     "version": "an id has no version",
+    "schema": "the description has no required query parameters",
+    "filter": "its limits count all its parameters together",
     "request": "the other errors are not listed, because there are too many",
 }
 

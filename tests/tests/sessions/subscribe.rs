@@ -125,6 +125,7 @@ async fn omitted_fields_have_the_documented_defaults() {
         "auto_offset_reset": "latest", "session_timeout_ms": 30_000, "auto_commit": false,
         "auto_commit_interval_ms": 5_000, "isolation_level": "read_committed",
         "key_format": "string", "value_format": "string",
+        "protobuf_names": "json", "protobuf_defaults": false,
         "assignment_strategy": "cooperative-sticky", "client_id": "sluice",
     });
     assert_eq!(described["options"], defaults);

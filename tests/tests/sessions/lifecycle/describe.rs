@@ -23,6 +23,8 @@ async fn a_session_shows_all_that_is_known_of_it() {
         "isolation_level": "read_uncommitted",
         "key_format": "binary",
         "value_format": "json",
+        "protobuf_names": "original",
+        "protobuf_defaults": true,
         "assignment_strategy": "roundrobin",
         "client_id": "tester",
     });

@@ -31,6 +31,8 @@ struct Bank<'a> {
     clients: [ApiClient; 3],
     rng: RefCell<SeededRng>,
     is_closing: Cell<bool>,
+    /// Gets no new requests, as behind a load balancer. Each would wait for its timeout.
+    frozen_node: Cell<Option<usize>>,
     /// How often each outcome was answered to writers and to sessions.
     outcomes: RefCell<BTreeMap<String, u64>>,
 }
@@ -53,7 +55,11 @@ impl Bank<'_> {
     /// abandoned while they run, and some answers are ignored.
     async fn insist(&self, method: Method, path: &str, body: &Value) -> ApiAnswer {
         loop {
-            let client = &self.clients[self.random(3) as usize];
+            let node = self.random(3) as usize;
+            if self.frozen_node.get() == Some(node) {
+                continue;
+            }
+            let client = &self.clients[node];
             let patience = match self.random(6) {
                 0 => self.random(30),
                 _ => 8000,
@@ -184,9 +190,11 @@ impl Bank<'_> {
         cluster.freeze(node);
         broker.freeze();
         cluster.wait_until_moved("twins", node).await;
+        self.frozen_node.set(Some(node));
         broker.unfreeze();
         self.wait_for_progress().await;
         cluster.unfreeze(node);
+        self.frozen_node.set(None);
 
         let broker = coordinator().await;
         broker.kill();
@@ -228,6 +236,7 @@ async fn run_bank(faults: Duration) {
         clients: [0, 1, 2].map(|node| cluster.client(node)),
         rng: RefCell::new(SeededRng::from_env()),
         is_closing: Cell::new(false),
+        frozen_node: Cell::new(None),
         outcomes: RefCell::default(),
     };
     let sessions = [

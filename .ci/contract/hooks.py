@@ -52,6 +52,8 @@ REFUSED_FIELDS = {
     "topics": "either it or topic_pattern is required",
     "topic_pattern": "it must be a regular expression, and excludes topics",
     "version": "an id has no version",
+    "schema": "the description has no required query parameters",
+    "filter": "its limits count all its parameters together",
     "request": "the other errors are not listed, because there are too many",
 }
 

@@ -26,7 +26,7 @@ const MAX_LISTED_FAILURES: usize = 100;
 
 pub(crate) static API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Client],
-    tag: "topics",
+    tag: "produce",
     dialect: &Dialect::SLUICE,
     routes: &[&INGEST],
     peer_queries: &[],

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::section::section;
-use crate::value::{address, host_names};
+use crate::value::{address, boolean, host_names};
 
 section! {
     /// The port for operators: metrics, lists of sessions and nodes, and commands that change the
@@ -11,10 +11,14 @@ section! {
     ["admin"]
     pub struct AdminSettings {
         /// The address to listen on. Port 0 selects a free port. Anyone who can reach this address
-        /// sees all sessions and can drain nodes. By default, only this machine can.
+        /// sees all sessions, can end them, and can drain nodes. By default, only this machine can.
         pub bind: SocketAddr = address().default("127.0.0.1:9091"),
         /// As `http.allowed_hosts`, for this port. If `bind` is a loopback address, other names are
         /// always refused.
         pub allowed_hosts: Vec<String> = host_names().default_empty(),
+        /// Whether anyone who reaches this port can read and write records there, as the console
+        /// does, while no access rules are enforced. If `bind` is a loopback address, they always
+        /// can.
+        pub anyone_uses_records: bool = boolean().default(false),
     }
 }

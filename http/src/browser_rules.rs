@@ -44,6 +44,9 @@ const PREFLIGHT_MAX_AGE: &str = "7200";
 pub struct PortRules {
     client: BrowserRules,
     admin: BrowserRules,
+    /// Whether the admin port serves records while no access rules are enforced. Prometheus and
+    /// probes reach it, and it has neither the client port's certificates nor its host names.
+    pub(crate) has_admin_records: bool,
 }
 
 /// Decides which web pages can use a port, and under which host names. Programs that are not
@@ -74,6 +77,7 @@ impl PortRules {
                 host_names: host_names(&admin.allowed_hosts, is_admin_private),
                 allowed_origins: Vec::new(),
             },
+            has_admin_records: is_admin_private || admin.anyone_uses_records,
         }
     }
 

@@ -364,7 +364,8 @@ async fn admit_caller(
         RouteAccess::Admin(right) => (Some(right), None),
     };
     // The admin port also has some routes of the client port, for the console.
-    let admin = admin.or((port == PortKind::Admin).then_some(match route.effect {
+    let is_for_console = port == PortKind::Admin && admin.is_none();
+    let admin = admin.or(is_for_console.then_some(match route.effect {
         Effect::Read => AdminRight::Read,
         _ => AdminRight::Write,
     }));
@@ -381,6 +382,11 @@ async fn admit_caller(
         admin,
         ..RequiredRights::default()
     })?;
+    let has_records = caller.has_enforced_rules() || state.browser_rules.has_admin_records;
+    if is_for_console && !has_records && route.path != "/api/whoami" {
+        let detail = "Other machines can reach this admin port, so it serves topics and records only with enforced access rules, or with admin.anyone_uses_records.";
+        return Err(Problem::new(Code::AccessDenied, detail));
+    }
     Ok(caller)
 }
 

@@ -2,17 +2,17 @@
 //!
 //! All requests can fail like [`Kafka::describe_topics`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rdkafka::consumer::Consumer;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::Deadline;
 use sluice_types::{
-    GroupId, KafkaIdentity, Offset, Partition, PartitionMap, Partitions, TopicName,
+    GroupId, KafkaIdentity, Offset, Partition, PartitionMap, Partitions, TopicName, TopicPartition,
 };
 
-use crate::client::{KafkaCluster, LogBounds, code_to_error, ffi, to_topic_partition};
+use crate::client::{KafkaCluster, LogBounds, code_to_error, ffi, native_list, to_topic_partition};
 use crate::{Error, Kafka};
 
 /// How long to wait until the brokers know of a new topic, between two requests.
@@ -77,8 +77,10 @@ pub struct GroupDescription {
 #[derive(Clone, Debug)]
 pub struct MemberDescription {
     pub member_id: String,
+    /// Its `group.instance.id`. For a session, this is the `consumer_id`.
     pub instance_id: Option<String>,
     pub client_id: String,
+    pub host: String,
     pub partitions: Partitions,
 }
 
@@ -171,6 +173,36 @@ impl Admin<'_> {
             cluster
                 .offset_lookup()
                 .bounds(&partitions, deadline.remaining())
+        })
+        .await
+    }
+
+    /// Returns the bounds of all logs of these topics, with two requests to each broker. Topics that
+    /// Kafka does not show, and partitions that cannot be read, are left out.
+    pub async fn topic_bounds(
+        &self,
+        topics: BTreeSet<TopicName>,
+    ) -> Result<PartitionMap<LogBounds>, Error> {
+        self.run(move |cluster, deadline| {
+            let mut partitions = Partitions::new();
+            let counts = cluster.list_topics(deadline)?;
+            for (topic, count) in counts.iter().filter(|(name, _)| topics.contains(*name)) {
+                let numbers = (0..*count).filter_map(|number| Partition::new(number).ok());
+                partitions.extend(numbers.map(|partition| TopicPartition {
+                    topic: topic.clone(),
+                    partition,
+                }));
+            }
+            loop {
+                match cluster
+                    .offset_lookup()
+                    .bounds(&partitions, deadline.remaining())
+                {
+                    Err(Error::PartitionUnavailable { partition, .. })
+                        if partitions.remove(&partition) => {}
+                    bounds => return bounds,
+                }
+            }
         })
         .await
     }
@@ -283,14 +315,24 @@ impl Admin<'_> {
         .await
     }
 
-    /// Returns all offsets that a group has committed, with their metadata.
-    pub async fn committed(&self, group: GroupId) -> Result<PartitionMap<(Offset, String)>, Error> {
-        self.require_real_broker("list the offsets of a group")?;
+    /// Returns the offsets that a group has committed, with their metadata: in these partitions, or
+    /// in all.
+    pub async fn committed(
+        &self,
+        group: GroupId,
+        partitions: Option<Partitions>,
+    ) -> Result<PartitionMap<(Offset, String)>, Error> {
+        match &partitions {
+            None => self.require_real_broker("list the offsets of a group")?,
+            Some(partitions) if partitions.is_empty() => return Ok(PartitionMap::new()),
+            Some(_) => {}
+        }
         self.run(move |cluster, deadline| {
+            let list = partitions.map(|all| native_list(all.iter().map(|it| (it, None))));
             let listed = match ffi::group_offsets(
                 cluster.client().client(),
                 group.as_str(),
-                None,
+                list.transpose()?.as_ref(),
                 false,
                 deadline.remaining(),
             ) {

@@ -6,7 +6,6 @@
 //!   reader/    reads a topic, or its newest records, without a group
 //!       │
 //!   kafka.rs   what they share, and questions about the cluster
-//!   groups.rs  questions about consumer groups, from outside of them
 //!   admin.rs   describes brokers, topics and groups; creates and deletes topics
 //!   accounts/  the clients of each Kafka user
 //!   client/    librdkafka's clients, their login and their callbacks
@@ -22,7 +21,6 @@ pub mod client;
 mod config;
 mod embedded;
 mod error;
-pub mod groups;
 mod kafka;
 pub mod member;
 #[cfg(any(test, feature = "test-util"))]

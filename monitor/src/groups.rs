@@ -12,8 +12,10 @@ use prometheus::{IntGaugeVec, Opts};
 use serde::{Deserialize, Serialize};
 use sluice_access::needed_rights;
 use sluice_kafka::Error;
+use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_kafka::client::LogBounds;
 use sluice_raft::Session;
+use sluice_runtime::Deadline;
 use sluice_types::{
     AssignmentMode, GroupId, KafkaIdentity, KafkaUserName, PartitionMap, Partitions, TopicName,
     TopicPartition,
@@ -28,6 +30,8 @@ use crate::{Monitor, millis};
 const RETENTION_MS: i64 = 6 * 3_600_000;
 /// After this time, a round leaves the remaining groups out.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long Kafka may take for each question.
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The labels of groups that have no series of their own.
 const OTHER: &str = "other";
 
@@ -53,7 +57,7 @@ impl GroupReading {
         }
     }
 
-    pub fn identity(&self) -> KafkaIdentity {
+    fn identity(&self) -> KafkaIdentity {
         KafkaIdentity::shared(self.kafka_user.clone())
     }
 
@@ -120,6 +124,28 @@ impl Monitor {
         self.group_lags.read(self.now()).await
     }
 
+    fn admin(&self, identity: KafkaIdentity) -> Admin<'_> {
+        Admin {
+            kafka: &self.parts.kafka,
+            identity,
+            deadline: Deadline::after(TIMEOUT),
+        }
+    }
+
+    /// Asks Kafka for the members of one group. The embedded broker cannot list them.
+    pub async fn group_members(
+        &self,
+        group: &GroupId,
+        reading: &GroupReading,
+    ) -> Result<Option<Vec<MemberDescription>>, Error> {
+        let admin = self.admin(reading.identity());
+        match admin.describe_groups(vec![group.clone()]).await {
+            Ok(groups) => Ok(Some(groups.into_iter().flat_map(|it| it.members).collect())),
+            Err(Error::Unsupported(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Asks Kafka for the offsets of one group.
     pub async fn group_partitions(
         &self,
@@ -140,7 +166,7 @@ impl Monitor {
             return Ok(PartitionMap::new());
         }
         let asked_at = Instant::now();
-        let bounds = self.parts.kafka.log_bounds(topics, identity).await;
+        let bounds = self.admin(identity.clone()).topic_bounds(topics).await;
         let bounds = bounds.inspect_err(|error| tracing::debug!(%error, "no ends of logs"))?;
         let mut ends = self.log_ends.lock();
         for (partition, bounds) in bounds.iter() {
@@ -163,12 +189,12 @@ impl Monitor {
                 partition: *partition,
             }));
         }
-        let (kafka, identity) = (&self.parts.kafka, reading.identity());
-        let asking = kafka.committed_offsets(group.clone(), partitions.clone(), &identity);
+        let admin = self.admin(reading.identity());
+        let asking = admin.committed(group.clone(), Some(partitions.clone()));
         let commits = asking.await?;
         let (ends, now) = (self.log_ends.lock(), Instant::now());
         let described = partitions.iter().filter_map(|it| {
-            let (log, committed) = (bounds.get(&it)?, commits.get(&it).copied());
+            let (log, committed) = (bounds.get(&it)?, commits.get(&it).map(|it| it.0));
             // With manual assignment, the other partitions may be of no interest to the group.
             let done = committed.or(reading.subscribed.then_some(log.first))?;
             let done = done.max(log.first);

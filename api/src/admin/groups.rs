@@ -169,9 +169,9 @@ async fn describe(
     request: &RequestContext,
     GroupInPath(id): GroupInPath,
 ) -> Result<Reply, Problem> {
-    let (monitor, kafka) = (&request.state().monitor, &request.state().kafka);
+    let monitor = &request.state().monitor;
     let mut reading = monitor.recent_groups().remove(&id).unwrap_or_default();
-    let members = kafka.group_members(id.clone(), &reading.identity()).await?;
+    let members = monitor.group_members(&id, &reading).await?;
     for member in members.iter().flatten() {
         reading.subscribed = true;
         reading
@@ -179,7 +179,7 @@ async fn describe(
             .extend(member.partitions.topics().keys().cloned());
     }
     let partitions = monitor.group_partitions(&id, &reading).await?;
-    let describe = |member: sluice_kafka::groups::Member| {
+    let describe = |member: sluice_kafka::admin::MemberDescription| {
         let session = member.instance_id.and_then(|it| it.parse().ok());
         let session = session.and_then(|it| monitor.registry().lookup(&it));
         let session = session.filter(|session| session.spec.group_id == id);

@@ -12,7 +12,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
 use sluice_runtime::Deadline;
-use sluice_types::{GroupId, Offset, Offsets, Partitions, TopicId, TopicName};
+use sluice_types::{TopicId, TopicName};
 use tokio::time::Instant;
 
 use super::circuit_breaker::CircuitBreaker;
@@ -21,13 +21,12 @@ use super::errors::{code_to_error, to_error};
 use super::librdkafka_client::{LibrdkafkaClient, RefusedLogins};
 use super::librdkafka_log::{forward_log, without_details};
 use super::login::AccountLogin;
-use super::offset_lookup::{OffsetLookup, native_list, to_topic_partition};
+use super::offset_lookup::OffsetLookup;
 use super::reachability::Outage;
 use super::rebootstrap::Rebootstrap;
 use super::topic_ids::topic_ids;
 use super::{Closer, ffi};
 use crate::admin::TopicSettings;
-use crate::groups::Member;
 use crate::{Config, Error};
 
 /// How long callbacks are processed in one call. The call takes as long if there are none.
@@ -200,32 +199,6 @@ impl KafkaCluster {
             None => Ok((listed.offset >= 0).then_some(listed.metadata)),
             Some(code) => Err(code_to_error(code)),
         }
-    }
-
-    /// Returns the offsets that a group has committed for these partitions.
-    pub(crate) fn committed(
-        &self,
-        group: &GroupId,
-        partitions: &Partitions,
-        wait: Duration,
-    ) -> Result<Offsets, Error> {
-        let list = native_list(partitions.iter().map(|partition| (partition, None)))?;
-        let client = self.client().client();
-        let listed = match ffi::group_offsets(client, group.as_str(), Some(&list), false, wait) {
-            Err(Code::GroupIdNotFound) => Vec::new(),
-            listed => listed.map_err(code_to_error)?,
-        };
-        let offset = |listed| {
-            Some((
-                to_topic_partition(listed)?,
-                Offset::new(listed.offset).ok()?,
-            ))
-        };
-        Ok(listed.iter().filter_map(offset).collect())
-    }
-
-    pub(crate) fn members(&self, group: &GroupId, wait: Duration) -> Result<Vec<Member>, Error> {
-        ffi::group_members(self.client().client(), group.as_str(), wait).map_err(code_to_error)
     }
 
     /// Creates a topic with one partition, unless it exists.

@@ -194,7 +194,7 @@ pub(crate) fn to_topic_partition(listed: &RawTopicPartition) -> Option<TopicPart
 }
 
 /// Makes a librdkafka list of these partitions, with their offsets if there are any.
-pub(super) fn native_list(
+pub(crate) fn native_list(
     partitions: impl Iterator<Item = (TopicPartition, Option<Offset>)>,
 ) -> Result<TopicPartitionList, Error> {
     let mut list = TopicPartitionList::new();

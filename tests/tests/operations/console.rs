@@ -3,6 +3,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
 use sluice_tests::{
     AccessFile, ApiClient, EventReader, NativeMember, TestCluster, TestKafka, TestNode, TestQueue,
     eventually, unique,
@@ -265,4 +266,55 @@ async fn the_demo_has_sessions_and_groups_to_look_at() {
         partitions.any(|it| it["committed"].is_u64() && it["lag_records"].as_u64() > Some(0))
     })
     .await;
+}
+
+// INV-534
+#[tokio::test]
+async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configured() {
+    let (kafka, topic) = (TestKafka::shared().await, topic(1).await);
+    for (is_configured, status) in [(false, 403), (true, 200)] {
+        let node = TestNode::builder()
+            .kafka(kafka)
+            .env("SLUICE_ADMIN__BIND", "0.0.0.0:0")
+            .env("SLUICE_ADMIN__ANYONE_USES_RECORDS", is_configured)
+            .start()
+            .await;
+        let (admin, records) = (node.admin(), json!({"records": [{"value": 1}]}));
+        let (read, write) = (
+            format!("/messages/{topic}"),
+            format!("/api/topics/{topic}/produce"),
+        );
+        admin.call(Method::GET, &read, ()).await.expect(status);
+        admin
+            .call(Method::POST, &write, &records)
+            .await
+            .expect(status);
+        admin.call(Method::GET, "/api/whoami", ()).await.expect(200);
+    }
+}
+
+// INV-462
+#[tokio::test]
+async fn the_filter_of_a_role_applies_on_the_admin_port() {
+    let rules = "[role.alice]\nadmin = 'read'\nread_where = [{ topics = ['*'], key = '{name}' }]";
+    let access = AccessFile::create(&["alice"], rules).unwrap();
+    let (kafka, topic) = (TestKafka::shared().await, topic(0).await);
+    let records = [("bob", "foreign"), ("alice", "hers")];
+    let records = records.map(|(key, value)| TestRecord::value(value).key(key));
+    kafka.produce(&topic, records).await.unwrap();
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .access(&access)
+        .start()
+        .await;
+    let alice = access
+        .client("alice", &node.admin())
+        .ending_streams_at("hers");
+    for path in [
+        format!("/messages/{topic}"),
+        format!("/api/topics/{topic}/stream?last=50"),
+    ] {
+        let text = alice.call(Method::GET, &path, ()).await.expect(200).text;
+        assert!(text.contains("hers") && !text.contains("foreign"), "{text}");
+    }
 }

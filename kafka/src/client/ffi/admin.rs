@@ -259,6 +259,7 @@ unsafe fn copy_group(
                 member_id: copy_text(sys::rd_kafka_MemberDescription_consumer_id(member)),
                 instance_id: Some(instance_id).filter(|id| !id.is_empty()),
                 client_id: copy_text(sys::rd_kafka_MemberDescription_client_id(member)),
+                host: copy_text(sys::rd_kafka_MemberDescription_host(member)),
                 partitions: partitions.iter().filter_map(to_topic_partition).collect(),
             }
         };

@@ -6,7 +6,6 @@
 //! commit_queue.rs  commits whose results come for each partition and on their own queue, so that
 //!                  they never wait behind unread records
 //! client.rs        brokers, token, membership, positions, and the write status of a record
-//! group_members.rs  the members of a consumer group
 //! topic_ids.rs     the ids of topics
 //! writer_offsets.rs  offsets of groups without members
 //! admin.rs         creates and deletes topics; returns their settings, and consumer groups
@@ -19,7 +18,6 @@ mod admin;
 mod client;
 mod commit_queue;
 mod conversion;
-mod group_members;
 #[cfg(target_os = "linux")]
 mod poll_wrapper;
 mod process;
@@ -37,7 +35,6 @@ pub(crate) use client::{
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
-pub(crate) use group_members::group_members;
 pub use process::exit_without_cleanup;
 pub(crate) use process::trim_memory;
 pub(crate) use record_queue::{NativeRecord, RecordQueue};

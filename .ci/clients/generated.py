@@ -1,6 +1,7 @@
 """Uses the client that openapi-python-client generates:  generated.py URL TOPIC"""
 
 import sys
+import time
 
 from generated_client import Client
 from generated_client import models as m
@@ -14,7 +15,9 @@ client = Client(url, timeout=90)
 
 
 def ok(operation, *path, **arguments):
-    answer = operation.sync_detailed(*path, client=client, **arguments)
+    # After a 503, nothing has changed.
+    while (answer := operation.sync_detailed(*path, client=client, **arguments)).status_code == 503:
+        time.sleep(1)
     assert answer.status_code == 200, answer.content
     return answer.parsed
 

@@ -1,13 +1,20 @@
 // Uses the types that openapi-typescript generates:  node generated.js URL TOPIC
 
 import assert from "node:assert/strict";
+import { setTimeout } from "node:timers/promises";
 import createClient from "openapi-fetch";
 import type { components, paths } from "./api.js";
 
 const [baseUrl, topic] = process.argv.slice(2);
-const api = createClient<paths>({ baseUrl });
+const api = createClient<paths>({ baseUrl, fetch: send });
 const session = { path: { id: topic } };
 const queue = { path: { queue: `${topic}-jobs` } };
+
+/** After a 503, nothing has changed. */
+async function send(request: Request): Promise<Response> {
+  const answer = await fetch(request.clone());
+  return answer.status === 503 ? setTimeout(1_000, request).then(send) : answer;
+}
 
 async function ok<T>(call: Promise<{ data?: T; error?: unknown }>): Promise<T> {
   const { data, error } = await call;

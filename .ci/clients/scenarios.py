@@ -5,7 +5,7 @@ import signal
 
 TWICE = ["lose", "busy"]
 # Slow work takes longer than the session or the message would last without the library.
-LIFETIME_MS, SLOW_MS = 6_000, 9_000
+LIFETIME_MS, SLOW_MS = 10_000, 13_000
 
 
 def jobs(numbers, **value):

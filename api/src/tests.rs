@@ -154,6 +154,17 @@ fn limits_and_defaults_are_described_from_the_types() {
 }
 
 #[test]
+fn only_a_query_parameter_that_must_be_sent_is_required() {
+    let document = described_port(PortKind::Client);
+    let parameters = &document["paths"]["/api/schemas"]["get"]["parameters"];
+    let required = [0, 1].map(|index| [&parameters[index]["name"], &parameters[index]["required"]]);
+    assert_eq!(
+        json!(required),
+        json!([["schema", true], ["version", false]])
+    );
+}
+
+#[test]
 fn the_audit_log_names_everything_that_changes_something() {
     let routes = routes_of_port(PortKind::Client).chain(routes_of_port(PortKind::Admin));
     for route in routes.filter(|route| route.effect != Effect::Read) {

@@ -69,6 +69,8 @@ class ReadFormats(TypedDict, total=False):
     """By default `string`."""
     value_format: WriteFormat | Literal["auto"]
     """By default `json`."""
+    protobuf_names: Literal["json", "original"]
+    protobuf_defaults: bool
 
 
 class WriteFormats(TypedDict, total=False):

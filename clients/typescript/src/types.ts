@@ -62,6 +62,8 @@ export interface ReadOptions {
   key_format?: WriteFormat | "auto";
   /** By default `json`. */
   value_format?: WriteFormat | "auto";
+  protobuf_names?: "json" | "original";
+  protobuf_defaults?: boolean;
   /** Ends the call without an error. The record or message that is being processed is finished first. */
   signal?: AbortSignal;
 }

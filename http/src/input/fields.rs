@@ -44,7 +44,7 @@ pub struct NoFields {}
 pub(crate) struct DeclaredField {
     pub(crate) name: String,
     /// `None` if the field is required.
-    if_absent: Option<Value>,
+    pub(crate) if_absent: Option<Value>,
 }
 
 /// Returns the fields of a struct, in their order.

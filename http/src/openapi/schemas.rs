@@ -81,7 +81,10 @@ impl Schemas {
             let parameter = ParameterBuilder::new()
                 .name(&field.name)
                 .parameter_in(ParameterIn::Query)
-                .required(Required::False)
+                .required(match field.if_absent {
+                    Some(_) => Required::False,
+                    None => Required::True,
+                })
                 .description(description.as_ref().and_then(Value::as_str))
                 .schema(Some(schema_from_json(schema)));
             let parameters = operation.parameters.get_or_insert_default();

@@ -32,6 +32,7 @@ soak: ## run the long tests, one after another: 500 sessions, and faults for ten
 	$(CARGO) test --workspace --locked --test all -- --ignored --nocapture --test-threads 1
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(CARGO) test --workspace --locked --test all -- failover::random_faults --nocapture --test-threads 1
 	$(MAKE) contract ARGS=--long
+	$(MAKE) stream-clients
 	$(MAKE) serializers
 	$(MAKE) senders
 	$(MAKE) rest-clients
@@ -107,11 +108,10 @@ dashboards: ## check alerts and dashboard: queries, tests, runbook (Debian: prom
 	.ci/check-metrics
 
 metrics: ## as dashboards, and scrape three nodes with a real Prometheus (Debian: prometheus)
-	.ci/check-metrics --live
+	.ci/check-metrics --live $(ARGS)
 
 balancer: ## drain one node and kill another behind a real haproxy (Debian: haproxy)
-	.ci/check-balancer
-	$(CARGO) test --workspace --locked --test all -- --ignored streams::oracle
+	.ci/check-balancer $(ARGS)
 
 senders: ## write with a real Alertmanager and syslog-ng (Debian: prometheus-alertmanager syslog-ng-mod-http)
 	.ci/check-senders
@@ -120,10 +120,10 @@ skew: ## upgrade three nodes, one after another, from the last tagged version or
 	.ci/check-skew $(FROM)
 
 browser: ## try to use a node from web pages in a real Chromium (Debian: chromium)
-	.ci/check-browser
+	.ci/check-browser $(ARGS)
 
 console: ## drive every view and action of the console with Chromium, against three nodes (Debian: chromium)
-	.ci/check-console
+	.ci/check-console $(ARGS)
 
 pictures: ## as console, and replace its pictures in docs/images (Debian: chromium fonts-inter fonts-jetbrains-mono)
 	.ci/check-console --pictures .cache/pictures --warm-up 150

@@ -16,7 +16,7 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -131,12 +131,22 @@ impl ChildProcess {
 
     /// Kills the process and waits until it has ended. This takes milliseconds, even if it is
     /// frozen.
+    ///
+    /// # Panics
+    /// If the process has crashed. A test with failover would not notice that otherwise.
     pub(crate) fn kill(&mut self) {
         self.signal(Signal::SIGKILL);
         if self.status.is_none() {
             self.status = self.child.wait().ok();
         }
         self.release_watchdog();
+        let number = self.status.and_then(|status| status.signal());
+        if let Some(Ok(crash @ (Signal::SIGSEGV | Signal::SIGBUS | Signal::SIGABRT))) =
+            number.map(Signal::try_from)
+            && !std::thread::panicking()
+        {
+            panic!("{}", self.error_with_log(format!("crashed with {crash}")));
+        }
     }
 
     /// Changes a resource limit of the running process, for example `--nofile=100:`.

@@ -126,7 +126,9 @@ impl Work {
         let node = node.env("SLUICE_LIMITS__STREAMS_PER_NODE", self.clients + 10);
         let node = node.try_start().await?;
         let mut config = kafka.client_config();
-        let producer: FutureProducer = config.set("linger.ms", "0").create().expect("it is valid");
+        // With a request for each of thousands of records a second, the broker would fall behind.
+        config.set("linger.ms", if self.has_keys { "5" } else { "0" });
+        let producer: FutureProducer = config.create().expect("it is valid");
         let path = |client| match self.has_keys {
             true => format!("/api/topics/{topic}/stream?key={client}"),
             false => format!("/api/topics/{topic}/stream"),
@@ -179,6 +181,8 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         "p99 ms",
         "kB a client",
     ]);
+    // The broker's JVM compiles its code during the first requests.
+    work(1, 1_000, false).on_sluice(kafka).await?;
     for work in [work(many / 10, 100, false), work(many, 2, false)] {
         table.row(work.on_sluice(kafka).await?);
         table.row(work.on_nchan().await);

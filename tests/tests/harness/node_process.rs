@@ -51,6 +51,15 @@ async fn sigterm_lets_a_node_end_in_its_own_way() {
 }
 
 #[tokio::test]
+#[should_panic = "crashed with SIGABRT"]
+async fn a_node_that_has_crashed_fails_its_test() {
+    let (_folder, node) = node_from_script(&format!("ulimit -c 0\n{LISTENING_SCRIPT}"));
+    let node = node.start().await;
+    node.signal(nix::sys::signal::Signal::SIGABRT);
+    node.wait_exit(DEADLINE).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_killed_node_is_gone_at_once_and_starts_again() {
     let (_folder, node) = node_from_script(LISTENING_SCRIPT);
     let node = node.start().await;

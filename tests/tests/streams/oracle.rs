@@ -238,7 +238,7 @@ async fn each_client_gets_exactly_its_records() {
 }
 
 #[tokio::test]
-#[ignore = "needs haproxy: `make balancer` runs it"]
+#[ignore = "needs haproxy: make soak"]
 async fn each_client_gets_exactly_its_records_behind_haproxy() {
     let cluster = start_cluster().await;
     let config = include_str!("../../../deploy/haproxy.cfg");

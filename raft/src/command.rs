@@ -168,7 +168,7 @@ pub enum Command {
     },
     /// Gives a session other topics, and a new epoch. Its member must have left the group. A
     /// manually assigned session becomes a subscribed one. Needs
-    /// [`ProtocolVersion::SESSION_OPTIONS`].
+    /// [`ProtocolVersion::VARIABLE_TOPICS`].
     Resubscribe {
         /// The session, with the epoch that its owner knows.
         claim: Claim,
@@ -276,11 +276,26 @@ impl ProtocolVersion {
     pub const QUEUE_CREATORS: Self = Self(2);
 
     /// Names the version from which a session can have the options for which
-    /// [`SessionSpec::has_new_options`] is true, and can change its topics.
+    /// [`SessionSpec::has_new_options`] is true.
     pub const SESSION_OPTIONS: Self = Self(3);
 
+    /// Names the version from which a session can change its topics, and have the options for which
+    /// [`SessionOptions::has_variable_topics`] is true.
+    pub const VARIABLE_TOPICS: Self = Self(4);
+
     /// Names the highest version that this build supports.
-    pub const LATEST: Self = Self::SESSION_OPTIONS;
+    pub const LATEST: Self = Self::VARIABLE_TOPICS;
+
+    /// Returns the earliest version whose nodes can read this specification.
+    pub fn needed_for(spec: &SessionSpec) -> Self {
+        if spec.options.has_variable_topics() {
+            Self::VARIABLE_TOPICS
+        } else if spec.has_new_options() {
+            Self::SESSION_OPTIONS
+        } else {
+            Self::FIRST
+        }
+    }
 
     /// Creates the version of the protocol between nodes from its number. 0 is treated as 1.
     pub fn from_number(number: u32) -> Self {

@@ -108,6 +108,11 @@ impl SessionOptions {
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Returns whether the session can be without topics, or get others by itself.
+    pub fn has_variable_topics(&self) -> bool {
+        self.selector.is_some() || self.note.is_some()
+    }
 }
 
 /// Selects how a group distributes partitions among its members (`partition.assignment.strategy`).
@@ -178,7 +183,7 @@ pub struct SessionSpec {
 }
 
 impl SessionSpec {
-    /// Returns whether nodes of the first protocol versions could not read this specification.
+    /// Returns whether nodes of the first two protocol versions could not read this specification.
     pub fn has_new_options(&self) -> bool {
         !self.options.is_default() || self.key_format.is_new() || self.value_format.is_new()
     }
@@ -247,14 +252,18 @@ enum StoredStrategy {
     Range,
     RoundRobin,
     CooperativeSticky,
-    WithOptions(AssignmentStrategy, SessionOptions),
+    WithOptions(AssignmentStrategy, ProtobufJson, ReadFilter),
+    WithVariableTopics(AssignmentStrategy, SessionOptions),
 }
 
 impl From<SessionSpec> for StoredSpec {
     fn from(spec: SessionSpec) -> Self {
         let strategy = match spec.assignment_strategy {
+            strategy if spec.options.has_variable_topics() => {
+                StoredStrategy::WithVariableTopics(strategy, spec.options)
+            }
             strategy if !spec.options.is_default() => {
-                StoredStrategy::WithOptions(strategy, spec.options)
+                StoredStrategy::WithOptions(strategy, spec.options.protobuf, spec.options.filter)
             }
             AssignmentStrategy::Range => StoredStrategy::Range,
             AssignmentStrategy::RoundRobin => StoredStrategy::RoundRobin,
@@ -285,7 +294,15 @@ impl From<StoredSpec> for SessionSpec {
             StoredStrategy::Range => plain(AssignmentStrategy::Range),
             StoredStrategy::RoundRobin => plain(AssignmentStrategy::RoundRobin),
             StoredStrategy::CooperativeSticky => plain(AssignmentStrategy::CooperativeSticky),
-            StoredStrategy::WithOptions(strategy, options) => (strategy, options),
+            StoredStrategy::WithOptions(strategy, protobuf, filter) => {
+                let options = SessionOptions {
+                    protobuf,
+                    filter,
+                    ..SessionOptions::default()
+                };
+                (strategy, options)
+            }
+            StoredStrategy::WithVariableTopics(strategy, options) => (strategy, options),
         };
         Self {
             principal: spec.principal,

@@ -17,6 +17,7 @@ use sluice_http::input::must_be;
 use sluice_http::openapi::{fields_absent, fields_present};
 use sluice_http::request_times::{MAX_JOIN_TIME, RequestStep, TimeLimit};
 use sluice_kafka::Error as SessionError;
+use sluice_raft::ProtocolVersion;
 use sluice_runtime::Deadline;
 use sluice_types::{ConsumerId, GroupId, SessionSpec, TopicName};
 use tokio::time::Instant;
@@ -259,7 +260,10 @@ impl Input for ConsumeOnce {
         }
         if parameters.format.is_new() {
             // The owner of the session parses the request too.
-            request.state().ownership.require_session_options().await?;
+            let ownership = &request.state().ownership;
+            ownership
+                .require_version(ProtocolVersion::SESSION_OPTIONS)
+                .await?;
         }
         let (id, mut spec) = shared_session(
             &parameters,

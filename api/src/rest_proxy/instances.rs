@@ -115,16 +115,15 @@ impl Create {
         let id = ConsumerId::named(&group, &name);
         request.set_consumer_id(id.clone());
         let (state, caller) = (request.state(), request.caller());
-        let is_strimzi = body.enable_auto_commit.is_some() || body.isolation_level.is_some();
-        let server = match (
-            body.auto_commit_enable.is_some(),
-            is_strimzi,
-            state.rest_proxy.replaces,
-        ) {
-            // Adding 1 by mistake loses a record, so Strimzi's names count first.
-            (_, true, _) | (false, _, RestServer::Strimzi) => Server::Strimzi,
-            (_, _, RestServer::Karapace) => Server::Karapace,
-            _ => Server::Confluent,
+        let replaces = state.rest_proxy.replaces;
+        // Adding 1 by mistake loses a record, so Strimzi's name counts first.
+        let is_strimzi = body.enable_auto_commit.is_some()
+            || (body.auto_commit_enable.is_none()
+                && (body.isolation_level.is_some() || replaces == RestServer::Strimzi));
+        let server = match replaces {
+            _ if is_strimzi => Server::Strimzi,
+            RestServer::Karapace => Server::Karapace,
+            RestServer::Confluent | RestServer::Strimzi => Server::Confluent,
         };
         let settings = Settings {
             server,

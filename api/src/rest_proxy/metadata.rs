@@ -8,7 +8,8 @@ use sluice_types::{Partitions, TopicPartition};
 use super::input::{Path, is_listed, no_partition};
 use crate::prelude::*;
 
-pub(super) async fn root(_: &RequestContext, _: Path) -> Result<Reply, Problem> {
+/// It is public, so it reads no body.
+pub(super) async fn root(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     Reply::json(&json!({}))
 }
 

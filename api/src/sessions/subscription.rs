@@ -1,6 +1,7 @@
 //! Changes the topics of a session.
 
 use sluice_cluster::ownership::{Error, LocalSession};
+use sluice_raft::ProtocolVersion;
 use sluice_types::{ConsumerId, Filter, ReadFilter, TopicName, TopicSelector};
 
 use super::SESSION_ERRORS;
@@ -89,7 +90,10 @@ impl RoutedInput for Resubscribe {
     type Target = LocalSession;
 
     async fn find_target(&self, request: &mut RequestContext) -> Result<LocalSession, Error> {
-        request.state().ownership.require_session_options().await?;
+        let ownership = &request.state().ownership;
+        ownership
+            .require_version(ProtocolVersion::VARIABLE_TOPICS)
+            .await?;
         let deadline = request.times().wait_deadline;
         request.find_session(&self.id, deadline).await
     }

@@ -42,7 +42,7 @@ use sluice_actors::{
     Assignment, GroupMembershipOperation, ResumeFrom, SessionEnd, SessionSnapshot,
 };
 use sluice_raft::rebalance::RequestedMove;
-use sluice_raft::{RegistryHandle, SessionView};
+use sluice_raft::{ProtocolVersion, RegistryHandle, SessionView};
 use sluice_runtime::Deadline;
 use sluice_types::{Clock, ConsumerId, CreationStamp, Epoch, GroupId, SessionSpec, TopicName};
 use tokio::sync::{mpsc, watch};
@@ -151,12 +151,12 @@ impl<H: SessionHost> Ownership<H> {
         handover::register_metrics(&self.core, metrics)
     }
 
-    /// Checks that all nodes support the formats and options of the latest protocol version.
+    /// Checks that all nodes support a protocol version.
     ///
     /// # Errors
     /// [`Error::UpgradeInProgress`], [`Error::NoQuorum`].
-    pub async fn require_session_options(&self) -> Result<(), Error> {
-        subscribe::require_session_options(&self.core.registry).await
+    pub async fn require_version(&self, version: ProtocolVersion) -> Result<(), Error> {
+        subscribe::require_version(&self.core.registry, version).await
     }
 
     /// Creates a session, or renews the one with this id if it has the same specification. Returns

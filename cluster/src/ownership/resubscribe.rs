@@ -35,6 +35,8 @@ const MAX_CONCURRENT_CHANGES: usize = 64;
 const MAX_PATTERN_LENGTH: usize = 1_000;
 /// Limits the memory of a compiled pattern, and with it the time for one name.
 const MAX_PATTERN_BYTES: usize = 64 << 10;
+/// The registry stores the filters of a role for each topic, and a claim can list many groups.
+const MAX_REQUIRED_FILTER_BYTES: usize = 256 << 10;
 
 type PartitionCounts = BTreeMap<TopicName, i32>;
 
@@ -58,6 +60,22 @@ pub fn compile_pattern(pattern: &str) -> Result<Regex, String> {
     })
 }
 
+/// Returns those of `topics` that the selector selects.
+fn matching<'t>(
+    selector: &TopicSelector,
+    topics: impl Iterator<Item = &'t TopicName>,
+) -> Result<Vec<TopicName>, Error> {
+    Ok(match selector {
+        TopicSelector::Names(names) => topics.filter(|it| names.contains(it)).cloned().collect(),
+        TopicSelector::Pattern(pattern) => {
+            let pattern = compile_pattern(pattern).map_err(Error::Internal)?;
+            let is_match =
+                |name: &str| !name.starts_with("__") && pattern.is_match(name.as_bytes());
+            topics.filter(|it| is_match(it.as_str())).cloned().collect()
+        }
+    })
+}
+
 /// Returns the specification with the topics that its selector selects among the `existing` ones,
 /// and with the filter that the rules require for them.
 fn select(
@@ -65,29 +83,20 @@ fn select(
     existing: &PartitionCounts,
     caller: &Caller,
 ) -> Result<SessionSpec, Error> {
-    let readable = existing.keys().filter(|topic| caller.can_read_some(topic));
-    match &spec.options.selector {
-        None => {}
-        Some(TopicSelector::Names(names)) => {
-            spec.topics = readable
-                .filter(|topic| names.contains(topic))
-                .cloned()
-                .collect();
-        }
-        Some(TopicSelector::Pattern(pattern)) => {
-            let pattern = compile_pattern(pattern).map_err(Error::Internal)?;
-            let is_match =
-                |name: &str| !name.starts_with("__") && pattern.is_match(name.as_bytes());
-            spec.topics = readable
-                .filter(|topic| is_match(topic.as_str()))
-                .cloned()
-                .collect();
-        }
+    if let Some(selector) = &spec.options.selector {
+        let readable = existing.keys().filter(|topic| caller.can_read_some(topic));
+        spec.topics = matching(selector, readable)?;
     }
     if spec.topics.len() > TopicSelector::MAX_TOPICS {
         return Err(Error::TooManyTopics(spec.topics.len()));
     }
     spec.options.filter = caller.read_filter(spec.options.filter.requested, &spec.topics);
+    let required = spec.options.filter.required.values().flatten();
+    let texts = required.flat_map(|filter| filter.fields().flat_map(|(_, texts)| texts));
+    let (bytes, limit) = (texts.map(String::len).sum(), MAX_REQUIRED_FILTER_BYTES);
+    if bytes > limit {
+        return Err(Error::FiltersTooLarge { bytes, limit });
+    }
     if let Some(identity) = caller
         .identity()
         .filter(|_| spec.options.selector.is_some())
@@ -102,7 +111,8 @@ impl Ownership {
     /// Fills in the topics of a specification that has a selector, and the filter of any.
     ///
     /// # Errors
-    /// [`Error::TooManyTopics`], and those of [`Kafka::list_topics`](sluice_kafka::Kafka::list_topics).
+    /// [`Error::TooManyTopics`], [`Error::FiltersTooLarge`], and those of
+    /// [`Kafka::list_topics`](sluice_kafka::Kafka::list_topics).
     pub async fn select_topics(
         &self,
         spec: SessionSpec,
@@ -125,8 +135,8 @@ impl Ownership {
     }
 
     /// Gives a session the topics and options of `spec`. If that is a change, it
-    /// is opened again, with its positions in the topics that stay. Check
-    /// [`require_session_options`](Self::require_session_options) before.
+    /// is opened again, with its positions in the topics that stay. The cluster must
+    /// have [`VARIABLE_TOPICS`](sluice_raft::ProtocolVersion::VARIABLE_TOPICS).
     ///
     /// The change continues if the future is dropped.
     ///
@@ -177,7 +187,6 @@ impl LocalSession {
 #[derive(Clone, Copy, PartialEq)]
 enum Cause {
     Client,
-    /// The added topics are newer than the subscription, so they are read from their beginning.
     NewTopics,
 }
 
@@ -292,6 +301,11 @@ async fn change(
     if !missing.is_empty() {
         return Err(Error::TopicNotFound(missing));
     }
+    // What the old selector selects is newer than the subscription, whoever has noticed it first.
+    let new_topics = match &session.spec.options.selector {
+        Some(selector) => matching(selector, added.iter())?,
+        None => Vec::new(),
+    };
     if core.identity.remaining_lease().is_zero() {
         return Err(Error::NoQuorum);
     }
@@ -335,9 +349,8 @@ async fn change(
         entries.extend(counts.clone());
         entries
     });
-    if cause == Cause::NewTopics {
-        initial.extend(added.into_iter().map(|topic| (topic, 0)));
-    }
+    // So they are read from their beginning.
+    initial.extend(new_topics.into_iter().map(|topic| (topic, 0)));
     let topics = spec.topics.len();
     let subscription = NewSubscription {
         topics: spec.topics,

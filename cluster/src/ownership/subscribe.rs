@@ -74,14 +74,18 @@ pub(super) async fn subscribe<H: SessionHost>(
     }
 }
 
-/// Checks that all nodes support [`ProtocolVersion::SESSION_OPTIONS`].
-pub(super) async fn require_session_options(registry: &RegistryHandle) -> Result<(), Error> {
-    let to = ProtocolVersion::SESSION_OPTIONS;
-    if registry.active_version() >= to {
+/// Checks that all nodes support the protocol version `to`.
+pub(super) async fn require_version(
+    registry: &RegistryHandle,
+    to: ProtocolVersion,
+) -> Result<(), Error> {
+    // In this order, because the version can be raised in between.
+    let (next, active) = (registry.next_version(), registry.active_version());
+    if active >= to {
         return Ok(());
     }
     // The leader raises the version too, but possibly after the first request to a new cluster.
-    if registry.next_version() >= Some(to) {
+    if next >= Some(to) {
         let raised = registry.propose(Command::RaiseVersion { to }).await;
         if raised.map_err(|_| Error::NoQuorum)? != CommandOutcome::Stale {
             return Ok(());
@@ -184,9 +188,8 @@ impl<H: SessionHost> SubscribeCall<H> {
                     let caught_up = self.core.registry.catch_up().await;
                     caught_up.map_err(|_| Error::NoQuorum)?;
                 }
-                if self.spec.has_new_options() {
-                    require_session_options(&self.core.registry).await?;
-                }
+                let version = ProtocolVersion::needed_for(&self.spec);
+                require_version(&self.core.registry, version).await?;
                 self.check_placement()?;
                 let counts = match counts {
                     Some(counts) => counts,

@@ -111,7 +111,8 @@ async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
         .produce(["a", "b", "c"].map(|value| TestRecord::value(value).header("h", "v")))
         .await;
     let check = async |(setting, status, stored): (&str, u16, i64)| {
-        let instance = Instance::create(topic.client(), json!({setting: false})).await;
+        let settings = json!({setting: false, "isolation.level": "read_uncommitted"});
+        let instance = Instance::create(topic.client(), settings).await;
         instance.subscribe(&[topic.name()]).await;
         let headers = instance.read(3).await[0]["headers"].clone();
         assert_eq!(

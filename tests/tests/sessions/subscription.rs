@@ -110,3 +110,31 @@ async fn a_pattern_finds_new_topics_as_far_as_its_principal_may_read_them() {
         json!([format!("{prefix}.open"), format!("{prefix}.own")])
     );
 }
+
+// INV-556
+#[tokio::test]
+async fn a_new_topic_is_read_from_its_beginning_also_if_the_client_repeats_its_pattern() {
+    let (kafka, topic) = (TestKafka::shared().await, unique("late"));
+    let client = TestNode::shared().await.client();
+    let body = json!({"consumer_id": topic, "group_id": topic, "topic_pattern": topic, "session_timeout_ms": 300_000});
+    client.subscribe(body).await.expect(200);
+    kafka.create_topic(&topic, 1).await.unwrap();
+    kafka
+        .produce(&topic, [TestRecord::value("first")])
+        .await
+        .unwrap();
+    let path = format!("/api/consumers/{topic}/subscription");
+    client
+        .call(Method::PUT, &path, json!({"topic_pattern": topic}))
+        .await
+        .expect(200);
+    eventually(Duration::from_secs(90), "the record arrives", async || {
+        let polled = client.consume(&topic, json!({"timeout_ms": 1_000})).await;
+        !polled.expect(200).records().is_empty()
+    })
+    .await;
+    client
+        .call(Method::DELETE, &format!("/api/consumers/{topic}"), ())
+        .await
+        .expect(204);
+}

@@ -267,9 +267,7 @@ impl From<&SessionSpec> for SessionSpecV1 {
 impl SessionSpecV1 {
     fn into_spec(self) -> Result<SessionSpec, String> {
         let distinct: BTreeSet<&TopicName> = self.topics.iter().collect();
-        // These sessions can have no topics, or more.
-        let is_variable = self.options.selector.is_some() || self.options.note.is_some();
-        let is_allowed = is_variable || (1..=100).contains(&distinct.len());
+        let is_allowed = self.options.has_variable_topics() || (1..=100).contains(&distinct.len());
         if distinct.len() != self.topics.len() || !is_allowed {
             return Err("spec.topics must be 1 to 100 different topics".to_owned());
         }

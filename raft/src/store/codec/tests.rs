@@ -285,6 +285,17 @@ fn a_session_with_options_is_written_as_it_was_recorded() {
 }
 
 #[test]
+fn a_session_with_a_selector_is_written_as_it_was_recorded() {
+    let Command::Create(mut session) = create("c", 1) else {
+        unreachable!()
+    };
+    session.spec.options.selector = Some(sluice_types::TopicSelector::Pattern("o.*".to_owned()));
+    session.spec.options.note = Some("n".to_owned());
+    let create = entry(12, Command::Create(session));
+    assert_format("entry-create-selector", &LogEntryV1::from(create));
+}
+
+#[test]
 fn entries_without_a_command_are_written_as_they_were_recorded() {
     let blank = EntryPayload::Blank;
     let change = EntryPayload::Membership(membership());

@@ -46,9 +46,8 @@ impl FilterRule {
     pub(crate) fn fill_in(&self, name: &PrincipalName, claims: &TokenClaims) -> Option<Filter> {
         let mut filter = Filter::default();
         for (field, templates) in &self.fields {
-            let is_prefix = *field == FilterField::KeyPrefix;
             let texts = templates.iter();
-            let texts = texts.flat_map(|template| template.fill_in(name, claims, is_prefix));
+            let texts = texts.flat_map(|template| template.fill_in(name, claims, field));
             let texts: BTreeSet<String> = texts.collect();
             if texts.is_empty() {
                 return None;
@@ -67,7 +66,12 @@ impl Template {
         self.placeholder.is_some() && self.after.is_empty()
     }
 
-    fn fill_in(&self, name: &PrincipalName, claims: &TokenClaims, is_prefix: bool) -> Vec<String> {
+    fn fill_in(
+        &self,
+        name: &PrincipalName,
+        claims: &TokenClaims,
+        field: &FilterField,
+    ) -> Vec<String> {
         let Self { before, after, .. } = self;
         let values: Vec<&str> = match &self.placeholder {
             None => return vec![before.clone()],
@@ -78,11 +82,14 @@ impl Template {
             }
         };
         // Otherwise, with `{name}:`, somebody named `alice:orders` would get records of `alice`.
+        let is_prefix = *field == FilterField::KeyPrefix;
         let separator = after.chars().next().filter(|_| is_prefix);
         let values = values.into_iter();
         values
             .filter(|value| separator.is_none_or(|separator| !value.contains(separator)))
             .map(|value| format!("{before}{value}{after}"))
+            // Otherwise, somebody named `null` would get all records that have no addressee.
+            .filter(|text| text != "null" || !matches!(field, FilterField::Value(_)))
             .collect()
     }
 }
@@ -200,6 +207,16 @@ mod tests {
             let filter = filter_of(&caller, "own.orders");
             assert!(!allows(&caller, "own.orders", Some(&filter)), "{sub}");
         }
+    }
+
+    // INV-466
+    #[test]
+    fn a_claim_does_not_match_the_null_in_a_value() {
+        let template: Template = "{claim.to}".parse().unwrap();
+        let claims = [("to".to_owned(), ["a", "null"].map(str::to_owned).into())].into();
+        let field = FilterField::Value("/to".parse().unwrap());
+        let texts = template.fill_in(&"corp/a".parse().unwrap(), &claims, &field);
+        assert_eq!(texts, ["a"]);
     }
 
     // INV-466

@@ -75,6 +75,9 @@ pub enum Error {
     /// A pattern selects more topics than a session can have.
     #[error("the pattern selects {0} topics")]
     TooManyTopics(usize),
+    /// The filters that the access rules require for the topics of a session are too large.
+    #[error("the required filters have {bytes} bytes; the limit is {limit}")]
+    FiltersTooLarge { bytes: usize, limit: usize },
     /// Kafka does not have these partitions.
     #[error("kafka does not have the partitions {0:?}")]
     PartitionNotFound(Partitions),

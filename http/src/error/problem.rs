@@ -293,6 +293,10 @@ impl From<SessionError> for Problem {
                 "topic_pattern",
                 format!("must match at most {} topics, not {count}", sluice_types::TopicSelector::MAX_TOPICS),
             )]),
+            SessionError::FiltersTooLarge { bytes, limit } => invalid_fields(vec![FieldError::new(
+                "topics",
+                format!("must be fewer: the filters of your roles for them have {bytes} bytes, and a session can have {limit}"),
+            )]),
             SessionError::OutOfSequence { sequence, last } => {
                 let detail = match sequence == last {
                     true => format!("The writer has used the sequence number {last} for other records, and nothing was written: give each process its own writer, and continue with {}.", last + 1),

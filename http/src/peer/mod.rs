@@ -78,8 +78,11 @@ const PRINCIPAL: HeaderName = HeaderName::from_static("sluice-principal");
 
 /// Returns the header that names the sender of a forwarded request.
 pub(crate) fn sender_header(sender: &IdentifiedSender) -> Option<(HeaderName, HeaderValue)> {
-    let json = serde_json::to_vec(sender).ok()?;
-    Some((PRINCIPAL, HeaderValue::from_bytes(&json).ok()?))
+    // DEL is the only character that JSON allows in a claim, and HTTP not in a header.
+    let json = serde_json::to_string(sender)
+        .ok()?
+        .replace('\x7f', "\\u007f");
+    Some((PRINCIPAL, HeaderValue::from_bytes(json.as_bytes()).ok()?))
 }
 
 /// Returns the sender that the entry node has named.

@@ -155,18 +155,18 @@ impl ProduceRequest {
         self.records.iter().map(ProducerRecord::buffer_cost).sum()
     }
 
-    /// Returns how many bytes of the budget the header `traceparent` adds to the records.
-    pub(super) fn trace_cost(&self, span: &TraceSpan) -> u64 {
-        const NAME_AND_VALUE: u64 = 66;
-        let count = span.context().map_or(0, |_| self.records.len());
-        (HEADER_OVERHEAD + NAME_AND_VALUE) * count as u64
-    }
-
     /// Returns the smallest budget that is enough for the body of a request with this many bytes
     /// and records, and for the records themselves.
     pub fn min_buffer_bytes(body_bytes: u64, records: u64) -> u64 {
         2 * body_bytes + RECORD_OVERHEAD * records + HEADER_OVERHEAD * Self::MAX_HEADERS as u64
     }
+}
+
+/// Returns how many bytes of the budget the header `traceparent` adds to records. They can exceed
+/// the budget, which must have room for the largest request only without them.
+pub(super) fn trace_cost(span: &TraceSpan, records: usize) -> u64 {
+    const NAME_AND_VALUE: u64 = 66;
+    (HEADER_OVERHEAD + NAME_AND_VALUE) * span.context().map_or(0, |_| records as u64)
 }
 
 /// Holds the partition, offset and timestamp of a record that all in-sync replicas have.

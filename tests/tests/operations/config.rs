@@ -263,17 +263,14 @@ async fn the_settings_for_managed_kafka_pass_the_check_and_other_mechanisms_do_n
     let blocks = page.split("```toml\n").skip(1);
     let blocks = Vec::from_iter(blocks.filter_map(|block| block.split("```").next()));
     assert_eq!(blocks.len(), 5);
-    let check = async |config: &str| {
-        let command = TestNode::builder().subcommand("config").arg("check");
-        command.config(config).run(DEADLINE).await.unwrap()
-    };
+    let check = async |config: &str| run_config_check(config, |node| node).await;
     for block in &blocks {
-        let (status, printed) = check(block).await;
-        assert!(status.success(), "{block}{printed}");
+        let (code, printed) = check(block).await;
+        assert_eq!(code, Some(0), "{block}{printed}");
     }
     for mechanism in ["GSSAPI", "AWS_MSK_IAM"] {
-        let (status, printed) = check(&blocks[1].replace("PLAIN", mechanism)).await;
-        assert_eq!(status.code(), Some(64), "{printed}");
+        let (code, printed) = check(&blocks[1].replace("PLAIN", mechanism)).await;
+        assert_eq!(code, Some(64), "{printed}");
         assert!(
             printed.contains("kafka.properties.sasl.mechanisms"),
             "{printed}"

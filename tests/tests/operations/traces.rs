@@ -99,6 +99,7 @@ fn fields(mut message: &[u8], number: u32) -> Vec<&[u8]> {
         let (field, wire_type) = decode_key(&mut message).unwrap();
         let length = match wire_type {
             WireType::Varint => decode_varint(&mut message).map(|_| 0).unwrap(),
+            WireType::ThirtyTwoBit => 4,
             WireType::SixtyFourBit => 8,
             _ => decode_varint(&mut message).unwrap() as usize,
         };
@@ -138,7 +139,7 @@ async fn stored_parents(topic: &str) -> Vec<String> {
 async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers() {
     let (collector, url) = Collector::start().await;
     let builder = TestCluster::builder(TestKafka::shared().await.bootstrap());
-    let builder = builder.env(ENDPOINT, url).env("SLUICE_LOG", "warn");
+    let builder = builder.env(ENDPOINT, url);
     let cluster = builder.env("OTEL_BSP_SCHEDULE_DELAY", 20).start().await;
     let (topic, id, client) = (topic(0).await, unique("session"), cluster.client(0));
     let sampled = |trace| traceparent(trace, CLIENT_SPAN, 1);
@@ -150,8 +151,10 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
     post(&client, &path, sampled(1), records).await;
     let names = ["POST /api/topics/{topic}/produce", &format!("send {topic}")];
     let send = collector.path(1, &names).await.remove(1);
-    let records = json!({"records": [{"topic": topic, "value": 4}]});
-    post(&client, "/api/transactions", sampled(2), records).await;
+    let records = json!({"writer": id, "sequence": 1, "records": [{"topic": topic, "value": 4}]});
+    post(&client, "/api/transactions", sampled(2), records.clone()).await;
+    let again = post(&client, "/api/transactions", sampled(6), records).await;
+    assert_eq!(again["outcome"], "repeated");
     let names = ["POST /api/transactions", "transaction"];
     let transaction = collector.path(2, &names).await.remove(1);
     let unsampled = traceparent(3, CLIENT_SPAN, 0);

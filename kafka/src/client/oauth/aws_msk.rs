@@ -54,6 +54,7 @@ async fn find_credential(env: impl Env) -> Result<Credential, String> {
     let session = env
         .var("AWS_ROLE_SESSION_NAME")
         .unwrap_or("sluice".to_owned());
+    let profile = env.var("AWS_PROFILE").filter(|name| !name.is_empty());
     let context = Context::new()
         .with_env(env)
         .with_file_read(Io)
@@ -76,6 +77,9 @@ async fn find_credential(env: impl Env) -> Result<Credential, String> {
         let found = source.provide_credential_dyn(&context).await;
         if let Some(found) = found.map_err(|error| format!("{name}: {}", root_cause(&error)))? {
             return Ok(found);
+        }
+        if let ("profile", Some(profile)) = (name, &profile) {
+            return Err(format!("profile: {profile} (AWS_PROFILE) has no keys"));
         }
     }
     Err("none is configured".to_owned())
@@ -146,7 +150,7 @@ impl HttpSend for Io {
 #[cfg(test)]
 mod tests {
     use reqsign_core::StaticEnv;
-    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -194,13 +198,19 @@ mod tests {
             while let Ok((connection, _)) = listener.accept().await {
                 let (mut connection, mut head) = (BufReader::new(connection), String::new());
                 while connection.read_line(&mut head).await.unwrap() > 2 {}
+                let length = head
+                    .lines()
+                    .find_map(|it| it.strip_prefix("content-length: "));
+                let mut form = vec![0; length.map_or(0, |it| it.parse().unwrap())];
+                connection.read_exact(&mut form).await.unwrap();
+                let form = String::from_utf8(form).unwrap();
                 let body = match head.split(' ').nth(1).unwrap() {
                     "/pod" if head.contains("authorization: pod-token") => json("pod"),
                     "/latest/api/token" | "/latest/meta-data/iam/security-credentials/" => {
                         "x".to_owned()
                     }
                     "/latest/meta-data/iam/security-credentials/x" => json("instance"),
-                    path if path.contains("RoleSessionName=sluice") => format!(
+                    _ if form.contains("RoleSessionName=sluice") => format!(
                         "<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials>\
                          <AccessKeyId>role</AccessKeyId><SecretAccessKey>s</SecretAccessKey>\
                          <SessionToken>t</SessionToken><Expiration>{end}</Expiration>\
@@ -234,6 +244,8 @@ mod tests {
         assert_eq!(key_id(format!("{pod}=pod-token")).await.unwrap(), "pod");
         let refused = key_id(format!("{pod}=wrong")).await.unwrap_err();
         assert!(refused.starts_with("container: "), "{refused}");
+        let refused = key_id("PROFILE=sso".to_owned()).await.unwrap_err();
+        assert!(refused.starts_with("profile: "), "{refused}");
         // Any short file serves as the token.
         let role = format!(
             "ROLE_ARN=arn:aws:iam::111122223333:role/r ENDPOINT_URL_STS={url} REGION=eu-central-1 \

@@ -20,6 +20,7 @@ use crate::accounts::KafkaAccount;
 use crate::client::{AccountLogin, Closer};
 use crate::producer::enqueue::{RecordSerializer, traceparent};
 use crate::producer::producers::{LARGE_BYTES, LARGE_RECORDS, ProducersInner, partition_count};
+use crate::producer::record::trace_cost;
 use crate::{Compression, Error, Kafka, ProduceRequest, Producers, RecordError, RecordMetadata};
 
 /// Holds the records of a transaction as their client sent them.
@@ -133,9 +134,9 @@ impl Transactions {
         let mut charge = body.begin_more();
         let span = TraceSpan::current().kafka(SpanKind::Producer, "transaction", None);
         span.set_integer("messaging.batch.message_count", request.order.len());
-        let cost_of = |topic: &ProduceRequest| topic.buffer_cost() + topic.trace_cost(&span);
-        let cost = request.topics.iter().map(cost_of).sum();
+        let cost = request.topics.iter().map(ProduceRequest::buffer_cost).sum();
         charge.grow(cost).map_err(|_| Error::QueueFull)?;
+        charge.grow_beyond_limit(trace_cost(&span, request.order.len()));
         let mut serializers = Vec::new();
         for topic in &request.topics {
             let partition_count = partition_count(&account.producers.topics, topic, deadline);

@@ -140,3 +140,18 @@ async fn a_short_cluster_secret_makes_no_tickets() {
     let refused = billing.call(Method::POST, "/api/tickets", ()).await;
     refused.expect_problem(422, "tickets_not_configured");
 }
+
+#[tokio::test]
+async fn a_long_claim_cannot_fill_the_registry() {
+    let issuer = TestTokenIssuer::start().await.unwrap();
+    let access = AccessFile::create(&[], &user_rules(&issuer, "{claim.groups}")).unwrap();
+    let builder = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = builder.access(&access).start().await;
+    let groups = Vec::from_iter((0..200).map(|number| format!("{number:036}")));
+    let token = issuer.token(json!({"sub": "alice", "roles": "user", "groups": groups}));
+    let topics = Vec::from_iter((0..100).map(|number| format!("billing.{number}")));
+    let client = node.client().with_key(&token);
+    let answer = client.subscribe(json!({"group_id": "g", "topics": topics}));
+    let refused = answer.await.expect_problem(422, "invalid_field");
+    assert_eq!(refused["errors"][0]["field"], "topics");
+}

@@ -24,9 +24,9 @@ def consumer(stage):
     stage.expect("records after lost answers and slow work", numbers(program.lines()), list(range(30)))
 
     stage.ask("DELETE", f"/api/consumers/{topic}")
-    stage.write(jobs(range(30, 230), work_ms=70))
+    stage.write(jobs([30]))
     program.wait("it has subscribed again", lambda: len(program.lines()) > 30)
-    stage.kill_nodes()
+    stage.kill_nodes(jobs(range(31, 230), work_ms=70))
     stage.write(jobs(range(230, 240)))
     program.wait("it has committed everything", lambda: stage.committed(topic) == 240)
     stage.expect("records after kills", set(numbers(program.lines())), set(range(240)))
@@ -59,8 +59,7 @@ def worker(stage):
     programs[0].wait("the bad jobs are dead letters", lambda: len(set(handled())) == 10 and stage.is_done(topic, 2))
     stage.expect("jobs that ran once", [number for number in handled() if number], list(range(1, 10)))
     stage.expect("the failing job is retried", handled().count(0) > 1, True)
-    stage.write(jobs(range(10, 50), work_ms=500))
-    stage.kill_nodes()
+    stage.kill_nodes(jobs(range(10, 50), work_ms=500))
     programs[0].wait("all jobs are done", lambda: len(set(handled())) == 50 and stage.is_done(topic, 2))
     reasons = {letter["value"]["number"]: letter["headers"]["sluice-reason"] for letter in stage.read(f"{topic}.dead-letters")}
     stage.expect("dead letters", reasons, {0: "max_deliveries", 1: "rejected"})
@@ -91,8 +90,7 @@ def transform(stage):
     program = stage.call("transform", topic, {"consume": TWICE, "transaction": TWICE}, group=topic,
                          auto_offset_reset="earliest", session_timeout_ms=LIFETIME_MS, max_records=10)
     program.wait("it has committed", lambda: stage.committed(topic) == 20)
-    stage.write(jobs(range(20, 220), work_ms=70))
-    stage.kill_nodes()
+    stage.kill_nodes(jobs(range(20, 220), work_ms=70))
     program.wait("it has committed everything", lambda: stage.committed(topic) == 220)
     program.stop(signal.SIGINT)
     # An open transaction of a killed node hides later records until it is aborted.
@@ -126,4 +124,5 @@ def stream(stage):
     program.stop(signal.SIGINT)
 
 
-ALL = [consumer, bad_record, worker, producer, transform, stream]
+# The longest first.
+ALL = [worker, consumer, transform, producer, bad_record, stream]

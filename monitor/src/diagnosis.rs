@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// How long a session may stand still or lag before that is reported.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// How long a group may rebalance before that is reported.
 const REBALANCE_TIME: Duration = Duration::from_secs(10);
 

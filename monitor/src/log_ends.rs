@@ -7,8 +7,8 @@ use std::time::Duration;
 use sluice_types::{Offset, TopicPartition};
 use tokio::time::Instant;
 
-/// With more ends of one log, every other one of the older half is dropped.
-const MAX_ENDS: usize = 48;
+/// With more ends of one log, the one is dropped without which ages change by the smallest fraction.
+const MAX_ENDS: usize = 64;
 /// How long a partition is remembered that nobody reports.
 const RETENTION: Duration = Duration::from_secs(15 * 60);
 
@@ -33,9 +33,12 @@ impl LogEnds {
             log.ends.push((end, now));
         }
         if log.ends.len() > MAX_ENDS {
-            let mut indexes = 0..;
-            let is_kept = |index| index % 2 == 0 || index >= MAX_ENDS / 2;
-            log.ends.retain(|_| indexes.next().is_some_and(is_kept));
+            let loss = |index: usize| {
+                let (before, after) = (log.ends[index - 1].1, log.ends[index + 1].1);
+                (after - before).div_duration_f32(now - before)
+            };
+            let least = (1..MAX_ENDS).min_by(|a, b| loss(*a).total_cmp(&loss(*b)));
+            log.ends.remove(least.unwrap_or(1));
         }
     }
 
@@ -71,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_age_is_never_too_high_and_a_replaced_log_starts_anew() {
+    fn an_age_is_close_but_never_too_high_and_a_replaced_log_starts_anew() {
         let partition = TopicPartition {
             topic: "t".parse().unwrap(),
             partition: Partition::new(0).unwrap(),
@@ -84,7 +87,8 @@ mod tests {
         }
         let age = |ends: &LogEnds, of| ends.age(&partition, offset(of), at(1_000)).as_secs();
         assert_eq!([0, 990, 1_001].map(|of| age(&ends, of)), [1_000, 10, 0]);
-        assert!((0..1_000).all(|of| (1..=1_000 - of).contains(&age(&ends, of))));
+        let close_to = |age: u64| age * 3 / 4..=age;
+        assert!((0..1_000).all(|of| close_to(1_000 - of).contains(&age(&ends, of))));
         ends.set(&partition, offset(0), at(1_000));
         assert_eq!(ends.end(&partition), Some(offset(0)));
     }

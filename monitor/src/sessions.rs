@@ -7,11 +7,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sluice_actors::{PartitionStatus, SessionStatus};
 use sluice_raft::Session;
-use sluice_types::{ConsumerId, Epoch, KafkaIdentity, Partitions, TopicName};
+use sluice_types::{AssignmentMode, ConsumerId, Epoch, KafkaIdentity, Partitions, TopicName};
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
 
-use crate::diagnosis::{Symptoms, diagnose};
+use crate::diagnosis::{PATIENCE, Symptoms, diagnose};
 use crate::log_ends::LogEnds;
 use crate::{ClientRequests, Diagnosis, Monitor, millis};
 
@@ -138,10 +138,15 @@ impl Monitor {
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         seen.lag = partitions.iter().map(|it| it.lag_records).sum();
         if let Some(tracked) = self.tracked.lock().get(&session.id) {
+            let unchanged_for = now - tracked.changed_at;
+            let is_member =
+                session.mode == AssignmentMode::Subscribed && !session.spec.topics.is_empty();
             match (tracked.is_running, partitions.is_empty()) {
-                (false, _) => seen.joining_for = now - tracked.changed_at,
-                (true, true) => seen.without_partitions_for = now - tracked.changed_at,
-                (true, false) => {}
+                (false, _) if is_member => seen.joining_for = unchanged_for,
+                (true, true) if is_member => seen.without_partitions_for = unchanged_for,
+                // It gets time to catch up with partitions that it has just got.
+                _ if unchanged_for < PATIENCE => seen.unread_for = Duration::ZERO,
+                _ => {}
             }
             let interval = session.spec.auto_commit_interval * session.spec.auto_commit.into();
             seen.uncommitted_for = (now - tracked.committed_at).saturating_sub(interval);

@@ -1,6 +1,6 @@
 // The frame of the console: signing in, navigation, and the choice of the view.
 
-import { html, render, useEffect, useRef, useState } from './preact.js';
+import { html, render, useLayoutEffect, useRef, useState } from './preact.js';
 import { currentRoute, get, link, user } from './data.js';
 import { icon, words } from './parts.js';
 import { Group, Groups } from './groups.js';
@@ -37,7 +37,7 @@ function signOut() {
 function Console() {
   const [route, setRoute] = useState(currentRoute);
   const main = useRef();
-  useEffect(() => {
+  useLayoutEffect(() => {
     addEventListener('hashchange', () => setRoute(currentRoute()));
     addEventListener('keydown', event => {
       if (event.key !== '/' || event.target.closest('input, textarea')) return;
@@ -45,7 +45,7 @@ function Console() {
       document.querySelector('input[type=search]')?.focus();
     });
   }, []);
-  useEffect(() => {
+  useLayoutEffect(() => {
     scrollTo(0, 0);
     main.current.focus({ preventScroll: true });
   }, [route.view, route.name]);

@@ -21,7 +21,8 @@ export function duration(ms) {
   return s < 172800 ? `${Math.floor(s / 3600)} h` : `${Math.floor(s / 86400)} d`;
 }
 
-export const ago = at => html`<time title=${new Date(at).toLocaleString('en-GB')}>${duration(Date.now() - at)} ago</time>`;
+export const ago = at => html`
+  <time title=${new Date(at).toLocaleString('en-GB')}>${Date.now() - at < 2000 ? 'just now' : `${duration(Date.now() - at)} ago`}</time>`;
 export const to = (view, name) => html`<a href=${link(view, name)}>${name}</a>`;
 export const badge = (tone, label) => html`<span class="badge ${tone}">${label}</span>`;
 export const topicLinks = topics => [
@@ -71,7 +72,7 @@ export function Page({ title, parent, sources, actions, children }) {
   return html`
     <header>
       <h1>${parent && html`<a href=${link(parent)}>${words(parent)}</a><span class="faint">/</span>`}<span>${title}</span></h1>
-      ${main?.data && (stale ? badge('warn', 'Stale') : main.isPaused ? badge('plain', 'Paused') : badge('good', 'Live'))}
+      ${main?.data && refused !== main && (stale ? badge('warn', 'Stale') : main.isPaused ? badge('plain', 'Paused') : badge('good', 'Live'))}
       <div class="actions">${actions}${main && html`<${Copy} value=${curl(main.path)} />`}</div>
     </header>
     ${stale && html`<${Notice} tone="warn" title=${since}>

@@ -61,7 +61,7 @@ export function Sessions({ query }) {
       ${Object.entries(filters).map(([name, value]) => value && html`
         <${Chip} query=${query} name=${name} value=${value}>${words(name)}: ${value} ×<//>`)}
       ${Object.entries(CAUSES).map(([name, it]) => (causes[name] || cause === name) && html`
-        <${Chip} key=${name} query=${query} name="cause" value=${name}>${it.label} <b>${causes[name] ?? 0}</b><//>`)}
+        <${Chip} key=${name} query=${query} name="cause" value=${name}><i class=${it.tone} />${it.label} <b>${causes[name] ?? 0}</b><//>`)}
     </div>
     <${Card}>
       <${Table} columns=${COLUMNS} rows=${consumers} rowKey=${it => it.consumer_id} sort=${sort}
@@ -116,14 +116,11 @@ export function Session({ name }) {
   return html`<${Page} title=${name} parent="sessions" sources=${[session]} actions=${end}>
     ${session.data && html`<${Verdict} consumer=${consumer} last=${events[0]} />`}
     ${consumer ? html`
-      <${Facts} facts=${{
-        Group: to('groups', consumer.group_id),
-        Topics: topicLinks(consumer.topics),
-        Principal: text(consumer.principal),
-        Node: consumer.owner,
-        Lag: number(live?.lag_records),
-        Idle: [idle(live), html`<span class="faint"> of ${duration(consumer.session_timeout_ms)}</span>`],
-        Created: ago(consumer.created_at),
+      <${Facts} large facts=${{
+        Lag: [number(live?.lag_records), html`<span class="faint"> records</span>`],
+        Behind: behind(live),
+        Idle: live?.poll_waiting ? 'Polling' : [duration(live?.idle_ms), html`<span class="faint"> of ${duration(consumer.session_timeout_ms)}</span>`],
+        Partitions: number(live?.partitions),
       }} />
       <div class="columns">
         <div class="view">
@@ -140,7 +137,17 @@ export function Session({ name }) {
             ]} />
           <//>
         </div>
-        ${life}
+        <div class="view">
+          <${Facts} facts=${{
+            Group: to('groups', consumer.group_id),
+            Topics: topicLinks(consumer.topics),
+            Node: consumer.owner,
+            Principal: text(consumer.principal),
+            Client: text(live?.client_address),
+            Created: ago(consumer.created_at),
+          }} />
+          ${life}
+        </div>
       </div>` : life}
   <//>`;
 }

@@ -53,7 +53,7 @@ operation! {
     openapi: {
         operation_id = "ingest",
         params(("topic" = ApiTopicName, Path, description = "The topic"), HeaderParameters),
-        request_body(description = "Any bytes, with any `Content-Type`", content((AnyBytes = "application/octet-stream"))),
+        request_body(description = "Any bytes, with any `Content-Type`", content((inline(AnyBytes) = "application/octet-stream"))),
         responses((status = 200, description = "All records were written", body = IngestAnswer)),
     }
 }

@@ -151,10 +151,8 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
     post(&client, &path, sampled(1), records).await;
     let names = ["POST /api/topics/{topic}/produce", &format!("send {topic}")];
     let send = collector.path(1, &names).await.remove(1);
-    let records = json!({"writer": id, "sequence": 1, "records": [{"topic": topic, "value": 4}]});
-    post(&client, "/api/transactions", sampled(2), records.clone()).await;
-    let again = post(&client, "/api/transactions", sampled(6), records).await;
-    assert_eq!(again["outcome"], "repeated");
+    let records = json!({"records": [{"topic": topic, "value": 4}]});
+    post(&client, "/api/transactions", sampled(2), records).await;
     let names = ["POST /api/transactions", "transaction"];
     let transaction = collector.path(2, &names).await.remove(1);
     let unsampled = traceparent(3, CLIENT_SPAN, 0);
@@ -204,6 +202,17 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
         .path(5, &["POST /api/queues/{queue}/receive"])
         .await;
     assert_eq!(spans[0].links, [&*send.id]);
+
+    let records = json!({"writer": id, "sequence": 1, "records": [{"topic": topic, "value": 6}]});
+    for (trace, outcome) in [(6, "written"), (7, "repeated")] {
+        let answer = post(
+            &client,
+            "/api/transactions",
+            sampled(trace),
+            records.clone(),
+        );
+        assert_eq!(answer.await["outcome"], outcome);
+    }
     let all = collector.0.lock().unwrap();
     assert!(all.iter().all(|span| span.trace != format!("{:032x}", 3)));
 }

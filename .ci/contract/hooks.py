@@ -52,7 +52,6 @@ REFUSED_FIELDS = {
     "topics": "either it or topic_pattern is required",
     "topic_pattern": "it must be a regular expression, and excludes topics",
     "version": "an id has no version",
-    "schema": "the description has no required query parameters",
     "filter": "its limits count all its parameters together",
     "request": "the other errors are not listed, because there are too many",
 }
@@ -87,10 +86,12 @@ def before_call(context, case, kwargs):
         # Sessions of one group wait for each other, so each gets its own. An invalid group id stays invalid.
         if 0 < len(group) <= 240:
             case.body = {**case.body, "group_id": f"{group}.{next(NUMBERS)}"}
+    base, phase = os.environ["SLUICE_CONTRACT_CLIENT_URL"], case.meta and case.meta.phase.name
+    if phase == "examples" and "requestId" in (case.path_parameters or {}):
+        accepted = requests.post(f"{base}/api/topics/events/produce?async=true", json={"records": [{"value": 1}]}, timeout=40)
+        case.path_parameters = {"requestId": accepted.json()["requestId"]}
     # Stateful cases delete the session and check that it no longer exists.
-    is_stateful = case.meta is not None and case.meta.phase.name == "stateful"
-    if (case.path_parameters or {}).get("id") == SESSION["consumer_id"] and not is_stateful:
-        base = os.environ["SLUICE_CONTRACT_CLIENT_URL"]
+    if (case.path_parameters or {}).get("id") == SESSION["consumer_id"] and phase != "stateful":
         requests.post(f"{base}/api/consumers/subscribe", json=SESSION, timeout=40).raise_for_status()
         if case.path.endswith("/transaction") and isinstance(case.body, dict) and case.body.get("cursor") == "…":
             # The example gets the cursor of an answer with records.
@@ -118,18 +119,19 @@ def give_time(case):
 
 
 def shorten_wait(case):
-    if not case.path.endswith("/consume"):
+    field = {"consume": "timeout_ms", "receive": "wait_ms"}.get(case.path.rpartition("/")[2])
+    if not field:
         return
     if not isinstance(case.body, dict):
         case.headers = {TIMEOUT: str(BARE_POLL), **(case.headers or {})}
         return
     body = dict(case.body)
     if case.path_parameters:
-        # A poll of a session, whose default is 30 s.
-        body["timeout_ms"] = LONGEST_WAIT if body.get("timeout_ms") is None else body["timeout_ms"]
-    asked = body.get("timeout_ms")
+        # A poll of a session or a queue, which waits long by default.
+        body[field] = LONGEST_WAIT if body.get(field) is None else body[field]
+    asked = body.get(field)
     if isinstance(asked, (int, float)) and WAIT < asked <= LONGEST_WAIT:
-        body["timeout_ms"] = WAIT
+        body[field] = WAIT
     case.body = body
 
 

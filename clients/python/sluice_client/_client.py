@@ -39,7 +39,7 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """See `AsyncClient.close`. Calls on other threads end with `concurrent.futures.CancelledError`."""
+        """See `AsyncClient.close`. Calls on other threads raise `CancelledError` or `RuntimeError`."""
         if self._is_closed or not self._thread.is_alive():
             return
         self._is_closed = True

@@ -73,6 +73,10 @@ impl SessionActor {
             let commit_result = committing.await;
             then(move |actor, ctx| {
                 actor.record_commit_result(CommitKind::Client, &commit_result);
+                actor
+                    .member
+                    .state
+                    .acknowledge_committed(&commit_result.committed);
                 // A fatal error ends the whole session, in `poll_kafka`.
                 match commit.attempts.decide(&partitions, &commit_result, None) {
                     // Each attempt sends all offsets, so the last one has the whole answer.

@@ -301,7 +301,7 @@ pub(super) async fn committed(
 ) -> Result<Reply, HandlerError> {
     let committed = request
         .admin()
-        .committed(session.handle().spec().group_id.clone())
+        .committed(session.handle().spec().group_id.clone(), None)
         .await?;
     let offsets = named.iter().filter(|at| request.caller().can_read_some(&at.topic)).filter_map(|at| {
         let (offset, metadata) = committed.get(&at)?;

@@ -9,14 +9,16 @@ use std::time::Duration;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sluice_actors::{Commit, ResumeFrom};
+use sluice_actors::{Commit, ResumeFrom, Seek};
 use sluice_cluster::ownership::{
     Error, LocalSession, SessionLeft, SubscribeResult, compile_pattern,
 };
 use sluice_config::RestServer;
 use sluice_formats::needs_schema;
 use sluice_http::error::schema_registry_not_configured;
+use sluice_kafka::SeekTarget;
 use sluice_raft::SessionView;
+use sluice_runtime::Deadline;
 use sluice_types::{
     AssignmentMode, ConsumerId, Filter, Format, GroupId, IsolationLevel, OffsetReset, Partitions,
     ProtobufJson, ReadFilter, SessionOptions, SessionSpec, TopicName, TopicSelector,
@@ -417,12 +419,21 @@ async fn select(
     let spec = ownership
         .select_topics(spec, request.caller(), deadline)
         .await?;
-    if spec.auto_commit && !session.handle().assignment().await?.assignment.is_empty() {
-        // As with Java's consumer. If this fails, the last answer is repeated.
-        let _ = session.handle().commit(Commit::Delivered, deadline).await;
-    }
+    commit_before_change(session, deadline).await?;
     ownership.resubscribe(session, spec, deadline).await?;
     Ok(Reply::no_content())
+}
+
+/// Commits as Java's consumer does. If that fails, the last answer is repeated.
+async fn commit_before_change(
+    session: &LocalSession,
+    deadline: Deadline,
+) -> Result<(), HandlerError> {
+    let handle = session.handle();
+    if handle.spec().auto_commit && !handle.assignment().await?.assignment.is_empty() {
+        let _ = handle.commit(Commit::Delivered, deadline).await;
+    }
+    Ok(())
 }
 
 pub(super) async fn subscription(
@@ -512,6 +523,7 @@ pub(super) async fn assign(
         // The session is opened again with the filter for these topics, and is found again.
         let mut spec = handle.spec().clone();
         spec.options.filter = input.1.clone();
+        commit_before_change(session, deadline).await?;
         request
             .state()
             .ownership
@@ -519,8 +531,21 @@ pub(super) async fn assign(
             .await?;
         return Err(HandlerError::SessionLeft(SessionLeft::Ended));
     }
-    if handle.assignment().await?.assignment != input.0 {
-        handle.assign(input.0.clone(), deadline).await?;
+    let before = match is_assigned(session) {
+        true => handle.positions(deadline).await.ok(),
+        false => None,
+    };
+    let before = before.map(|it| it.offsets).unwrap_or_default();
+    if before.partitions() == input.0 {
+        return Ok(Reply::no_content());
+    }
+    commit_before_change(session, deadline).await?;
+    handle.assign(input.0.clone(), deadline).await?;
+    // An assignment starts at the committed offsets, but Java's consumer keeps its positions.
+    let kept = before.iter().filter(|(at, _)| input.0.contains(at));
+    let kept: Vec<_> = kept.map(|(at, it)| (at, SeekTarget::Offset(*it))).collect();
+    if !kept.is_empty() {
+        handle.seek(Seek::Partitions(kept), deadline).await?;
     }
     Ok(Reply::no_content())
 }

@@ -281,7 +281,7 @@ async fn find_lags(
 ) -> Result<Vec<Value>, Problem> {
     let (request, admin) = (cluster.request, cluster.request.admin());
     let mut committed = admin
-        .committed(path.group.clone().ok_or_else(|| not_found("group"))?)
+        .committed(path.group.clone().ok_or_else(|| not_found("group"))?, None)
         .await?;
     committed.retain(|at: &TopicPartition, _| {
         is_listed(request, &at.topic)

@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::{TestCluster, TestKafka, TestNode, unique};
+use sluice_tests::{TestCluster, TestKafka, unique};
 
 // INV-468
 #[tokio::test]
@@ -30,11 +30,11 @@ async fn new_options_wait_until_all_nodes_support_them() {
 async fn topics_change_only_when_all_nodes_support_that() {
     let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
     kafka.create_topic(&topic, 1).await.unwrap();
-    let node = TestNode::builder()
-        .kafka(kafka)
-        .env("SLUICE_CLUSTER__MAX_PROTOCOL_VERSION", 3);
-    let node = node.start().await;
-    let client = node.client();
+    let cluster = TestCluster::builder(kafka.bootstrap())
+        .env("SLUICE_CLUSTER__MAX_PROTOCOL_VERSION", 3)
+        .start()
+        .await;
+    let client = cluster.client(0);
     let body = json!({"consumer_id": "c", "group_id": topic, "topics": [topic], "protobuf_names": "original"});
     client.subscribe(body).await.expect(200);
     let refused = client.call(

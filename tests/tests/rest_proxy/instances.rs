@@ -245,3 +245,23 @@ async fn a_forgotten_instance_gives_its_partitions_to_one_that_sends_any_request
         expect_error(gone.get("/assignments").await, 404, 40403);
     }
 }
+
+#[tokio::test]
+async fn another_assignment_keeps_the_positions_in_the_partitions_that_stay() {
+    let topic = TestTopic::create(2).await;
+    topic.write(0, 2).await;
+    let settings = json!({"auto.commit.enable": false, "auto.offset.reset": "latest"});
+    let instance = Instance::create(topic.client(), settings).await;
+    let at = |partition| json!({"topic": topic.name(), "partition": partition});
+    for (part, partitions) in [
+        ("/assignments", json!([at(0)])),
+        ("/positions/beginning", json!([at(0)])),
+        ("/assignments", json!([at(0), at(1)])),
+    ] {
+        instance
+            .post(part, json!({"partitions": partitions}))
+            .await
+            .expect(204);
+    }
+    assert_eq!(instance.read(2).await[0]["offset"], 0);
+}

@@ -120,7 +120,8 @@ async fn schemas_come_in_the_request_or_by_id() {
         {"name": "total", "type": {"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}},
     ]});
     let protobuf = r#"syntax = "proto3"; message Order { int32 order_id = 1; }"#;
-    let json_schema = json!({"type": "object", "required": ["id"]}).to_string();
+    // Apicurio, the registry of the tests, knows a JSON Schema by its `$schema`.
+    let json_schema = json!({"$schema": "http://json-schema.org/draft-07/schema#", "type": "object", "required": ["id"]}).to_string();
     let formats = [
         (
             "avro",

@@ -125,6 +125,16 @@ impl SubscriptionState {
         }
     }
 
+    /// Notes a successful commit of the client, so that auto-commit does not take it back to what
+    /// the last poll has acknowledged.
+    pub fn acknowledge_committed(&mut self, offsets: &Offsets) {
+        for (topic_partition, offset) in offsets.iter() {
+            if let Some(partition) = self.partition_state_mut(&topic_partition) {
+                partition.acknowledged = partition.acknowledged.map(|it| it.max(*offset));
+            }
+        }
+    }
+
     fn roll_back(&mut self, answer: InFlightAnswer) -> Offsets {
         let mut seek_to = Offsets::new();
         for (topic_partition, _) in answer.positions {

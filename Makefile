@@ -126,7 +126,7 @@ console: ## drive every view and action of the console with Chromium, against th
 	.ci/check-console $(ARGS)
 
 pictures: ## as console, and replace its pictures in docs/images (Debian: chromium fonts-inter fonts-jetbrains-mono)
-	.ci/check-console --pictures .cache/pictures --warm-up 150
+	.ci/check-console --pictures .cache/pictures --warm-up 60
 	cp .cache/pictures/overview-light-laptop.png docs/images/console-overview.png
 	cp .cache/pictures/session-dark-laptop.png docs/images/console-session.png
 

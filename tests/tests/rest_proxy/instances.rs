@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{TestCluster, TestKafka, TestNode, TestTopic, eventually, unique};
+use sluice_tests::{AccessFile, TestCluster, TestKafka, TestNode, TestTopic, eventually, unique};
 
 use super::{DEADLINE, Instance, expect_error};
 
@@ -264,4 +264,50 @@ async fn another_assignment_keeps_the_positions_in_the_partitions_that_stay() {
             .expect(204);
     }
     assert_eq!(instance.read(2).await[0]["offset"], 0);
+}
+
+// INV-556
+#[tokio::test]
+async fn every_change_of_what_an_instance_reads_applies_the_filter_of_its_role() {
+    let (kafka, prefix) = (TestKafka::shared().await, unique("filtered"));
+    let topics = ["open", "a", "b", "c", "closed"].map(|name| format!("{prefix}.{name}"));
+    for topic in &topics {
+        kafka.create_topic(topic, 1).await.unwrap();
+        let record = |key| TestRecord::value(key).key(key);
+        kafka
+            .produce(topic, ["bob", "alice"].map(record))
+            .await
+            .unwrap();
+    }
+    let [open, a, b, c, closed] = &topics;
+    let rules = format!(
+        "[role.alice]\ngroups = ['*']\nread = ['{open}']\n\
+         read_where = [{{ topics = ['{a}', '{b}', '{c}'], key = '{{name}}' }}]"
+    );
+    let access = AccessFile::create(&["alice"], &rules).unwrap();
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .access(&access)
+        .start()
+        .await;
+    let instance = Instance::create(&access.client("alice", &node.client()), json!({})).await;
+    let assign = async |topic: &str| {
+        let partitions = json!({"partitions": [{"topic": topic, "partition": 0}]});
+        instance.post("/assignments", partitions).await
+    };
+    expect_error(assign(closed).await, 403, 40301);
+    assign(open).await.expect(204);
+    assert_eq!(instance.read_values(2).await, json!(["bob", "alice"]));
+    for topic in [a, b] {
+        assign(topic).await.expect(204);
+        assert_eq!(instance.read_values(1).await, json!(["alice"]));
+    }
+    instance
+        .call(Method::DELETE, "/subscription", Value::Null)
+        .await
+        .expect(204);
+    let pattern = json!({"topic_pattern": format!("{prefix}.*")});
+    instance.post("/subscription", pattern).await.expect(204);
+    let read = instance.read(1).await;
+    assert_eq!([&read[0]["topic"], &read[0]["value"]], [c, "alice"]);
 }

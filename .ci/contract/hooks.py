@@ -42,6 +42,7 @@ REFUSED_FIELDS = {
     "key_header": "it excludes other parameters",
     "key_pointer": "it excludes other parameters",
     "cursor": "a cursor cannot be invented",
+    "commit": "it needs a cursor, which cannot be invented",
     "dead_letter_topic": "it depends on the topics",
     "last": "it excludes other parameters",
     "offsets": "the numbers are limited, and it needs a single topic",
@@ -92,10 +93,13 @@ def before_call(context, case, kwargs):
         case.path_parameters = {"requestId": accepted.json()["requestId"]}
     # Stateful cases delete the session and check that it no longer exists.
     if (case.path_parameters or {}).get("id") == SESSION["consumer_id"] and phase != "stateful":
-        requests.post(f"{base}/api/consumers/subscribe", json=SESSION, timeout=40).raise_for_status()
+        session = f"{base}/api/consumers/{SESSION['consumer_id']}"
+        while (subscribed := requests.post(f"{base}/api/consumers/subscribe", json=SESSION, timeout=40)).status_code == 409:
+            # An earlier case has changed its topics.
+            requests.delete(session, timeout=40).raise_for_status()
+        subscribed.raise_for_status()
         if case.path.endswith("/transaction") and isinstance(case.body, dict) and case.body.get("cursor") == "…":
             # The example gets the cursor of an answer with records.
-            session = f"{base}/api/consumers/{SESSION['consumer_id']}"
             requests.post(f"{session}/seek", json={"topic": "orders", "offset": "earliest"}, timeout=40)
             polled = requests.post(f"{session}/consume", json={"max_records": 1}, timeout=40)
             case.body = {**case.body, "cursor": polled.json().get("cursor", "…")}

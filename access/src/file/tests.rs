@@ -331,7 +331,7 @@ fn mistakes_in_issuers_and_certificates_are_reported() {
         under = "spiffe://prod.example.com"
         header = "x-forwarded-for"
         [certificate.b]
-        name = "cn"
+        name = "email"
         from = ["localhost"]
         [certificate.c]
         name = "dns"

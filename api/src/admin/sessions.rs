@@ -211,7 +211,7 @@ operation! {
     errors: &[&[ConsumerNotFound, KafkaTimeout]],
     openapi: {
         operation_id = "inspect",
-        params(("id" = ApiConsumerId, Path, description = "The session")),
+        params(("id" = inline(ApiConsumerId), Path, description = "The session")),
         responses((status = 200, description = "The session", body = InspectedConsumer)),
     }
 }
@@ -284,7 +284,7 @@ operation! {
     errors: &[OWNER_ERRORS, &[ConsumerNotFound, KafkaUnavailable, KafkaTimeout, OutcomeUnknown]],
     openapi: {
         operation_id = "endSession",
-        params(("id" = ApiConsumerId, Path, description = "The session")),
+        params(("id" = inline(ApiConsumerId), Path, description = "The session")),
         responses((status = 204, description = "The session has ended")),
     }
 }

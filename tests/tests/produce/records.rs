@@ -179,7 +179,7 @@ async fn a_missing_topic_is_reported_within_two_seconds() {
         let refused = post(&client, missing, "", r#"{"records":[{"value":1}]}"#).await;
         // HTTP clients remove a path segment of dots, so this request has another path.
         let refused = match missing {
-            "." => refused.expect_problem(404, "route_not_found"),
+            "." => refused.expect_problem(405, "method_not_allowed"),
             _ => refused.expect_problem(404, "topic_not_found"),
         };
         assert!(

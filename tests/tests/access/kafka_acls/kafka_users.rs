@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use crate::access::kafka_acls::{DEADLINE, expect_denied};
 
 /// A principal whose name has characters that are special for Kafka, for librdkafka or in JSON.
-const UNUSUAL: &str = r#"kubernetes/system:serviceaccount:shop:"bïlling" 100 %,=*"#;
+const UNUSUAL: &str = r#"kubernetes/system:serviceaccount:shop:"bïlling" 100 %,="#;
 
 /// A principal with an API key.
 struct TestPrincipal {

@@ -56,6 +56,8 @@ fn paths(document: &Value) -> BTreeMap<String, BTreeSet<String>> {
 async fn ask(client: &ApiClient, method: &str, path: &str) -> ApiAnswer {
     let method: Method = method.parse().expect("the method is valid");
     let path = path.replace("{id}", "nobody").replace("{name}", "nobody");
+    // A stream that has begun would not end.
+    let path = path.replace("/stream", "/stream?no_such_field=1");
     client
         .call(method, &path, json!({"no_such_field": 1}))
         .await

@@ -254,10 +254,7 @@ async fn the_cursor_of_a_subscribe_without_partitions_is_valid_after_their_assig
     let first = topic.subscribe(json!({})).await;
     let body = topic.subscribe_body(&json!({"group_id": first.group()}));
     let client = topic.client();
-    let path = "/api/consumers/subscribe";
-    let request = client.request(reqwest::Method::POST, path).json(&body);
-    let request = request.header("x-request-timeout-ms", "3000");
-    let second = client.send(request).await.expect(200);
+    let second = client.subscribe(body).await.expect(200);
     assert_eq!(second["assignment"], json!({}));
     first.delete().await;
 

@@ -42,18 +42,18 @@ async fn members_that_come_and_go_while_records_flow_cost_none() {
     let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
     let client = node.client();
     let mut steady = CursorReader::subscribe(&client, spec(&group, &topic)).await;
-    let (over, complete) = (Cell::new(false), Cell::new(false));
+    let (over, written) = (Cell::new(false), Cell::new(false));
     let produce = async {
         while !over.get() {
             kafka.fill(&topic, 40, 64).await.unwrap();
             tokio::task::yield_now().await;
         }
+        written.set(true);
     };
     let read_on = async {
-        while !complete.get() {
+        while !(written.get() && is_fully_committed(kafka, &topic, &group).await) {
             steady.poll(100).await;
             steady.commit().await;
-            complete.set(over.get() && is_fully_committed(kafka, &topic, &group).await);
         }
     };
     let guests = async {

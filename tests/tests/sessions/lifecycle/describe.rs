@@ -161,7 +161,8 @@ async fn the_admin_port_lists_the_sessions_of_a_group_page_by_page() {
         .list_sessions(&[("group_id", &*names.group)])
         .await
         .expect(200);
-    assert_eq!(left.json, json!({"consumers": [], "next_cursor": null}));
+    assert_eq!(left["consumers"], json!([]));
+    assert_eq!(left["next_cursor"], Value::Null);
 }
 
 #[tokio::test]

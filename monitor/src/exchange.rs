@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::rates::NodeSample;
 use crate::{Event, Monitor};
 
-/// The path of the query. The name after it is [`ALL`], or the last number that the asking node has.
+/// The path of the query. The name after it is `all`, or the last number that the asking node has.
 pub const EXCHANGE_PATH: &str = "/events";
 const ALL: &str = "all";
 

@@ -30,7 +30,7 @@ operation! {
     query: MessagesQuery,
     openapi: {
         operation_id = "messages",
-        params(("topic" = ApiTopicName, Path, description = "The topic"), FilterParameters),
+        params(("topic" = inline(ApiTopicName), Path, description = "The topic"), FilterParameters),
         responses((status = 200, description = "The messages", body = Vec<ApiMessage>)),
     }
 }

@@ -44,7 +44,7 @@ operation! {
     query: ProduceQuery,
     openapi: {
         operation_id = "produce",
-        params(("topic" = ApiTopicName, Path, description = "The topic")),
+        params(("topic" = inline(ApiTopicName), Path, description = "The topic")),
         request_body = ApiProduceRequest,
         responses(
             (status = 200, description = "At least one record was written", body = ProduceAnswer, headers(

@@ -20,7 +20,7 @@ operation! {
     ]],
     openapi: {
         operation_id = "redriveQueue",
-        params(("queue" = ApiQueueName, Path, description = "The queue")),
+        params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
         responses((status = 200, description = "What the request has done", body = RedriveAnswer)),
     }
 }

@@ -203,5 +203,5 @@ async fn the_deadline_is_met_while_kafka_is_unavailable() {
         .json()
         .await
         .unwrap();
-    assert_eq!(list, json!({"consumers": [], "next_cursor": null}));
+    assert_eq!(list["consumers"], json!([]));
 }

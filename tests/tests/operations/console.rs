@@ -89,6 +89,11 @@ async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
     let end = format!("{path}/end");
     admin(entry).call(Method::POST, &end, ()).await.expect(204);
     assert_eq!(stream.next().await.unwrap().data["consumer_id"], ended);
+    // Each node copies an event from the owner, so the owner must live until both have it.
+    wait_for(&admin(entry), &path, |it| {
+        it["events"][0]["kind"] == "ended"
+    })
+    .await;
 
     // A silent node leaves only the state of its own sessions unknown.
     cluster.freeze(owner);

@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use reqwest::Method;
 use serde_json::json;
 use sluice_tests::{
-    ApiClient, NativeMember, TestCluster, TestKafka, TestNode, TestTopic, eventually, unique,
+    ApiClient, NativeMember, TestCluster, TestKafka, TestTopic, eventually, unique,
 };
 use tokio::time::Instant;
 
@@ -125,52 +124,6 @@ async fn members_that_come_and_go_cost_the_calls_no_message_and_repeat_none() {
     let repeated: Vec<_> = times.iter().filter(|(_, times)| **times > 1).collect();
     assert!(repeated.is_empty(), "{repeated:?}");
     assert_eq!(times.len(), all);
-}
-
-#[tokio::test]
-async fn calls_are_served_in_the_order_in_which_they_came() {
-    let kafka = TestKafka::shared().await;
-    let node = TestNode::builder().kafka(kafka).start().await;
-    let (client, topic) = (node.client(), unique("topic"));
-    kafka.create_topic(&topic, 1).await.unwrap();
-    // This creates the session.
-    consume(&client, json!({"topic": topic, "timeout": 0}))
-        .await
-        .expect(200);
-    let in_flight = async || {
-        let metrics = node
-            .admin()
-            .call(Method::GET, "/metrics", ())
-            .await
-            .expect(200);
-        let gauge = metrics
-            .text
-            .lines()
-            .find_map(|line| line.strip_prefix("sluice_http_in_flight_requests "));
-        gauge.unwrap().parse::<i64>().unwrap()
-    };
-    // The request for the metrics is in flight too.
-    let before = in_flight().await;
-    let mut calls = Vec::new();
-    for number in 1..=6 {
-        let (client, body) = (
-            client.clone(),
-            json!({"topic": topic, "max_messages": 1, "timeout": 60}),
-        );
-        calls.push(tokio::spawn(async move {
-            consume(&client, body).await.expect(200)
-        }));
-        eventually(DEADLINE, "the call has arrived", async || {
-            let now = in_flight().await;
-            (now == before + number).then_some(()).ok_or(now)
-        })
-        .await;
-    }
-    kafka.fill(&topic, 6, 0).await.unwrap();
-    for (offset, call) in (0..).zip(calls) {
-        let answer = call.await.unwrap();
-        assert_eq!(partition_offsets(messages(&answer)), [(0, offset)]);
-    }
 }
 
 #[tokio::test]

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use crate::{
     AnswerSummary, AnswerWriter, ClaimStatus, GroupMembershipOperation, OpenRequest, PollRequest,
     ResumeFrom, SessionEnd, SessionHandle, SessionRegistry, SessionRegistryError, Sessions,
-    SessionsConfig,
+    SessionsConfig, SharedPoll,
 };
 
 const GROUP: &str = "group";
@@ -294,6 +294,29 @@ async fn a_leaderless_partition_does_not_block_the_others() {
         assigned.assignment.assignment,
         Partitions::from_iter([topic_partition(0), topic_partition(1)])
     );
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn shared_polls_are_served_in_the_order_in_which_they_came() {
+    // The polls wait while the session joins its group.
+    let node = SessionFixture::join(mock_broker(1), true);
+    let offsets = (0..5).map(async |_| {
+        let poll = PollRequest {
+            max_records: 1.try_into().unwrap(),
+            shared: Some(SharedPoll {
+                idle_gap: Duration::ZERO,
+                join_timeout: test_deadline().remaining(),
+                explicit_ack: None,
+            }),
+            ..poll()
+        };
+        let answer = node.session.poll(poll, test_deadline()).await.unwrap();
+        answer.delivery_ack.ack();
+        let body: serde_json::Value = serde_json::from_slice(&answer.body.concat()).unwrap();
+        body["records"][0]["offset"].clone()
+    });
+    assert_eq!(futures::future::join_all(offsets).await, [0, 1, 2, 3, 4]);
     node.stop().await;
 }
 

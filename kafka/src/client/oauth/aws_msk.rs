@@ -1,22 +1,24 @@
 //! Creates the tokens of Amazon MSK with IAM. A token is a presigned URL (Signature Version 4) in
 //! base64, with which the broker asks AWS who the client is.
 
+use std::error::Error;
 use std::time::Duration;
 
+use aws_credential_types::Credentials;
+use aws_sigv4::http_request::{
+    SignableBody, SignableRequest, SignatureLocation, SigningSettings, sign,
+};
+use aws_sigv4::sign::v4::SigningParams;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use percent_encoding::utf8_percent_encode;
-use reqsign_aws_core::constants::AWS_QUERY_ENCODE_SET;
 use reqsign_aws_core::{
     AssumeRoleWithWebIdentityCredentialProvider, Credential, ECSCredentialProvider,
-    EMPTY_STRING_SHA256, EnvCredentialProvider, IMDSv2CredentialProvider,
-    ProfileCredentialProvider,
+    EnvCredentialProvider, IMDSv2CredentialProvider, ProfileCredentialProvider,
 };
 use reqsign_core::time::Timestamp;
 use reqsign_core::{Context, Env, FileRead, HttpSend, OsEnv, ProvideCredentialDyn};
 use reqwest::redirect::Policy;
-use ring::{digest, hmac};
 use sluice_runtime::{http_client_builder, root_cause, send_request};
 use sluice_types::KafkaTokenError;
 use tokio::time::{Instant, timeout};
@@ -39,8 +41,10 @@ pub(super) async fn create_token(region: &str) -> Result<OauthToken, KafkaTokenE
         let reason = "they have expired".to_owned();
         return Err(KafkaTokenError::NoAwsCredentials(reason));
     }
+    let unusable = |error| KafkaTokenError::NoAwsCredentials(format!("they cannot sign: {error}"));
+    let url = presigned_url(&credential, region, now).map_err(unusable)?;
     Ok(OauthToken {
-        value: URL_SAFE_NO_PAD.encode(presigned_url(&credential, region, now)),
+        value: URL_SAFE_NO_PAD.encode(url),
         client_id: credential.access_key_id,
         extensions: Vec::new(),
         requested_at: Instant::now(),
@@ -85,39 +89,33 @@ async fn find_credential(env: impl Env) -> Result<Credential, String> {
     Err("none is configured".to_owned())
 }
 
-/// Signs `GET /?Action=kafka-cluster:Connect`. reqsign presigns only as S3 wants it, with
-/// `UNSIGNED-PAYLOAD` in place of the hash of the empty body.
-fn presigned_url(credential: &Credential, region: &str, now: Timestamp) -> String {
-    let encode = |text: &str| utf8_percent_encode(text, &AWS_QUERY_ENCODE_SET).to_string();
-    let hex = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
-    let (host, time) = (
-        format!("kafka.{region}.amazonaws.com"),
-        now.format_iso8601(),
-    );
-    let scope = format!("{}/{region}/kafka-cluster/aws4_request", now.format_date());
-    let id = encode(&format!("{}/{scope}", credential.access_key_id));
-    let session = credential.session_token.as_deref().map(encode);
-    let session = session.map_or(String::new(), |token| {
-        format!("&X-Amz-Security-Token={token}")
-    });
-    // Sorted by name.
-    let query = format!(
-        "Action=kafka-cluster%3AConnect&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={id}\
-         &X-Amz-Date={time}&X-Amz-Expires={LIFETIME_SECONDS}{session}&X-Amz-SignedHeaders=host"
-    );
-    let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{EMPTY_STRING_SHA256}");
-    let hash = hex(digest::digest(&digest::SHA256, request.as_bytes()).as_ref());
-    let signed = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
-    let secret = format!("AWS4{}", credential.secret_access_key).into_bytes();
-    let signature = scope
-        .split('/')
-        .chain([&*signed])
-        .fold(secret, |key, text| {
-            let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
-            hmac::sign(&key, text.as_bytes()).as_ref().to_vec()
-        });
-    let (signature, version) = (hex(&signature), env!("CARGO_PKG_VERSION"));
-    format!("https://{host}/?{query}&X-Amz-Signature={signature}&User-Agent=sluice%2F{version}")
+/// Signs `GET /?Action=kafka-cluster:Connect`. reqsign cannot do that: it presigns only as S3 wants
+/// it, with `UNSIGNED-PAYLOAD` in place of the hash of the empty body.
+fn presigned_url(
+    credential: &Credential,
+    region: &str,
+    now: Timestamp,
+) -> Result<String, Box<dyn Error>> {
+    let (id, secret) = (&credential.access_key_id, &credential.secret_access_key);
+    let token = credential.session_token.clone();
+    let identity = Credentials::new(id, secret, token, None, "sluice").into();
+    let mut settings = SigningSettings::default();
+    settings.signature_location = SignatureLocation::QueryParams;
+    settings.expires_in = Some(Duration::from_secs(LIFETIME_SECONDS.unsigned_abs()));
+    let parameters = SigningParams::builder()
+        .identity(&identity)
+        .region(region)
+        .name("kafka-cluster")
+        .time(now.as_system_time())
+        .settings(settings)
+        .build()?;
+    let url = format!("https://kafka.{region}.amazonaws.com/?Action=kafka-cluster%3AConnect");
+    let unsigned = SignableRequest::new("GET", &url, [].into_iter(), SignableBody::empty())?;
+    let (signature, _) = sign(unsigned, &parameters.into())?.into_parts();
+    let mut request = http::Request::get(url).body(())?;
+    signature.apply_to_request_http1x(&mut request);
+    let (url, version) = (request.uri(), env!("CARGO_PKG_VERSION"));
+    Ok(format!("{url}&User-Agent=sluice%2F{version}"))
 }
 
 /// Reads files and sends requests for the sources of credentials.
@@ -176,7 +174,7 @@ mod tests {
                 expires_in: None,
             };
             let now = "2027-01-02T03:04:05Z".parse().unwrap();
-            let url = presigned_url(&credential, "eu-central-1", now);
+            let url = presigned_url(&credential, "eu-central-1", now).unwrap();
             assert!(
                 url.contains(&format!("&X-Amz-Signature={signature}&")),
                 "{url}"

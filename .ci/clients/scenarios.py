@@ -37,7 +37,9 @@ def consumer(stage):
 def bad_record(stage):
     records = jobs(range(5)) + jobs([5], fail="raise") + jobs(range(6, 10))
     topic = stage.write([{**record, "partition": 0} for record in records])
-    program = stage.call("consume", topic, {"commit": TWICE}, group=topic, consumer_id=topic, auto_offset_reset="earliest")
+    # The library must ignore `auto_commit`, with which the exit would commit all ten.
+    program = stage.call("consume", topic, {"commit": TWICE}, group=topic, consumer_id=topic, auto_offset_reset="earliest",
+                         auto_commit=True)
     program.finish(code=1)
     stage.expect("the session after the exit", stage.ask("GET", f"/api/consumers/{topic}", status=404), None)
     again = stage.call("consume", topic, group=topic, auto_offset_reset="earliest").finish(code=1)
@@ -49,8 +51,8 @@ def bad_record(stage):
 def worker(stage):
     topic = stage.write(jobs([0], fail="raise") + jobs([1], fail="reject") + jobs([2], work_ms=SLOW_MS) + jobs(range(3, 10)))
     faults = {"receive": TWICE, "ack": TWICE, "release": ["lose"], "reject": ["lose"]}
-    # The second worker would get the slow job if the first one did not extend it.
-    programs = [stage.call("work", topic, faults, topics=[topic], visibility_ms=LIFETIME_MS, retry_delay_ms=10)
+    # The second worker would get the slow job if the first one did not extend it. The library must ignore `max_messages`.
+    programs = [stage.call("work", topic, faults, topics=[topic], visibility_ms=LIFETIME_MS, retry_delay_ms=10, max_messages=10)
                 for _ in range(2)]
 
     def handled():

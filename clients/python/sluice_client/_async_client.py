@@ -1,6 +1,7 @@
 """The client for asyncio."""
 
 import asyncio
+import inspect
 import json
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
@@ -109,8 +110,7 @@ class AsyncClient:
         finally:
             await self._close(session)
 
-    async def work(self, queue: str, handler: Callable[[Message], Awaitable[object]],
-                   **options: Unpack[WorkOptions]) -> None:
+    async def work(self, queue: str, handler: Callable[[Message], object], **options: Unpack[WorkOptions]) -> None:
         """Calls `handler` for one message of a queue at a time, until it is cancelled.
 
         If the handler returns, the message is acknowledged. If it raises `Reject`, the message becomes a
@@ -121,7 +121,8 @@ class AsyncClient:
             while True:
                 message = await worker.receive()
                 try:
-                    await handler(message)
+                    if inspect.isawaitable(result := handler(message)):
+                        await result
                 except Exception as error:
                     await worker.finish(error)
                 else:

@@ -12,6 +12,7 @@ from ._types import (ConsumeOptions, Message, NewRecord, OutputRecord, ProduceOp
                      StreamRecord, WorkOptions, WriteFormats, Written)
 
 T = TypeVar("T")
+ASYNC_HANDLER = "an async handler needs AsyncClient: here, its messages would be acknowledged unprocessed"
 
 
 class Client:
@@ -87,16 +88,18 @@ class Client:
     def work(self, queue: str, handler: Callable[[Message], object], **options: Unpack[WorkOptions]) -> None:
         """Calls `handler` for one message of a queue at a time. See `AsyncClient.work`."""
         if inspect.iscoroutinefunction(handler):
-            raise TypeError("an async handler needs AsyncClient: here, its messages would be acknowledged unprocessed")
+            raise TypeError(ASYNC_HANDLER)
         worker = self._client._worker(queue, options)
         try:
             while True:
                 message = self._run(worker.receive())
                 try:
-                    handler(message)
+                    result = handler(message)
                 except Exception as error:
                     self._run(worker.finish(error))
                 else:
+                    if inspect.isawaitable(result):
+                        raise TypeError(ASYNC_HANDLER)
                     self._run(worker.finish(None))
         finally:
             self._clean_up(self._client._close(worker))

@@ -17,7 +17,8 @@ export class Session {
     // With an id, subscribe can be repeated. `randomUUID` is missing on pages without TLS.
     const randomId = crypto.getRandomValues(new Uint32Array(4)).join("-");
     const { group, signal, max_records, consumer_id = randomId, value_format = "json", ...others } = options;
-    this.spec = { ...others, consumer_id, value_format, group_id: group, topics: [topics].flat() };
+    // `auto_commit` would commit unprocessed records at the exit.
+    this.spec = { ...others, consumer_id, value_format, group_id: group, topics: [topics].flat(), auto_commit: false };
     this.path = `/api/consumers/${encodeURIComponent(consumer_id)}`;
   }
 

@@ -167,7 +167,9 @@ impl Turn {
                 Some(LogEvent::End { partition, offset }) => (partition, offset, None),
                 Some(LogEvent::OutOfRange) => return Ok(None),
                 None if started_at.elapsed() > TURN_TIME && positions != from => break,
-                None if started_at.elapsed() > TURN_TIMEOUT => return Err(Error::KafkaTimeout),
+                // librdkafka drops aborted records without an event, so the reader may be making
+                // progress. If Kafka is unavailable, the feed ends the stream.
+                None if started_at.elapsed() > TURN_TIMEOUT => break,
                 None => continue,
             };
             let index = positions.binary_search_by_key(&partition, |position| position.0);

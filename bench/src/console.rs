@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::cpu_time::CpuTime;
-use sluice_tests::{Error, TestKafka, TestNode, unique};
+use sluice_tests::{Error, TestKafka, TestNode, eventually, unique};
 use tokio::time::{Instant, sleep};
 
 use crate::common::{DirectCluster, Summary, Table, millis};
@@ -24,8 +24,12 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 2_000)]
     topics: usize,
     /// How long each view is open, in seconds
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 30)]
     seconds: u64,
+    /// Lets the sessions fetch and send heartbeats as often as by default, not every 8 s. That alone
+    /// fills two cores
+    #[arg(long)]
+    default_intervals: bool,
 }
 
 /// The requests of each view with their intervals in seconds, as in `api/src/console/page/`.
@@ -77,22 +81,31 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         .try_collect::<Vec<_>>()
         .await?;
     let settings = TestNode::builder().kafka(kafka);
-    let settings = settings.env("SLUICE_LIMITS__SESSIONS_PER_NODE", options.sessions);
+    let mut settings = settings.env("SLUICE_LIMITS__SESSIONS_PER_NODE", options.sessions);
+    if !options.default_intervals {
+        settings = settings
+            .env("SLUICE_KAFKA__CONSUMER__FETCH_WAIT_MAX_MS", 8_000)
+            .env("SLUICE_KAFKA__CONSUMER__HEARTBEAT_INTERVAL_MS", 8_000);
+    }
     let cluster = DirectCluster::start(3, settings).await?;
     let subscribing = stream::iter(0..options.sessions).map(async |number| {
         let id = name(number);
         let body = json!({
             "consumer_id": id, "group_id": id, "topics": [id], "session_timeout_ms": 3_600_000,
         });
-        cluster.clients()[number % 3]
-            .subscribe(body)
-            .await
-            .expect(200);
+        // A node that is busy with many joins may answer 503.
+        let is_subscribed = async || {
+            let answer = cluster.clients()[number % 3].subscribe(body.clone()).await;
+            let problem = answer.code().map(str::to_owned);
+            (answer.status() == Some(200)).then_some(()).ok_or(problem)
+        };
+        eventually(Duration::from_secs(120), "it subscribes", is_subscribed).await;
     });
     subscribing.buffer_unordered(100).count().await;
 
+    // The first node also measures the lag of all groups, with or without a console.
     let (admin, time) = (
-        cluster.nodes()[0].admin(),
+        cluster.nodes()[1].admin(),
         Duration::from_secs(options.seconds),
     );
     let mut table = Table::new([
@@ -100,6 +113,7 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         "slowest request, ms",
         "CPU % of its node",
         "of another node",
+        "of the first node",
     ]);
     let closed = ("(no console)", &[][..]);
     for (view, requests) in [closed].into_iter().chain(VIEWS).chain([closed]) {
@@ -122,8 +136,9 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         table.row([
             view.to_owned(),
             slowest,
-            format!("{:.1}", cpu[0]),
             format!("{:.1}", cpu[1]),
+            format!("{:.1}", cpu[2]),
+            format!("{:.1}", cpu[0]),
         ]);
     }
     println!(

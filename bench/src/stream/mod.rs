@@ -2,6 +2,7 @@
 
 mod clients;
 
+use std::cell::RefCell;
 use std::path::Path;
 use std::time::Duration;
 
@@ -44,6 +45,9 @@ pub(crate) struct Options {
     /// The number of records of 1 KiB that one client reads to the end
     #[arg(long, default_value_t = 400_000)]
     records: u64,
+    /// Measures only that client
+    #[arg(long)]
+    only_export: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -119,7 +123,12 @@ impl Work {
         eventually(Duration::from_secs(60), "all records arrive", has_all).await;
     }
 
-    async fn on_sluice(self, kafka: &TestKafka) -> Result<Vec<String>, Error> {
+    /// Calls `before_write` for each record.
+    async fn on_sluice(
+        self,
+        kafka: &TestKafka,
+        before_write: impl Fn(),
+    ) -> Result<Vec<String>, Error> {
         let topic = unique("stream");
         kafka.create_topic(&topic, 3).await?;
         let node = TestNode::builder().kafka(kafka);
@@ -134,6 +143,7 @@ impl Work {
             false => format!("/api/topics/{topic}/stream"),
         };
         let write = async |key: usize| {
+            before_write();
             let (key, value) = (key.to_string(), timed_value());
             let queued = producer.send_result(FutureRecord::to(&topic).key(&key).payload(&value));
             assert!(queued.is_ok(), "the producer has room");
@@ -163,6 +173,9 @@ impl Work {
 }
 
 pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
+    if options.only_export {
+        return read_to_end(kafka, options.records).await;
+    }
     assert!(
         Path::new(NCHAN_MODULE).exists(),
         "install nginx-light and libnginx-mod-nchan"
@@ -182,13 +195,13 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         "kB a client",
     ]);
     // The broker's JVM compiles its code during the first requests.
-    work(1, 1_000, false).on_sluice(kafka).await?;
+    work(1, 1_000, false).on_sluice(kafka, || ()).await?;
     for work in [work(many / 10, 100, false), work(many, 2, false)] {
-        table.row(work.on_sluice(kafka).await?);
+        table.row(work.on_sluice(kafka, || ()).await?);
         table.row(work.on_nchan().await);
     }
     for clients in [100, many] {
-        table.row(work(clients, 5_000, true).on_sluice(kafka).await?);
+        table.row(work(clients, 5_000, true).on_sluice(kafka, || ()).await?);
     }
     println!("{table}");
     read_to_end(kafka, options.records).await?;
@@ -197,10 +210,14 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
     logging.log_requests().await?;
     let mut table = Table::new(["clients", "fetch requests a record"]);
     for clients in [1, many] {
-        let before = logging.count_requests("FETCH")?;
-        work(clients, 2, false).on_sluice(&logging).await?;
-        let fetches = (logging.count_requests("FETCH")? - before) as f64;
-        let records = f64::from(2 * (seconds + 1) + 1);
+        let counts = RefCell::new(Vec::new());
+        let count = || logging.count_requests("FETCH").expect("it has a log");
+        let note = || counts.borrow_mut().push(count());
+        work(clients, 2, false).on_sluice(&logging, note).await?;
+        // The fetches before these records depend on how long the clients take to connect.
+        let measured = &counts.borrow()[3..];
+        let fetches = (measured[measured.len() - 1] - measured[0]) as f64;
+        let records = (measured.len() - 1) as f64;
         table.row([clients.to_string(), format!("{:.1}", fetches / records)]);
     }
     println!("{table}");
@@ -221,8 +238,9 @@ async fn read_to_end(kafka: &TestKafka, records: u64) -> Result<(), Error> {
         topic.name()
     );
     let (mut streamed, mut polled) = (Vec::new(), Vec::new());
-    for _ in 0..3 {
-        polled.push(topic.read_over_http(&node, polls, false).await.rate());
+    for _ in 0..5 {
+        let run = topic.read_over_http(&node, polls, false).await.result;
+        polled.push((run.records as f64, run.seconds, run.cpu_seconds));
         let mut socket = request(&node.url(), &path, "application/x-ndjson").await;
         let (mut buffer, mut tail) = (vec![0; 1 << 20], Vec::new());
         let (mut began, mut bytes) = (None, 0);
@@ -232,15 +250,20 @@ async fn read_to_end(kafka: &TestKafka, records: u64) -> Result<(), Error> {
             bytes += length as u64;
             tail.extend_from_slice(&buffer[length.saturating_sub(8)..length]);
             // As with polls, the time until the first records does not count.
-            began = began.or_else(|| (bytes > 1024).then(Instant::now));
+            let now = || (Instant::now(), CpuTime::of(node.pid()));
+            began = began.or_else(|| (bytes > 1024).then(now));
         }
         assert!(bytes > records * 1024, "all records have come");
-        let seconds = began.map_or(0.0, |began| began.elapsed().as_secs_f64());
-        streamed.push(records as f64 / seconds);
+        let (began, cpu) = began.expect("there are records");
+        let cpu = (CpuTime::of(node.pid()) - cpu).seconds();
+        streamed.push((records as f64, began.elapsed().as_secs_f64(), cpu));
     }
-    let mut table = Table::new(["one client reads records of 1 KiB", "records/s"]);
-    for (side, rates) in [("stream", streamed), ("polls", polled)] {
-        table.row([side.to_owned(), format!("{:.0}", Summary::of(rates).median)]);
+    let title = "one client reads records of 1 KiB";
+    let mut table = Table::new([title, "records/s", "CPU µs a record"]);
+    for (side, runs) in [("stream", streamed), ("polls", polled)] {
+        let rates = Summary::of(runs.iter().map(|(count, time, _)| count / time));
+        let micros = Summary::of(runs.iter().map(|(count, _, cpu)| 1e6 * cpu / count));
+        table.row([side.into(), format!("{rates:.0}"), format!("{micros:.1}")]);
     }
     println!("{table}");
     topic.delete().await

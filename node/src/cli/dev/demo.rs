@@ -1,4 +1,4 @@
-//! Runs the sample consumers of `sluice dev --demo`. They are ordinary HTTP clients.
+//! Runs the sample clients of `sluice dev --demo`. They are ordinary HTTP clients.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,35 +21,50 @@ const CONSUMERS: [(&str, &str, &str, u64); 4] = [
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Starts the consumers. They run until the process ends.
+/// Starts the consumers and a producer. They run until the process ends.
 pub(super) fn start(http: SocketAddr) {
     let Ok(client) = http_client_builder().no_proxy().build() else {
-        return tracing::error!("the sample consumers cannot start");
+        return tracing::error!("the sample clients cannot start");
     };
-    let url = format!("{}/api/consumers", usable_url(http));
+    let api = Api(client, format!("{}/api", usable_url(http)));
     tokio::spawn(async move {
-        join_all(CONSUMERS.map(|consumer| consume(&client, &url, consumer))).await;
+        let consuming = join_all(CONSUMERS.map(|consumer| consume(&api, consumer)));
+        tokio::join!(consuming, produce(&api));
     });
 }
 
-async fn consume(client: &reqwest::Client, url: &str, consumer: (&str, &str, &str, u64)) {
-    let (id, group, topic, work_seconds) = consumer;
-    let post = async |path: &str, body: Value| {
-        let request = client.post(format!("{url}/{path}")).body(body.to_string());
-        let answer = request.header("content-type", "application/json").send();
-        let text = answer.await.ok()?.error_for_status().ok()?.bytes().await;
-        serde_json::from_slice::<Value>(&text.ok()?).ok()
-    };
+/// A client and the URL of the API.
+struct Api(reqwest::Client, String);
+
+impl Api {
+    async fn post(&self, path: &str, body: Value) -> Option<Value> {
+        let request = self.0.post(format!("{}/{path}", self.1));
+        let request = request.header("content-type", "application/json");
+        let answer = request.body(body.to_string()).send().await.ok()?;
+        serde_json::from_slice(&answer.error_for_status().ok()?.bytes().await.ok()?).ok()
+    }
+}
+
+/// The other sample records pass no node, so the console does not count them as written.
+async fn produce(api: &Api) {
+    loop {
+        let body = json!({"records": [{"value": {"event": "search", "path": "/"}}]});
+        api.post("topics/events/produce", body).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn consume(api: &Api, (id, group, topic, work_seconds): (&str, &str, &str, u64)) {
     let subscribe = json!({
         "consumer_id": id, "group_id": group, "topics": [topic], "auto_offset_reset": "earliest",
     });
-    let (poll, commit) = (format!("{id}/consume"), format!("{id}/commit"));
+    let [poll, commit] = ["consume", "commit"].map(|it| format!("consumers/{id}/{it}"));
     let max_records = if work_seconds == 0 { 100 } else { 1 };
     loop {
-        post("subscribe", subscribe.clone()).await;
-        while let Some(answer) = post(&poll, json!({"max_records": max_records})).await {
+        api.post("consumers/subscribe", subscribe.clone()).await;
+        while let Some(answer) = api.post(&poll, json!({"max_records": max_records})).await {
             sleep(Duration::from_secs(work_seconds)).await;
-            post(&commit, json!({"cursor": answer["cursor"]})).await;
+            api.post(&commit, json!({"cursor": answer["cursor"]})).await;
         }
         sleep(RETRY_DELAY).await;
     }

@@ -17,6 +17,8 @@ pub struct SessionStatus {
     /// Whether it has an assignment, which may be empty.
     pub is_running: bool,
     pub has_waiting_poll: bool,
+    /// Whether the next record waits for its schema.
+    pub awaits_schema: bool,
     /// The time since the last request that renewed the session.
     pub idle_time: Duration,
     pub reaches_kafka: bool,

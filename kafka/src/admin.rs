@@ -177,15 +177,19 @@ impl Admin<'_> {
         .await
     }
 
-    /// Returns the bounds of all logs of these topics, with two requests to each broker. Topics that
-    /// Kafka does not show, and partitions that cannot be read, are left out.
+    /// Returns the bounds of all logs of these topics, with a few requests to each broker. Topics
+    /// that Kafka does not show, and partitions that cannot be read, are left out.
     pub async fn topic_bounds(
         &self,
         topics: BTreeSet<TopicName>,
     ) -> Result<PartitionMap<LogBounds>, Error> {
         self.run(move |cluster, deadline| {
             let mut partitions = Partitions::new();
-            let counts = cluster.list_topics(deadline)?;
+            let counts = match cluster.describe_topics(&Vec::from_iter(topics.clone()), deadline) {
+                // The list of all topics has only those that Kafka shows.
+                Err(Error::AccessDenied(_)) => cluster.list_topics(deadline)?,
+                counts => counts?,
+            };
             for (topic, count) in counts.iter().filter(|(name, _)| topics.contains(*name)) {
                 let numbers = (0..*count).filter_map(|number| Partition::new(number).ok());
                 partitions.extend(numbers.map(|partition| TopicPartition {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sluice_types::TopicPartition;
 use utoipa::ToSchema;
 
 /// How long a session may stand still or lag before that is reported.
@@ -20,6 +21,7 @@ pub enum Cause {
     Joining,
     NotPolling,
     NotCommitting,
+    Blocked,
     TooSlow,
     NoPartitions,
 }
@@ -44,6 +46,9 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) idle_for: Duration,
     /// How long delivered records have waited for any commit, beyond the auto-commit interval.
     pub(crate) uncommitted_for: Duration,
+    /// A partition that has given a waiting poll none of its records for [`PATIENCE`].
+    pub(crate) blocked: Option<&'a TopicPartition>,
+    pub(crate) awaits_schema: bool,
     /// The age of the oldest record that was not delivered.
     pub(crate) unread_for: Duration,
     pub(crate) lag: i64,
@@ -67,7 +72,7 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
         let detail = format!("The session has waited {time} for its group to rebalance.");
         (Cause::Joining, detail)
     } else if seen.without_partitions_for >= REBALANCE_TIME {
-        let detail = "The session has no partitions: other members of its group have them all.";
+        let detail = "The session has no partitions: other members of its group have them all, or its topics do not exist.";
         (Cause::NoPartitions, detail.to_owned())
     } else if seen.lag == 0 {
         return None;
@@ -81,6 +86,14 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
             rounded(seen.uncommitted_for)
         );
         (Cause::NotCommitting, detail)
+    } else if let Some(partition) = seen.blocked {
+        let detail = match seen.awaits_schema {
+            true => "The next record waits for its schema from the schema registry.".to_owned(),
+            false => format!(
+                "The client polls, but Kafka holds back the records of {partition}. Probably a transaction is open there."
+            ),
+        };
+        (Cause::Blocked, detail)
     } else if seen.unread_for >= PATIENCE {
         let detail = format!(
             "The client is too slow: it polls, but its next record has waited {}.",

@@ -13,12 +13,19 @@ use sluice_raft::{Node, NodeState};
 use sluice_types::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::groups::GroupLags;
+use crate::measured::Measurement;
 use crate::rates::NodeSample;
 use crate::{Event, Monitor};
 
-/// The path of the query. The name after it is `all`, or the last number that the asking node has.
+/// The path of the query. The name after it is `all`, `recent`, `lags`, or the last number that
+/// the asking node has.
 pub const EXCHANGE_PATH: &str = "/events";
 const ALL: &str = "all";
+/// Asks for the events of all nodes in the last [`RECENT_MS`].
+const RECENT: &str = "recent";
+const RECENT_MS: i64 = 30_000;
+const LAGS: &str = "lags";
 
 /// The time between two rounds, unless the registry changes.
 const INTERVAL: Duration = Duration::from_millis(1_500);
@@ -37,8 +44,14 @@ struct Batch {
 impl Monitor {
     /// Answers the query of another node.
     pub fn answer_exchange(&self, name: &str) -> Option<Vec<u8>> {
+        if name == LAGS {
+            self.group_lags.refresh();
+            return serde_json::to_vec(&self.group_lags.latest()?).ok();
+        }
+        let recent = self.now().as_millis() - RECENT_MS;
         let (events, last_number) = match name {
             ALL => self.events().select(0, |_| true),
+            RECENT => self.events().select(0, |event| event.at > recent),
             number => self.events().select_own(number.parse().ok()?),
         };
         let (all, own) = (self.samples.lock(), self.parts.identity.name());
@@ -64,6 +77,7 @@ impl Monitor {
             sleep(PAUSE).await;
             let mut nodes = self.registry().nodes();
             nodes.retain(|it| it.state != NodeState::Dead && !self.parts.identity.is(&it.id));
+            let known = numbers.len();
             numbers.retain(|id, _| nodes.iter().any(|node| node.id == *id));
             // The node that has run for the longest time knows the most.
             let mut answering = nodes.iter().filter(|node| numbers.contains_key(&node.id));
@@ -75,12 +89,36 @@ impl Monitor {
                 let after = numbers.get(&node.id).unwrap_or(&0).to_string();
                 copying.push(async move {
                     let last = self.copy(peers, node, &after, TIMEOUT).await?;
-                    Some((node.id.clone(), last))
+                    Some((node, last))
                 });
             }
-            numbers.extend(join_all(copying).await.into_iter().flatten());
+            let answers: Vec<_> = join_all(copying).await.into_iter().flatten().collect();
+            // A node that is gone or silent may have given its last events to only one other node.
+            if numbers.len() < known || answers.len() < nodes.len() {
+                let others = answers.iter();
+                join_all(others.map(|(node, _)| self.copy(peers, node, RECENT, TIMEOUT))).await;
+            }
+            numbers.extend(answers.iter().map(|(node, last)| (node.id.clone(), *last)));
             let _ = timeout(INTERVAL, changes.changed()).await;
         }
+    }
+
+    /// Returns the lags that the first node measures for its metric, or else measures them. That
+    /// takes a request to Kafka for each group.
+    pub(crate) async fn copy_or_measure_groups(
+        &self,
+        peers: &impl Peers,
+    ) -> Measurement<GroupLags> {
+        let nodes = self.registry().nodes();
+        let first = nodes.iter().find(|it| it.state == NodeState::Alive);
+        let path = format!("{EXCHANGE_PATH}/{LAGS}");
+        if let Some(first) = first.filter(|it| !self.parts.identity.is(&it.id))
+            && let Some(answer) = peers.query(first, &path, Instant::now() + TIMEOUT).await
+            && let Ok(lags) = serde_json::from_slice(&answer)
+        {
+            return lags;
+        }
+        self.dated(self.measure_groups()).await
     }
 
     /// Returns the number of the node's last event.

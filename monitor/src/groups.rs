@@ -86,7 +86,7 @@ pub struct GroupPartition {
 }
 
 /// The lag of a group.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct GroupLag {
     /// In records, for each topic.
     pub topics: BTreeMap<TopicName, i64>,

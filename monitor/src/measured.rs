@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_types::{Clock, Timestamp};
+use serde::{Deserialize, Serialize};
+use sluice_types::Timestamp;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,7 +17,7 @@ const PAUSE_FACTOR: u32 = 30;
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 
 /// A value from Kafka, and when it was complete.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Measurement<T> {
     pub at: Timestamp,
     pub value: T,
@@ -58,9 +59,8 @@ impl<T> Measured<T> {
     }
 
     /// Measures when a reader has asked, and at each interval if `is_needed`.
-    pub(crate) async fn run<F: Future<Output = T>>(
+    pub(crate) async fn run<F: Future<Output = Measurement<T>>>(
         &self,
-        clock: &dyn Clock,
         interval: Duration,
         is_needed: impl Fn() -> bool,
         measure: impl Fn() -> F,
@@ -72,10 +72,7 @@ impl<T> Measured<T> {
                 continue;
             }
             let began = Instant::now();
-            let value = measure().await;
-            let at = clock.now();
-            let measurement = Arc::new(Measurement { at, value });
-            self.latest.send_replace(Some(measurement));
+            self.latest.send_replace(Some(Arc::new(measure().await)));
             pause = MIN_PAUSE.max(began.elapsed() * PAUSE_FACTOR).min(interval);
             sleep(pause).await;
         }

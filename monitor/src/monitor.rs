@@ -103,17 +103,27 @@ impl Monitor {
 
     /// Runs the tasks of the monitor until the future is dropped.
     pub async fn run(self: Arc<Self>, peers: impl Peers, metrics: Registry) {
-        let (clock, interval) = (&*self.parts.clock, self.parts.settings.queue_interval);
+        let interval = self.parts.settings.queue_interval;
         let is_first = || self.parts.identity.is_first(&self.registry().nodes());
         let (ends, groups, queues) = (&self.own_log_ends, &self.group_lags, &self.queue_depths);
         tokio::join!(
             self.track_sessions(),
             self.sample_rates(&metrics),
             self.exchange(&peers),
-            ends.run(clock, interval, || true, || self.measure_own_log_ends()),
-            groups.run(clock, interval, is_first, || self.measure_groups()),
-            queues.run(clock, interval, || false, || self.measure_queues()),
+            ends.run(
+                interval,
+                || true,
+                || self.dated(self.measure_own_log_ends())
+            ),
+            groups.run(interval, is_first, || self.copy_or_measure_groups(&peers)),
+            queues.run(interval, || false, || self.dated(self.measure_queues())),
         );
+    }
+
+    pub(crate) async fn dated<T>(&self, measuring: impl Future<Output = T>) -> Measurement<T> {
+        let value = measuring.await;
+        let at = self.now();
+        Measurement { at, value }
     }
 
     pub fn events(&self) -> &EventLog {

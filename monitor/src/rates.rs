@@ -45,11 +45,15 @@ impl RateSample {
                     | "sluice_queue_messages_received_total"
                     | "sluice_streams_records_total" => totals.records_out += value(),
                     "sluice_http_requests_total" => {
-                        let mut labels = metric.get_label().iter();
-                        if let Some(code) = labels.find(|it| it.name() == "code")
-                            && code.value() != "ok"
+                        let label = |name| {
+                            let mut labels = metric.get_label().iter();
+                            Some(labels.find(|it| it.name() == name)?.value())
+                        };
+                        // A probe of a node that starts or drains is not a refused request.
+                        if let Some(code) = label("code").filter(|code| *code != "ok")
+                            && label("route") != Some("/readyz")
                         {
-                            *totals.errors.entry(code.value().to_owned()).or_default() += value();
+                            *totals.errors.entry(code.to_owned()).or_default() += value();
                         }
                     }
                     _ => break,

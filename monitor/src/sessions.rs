@@ -7,7 +7,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sluice_actors::{PartitionStatus, SessionStatus};
 use sluice_raft::Session;
-use sluice_types::{AssignmentMode, ConsumerId, Epoch, KafkaIdentity, Partitions, TopicName};
+use sluice_types::{
+    AssignmentMode, ConsumerId, Epoch, KafkaIdentity, Offset, Partitions, TopicName, TopicPartition,
+};
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
 
@@ -81,6 +83,8 @@ pub(crate) struct Tracked {
     commit_sum: i64,
     /// When it last committed, or had nothing to commit.
     committed_at: Instant,
+    /// The partitions with unread records: their positions, and since when they have had both.
+    unread: HashMap<TopicPartition, (Offset, Instant)>,
 }
 
 impl Monitor {
@@ -121,6 +125,7 @@ impl Monitor {
             kafka_error: status.kafka_error.as_deref(),
             superseded: superseded.map(|it| it.count).sum(),
             idle_for: status.idle_time,
+            awaits_schema: status.awaits_schema,
             ..Symptoms::default()
         };
         let mut partitions = Vec::new();
@@ -147,6 +152,11 @@ impl Monitor {
                 // It gets time to catch up with partitions that it has just got.
                 _ if unchanged_for < PATIENCE => seen.unread_for = Duration::ZERO,
                 _ => {}
+            }
+            if status.has_waiting_poll || status.awaits_schema {
+                let mut all = status.partitions.iter().map(|it| &it.partition);
+                let since = |partition| Some(tracked.unread.get(partition)?.1);
+                seen.blocked = all.find(|it| since(*it).is_some_and(|at| now - at >= PATIENCE));
             }
             let interval = session.spec.auto_commit_interval * session.spec.auto_commit.into();
             seen.uncommitted_for = (now - tracked.committed_at).saturating_sub(interval);
@@ -194,6 +204,7 @@ impl Monitor {
                     changed_at: now,
                     commit_sum: 0,
                     committed_at: now,
+                    unread: HashMap::new(),
                 });
                 self.track(&id, tracked, &status, now);
             }
@@ -206,6 +217,13 @@ impl Monitor {
         if commit_sum != tracked.commit_sum || !partitions().any(|it| it.has_uncommitted) {
             (tracked.commit_sum, tracked.committed_at) = (commit_sum, now);
         }
+        let unread = partitions().filter(|it| Some(it.position) < it.end);
+        let unread = unread.map(|it| {
+            let known = tracked.unread.get(&it.partition);
+            let known = known.filter(|(position, _)| *position == it.position);
+            (it.partition.clone(), *known.unwrap_or(&(it.position, now)))
+        });
+        tracked.unread = unread.collect();
         if tracked.is_running != status.is_running {
             (tracked.is_running, tracked.changed_at) = (status.is_running, now);
         }

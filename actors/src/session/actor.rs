@@ -282,6 +282,7 @@ impl SessionActor {
             epoch: claim.epoch,
             is_running: self.is_running(),
             has_waiting_poll: self.polls.iter().any(|poll| !poll.reply.is_closed()),
+            awaits_schema: self.schemas.is_awaited,
             idle_time: self.idle_timer.elapsed(),
             reaches_kafka: !member.brokers_down,
             kafka_error: member.kafka_error.as_ref().map(ToString::to_string),

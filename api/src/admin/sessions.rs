@@ -101,7 +101,7 @@ choice! {
     ApiCause(Cause) as "CauseFilter" {
         KafkaUnreachable = "kafka_unreachable", KafkaError = "kafka_error", SharedId = "shared_id",
         Joining = "joining", NotPolling = "not_polling", NotCommitting = "not_committing",
-        TooSlow = "too_slow", NoPartitions = "no_partitions",
+        Blocked = "blocked", TooSlow = "too_slow", NoPartitions = "no_partitions",
     }
 }
 

@@ -1,6 +1,9 @@
 //! Tests the data of the console: live sessions, events, groups, queues and rates. `.ci/check-console`
 //! tests the page.
 
+use std::collections::HashMap;
+
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
@@ -84,16 +87,25 @@ async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
         (&json!(5), &json!(2))
     );
 
+    // One node measures the lag of groups for all.
+    let mut times = HashMap::new();
+    eventually(DEADLINE, "two nodes have one measurement", async || {
+        let mut is_shared = false;
+        for node in 0..3 {
+            let groups = admin(node).call(Method::GET, "/api/groups", ()).await;
+            if let Some(time) = groups.expect(200)["measured_at"].as_i64() {
+                is_shared |= *times.entry(time).or_insert(node) != node;
+            }
+        }
+        is_shared
+    })
+    .await;
+
     let stream = admin(third).request(Method::GET, "/api/events/stream?kind=ended");
     let mut stream = EventReader::open(stream).await;
     let end = format!("{path}/end");
     admin(entry).call(Method::POST, &end, ()).await.expect(204);
     assert_eq!(stream.next().await.unwrap().data["consumer_id"], ended);
-    // Each node copies an event from the owner, so the owner must live until both have it.
-    wait_for(&admin(entry), &path, |it| {
-        it["events"][0]["kind"] == "ended"
-    })
-    .await;
 
     // A silent node leaves only the state of its own sessions unknown.
     cluster.freeze(owner);
@@ -101,6 +113,11 @@ async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
     let silent = wait_for(&admin(entry), &list, |it| it["silent_nodes"] != json!([])).await;
     assert_eq!(silent["consumers"][0]["live"], Value::Null);
     cluster.kill(owner).await;
+    // It is enough that one other node has copied the event.
+    wait_for(&admin(entry), &path, |it| {
+        it["events"][0]["kind"] == "ended"
+    })
+    .await;
     let events = format!("/api/events?consumer_id={kept}&kind=taken_over");
     wait_for(&admin(third), &events, |it| {
         it["events"][0]["reason"] == "owner_lost"
@@ -174,6 +191,33 @@ async fn a_group_has_lag_while_it_does_not_commit_and_after_its_session_has_expi
     assert_eq!(code, Some(0), "{printed}");
     assert!(printed.contains("No request came for 5 s"), "{printed}");
     assert_eq!(run_sessions(&node.admin_url(), &["never"]).await.0, Some(1));
+}
+
+#[tokio::test]
+async fn a_session_behind_an_open_transaction_is_reported_as_blocked() {
+    let (node, topic) = (node().await, topic(0).await);
+    let mut config = TestKafka::shared().await.client_config();
+    config.set("transactional.id", unique("open"));
+    config.set("transaction.timeout.ms", "300000");
+    let producer: BaseProducer = config.create().unwrap();
+    producer.init_transactions(DEADLINE).unwrap();
+    producer.begin_transaction().unwrap();
+    let record = BaseRecord::<(), str>::to(&topic).payload("held back");
+    assert!(producer.send(record).is_ok());
+    producer.flush(DEADLINE).unwrap();
+    let (client, admin) = (node.client(), node.admin());
+    let id = subscribe(&client, &unique("g"), &topic).await;
+    let path = format!("/api/consumers/{id}");
+    let diagnosis = |it: &Value| it["consumer"]["live"]["diagnosis"].clone();
+    let committing = async {
+        let seen = wait_for(&admin, &path, |it| diagnosis(it)["cause"] == "blocked").await;
+        assert!(diagnosis(&seen).to_string().contains(&topic));
+        producer.commit_transaction(DEADLINE).unwrap();
+    };
+    let polling = client.consume(&id, json!({"timeout_ms": 120_000}));
+    let (polled, ()) = tokio::join!(polling, committing);
+    assert_eq!(polled.expect(200)["records"][0]["offset"], 0);
+    wait_for(&admin, &path, |it| diagnosis(it)["cause"] != "blocked").await;
 }
 
 #[tokio::test]
@@ -269,6 +313,11 @@ async fn the_demo_has_sessions_and_groups_to_look_at() {
     wait_for(&admin, "/api/groups/reports", |it| {
         let mut partitions = it["partitions"].as_array().into_iter().flatten();
         partitions.any(|it| it["committed"].is_u64() && it["lag_records"].as_u64() > Some(0))
+    })
+    .await;
+    wait_for(&admin, "/api/rates", |it| {
+        let mut samples = it["samples"].as_array().into_iter().flatten();
+        samples.any(|it| it["records_in"].as_f64() > Some(0.0))
     })
     .await;
 }

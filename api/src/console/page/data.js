@@ -26,14 +26,14 @@ export async function send(path, { method = 'GET', body, signal, accept = 'appli
   throw failure(problem.detail ?? `The status is ${response.status}.`, response.status, Boolean(problem.code));
 }
 
-/** Parses JSON. Integers that are too large for JavaScript keep their digits, where the browser can do that. */
-export const parse = text =>
+/** Parses JSON. Numbers stay as they are written, such as 12.50, where the browser can do that. */
+export const parseRecords = text =>
   JSON.parse(text, (_, value, context) =>
-    Number.isInteger(value) && !Number.isSafeInteger(value) && JSON.rawJSON ? JSON.rawJSON(context.source) : value);
+    typeof value === 'number' && JSON.rawJSON && String(value) !== context.source ? JSON.rawJSON(context.source) : value);
 
 export async function get(path) {
   const response = await send(path, { signal: AbortSignal.timeout(READ_TIMEOUT) });
-  return parse(await response.text());
+  return path.startsWith('messages/') ? parseRecords(await response.text()) : response.json();
 }
 
 /** Adds the parameters that have a value to a path. */

@@ -17,6 +17,7 @@ export const CAUSES = {
   joining: { label: 'Joining', tone: 'warn', summary: 'the group is still rebalancing', runbook: LAGS },
   not_polling: { label: 'Not polling', tone: 'warn', summary: 'the client does not poll', runbook: LAGS },
   not_committing: { label: 'Not committing', tone: 'warn', summary: 'the client does not commit', runbook: LAGS },
+  blocked: { label: 'Blocked', tone: 'warn', summary: 'records cannot be delivered', runbook: LAGS },
   too_slow: { label: 'Too slow', tone: 'warn', summary: 'the client is too slow', runbook: LAGS },
   no_partitions: { label: 'No partitions', tone: 'plain', runbook: LAGS },
 };
@@ -117,7 +118,7 @@ export function Session({ name }) {
     ${session.data && html`<${Verdict} consumer=${consumer} last=${events[0]} />`}
     ${consumer ? html`
       <${Facts} large facts=${{
-        Lag: [number(live?.lag_records), html`<span class="faint"> records</span>`],
+        Lag: [number(live?.lag_records), html`<span class="faint"> ${live?.lag_records === 1 ? 'record' : 'records'}</span>`],
         Behind: behind(live),
         Idle: live?.poll_waiting ? 'Polling' : [duration(live?.idle_ms), html`<span class="faint"> of ${duration(consumer.session_timeout_ms)}</span>`],
         Partitions: number(live?.partitions),

@@ -1,7 +1,7 @@
 // The list of topics, and the records of one.
 
 import { html, useEffect, useState } from './preact.js';
-import { link, parse, send, setQuery, useData, withQuery } from './data.js';
+import { link, parseRecords, send, setQuery, useData, withQuery } from './data.js';
 import { Action, Card, Page, Pager, Search, Table, clock, number, pageOf, text, to } from './parts.js';
 
 const MAX_RECORDS = 100;
@@ -68,10 +68,11 @@ export const Records = ({ records, note, empty }) =>
 async function readStream(path, signal, take) {
   const response = await send(path, { signal, accept: 'application/x-ndjson' });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = '', part; !(part = await reader.read()).done; ) {
+  const read = () => reader.read().catch(() => Promise.reject(new Error('The connection to the node has broken.')));
+  for (let rest = '', part; !(part = await read()).done; ) {
     const lines = (rest + part.value).split('\n');
     rest = lines.pop();
-    take(lines.slice(-MAX_RECORDS).map(parse));
+    take(lines.slice(-MAX_RECORDS).map(parseRecords));
     if (lines.length > 1) await new Promise(resolve => setTimeout(resolve, READ_INTERVAL));
   }
 }
@@ -87,7 +88,8 @@ function useTail(path, isPaused) {
       if (abort.signal.aborted) return;
       after = events.findLast(it => it.cursor)?.cursor ?? after;
       records = [...events.filter(it => !it.event).reverse(), ...records].slice(0, MAX_RECORDS);
-      setState({ data: records, at: Date.now() });
+      // Partitions arrive one after the other.
+      setState({ data: records.toSorted((a, b) => b.timestamp - a.timestamp), at: Date.now() });
       const problem = events.find(it => it.event === 'problem');
       if (problem) throw Object.assign(new Error(problem.detail), { status: problem.status });
     };

@@ -115,6 +115,7 @@ def stream(stage):
     start = {"from" if stage.library == "typescript" else "start": "beginning"}
     exported = stage.call("stream", topic, {"stream": ["busy", "cut"]}, until="end", **start).finish()
     stage.expect("exported records", [{name: line[name] for name in odd[0]} for line in exported], odd)
+    stage.expect("values with an error", [bool(line.get("value_error")) for line in exported], [True, False, False])
 
     stage.write(jobs(range(10)))
     program = stage.call("stream", topic, {"stream": ["cut"]}, after=exported[-1]["cursor"])

@@ -2,7 +2,7 @@
 
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, Required, TypedDict
 
 Json = dict[str, Any]
@@ -21,6 +21,9 @@ class Record:
     key: Any
     value: Any
     headers: dict[str, str | bytes | None]
+    key_error: str | None = field(default=None, kw_only=True)
+    """Why the key does not have the requested format."""
+    value_error: str | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True)

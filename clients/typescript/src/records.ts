@@ -10,9 +10,9 @@ export function decode(record: any, formats: ReadOptions): KafkaRecord {
     const isBase64 = record[`${part}_encoding`] || formats[`${part}_format`] === "binary";
     return isBase64 && record[part] !== null ? fromBase64(record[part]) : record[part];
   });
-  const { topic, partition, offset, timestamp, headers } = record;
+  const { topic, partition, offset, timestamp, headers, key_error, value_error } = record;
   for (const name of record.binary_headers ?? []) headers[name] = fromBase64(headers[name]);
-  return { topic, partition, offset, timestamp, key, value, headers };
+  return { topic, partition, offset, timestamp, key, value, headers, key_error, value_error };
 }
 
 export function encode(record: NewRecord): object {

@@ -13,6 +13,9 @@ export interface KafkaRecord<Value = any> {
   key: any;
   value: Value;
   headers: RecordHeaders;
+  /** Why the key does not have the requested format. */
+  key_error?: string;
+  value_error?: string;
 }
 
 /** A message of a queue. */

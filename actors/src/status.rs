@@ -17,7 +17,9 @@ pub struct SessionStatus {
     /// Whether it has an assignment, which may be empty.
     pub is_running: bool,
     pub has_waiting_poll: bool,
-    /// Whether the next record waits for its schema.
+    /// Whether the last answer had no records.
+    pub was_empty: bool,
+    /// Whether the next record waits for its schema, or the last poll has failed for that reason.
     pub awaits_schema: bool,
     /// The time since the last request that renewed the session.
     pub idle_time: Duration,

@@ -46,7 +46,7 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) idle_for: Duration,
     /// How long delivered records have waited for any commit, beyond the auto-commit interval.
     pub(crate) uncommitted_for: Duration,
-    /// A partition that has given a waiting poll none of its records for [`PATIENCE`].
+    /// A partition that has given polls none of its records for [`PATIENCE`].
     pub(crate) blocked: Option<&'a TopicPartition>,
     pub(crate) awaits_schema: bool,
     /// The age of the oldest record that was not delivered.

@@ -153,7 +153,7 @@ impl Monitor {
                 _ if unchanged_for < PATIENCE => seen.unread_for = Duration::ZERO,
                 _ => {}
             }
-            if status.has_waiting_poll || status.awaits_schema {
+            if status.has_waiting_poll || status.was_empty || status.awaits_schema {
                 let mut all = status.partitions.iter().map(|it| &it.partition);
                 let since = |partition| Some(tracked.unread.get(partition)?.1);
                 seen.blocked = all.find(|it| since(*it).is_some_and(|at| now - at >= PATIENCE));

@@ -167,8 +167,6 @@ impl Turn {
                 Some(LogEvent::End { partition, offset }) => (partition, offset, None),
                 Some(LogEvent::OutOfRange) => return Ok(None),
                 None if started_at.elapsed() > TURN_TIME && positions != from => break,
-                // librdkafka drops aborted records without an event, so the reader may be making
-                // progress. If Kafka is unavailable, the feed ends the stream.
                 None if started_at.elapsed() > TURN_TIMEOUT => break,
                 None => continue,
             };

@@ -31,6 +31,10 @@ const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a position that Kafka has refused is checked.
 const REFUSED_DELAY: Duration = Duration::from_millis(200);
 
+/// After so many turns in a row without progress, about a minute, a stream ends. One is not enough:
+/// librdkafka drops aborted records without an event.
+const MAX_EMPTY_TURNS: u8 = 6;
+
 /// Tells a client something that is not a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
@@ -90,6 +94,7 @@ struct Follower {
     checked: Option<Description>,
     /// Where each partition stops; `None` if the stream goes on.
     stops: Option<Vec<i64>>,
+    empty_turns: u8,
 }
 
 impl Drop for Follower {
@@ -150,6 +155,7 @@ impl TopicStream {
                 subscriber,
                 checked: None,
                 stops: spec.stops_at_end.then(|| ends(&description)),
+                empty_turns: 0,
             });
             stream.check_position(index, description);
         }
@@ -289,6 +295,14 @@ impl TopicStream {
             sleep(REFUSED_DELAY).await;
             return Ok(());
         };
+        let empty_turns = &mut self.topics[self.current].empty_turns;
+        *empty_turns = match batch.ends == from {
+            true => *empty_turns + 1,
+            false => 0,
+        };
+        if *empty_turns >= MAX_EMPTY_TURNS {
+            return Err(KafkaError::KafkaTimeout);
+        }
         let mut state = feed.state.lock();
         if state.epoch != epoch {
             return Ok(());

@@ -26,7 +26,7 @@ use super::ending::EndGuard;
 use super::mailbox::SessionReply;
 use super::ops::{OpSource, RunningOp, SessionOp};
 use super::phase::SessionPhase;
-use super::poll::SessionSchemas;
+use super::poll::{PollOutcome, SessionSchemas};
 use super::poll_queue::PollQueue;
 use super::rebalance::NewPartitions;
 use super::seek::Rewind;
@@ -60,6 +60,7 @@ pub(crate) struct SessionActor {
     /// When the session last tried to serve a poll.
     pub(super) last_poll_served: Option<Instant>,
     pub(super) schemas: SessionSchemas,
+    pub(super) last_poll: PollOutcome,
     /// Whether a timer will continue to compare records with the filter.
     pub(super) has_next_turn: bool,
     pub(super) answer_size: AnswerSizeLimit,
@@ -135,6 +136,7 @@ impl SessionActor {
             polls: PollQueue::default(),
             last_poll_served: None,
             schemas: SessionSchemas::default(),
+            last_poll: PollOutcome::Records,
             has_next_turn: false,
             answer_size: AnswerSizeLimit::default(),
             is_acknowledged_by_delivery: false,
@@ -282,7 +284,8 @@ impl SessionActor {
             epoch: claim.epoch,
             is_running: self.is_running(),
             has_waiting_poll: self.polls.iter().any(|poll| !poll.reply.is_closed()),
-            awaits_schema: self.schemas.is_awaited,
+            was_empty: self.last_poll == PollOutcome::Empty,
+            awaits_schema: self.schemas.is_awaited || self.last_poll == PollOutcome::NoSchema,
             idle_time: self.idle_timer.elapsed(),
             reaches_kafka: !member.brokers_down,
             kafka_error: member.kafka_error.as_ref().map(ToString::to_string),

@@ -83,6 +83,14 @@ const REFETCH_TIME: Duration = Duration::from_secs(2);
 /// How long after a poll the client counts as active.
 const ACTIVE_AFTER_POLL: Duration = Duration::from_secs(1);
 
+/// Tells operators how a poll has ended.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum PollOutcome {
+    Records,
+    Empty,
+    NoSchema,
+}
+
 /// Holds the schemas of a session, and the state of its requests for them.
 #[derive(Default)]
 pub(super) struct SessionSchemas {
@@ -406,7 +414,11 @@ impl SessionActor {
         let held_bytes = share.hold(answer.len());
         let latest_delivery = self.latest_delivery.clone();
         let delivery_ack = DeliveryAck::new(number, latest_delivery, self.lease(), held_bytes);
-        let kind = if records == 0 { "empty" } else { "records" };
+        let (kind, outcome) = match records {
+            0 => ("empty", PollOutcome::Empty),
+            _ => ("records", PollOutcome::Records),
+        };
+        self.last_poll = outcome;
         self.env.metrics.polls.with_label_values(&[kind]).inc();
         self.env
             .metrics
@@ -715,6 +727,7 @@ impl SessionActor {
             }
             self.set_deadline_timer(ctx);
         } else if let Some(waiting) = self.polls.take_current() {
+            self.last_poll = PollOutcome::NoSchema;
             let _ = waiting.reply.send(Err(self.schema_error()));
         }
         true

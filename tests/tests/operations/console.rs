@@ -209,13 +209,17 @@ async fn a_session_behind_an_open_transaction_is_reported_as_blocked() {
     let id = subscribe(&client, &unique("g"), &topic).await;
     let path = format!("/api/consumers/{id}");
     let diagnosis = |it: &Value| it["consumer"]["live"]["diagnosis"].clone();
-    let committing = async {
-        let seen = wait_for(&admin, &path, |it| diagnosis(it)["cause"] == "blocked").await;
-        assert!(diagnosis(&seen).to_string().contains(&topic));
-        producer.commit_transaction(DEADLINE).unwrap();
-    };
-    let polling = client.consume(&id, json!({"timeout_ms": 120_000}));
-    let (polled, ()) = tokio::join!(polling, committing);
+    // Polls that do not wait are the harder case.
+    let seen = eventually(DEADLINE, "the session is blocked", async || {
+        let polled = client.consume(&id, json!({"timeout_ms": 0})).await;
+        assert_eq!(polled.expect(200)["records"], json!([]));
+        let seen = diagnosis(&admin.call(Method::GET, &path, ()).await.expect(200).json);
+        (seen["cause"] == "blocked").then_some(seen)
+    })
+    .await;
+    assert!(seen.to_string().contains(&topic));
+    producer.commit_transaction(DEADLINE).unwrap();
+    let polled = client.consume(&id, json!({})).await;
     assert_eq!(polled.expect(200)["records"][0]["offset"], 0);
     wait_for(&admin, &path, |it| diagnosis(it)["cause"] != "blocked").await;
 }

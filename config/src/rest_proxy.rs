@@ -34,6 +34,11 @@ section! {
         /// How long a consumer instance lives without a request. A longer time lets clients work
         /// longer between two polls, and leaves the partitions of a lost client unread for longer.
         pub instance_timeout: Duration = duration("1s"..="1h").default("5min"),
+        /// Whether a chunked produce request of version 3 is a stream, whose response comes while
+        /// it is sent. Otherwise its whole body is read first. Turn this on only if every proxy in
+        /// front of the nodes supports full-duplex HTTP/1.1: Traefik, and Caddy without
+        /// `enable_full_duplex`, drop records from the middle of the request.
+        pub full_duplex: bool = boolean().default(false),
         /// The beginning of the `base_uri` of consumer instances. It is needed if a load balancer
         /// removes a prefix from the path. Otherwise it follows from the `Host` header, and from
         /// `Forwarded` or `X-Forwarded-*` of `http.trusted_proxies`.

@@ -1,5 +1,6 @@
 //! Writes records, in version 3. The body is a sequence of JSON objects, and the answer has one
-//! line for each. If the body is chunked, the lines are sent while it still arrives.
+//! line for each. With `rest_proxy.full_duplex`, the lines for a chunked body are sent while it
+//! still arrives.
 
 use std::collections::HashMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -61,17 +62,26 @@ struct SentPart<'a> {
 
 struct Produce {
     topic: TopicName,
-    /// `None` if the body is chunked, and has not been read.
+    /// `None` if the body is a stream, and has not been read.
     body: Option<(Bytes, BufferedBytes)>,
 }
 
 impl Input for Produce {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topic = request.path_topic()?;
-        let body = match request.headers().contains_key(TRANSFER_ENCODING) {
-            true => None,
-            false => Some(request.read_records().await?),
-        };
+        let is_chunked = request.headers().contains_key(TRANSFER_ENCODING);
+        if is_chunked && request.state().rest_proxy.full_duplex {
+            return Ok(Self { topic, body: None });
+        }
+        let body = request.read_records().await.map_err(|mut problem| {
+            if is_chunked && matches!(problem.code, Code::RequestTimeout | Code::BodyTooLarge) {
+                let hint =
+                    "No record was written. A stream of records needs rest_proxy.full_duplex.";
+                problem.detail = format!("{} {hint}", problem.detail).into();
+            }
+            problem
+        });
+        let body = Some(body?);
         Ok(Self { topic, body })
     }
 
@@ -104,10 +114,7 @@ pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, 
     splitter
         .check_end()
         .map_err(|problem| match texts.len() == max_records {
-            true => invalid(
-                "body",
-                format!("must have at most {max_records} records, unless it is chunked"),
-            ),
+            true => invalid("body", format!("must have at most {max_records} records")),
             false => problem,
         })?;
     if texts.is_empty() {

@@ -1,5 +1,9 @@
 //! Tests writing, in both versions.
 
+use std::convert::Infallible;
+
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::{TestKafka, TestNode, TestSchemaRegistry, TestTopic, unique};
@@ -200,10 +204,30 @@ async fn schemas_come_in_the_request_or_by_id() {
 
 // INV-553
 #[tokio::test]
+async fn by_default_a_chunked_request_gets_no_response_before_its_end() {
+    let topic = TestTopic::create(1).await;
+    let path = format!("/v3/clusters/c/topics/{}/records", topic.name());
+    let send = async |end: BoxStream<'static, _>, timeout_ms: &str| {
+        let records = stream::iter(["{}", "{}"].map(Ok::<_, Infallible>));
+        let request = topic.client().request(Method::POST, &path);
+        let request = request.header("x-request-timeout-ms", timeout_ms);
+        let body = reqwest::Body::wrap_stream(records.chain(end));
+        topic.client().send(request.body(body)).await
+    };
+    let unfinished = send(stream::pending().boxed(), "1000").await.expect(408);
+    assert!(unfinished.text.contains("rest_proxy.full_duplex"));
+    let finished = send(stream::empty().boxed(), "30000").await.expect(200);
+    assert_eq!(finished.text.lines().count(), 2, "{}", finished.text);
+    assert_eq!(topic.kafka().read_all(topic.name()).await.unwrap().len(), 2);
+}
+
+// INV-553
+#[tokio::test]
 async fn a_stream_of_records_is_answered_while_it_is_sent() {
     let topic = TestTopic::create(1).await;
     let node = TestNode::builder()
         .kafka(topic.kafka())
+        .env("SLUICE_REST_PROXY__FULL_DUPLEX", true)
         .env("SLUICE_LIMITS__BODY_BYTES", "1MiB");
     let node = node.env("SLUICE_AUDIT__FILE", "stdout").start().await;
     let mut stream = TcpStream::connect(node.url().trim_start_matches("http://"))

@@ -49,8 +49,9 @@ operation! {
     /// Reports whether the node accepts requests.
     ///
     /// The answer is 200 from when the node has joined its cluster until it begins to stop. It is 503
-    /// `volume_nearly_full` while the volume of the registry has too little space, and 503
-    /// `node_name_taken` while another running node has the same name.
+    /// `volume_nearly_full` while the volume of the registry has too little space, 503
+    /// `node_name_taken` while another running node has the same name, and 503 `client_port_blocked`
+    /// while a thread of the client port does not respond.
     ///
     /// `access` says whether the node has access rules, and whether it enforces them.
     ///
@@ -60,7 +61,7 @@ operation! {
     access: Public,
     effect: Read,
     audit: View,
-    errors: &[&[NoQuorum, NodeNameTaken, VolumeNearlyFull, ShuttingDown]],
+    errors: &[&[NoQuorum, NodeNameTaken, VolumeNearlyFull, ClientPortBlocked, ShuttingDown]],
     openapi: {
         operation_id = "readyz",
         responses((status = 200, description = "The node accepts requests", body = ReadyzAnswer)),
@@ -126,6 +127,7 @@ async fn check_readiness(state: &AppState) -> Result<ReadyzAnswer, Problem> {
     if let Some(membership) = &state.membership {
         check_disk_space(membership, state.reserve_bytes).await?;
     }
+    state.client_workers.check().await?;
     // This is the last known state. A probe waits for about a second, and Kafka may take longer to
     // answer.
     let kafka = component_status(state.node_health.reaches_kafka());

@@ -52,7 +52,7 @@ const MAX_CONTROL_BODY_BYTES: usize = 1 << 20;
 /// Holds the input, the time limits and the routing state of one request.
 pub struct RequestContext {
     state: Arc<AppState>,
-    route: &'static Route,
+    pub(crate) route: &'static Route,
     pub(crate) dialect: &'static Dialect,
     port: PortKind,
     http: Request,

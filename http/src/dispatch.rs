@@ -33,7 +33,7 @@ use sluice_cluster::ownership;
 use tokio::time::timeout_at;
 
 use super::context::RequestContext;
-use super::error::{Code, Problem};
+use super::error::{Code, FieldError, Problem, invalid_fields};
 use super::forwarding::{Forwarded, Forwarding};
 use super::handler_error::HandlerError;
 use super::reply::Reply;
@@ -102,6 +102,7 @@ pub async fn parse<I: Input>(request: &mut RequestContext) -> Result<I, Problem>
     let required = input.required_rights();
     request.check_rights(&required)?;
     refuse_reserved_topics(&required)?;
+    refuse_reserved_group(request, &required)?;
     request.check_place()?;
     Ok(input)
 }
@@ -118,6 +119,23 @@ fn refuse_reserved_topics(required: &RequiredRights<'_>) -> Result<(), Problem> 
         true => Ok(()),
         false => Err(sluice_kafka::Error::TopicNotFound(reserved).into()),
     }
+}
+
+/// Keeps clients out of the groups of writers. A member would stop the writer.
+fn refuse_reserved_group(
+    request: &RequestContext,
+    required: &RequiredRights<'_>,
+) -> Result<(), Problem> {
+    let Some(group) = required
+        .group
+        .filter(|group| request.is_reserved_group(group))
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "may not be {group}: ids that begin with kafka.transaction_prefix and `:writer:` are reserved for writers"
+    );
+    Err(invalid_fields(vec![FieldError::new("group_id", message)]))
 }
 
 /// Serves a request that every node can serve.

@@ -5,7 +5,7 @@ use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Producers, TopicTail};
 use sluice_streams::TopicStreams;
-use sluice_types::{ReadFilter, TopicName};
+use sluice_types::{GroupId, ReadFilter, TopicName};
 
 use super::context::RequestContext;
 use super::error::{Code, Problem};
@@ -53,6 +53,11 @@ impl RequestContext {
             true => Ok(self.state().transactions.unchecked()),
             false => Err(topic_left_out()),
         }
+    }
+
+    /// Returns whether Sluice keeps data of its own in this group. No client can see or use it.
+    pub fn is_reserved_group(&self, group: &GroupId) -> bool {
+        self.state().transactions.unchecked().is_writer_group(group)
     }
 
     /// Returns the reader of the newest records, to read this topic under this filter.

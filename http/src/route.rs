@@ -2,6 +2,7 @@
 
 use actix_web::http::Method;
 use futures::future::LocalBoxFuture;
+use sluice_access::{Caller, RequiredRights};
 use sluice_types::AdminRight;
 use utoipa::openapi::path::Operation;
 
@@ -10,6 +11,7 @@ use super::context::RequestContext;
 use super::error::{Applied, Code, Problem};
 use super::openapi::Schemas;
 use super::reply::Reply;
+use super::state::AppState;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortKind {
@@ -95,6 +97,34 @@ pub struct Route {
     /// Returns the operation for the OpenAPI document, and adds the schemas that it uses. `None` if
     /// the document does not list the route.
     pub describe: Option<fn(&mut Schemas) -> Operation>,
+}
+
+impl Route {
+    /// Checks that the caller may use this route on this port.
+    pub(crate) fn check_caller(
+        &self,
+        caller: &Caller,
+        port: PortKind,
+        state: &AppState,
+    ) -> Result<(), Problem> {
+        let (admin, is_for_console) = match (self.access, port, self.effect) {
+            (RouteAccess::Admin(right), ..) => (Some(right), false),
+            (_, PortKind::Client, _) => (None, false),
+            // The admin port also has some routes of the client port, for the console.
+            (_, PortKind::Admin, Effect::Read) => (Some(AdminRight::Read), true),
+            (_, PortKind::Admin, _) => (Some(AdminRight::Write), true),
+        };
+        caller.check(&RequiredRights {
+            admin,
+            ..RequiredRights::default()
+        })?;
+        let has_records = caller.has_enforced_rules() || state.browser_rules.has_admin_records;
+        if is_for_console && !has_records && self.path != "/api/whoami" {
+            let detail = "Other machines can reach this admin port, so it serves topics and records only with enforced access rules, or with admin.anyone_uses_records.";
+            return Err(Problem::new(Code::AccessDenied, detail));
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -13,11 +13,10 @@ use actix_web::http::Method;
 use actix_web::http::header::{CACHE_CONTROL, HeaderValue, VARY};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use sluice_access::{Caller, RequiredRights};
+use sluice_access::Caller;
 use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::RoutedRequest;
 use sluice_runtime::telemetry::traces::TraceSpan;
-use sluice_types::AdminRight;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -35,7 +34,7 @@ use super::reply::{Reply, streamed_body};
 use super::request_record::RequestRecord;
 use super::request_span::{begin_trace, note_outcome, request_id, request_span};
 use super::request_times::{RequestTimes, received_at_entry};
-use super::route::{Effect, PortKind, ResponseType, Route, RouteAccess};
+use super::route::{PortKind, ResponseType, Route, RouteAccess};
 use super::route_table::{PathRoutes, RouteTable, decoded_path};
 use super::state::AppState;
 use crate::access::take_ticket;
@@ -357,18 +356,11 @@ async fn admit_caller(
     started_at: Instant,
     record: &RequestRecord<'_>,
 ) -> Result<Caller, Problem> {
-    let (admin, ticket) = match route.access {
+    let ticket = match route.access {
         RouteAccess::Public => return Ok(Caller::UNRESTRICTED),
-        RouteAccess::Principals => (None, None),
-        RouteAccess::PrincipalsOrTicket => (None, take_ticket(http)),
-        RouteAccess::Admin(right) => (Some(right), None),
+        RouteAccess::PrincipalsOrTicket => take_ticket(http),
+        RouteAccess::Principals | RouteAccess::Admin(_) => None,
     };
-    // The admin port also has some routes of the client port, for the console.
-    let is_for_console = port == PortKind::Admin && admin.is_none();
-    let admin = admin.or(is_for_console.then_some(match route.effect {
-        Effect::Read => AdminRight::Read,
-        _ => AdminRight::Write,
-    }));
     let deadline = || RequestTimes::before_parsing(started_at, http.headers()).work_deadline;
     let caller = state
         .access
@@ -378,15 +370,7 @@ async fn admit_caller(
     // Before the right is checked: otherwise, refused requests would have no limit, and each of them
     // can be a line in the audit log.
     state.limits.count_request(&caller)?;
-    caller.check(&RequiredRights {
-        admin,
-        ..RequiredRights::default()
-    })?;
-    let has_records = caller.has_enforced_rules() || state.browser_rules.has_admin_records;
-    if is_for_console && !has_records && route.path != "/api/whoami" {
-        let detail = "Other machines can reach this admin port, so it serves topics and records only with enforced access rules, or with admin.anyone_uses_records.";
-        return Err(Problem::new(Code::AccessDenied, detail));
-    }
+    route.check_caller(&caller, port, state)?;
     Ok(caller)
 }
 

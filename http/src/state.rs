@@ -25,7 +25,7 @@ use crate::async_produce::RequestLog;
 use crate::event_stream::OpenStreams;
 use crate::metrics::HttpMetrics;
 use crate::peer::{PeerAuth, PeerClient, PendingAcks, RejectedPeers};
-use crate::readiness::ReadinessLog;
+use crate::readiness::{ClientWorkers, ReadinessLog};
 
 /// Holds the state that all request handlers share. A process has one.
 pub struct AppState {
@@ -102,6 +102,7 @@ pub struct AppState {
     pub shutdown_flag: ShutdownFlag,
     /// The last result of the readiness probes.
     pub readiness: ReadinessLog,
+    pub client_workers: ClientWorkers,
 }
 
 /// Says whether the node is stopping. Clones share the flag.
@@ -252,6 +253,7 @@ impl AppState {
             metrics,
             shutdown_flag: ShutdownFlag::default(),
             readiness: ReadinessLog::default(),
+            client_workers: ClientWorkers::default(),
         })
     }
 }

@@ -303,7 +303,7 @@ pub(super) async fn committed(
         .admin()
         .committed(session.handle().spec().group_id.clone(), None)
         .await?;
-    let offsets = named.iter().filter(|at| request.caller().can_read_some(&at.topic)).filter_map(|at| {
+    let offsets = named.iter().filter(|at| !at.topic.is_reserved() && request.caller().can_read_some(&at.topic)).filter_map(|at| {
         let (offset, metadata) = committed.get(&at)?;
         Some(json!({"topic": at.topic, "partition": at.partition, "offset": offset, "metadata": metadata}))
     });

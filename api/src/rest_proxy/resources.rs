@@ -200,10 +200,11 @@ pub(super) async fn groups(request: &RequestContext, path: Path) -> Result<Reply
         None => request.admin().list_groups().await?,
     };
     ids.retain(|id| {
-        request.caller().has_rights(&RequiredRights {
+        let required = RequiredRights {
             group: Some(id),
             ..RequiredRights::default()
-        })
+        };
+        request.caller().has_rights(&required) && !request.is_reserved_group(id)
     });
     let groups = request.admin().describe_groups(ids).await?;
     let items =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_access::{Grant, RequiredRights, Rules};
-use sluice_types::{KafkaUserName, ReadFilter, Timestamp, TopicName};
+use sluice_types::{KafkaUserName, ReadFilter, TopicName};
 use tokio::time::timeout;
 
 use super::NotIdentified;
@@ -13,9 +13,13 @@ use super::control::caller;
 use super::credential::InvalidCredential;
 use crate::context::RequestContext;
 use crate::error::{Code, Problem};
+use crate::route::{PortKind, Route};
+use crate::state::AppState;
 
 /// What a stream was allowed when it began.
 struct StreamAccess {
+    route: &'static Route,
+    port: PortKind,
     grant: Option<Grant>,
     kafka_user: Option<KafkaUserName>,
     topics: Vec<TopicName>,
@@ -24,13 +28,15 @@ struct StreamAccess {
 
 impl StreamAccess {
     /// Returns how long these rules allow the stream at most.
-    fn check(&self, rules: &Rules, now: Timestamp) -> Result<Duration, Problem> {
+    fn check(&self, rules: &Rules, state: &AppState) -> Result<Duration, Problem> {
+        let now = state.clock.now();
         let grant = self.grant.as_ref();
         let renewed = grant.ok_or(NotIdentified::NoCredential).and_then(|grant| {
             let renewed = rules.renew(grant, now);
             renewed.ok_or(InvalidCredential::Ended.into())
         });
         let caller = caller(rules, renewed)?;
+        self.route.check_caller(&caller, self.port, state)?;
         caller.check(&RequiredRights {
             read: self.topics.iter().collect(),
             filter: self.filter.as_ref(),
@@ -49,14 +55,16 @@ impl StreamAccess {
 }
 
 impl RequestContext {
-    /// Returns a future that ends when the caller may no longer read these topics under this
-    /// filter: its credential has expired or was removed, or the rules have changed. The problem is
-    /// for the client.
+    /// Returns a future that ends when the caller may no longer use the route, or read these topics
+    /// under this filter: its credential has expired or was removed, or the rules have changed. The
+    /// problem is for the client.
     pub(crate) fn access_end(
         &self,
         required: &RequiredRights<'_>,
     ) -> impl Future<Output = Problem> + use<> {
         let access = Box::new(StreamAccess {
+            route: self.route,
+            port: self.port(),
             grant: self.caller().grant(),
             kafka_user: self.caller().kafka_user().cloned(),
             topics: required.read.iter().copied().cloned().collect(),
@@ -66,11 +74,11 @@ impl RequestContext {
                 .cloned(),
         });
         let mut in_force = self.state().access.rules.clone();
-        let clock = Arc::clone(&self.state().clock);
+        let state = Arc::clone(self.state());
         async move {
             loop {
                 let rules = in_force.borrow_and_update().clone();
-                let checked = rules.map(|rules| access.check(&rules, clock.now()));
+                let checked = rules.map(|rules| access.check(&rules, &state));
                 let time_left = match checked.unwrap_or(Ok(Duration::MAX)) {
                     Ok(time_left) => time_left,
                     Err(problem) => return problem,

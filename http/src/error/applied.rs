@@ -68,6 +68,7 @@ impl Code {
             | Self::OwnerUnavailable
             | Self::RebalanceInProgress
             | Self::VolumeNearlyFull
+            | Self::ClientPortBlocked
             | Self::NodeNameTaken
             | Self::UpgradeInProgress
             | Self::KafkaTimeout => Applied::No,

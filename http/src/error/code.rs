@@ -135,6 +135,7 @@ pub enum Code {
     /// The group was rebalancing until the deadline.
     RebalanceInProgress,
     VolumeNearlyFull,
+    ClientPortBlocked,
     /// Another running process has the name of this node.
     NodeNameTaken,
     ShuttingDown,
@@ -170,7 +171,7 @@ pub enum Origin {
 }
 
 impl Code {
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 71] = [
         Self::MalformedJson,
         Self::Unauthorized,
         Self::AccessDenied,
@@ -237,6 +238,7 @@ impl Code {
         Self::OwnerUnavailable,
         Self::RebalanceInProgress,
         Self::VolumeNearlyFull,
+        Self::ClientPortBlocked,
         Self::NodeNameTaken,
         Self::ShuttingDown,
         Self::KafkaTimeout,
@@ -474,6 +476,13 @@ impl Code {
                 "volume_nearly_full",
                 503,
                 "The volume is nearly full",
+                5,
+                Node,
+            ),
+            Self::ClientPortBlocked => (
+                "client_port_blocked",
+                503,
+                "The client port does not respond",
                 5,
                 Node,
             ),

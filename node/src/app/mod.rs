@@ -38,7 +38,7 @@ use sluice_http::metrics::HttpMetrics;
 use sluice_http::peer::{
     HttpTransport, PeerAuth, PeerClient, PeerCredentials, PendingAcks, RejectedPeers,
 };
-use sluice_http::readiness::ReadinessLog;
+use sluice_http::readiness::{ClientWorkers, ReadinessLog};
 use sluice_http::request_record::RequestRecorder;
 use sluice_http::route::PortKind;
 use sluice_http::state::{AppState, ShutdownFlag};
@@ -319,13 +319,20 @@ impl App {
             metrics,
             shutdown_flag: shutdown_flag.clone(),
             readiness: ReadinessLog::default(),
+            client_workers: ClientWorkers::default(),
         });
         let client_connections =
             ports.port_with_streams("client", capacity.client_connections, capacity.max_streams);
         let admin_connections = ports.port("admin", capacity.admin_connections);
         let port_handler = |port: PortKind| {
             let state = Arc::clone(&state);
-            move || sluice_api::port_handler(port, &state)
+            move || {
+                let handler = sluice_api::port_handler(port, &state);
+                if port == PortKind::Client {
+                    state.client_workers.add_current();
+                }
+                handler
+            }
         };
         let servers = vec![
             serve(

@@ -376,3 +376,23 @@ async fn the_filter_of_a_role_applies_on_the_admin_port() {
         assert!(text.contains("hers") && !text.contains("foreign"), "{text}");
     }
 }
+
+// INV-610
+#[tokio::test]
+async fn streams_of_the_admin_port_end_with_the_admin_right() {
+    let rules = |admin| format!("[role.alice]\nadmin = '{admin}'\nread = ['*']");
+    let access = AccessFile::create(&["alice"], &rules("read")).unwrap();
+    let (kafka, topic) = (TestKafka::shared().await, topic(0).await);
+    let node = TestNode::builder().kafka(kafka).access(&access);
+    let node = node.start().await;
+    let alice = access.client("alice", &node.admin());
+    let open = async |path: &str| EventReader::open(alice.request(Method::GET, path)).await;
+    let streams = [
+        open("/api/events/stream").await,
+        open(&format!("/api/topics/{topic}/stream")).await,
+    ];
+    access.replace_rules(&rules("metrics")).unwrap();
+    for stream in streams {
+        assert_eq!(stream.last().await.data["code"], "access_denied");
+    }
+}

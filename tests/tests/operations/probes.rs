@@ -1,8 +1,14 @@
 //! Tests a node's health endpoints `/livez` and `/readyz`.
 
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread;
+
 use reqwest::Method;
 use serde_json::json;
-use sluice_tests::{TestKafka, TestNode, eventually};
+use sluice_config::{Config, Flags};
+use sluice_node::app::{App, Options};
+use sluice_tests::{AccessFile, ApiClient, TestKafka, TestNode, eventually};
+use sluice_types::{Clock, SystemClock, Timestamp};
 
 use crate::operations::{DEADLINE, node};
 
@@ -88,4 +94,59 @@ async fn a_node_whose_volume_is_nearly_full_is_not_ready_and_serves_all_the_same
         .position("unknown")
         .await
         .expect_problem(404, "consumer_not_found");
+}
+
+/// Blocks the next HTTP worker that reads it, until the sender is dropped.
+#[derive(Default)]
+struct BlockingClock(Mutex<Option<mpsc::Receiver<()>>>);
+
+impl Clock for BlockingClock {
+    fn now(&self) -> Timestamp {
+        let is_worker = thread::current()
+            .name()
+            .is_some_and(|it| it.starts_with("actix"));
+        let release = self.0.lock().unwrap().take_if(|_| is_worker);
+        if let Some(release) = release {
+            let _ = release.recv();
+        }
+        SystemClock.now()
+    }
+}
+
+// INV-612
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_client_port_is_blocked_is_not_ready() {
+    let access = AccessFile::create(&["alice"], "[role.alice]\nread = ['*']").unwrap();
+    let flags = Flags {
+        http_bind: Some("127.0.0.1:0".to_owned()),
+        admin_bind: Some("127.0.0.1:0".to_owned()),
+        bootstrap_servers: Some("127.0.0.1:1".to_owned()),
+        access_file: Some(access.path().display().to_string()),
+        data_dir: None,
+    };
+    let config = Config::parse("", &Default::default(), &flags).unwrap();
+    let clock = Arc::new(BlockingClock::default());
+    let options = Options {
+        clock: clock.clone(),
+        ..Options::default()
+    };
+    let node = App::start(config, options).await.unwrap();
+    let [client, admin] =
+        [node.http[0], node.admin].map(|it| ApiClient::new(format!("http://{it}")));
+    let ready = async || admin.call(Method::GET, "/readyz", ()).await;
+    ready().await.expect(200);
+
+    let (release, blocked) = mpsc::channel();
+    *clock.0.lock().unwrap() = Some(blocked);
+    let alice = access.client("alice", &client);
+    let checking = async {
+        let is_blocked = async || clock.0.lock().unwrap().is_none();
+        eventually(DEADLINE, "the check of the key reads the clock", is_blocked).await;
+        ready().await.expect_problem(503, "client_port_blocked");
+        drop(release);
+    };
+    let (response, ()) = tokio::join!(alice.call(Method::GET, "/api/whoami", ()), checking);
+    response.expect(200);
+    ready().await.expect(200);
+    node.shutdown().await;
 }

@@ -155,3 +155,34 @@ async fn without_access_control_everybody_may_do_everything() {
     });
     assert_eq!(whoami(&node.client()).await, expected);
 }
+
+// INV-611
+#[tokio::test]
+async fn no_client_sees_or_joins_the_group_of_a_writer() {
+    let (topic, writer) = (create_topic("billing", 0).await, unique("writer"));
+    let rules = "[role.billing]\nwrite = ['*']\n[role.all]\nread = ['*']\ngroups = ['*']";
+    let access = AccessFile::create(&["billing", "all"], rules).unwrap();
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.access(&access).start().await;
+    let [billing, all] = ["billing", "all"].map(|name| access.client(name, &node.client()));
+    let write = json!({"writer": writer, "sequence": 1, "records": [{"topic": topic, "value": 1}]});
+    let written = billing.call(Method::POST, "/api/transactions", write).await;
+    written.expect(200);
+
+    let clusters = all.call(Method::GET, "/v3/clusters", ()).await.expect(200);
+    let cluster = clusters["data"][0]["cluster_id"].as_str().unwrap();
+    let groups = format!("/v3/clusters/{cluster}/consumer-groups");
+    let listed = all.call(Method::GET, &groups, ()).await.expect(200);
+    assert!(!listed.text.contains(&writer));
+
+    let group = format!("sluice:writer:billing:{writer}");
+    let session = json!({"group_id": group, "topics": [topic]});
+    for (method, path, body) in [
+        (Method::GET, format!("{groups}/{group}"), json!(null)),
+        (Method::POST, format!("/consumers/{group}"), json!({})),
+        (Method::POST, "/api/consumers/subscribe".to_owned(), session),
+    ] {
+        let refused = all.call(method, &path, body).await.answer();
+        assert!(refused.text.contains("reserved for writers"), "{path}");
+    }
+}

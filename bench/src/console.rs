@@ -81,6 +81,7 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         .try_collect::<Vec<_>>()
         .await?;
     let settings = TestNode::builder().kafka(kafka);
+    let settings = settings.env("SLUICE_LIMITS__MEMORY_BYTES", "16GiB");
     let mut settings = settings.env("SLUICE_LIMITS__SESSIONS_PER_NODE", options.sessions);
     if !options.default_intervals {
         settings = settings

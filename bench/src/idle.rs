@@ -92,6 +92,7 @@ async fn measure_sluice(
 ) -> Result<[IdleMeasurement; 2], Error> {
     let node = TestNode::builder()
         .kafka(kafka)
+        .env("SLUICE_LIMITS__MEMORY_BYTES", "16GiB")
         .env("SLUICE_LIMITS__SESSIONS_PER_NODE", options.sessions)
         .try_start()
         .await?;

@@ -1,23 +1,35 @@
-//! Defines `[limits]`: the limits of one node.
+//! Defines `[limits]`: the limits of one node, and how its memory is divided.
 
 use std::num::NonZeroUsize;
 
 use sluice_kafka::ProduceRequest;
 
+use crate::key::Key;
 use crate::section::{SectionParser, section};
 use crate::value::{number, size};
+
+/// The memory of an open connection that has no large request or response.
+const CONNECTION_BYTES: u64 = 16 << 10;
+/// The read buffer that a connection keeps after a large body.
+const READ_BUFFER_BYTES: u64 = 512 << 10;
+/// The memory of the program itself, of the registry, and of the node's own Kafka clients.
+const PROGRAM_BYTES: u64 = 64 << 20;
 
 section! {
     /// The limits of one node.
     ["limits"]
     pub struct LimitSettings {
+        /// The memory that the node may use. Set it to the limit of its container. All budgets
+        /// follow from it, as [sizing](../operate/sizing.md#memory) shows. If you raise one of
+        /// them, sessions get less.
+        pub memory_bytes: u64 = size("512MiB"..="1TiB").default("4GiB"),
         /// The maximum number of sessions. Each session has a Kafka consumer, which needs one
         /// thread for each broker and three more, some sockets and some memory. If the system does
-        /// not allow the process that many threads or open files, the limit is lowered at start,
-        /// and the log says so. When all nodes are full, new sessions get 429 `too_many_sessions`.
+        /// not allow the process that many threads or open files, or `memory_bytes` is too small,
+        /// the limit is lowered at start, and the log says so. When all nodes are full, new sessions get 429 `too_many_sessions`.
         pub sessions_per_node: NonZeroUsize = number(1..=100_000).default(500),
-        /// The maximum number of open streams. Each needs one open file. By default 50,000, or a
-        /// quarter of the open files that sessions leave, if that is less. A number that is set
+        /// The maximum number of open streams. Each needs one open file. By default 4,096 for each
+        /// GiB of `memory_bytes`, or a quarter of the open files that sessions leave, if that is less. A number that is set
         /// here can take up to three quarters of all open files, and leaves less room for sessions.
         /// Further streams get 429 `too_many_streams`. With access control, a principal can have
         /// only as many as are still free, which leaves room for others.
@@ -29,7 +41,7 @@ section! {
         pub stream_topics: usize = number(1..=10_000).default(100),
         /// The memory for the records of streams. One half holds the newest records of all topics
         /// that clients follow, the other half the records of clients that are behind.
-        pub stream_buffer_bytes: u64 = size("1MiB"..="1TiB").default("128MiB"),
+        pub stream_buffer_bytes: u64 = budget("1MiB", "1/32 of memory_bytes"),
         /// The maximum size of the body of a produce request. Other requests may have at most 1
         /// MiB. A larger body gets 413 `body_too_large`.
         pub body_bytes: usize = size("1KiB"..="1GiB").default("16MiB"),
@@ -44,16 +56,16 @@ section! {
         /// request, so the default grows with `body_bytes` and `produce_records`. When it is used
         /// up, requests get 429 `queue_full`. With access control, a principal can use only as much
         /// as is still free, which leaves room for others.
-        pub produce_buffer_bytes: u64 = size("1MiB"..="1TiB").default("256MiB"),
+        pub produce_buffer_bytes: u64 = budget("1MiB", "1/16 of memory_bytes"),
         /// The memory that the results of asynchronous produce requests may use. No result is
         /// removed early to make room. When it is used up, further asynchronous requests get 429
         /// `queue_full`. With access control, a principal can use only as much as is still free,
         /// which leaves room for others.
-        pub async_result_bytes: u64 = size("64KiB"..="1TiB").default("256MiB"),
+        pub async_result_bytes: u64 = budget("64KiB", "1/32 of memory_bytes"),
         /// The memory that answers may use while they are sent to clients, including answers from
         /// other nodes. One answer may use an eighth of the free part, but always has room for one
         /// record. With a smaller value, polls return fewer records when many clients read at once.
-        pub inflight_answer_bytes: u64 = size("1MiB"..="1TiB").default("256MiB"),
+        pub inflight_answer_bytes: u64 = budget("1MiB", "1/16 of memory_bytes"),
         /// The maximum number of requests that wait for messages, for all queues together. Further
         /// ones get 429 `queue_full`. With access control, a principal can use only as many as are
         /// still free, which leaves room for others.
@@ -62,24 +74,93 @@ section! {
         /// it is used up, further requests for messages get 429 `queue_full`. With access control,
         /// a principal can use only as much as is still free, which leaves room for others. The
         /// delivery logs of queues have a second budget of this size.
-        pub queue_open_bytes: u64 = size("1MiB"..="1TiB").default("256MiB"),
+        pub queue_open_bytes: u64 = budget("1MiB", "1/32 of memory_bytes"),
+    }
+}
+
+/// Declares a budget, which is 0 until [`parse`] has calculated its default.
+fn budget(min: &'static str, default: &'static str) -> Key<u64> {
+    let key = size(min..="1TiB").computed(default, "256MiB");
+    key.map(|bytes, _| bytes.unwrap_or(0))
+}
+
+impl LimitSettings {
+    /// Returns the budget for the bodies of requests that write no records. Acknowledgements have a
+    /// second one.
+    pub fn other_body_bytes(&self) -> u64 {
+        self.memory_bytes / 64
+    }
+
+    /// Returns how many connections can keep the read buffer of a large body.
+    pub fn large_read_buffers(&self) -> u64 {
+        self.memory_bytes / 32 / READ_BUFFER_BYTES
+    }
+
+    pub(crate) fn schema_cache_bytes(&self) -> u64 {
+        self.memory_bytes / 64
+    }
+
+    /// Returns the most connections from clients, and from other nodes. It is also the default for
+    /// streams.
+    pub fn connections(&self) -> u64 {
+        self.memory_bytes / 16 / CONNECTION_BYTES
+    }
+
+    /// Returns the memory that all other uses leave for sessions and their fetched records.
+    pub fn session_bytes(&self) -> u64 {
+        let streams = self.streams_per_node.map(|streams| streams as u64);
+        let connections = 2 * self.connections() + streams.unwrap_or(self.connections());
+        let others = [
+            PROGRAM_BYTES,
+            // What the allocator has not returned to the system.
+            self.memory_bytes / 16 * 3,
+            self.produce_buffer_bytes,
+            self.async_result_bytes,
+            self.inflight_answer_bytes,
+            self.stream_buffer_bytes,
+            2 * self.queue_open_bytes,
+            2 * self.other_body_bytes(),
+            self.large_read_buffers() * READ_BUFFER_BYTES,
+            self.schema_cache_bytes(),
+            connections * CONNECTION_BYTES,
+        ];
+        self.memory_bytes.saturating_sub(others.iter().sum())
     }
 }
 
 pub(crate) fn parse(section: &mut SectionParser<'_>) -> LimitSettings {
     let mut limits = LimitSettings::read(section);
-    let (body_bytes, records) = (limits.body_bytes, limits.produce_records);
-    let buffer_bytes = limits.produce_buffer_bytes;
+    let (memory, body_bytes) = (limits.memory_bytes, limits.body_bytes);
+    let records = limits.produce_records;
     let min_bytes = ProduceRequest::min_buffer_bytes(body_bytes as u64, records as u64);
-    if !section.has_valid("produce_buffer_bytes") {
-        limits.produce_buffer_bytes = buffer_bytes.max(min_bytes);
-    } else if buffer_bytes < min_bytes {
+    for (budget, default) in [
+        (&mut limits.produce_buffer_bytes, min_bytes.max(memory / 16)),
+        (&mut limits.async_result_bytes, memory / 32),
+        (&mut limits.inflight_answer_bytes, memory / 16),
+        (&mut limits.stream_buffer_bytes, memory / 32),
+        (&mut limits.queue_open_bytes, memory / 32),
+    ] {
+        if *budget == 0 {
+            *budget = default;
+        }
+    }
+    let buffer_bytes = limits.produce_buffer_bytes;
+    if buffer_bytes < min_bytes {
         section.add_error(
             "produce_buffer_bytes",
             format!(
                 "is {buffer_bytes}, but must be at least {min_bytes} bytes, so that the largest \
                  request fits: limits.body_bytes is {body_bytes}, limits.produce_records is \
                  {records}"
+            ),
+        );
+    }
+    if limits.session_bytes() < memory / 16 {
+        section.add_error(
+            "memory_bytes",
+            format!(
+                "is {memory}, and the other limits leave less than 1/16 of it for sessions: raise \
+                 it, or lower limits.body_bytes, limits.streams_per_node or the budgets that are set"
             ),
         );
     }

@@ -95,7 +95,6 @@ impl Parser<'_> {
             name,
             known: (definition.keys)().iter().map(|key| key.name).collect(),
             entries: self.raw.sections.remove(name).unwrap_or_default(),
-            invalid: Vec::new(),
             env: self.env,
             errors: &mut self.errors,
         };
@@ -114,7 +113,6 @@ pub(crate) struct SectionParser<'a> {
     name: &'static str,
     known: Vec<&'static str>,
     entries: BTreeMap<String, RawValue>,
-    invalid: Vec<&'static str>,
     pub env: &'a Env,
     errors: &'a mut Vec<ConfigError>,
 }
@@ -128,11 +126,6 @@ impl SectionParser<'_> {
     /// Is also true for an invalid value, so that it is not reported as missing, too.
     pub(crate) fn has(&self, key: &str) -> bool {
         self.entry(key).is_some()
-    }
-
-    /// Call it after the key has been read.
-    pub(crate) fn has_valid(&self, key: &str) -> bool {
-        self.has(key) && !self.invalid.contains(&key)
     }
 
     /// Returns whether any known key is set.
@@ -154,7 +147,6 @@ impl SectionParser<'_> {
         let entry = self.entries.get(key)?;
         let parsed = (kind.parse)(&entry.value);
         if parsed.is_none() {
-            self.invalid.push(key);
             self.errors.push(ConfigError {
                 key: entry.name.clone(),
                 value: (!kind.is_secret).then(|| entry.value.to_string()),

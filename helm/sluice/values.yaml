@@ -162,10 +162,7 @@ persistence:
     whenDeleted: Retain
     whenScaled: Retain
 
-# The memory limit is enough for 500 sessions (config.limits.sessions_per_node) with up to 6 MB of
-# fetched records each, and for the buffers in config.limits, 256 MiB each. If you raise those limits,
-# raise the memory limit too, and also if many sessions read highly compressed records: up to 20 MiB each.
-# For queues, add twice config.limits.queue_open_bytes: 512 MiB by default.
+# The memory limit is the default of config.limits.memory_bytes, from which all budgets of a node follow.
 # See docs/operate/sizing.md.
 resources:
   requests:

@@ -178,7 +178,8 @@ mod tests {
     // INV-173, INV-282
     #[test]
     fn strangers_keep_no_large_buffers_and_a_principal_half_of_them() {
-        let (memory, places) = (RequestMemory::default(), BufferBudget::new(1, 1, None));
+        let memory = RequestMemory::new(&sluice_config::Config::for_tests().limits);
+        let places = BufferBudget::new(1, 1, None);
         let connect = |principal: Option<&str>| {
             let connection = ConnectionUse::new(None, places.clone());
             let request = RequestPlace::new(Some(connection.clone()));

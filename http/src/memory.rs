@@ -1,6 +1,7 @@
 //! Limits the memory for request bodies. Produce requests have their own limit,
 //! `limits.produce_buffer_bytes`.
 
+use sluice_config::LimitSettings;
 use sluice_runtime::{BufferBudget, BufferedBytes};
 use sluice_types::PrincipalName;
 
@@ -11,14 +12,10 @@ const KIB: usize = 1024;
 /// Bodies up to this size are not counted, so small requests are always accepted. The HTTP server
 /// reads this much of a body for each connection in any case.
 const MAX_UNCOUNTED_BYTES: usize = 32 * KIB;
-/// The limit for all larger bodies together. Acknowledgements have as much again.
-const MAX_BODIES_BYTES: u64 = 64 << 20;
 
 /// Sets the size above which a request body counts as large. A connection that has sent more than
 /// this at once keeps a read buffer of up to 512 KiB until it is closed.
 pub(crate) const LARGE_BODY_BYTES: usize = 64 * KIB;
-/// How many connections with such a buffer can stay open.
-const MAX_LARGE_BUFFERS: u64 = 256;
 
 /// Limits the memory that requests can use on a node. A principal can use as much as is still free.
 #[derive(Debug)]
@@ -30,17 +27,15 @@ pub struct RequestMemory {
     large_buffers: BufferBudget,
 }
 
-impl Default for RequestMemory {
-    fn default() -> Self {
+impl RequestMemory {
+    pub fn new(limits: &LimitSettings) -> Self {
         Self {
-            bodies: BufferBudget::new(MAX_BODIES_BYTES, 0, None),
-            acknowledgements: BufferBudget::new(MAX_BODIES_BYTES, 0, None),
-            large_buffers: BufferBudget::new(MAX_LARGE_BUFFERS, 0, None),
+            bodies: BufferBudget::new(limits.other_body_bytes(), 0, None),
+            acknowledgements: BufferBudget::new(limits.other_body_bytes(), 0, None),
+            large_buffers: BufferBudget::new(limits.large_read_buffers(), 0, None),
         }
     }
-}
 
-impl RequestMemory {
     /// Counts the large read buffer of a connection; `None` if there is no room for it.
     pub(crate) fn count_large_buffer(
         &self,
@@ -107,7 +102,7 @@ mod tests {
     // INV-173, INV-282, INV-431
     #[test]
     fn large_bodies_leave_room_for_small_ones_for_acknowledgements_and_for_other_principals() {
-        let memory = RequestMemory::default();
+        let memory = RequestMemory::new(&sluice_config::Config::for_tests().limits);
         let whole = |principal: Option<&str>, is_acknowledgement, bytes: usize| {
             let principal = principal.map(|name| name.parse().unwrap());
             let mut body = BodyReservation::default();

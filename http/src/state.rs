@@ -247,7 +247,7 @@ impl AppState {
             anyone_manages_topics: config.access.anyone_manages_topics,
             rest_proxy: config.rest_proxy.clone(),
             browser_rules: PortRules::default(),
-            request_memory: RequestMemory::default(),
+            request_memory: RequestMemory::new(&config.limits),
             clock,
             http_metrics: HttpMetrics::register(&metrics).unwrap(),
             metrics,

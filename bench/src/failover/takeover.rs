@@ -34,6 +34,7 @@ pub(crate) async fn measure(kafka: &TestKafka, options: &Options) -> Result<Tabl
         // Two nodes can take all sessions, because this measures only the speed.
         let room = options.takeover.div_ceil(2) + EXTRA_SESSIONS;
         let settings = TestNode::builder().kafka(kafka);
+        let settings = settings.env("SLUICE_LIMITS__MEMORY_BYTES", "16GiB");
         let settings = settings.env("SLUICE_LIMITS__SESSIONS_PER_NODE", room);
         let cluster = DirectCluster::start(3, settings).await?;
         let topic = unique("takeover");

@@ -101,6 +101,9 @@
 {{- $sections := merge
   (dict "http" $http "access" $access "admin" $admin "cluster" $cluster "kafka" $kafka "schema_registry" $registry)
   (deepCopy $values.config) -}}
+{{- with dig "limits" "memory" "" (default dict $values.resources) -}}
+{{- $sections = merge $sections (dict "limits" (dict "memory_bytes" (include "sluice.bytes" . | int64))) -}}
+{{- end -}}
 {{- range $section, $keys := $sections }}
 {{- if $keys }}
 [{{ $section }}]

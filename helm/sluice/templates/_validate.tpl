@@ -96,6 +96,7 @@ explanation. All errors are reported together, one sentence each.
   "cluster.forget_after" (list "100ms" "365days")
   "schema_registry.timeout" (list "100ms" "25s")
   "schema_registry.latest_ttl" (list "1s" "1h")
+  "limits.memory_bytes" (list "512MiB" "1TiB")
   "limits.body_bytes" (list "1KiB" "1GiB")
   "limits.record_bytes" (list "1KiB" "512MiB")
   "limits.produce_buffer_bytes" (list "1MiB" "1TiB")
@@ -123,6 +124,11 @@ explanation. All errors are reported together, one sentence each.
 {{- $reserve := dig "reserve_bytes" "64MiB" $values.config.cluster -}}
 {{- if le (include "sluice.bytes" $values.persistence.size | int64) (include "sluice.bytes" $reserve | int64) -}}
 {{- $wrong = append $wrong (printf "persistence.size is %s and must be more than config.cluster.reserve_bytes, %s: otherwise no node becomes ready" $values.persistence.size (kindIs "string" $reserve | ternary $reserve (include "sluice.bytes" $reserve))) -}}
+{{- end -}}
+{{- end -}}
+{{- with dig "limits" "memory" "" (default dict $values.resources) -}}
+{{- if lt (include "sluice.bytes" . | int64) (include "sluice.bytes" "512Mi" | int64) -}}
+{{- $wrong = append $wrong (printf "resources.limits.memory is %v and must be at least 512Mi" .) -}}
 {{- end -}}
 {{- end -}}
 

@@ -16,6 +16,12 @@ tests:
       - matchRegex: {path: 'data["sluice.toml"]', pattern: 'body_bytes = "32MiB"'}
       - matchRegex: {path: 'data["sluice.toml"]', pattern: '\[kafka\.consumer\]\n"fetch\.wait\.max\.ms" = 50'}
 
+  - it: tells the node the memory limit of its container
+    template: configmap.yaml
+    set: {resources.limits.memory: 1.5Gi}
+    asserts:
+      - matchRegex: {path: 'data["sluice.toml"]', pattern: 'memory_bytes = 1610612736\n'}
+
   - it: writes large numbers without an exponent
     template: configmap.yaml
     set:

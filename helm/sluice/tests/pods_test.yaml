@@ -60,7 +60,6 @@ tests:
   - it: has enough memory for the maximum number of sessions
     template: statefulset.yaml
     asserts:
-      # 500 sessions of 6 MB, and three buffers of 256 MiB.
       - equal: {path: 'spec.template.spec.containers[0].resources.limits.memory', value: 4Gi}
 
   - it: spreads nodes over hosts and zones

@@ -313,7 +313,7 @@ impl App {
             anyone_manages_topics: config.access.anyone_manages_topics,
             rest_proxy: config.rest_proxy.clone(),
             browser_rules: PortRules::new(&config, options.has_embedded_broker),
-            request_memory: RequestMemory::default(),
+            request_memory: RequestMemory::new(&config.limits),
             clock: Arc::clone(&options.clock),
             http_metrics,
             metrics,

@@ -1,10 +1,11 @@
 //! Calculates how many sessions, queues and connections this node accepts: the configured numbers,
-//! lowered to what the system allows the process.
+//! lowered to what the system and `limits.memory_bytes` allow the process.
 //!
 //! ```text
 //!   descriptors  |<- node itself, accounts ->|<- Kafka handles of sessions ->|<- connections, queues ->|
 //!   threads      |<- node itself, accounts ->|<- Kafka handles of sessions ->|
-//!   memory       |<- node itself, accounts ->|<- their threads' stacks     ->|
+//!   addresses    |<- node itself, accounts ->|<- their threads' stacks     ->|
+//!   memory       |<- all other budgets     ->|<- Kafka handles of sessions ->|<- fetched records     ->|
 //! ```
 //! An account has the Kafka clients of a Kafka user, or of a principal with Kafka clients of its
 //! own. The parts are separate: if clients use all of their connections, there are still
@@ -17,7 +18,7 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 
 pub(crate) use descriptors::register;
-use sluice_config::Config;
+use sluice_config::{Config, LimitSettings};
 use system::{SystemLimits, raise_descriptor_limit};
 
 /// The assumed minimum number of brokers. The configuration may list only some of them, but each
@@ -72,8 +73,8 @@ const OWN_MEMORY: usize = 2 << 30;
 /// The maximum number of connections to the admin port, for probes, Prometheus and operators.
 const MAX_ADMIN_CONNECTIONS: usize = 1_024;
 
-/// The number of streams without `limits.streams_per_node`, if there are enough descriptors.
-const DEFAULT_STREAMS: usize = 50_000;
+/// The memory of a session without its records, with three brokers.
+const SESSION_BYTES: usize = 512 << 10;
 
 /// The minimum number of connections that a port accepts.
 const MIN_CONNECTIONS: usize = 16;
@@ -87,6 +88,8 @@ pub(crate) struct Capacity {
     /// The number of sessions up to which the node accepts new ones. With sessions that it takes
     /// over from lost nodes, it can have up to 1.5 times as many.
     pub(crate) max_sessions: NonZeroUsize,
+    /// The memory for the records that all Kafka consumers have fetched.
+    pub(crate) fetched_bytes: usize,
     /// The maximum number of accounts that have Kafka clients at the same time. An account is a
     /// Kafka user, or a principal with Kafka clients of its own.
     pub(crate) max_kafka_accounts: usize,
@@ -112,7 +115,15 @@ impl Capacity {
         let asked = config.limits.sessions_per_node;
         let has_access_file = config.access.file.is_some();
         let streams = config.limits.streams_per_node;
-        let capacity = Self::compute(&limits, brokers, cores, asked, streams, has_access_file);
+        let capacity = Self::compute(&limits, brokers, cores, &config.limits, has_access_file);
+        let memory_bytes = config.limits.memory_bytes;
+        if (limits.memory_bytes as u64) < memory_bytes {
+            tracing::warn!(
+                allowed = limits.memory_bytes,
+                memory_bytes,
+                "the container has less memory than limits.memory_bytes"
+            );
+        }
         if let Some(asked) = streams.filter(|asked| capacity.max_streams < *asked) {
             tracing::warn!(
                 descriptors = finite(limits.descriptors),
@@ -126,6 +137,7 @@ impl Capacity {
                 descriptors = finite(limits.descriptors),
                 threads = finite(limits.threads),
                 memory = finite(limits.address_space_bytes),
+                memory_bytes,
                 asked,
                 allowed = capacity.max_sessions,
                 "the system allows fewer sessions than limits.sessions_per_node"
@@ -147,10 +159,12 @@ impl Capacity {
         limits: &SystemLimits,
         brokers: usize,
         cores: usize,
-        asked: NonZeroUsize,
-        asked_streams: Option<usize>,
+        settings: &LimitSettings,
         has_access_file: bool,
     ) -> Self {
+        let (asked, asked_streams) = (settings.sessions_per_node, settings.streams_per_node);
+        let [session_bytes, connections] = [settings.session_bytes(), settings.connections()]
+            .map(|number| usize::try_from(number).unwrap_or(usize::MAX));
         let brokers = brokers.max(MIN_BROKERS);
         let threads_per_handle = brokers + EXTRA_HANDLE_THREADS;
         let descriptors_per_handle = brokers * DESCRIPTORS_PER_BROKER + EXTRA_HANDLE_DESCRIPTORS;
@@ -175,6 +189,8 @@ impl Capacity {
         let reserved_streams = asked_streams.map(|asked| asked.min(descriptors / 4 * 3));
         let descriptors = descriptors - reserved_streams.unwrap_or(0);
         let fitting_sessions = [
+            // The remaining quarter is for their records.
+            max_sessions_within(session_bytes / 4 * 3, SESSION_BYTES),
             // The remaining third is for connections.
             max_sessions_within(descriptors / 3 * 2, descriptors_per_handle),
             max_sessions_within(
@@ -190,9 +206,9 @@ impl Capacity {
         ];
         let fitting_sessions = fitting_sessions.into_iter().fold(asked.get(), usize::min);
         let sessions = NonZeroUsize::new(fitting_sessions).unwrap_or(NonZeroUsize::MIN);
-        let used = sessions.get().saturating_mul(3) / 2 * descriptors_per_handle;
-        let rest = descriptors.saturating_sub(used);
-        let default_streams = (rest / 4).min(DEFAULT_STREAMS);
+        let handles = sessions.get().saturating_mul(3) / 2;
+        let rest = descriptors.saturating_sub(handles * descriptors_per_handle);
+        let default_streams = (rest / 4).min(connections);
         let (max_streams, rest) = match reserved_streams {
             Some(streams) => (streams, rest),
             None => (default_streams, rest - default_streams),
@@ -201,9 +217,10 @@ impl Capacity {
         // nodes, three for requests from other nodes, one for the admin port, and one for queues.
         let share = rest / 9;
         let queue_members = share / (brokers * QUEUE_CONNECTIONS_PER_BROKER);
-        let max = cores * MAX_CONNECTIONS_PER_THREAD;
+        let max = connections.min(cores * MAX_CONNECTIONS_PER_THREAD);
         Self {
             max_sessions: sessions,
+            fetched_bytes: session_bytes.saturating_sub(handles * SESSION_BYTES),
             max_kafka_accounts,
             max_streams: max_streams.max(1),
             max_queue_members: queue_members.clamp(MIN_QUEUE_MEMBERS, MAX_QUEUE_MEMBERS),
@@ -234,12 +251,18 @@ mod tests {
         descriptors: usize::MAX,
         address_space_bytes: usize::MAX,
         stack_bytes: 8 << 20,
+        memory_bytes: usize::MAX,
     };
+
+    fn settings(keys: &str) -> LimitSettings {
+        let text = format!("[kafka]\nbootstrap_servers = 'kafka:9092'\n[limits]\n{keys}");
+        let config = Config::parse(&text, &Default::default(), &Default::default());
+        config.unwrap().limits
+    }
 
     #[track_caller]
     fn capacity(limits: SystemLimits, brokers: usize) -> Capacity {
-        let asked = NonZeroUsize::new(500).unwrap();
-        let capacity = Capacity::compute(&limits, brokers, 2, asked, None, false);
+        let capacity = Capacity::compute(&limits, brokers, 2, &settings(""), false);
         // Whatever the limits are, everything fits into them.
         let (sessions, brokers) = (
             capacity.max_sessions.get() * 3 / 2,
@@ -290,7 +313,7 @@ mod tests {
                 capacity.max_queue_members,
             )
         };
-        let most = (500, 2 * MAX_CONNECTIONS_PER_THREAD, MAX_QUEUE_MEMBERS);
+        let most = (500, 16_384, MAX_QUEUE_MEMBERS);
         assert_eq!(limits_with(524_288), most);
         assert_eq!(limits_with(20_000), (500, 1542, 128));
         assert_eq!(limits_with(4096), (122, 214, 17));
@@ -306,14 +329,15 @@ mod tests {
                 descriptors,
                 ..UNLIMITED
             };
-            let asked = NonZeroUsize::new(500).unwrap();
-            let capacity = Capacity::compute(&limits, 3, 2, asked, streams, false);
+            let mut settings = settings("");
+            settings.streams_per_node = streams;
+            let capacity = Capacity::compute(&limits, 3, 2, &settings, false);
             (capacity.max_streams, capacity.max_sessions.get())
         };
-        assert_eq!(capacity(524_288, None), (DEFAULT_STREAMS, 500));
+        assert_eq!(capacity(524_288, None), (16_384, 500));
         assert_eq!(capacity(20_000, None), (2_315, 500));
         assert_eq!(capacity(20_000, Some(10_000)), (10_000, 309));
-        assert_eq!(capacity(20_000, Some(100_000)), (14_820, 156));
+        assert_eq!(capacity(20_000, Some(20_000)), (14_820, 156));
     }
 
     // INV-252
@@ -324,14 +348,25 @@ mod tests {
                 descriptors,
                 ..UNLIMITED
             };
-            let asked = NonZeroUsize::new(500).unwrap();
-            let capacity = Capacity::compute(&limits, 3, 2, asked, None, true);
+            let capacity = Capacity::compute(&limits, 3, 2, &settings(""), true);
             (capacity.max_kafka_accounts, capacity.max_sessions.get())
         };
         assert_eq!(capacity(524_288), (MAX_KAFKA_ACCOUNTS, 500));
         assert_eq!(capacity(4096), (9, 106));
         assert_eq!(capacity(1024), (2, 21));
         assert_eq!(capacity(256), (MIN_KAFKA_ACCOUNTS, 1));
+    }
+
+    #[test]
+    fn sessions_get_the_memory_that_the_budgets_leave() {
+        let capacity = |keys| {
+            let capacity = Capacity::compute(&UNLIMITED, 3, 2, &settings(keys), false);
+            (capacity.max_sessions.get(), capacity.fetched_bytes >> 20)
+        };
+        assert_eq!(capacity(""), (500, 777));
+        assert_eq!(capacity("queue_open_bytes = '256MiB'"), (500, 521));
+        assert_eq!(capacity("sessions_per_node = 5000"), (1152, 288));
+        assert_eq!(capacity("memory_bytes = '1GiB'"), (240, 60));
     }
 
     #[test]

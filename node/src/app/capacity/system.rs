@@ -20,6 +20,8 @@ pub(super) struct SystemLimits {
     pub(super) address_space_bytes: usize,
     /// The address space for the stack of one thread, in bytes.
     pub(super) stack_bytes: usize,
+    /// The memory in bytes: the smallest limit of the cgroups (v2).
+    pub(super) memory_bytes: usize,
 }
 
 impl SystemLimits {
@@ -28,11 +30,13 @@ impl SystemLimits {
         let proc = root.join("proc/self");
         let limits = fs::read_to_string(proc.join("limits")).unwrap_or_default();
         let memberships = fs::read_to_string(proc.join("cgroup")).unwrap_or_default();
-        let cgroups = cgroups(root, &memberships).into_iter();
+        let cgroups = cgroups(root, &memberships);
+        let of_cgroups = |name| cgroups.iter().map(move |path| path.join(name));
+        let read_number = |path| fs::read_to_string(path).ok()?.trim().parse().ok();
         let kernel = ["threads-max", "pid_max"].map(|name| root.join("proc/sys/kernel").join(name));
-        let files = cgroups.map(|path| path.join("pids.max")).chain(kernel);
-        let threads = files
-            .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok())
+        let threads = of_cgroups("pids.max")
+            .chain(kernel)
+            .filter_map(read_number)
             .chain(soft_limit(&limits, "Max processes"))
             .min();
         let memory = ["Max address space", "Max data size"]
@@ -44,6 +48,9 @@ impl SystemLimits {
             descriptors: descriptor_limit(),
             address_space_bytes: memory.unwrap_or(usize::MAX),
             stack_bytes: soft_limit(&limits, "Max stack size").unwrap_or(DEFAULT_STACK_BYTES),
+            memory_bytes: of_cgroups("memory.max")
+                .filter_map(read_number)
+                .fold(usize::MAX, usize::min),
         }
     }
 }
@@ -123,6 +130,8 @@ mod tests {
         assert_eq!(threads(), 1000);
         fs::write(slice.parent().unwrap().join("pids.max"), "300\n").unwrap();
         assert_eq!(threads(), 300);
+        fs::write(slice.join("memory.max"), "4096\n").unwrap();
+        assert_eq!(SystemLimits::read(root.path()).memory_bytes, 4096);
     }
 
     #[test]

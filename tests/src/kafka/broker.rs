@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use uuid::Uuid;
 
 use super::jars::{DEFAULT_VERSION, Jars};
+use super::rewriting_proxy::RewritingProxy;
 use super::settings::{self, Listeners, SharedSettings};
 use crate::fault_proxy::FaultProxy;
 use crate::ports::ReservedPort;
@@ -32,7 +33,7 @@ const CLUSTER_ID: &str = "c2x1aWNlLXRlc3Qta2Fma2";
 const METADATA_FOLDER: &str = "__cluster_metadata-0";
 const FIRST_SNAPSHOT: &str = "00000000000000000000-0000000000.checkpoint";
 
-/// Runs one broker of a [`TestKafka`](super::TestKafka), which is also a controller. Tests use it
+/// Runs one broker of a [`TestKafka`](super::TestKafka), which is usually also a controller. Tests use it
 /// to disrupt a single broker. When it is dropped, the process is killed and its data is removed.
 #[derive(Debug)]
 pub struct Broker {
@@ -46,7 +47,11 @@ pub struct Broker {
     listeners: Listeners,
     /// The URL with the keys of a token issuer.
     issuer_keys: Option<String>,
-    proxy: Option<FaultProxy>,
+    /// Clients pass both, in this order.
+    proxies: Option<(FaultProxy, RewritingProxy)>,
+    /// Stands between this broker and the controller, unless the broker is a controller itself.
+    controller_link: Option<FaultProxy>,
+    is_cut_off: AtomicBool,
     is_changed: AtomicBool,
     run: RunDir,
     _ports: Vec<ReservedPort>,
@@ -57,7 +62,8 @@ pub(crate) struct BrokerSetup {
     pub(crate) id: usize,
     pub(crate) listeners: Listeners,
     pub(crate) ports: Vec<ReservedPort>,
-    pub(crate) proxy: Option<FaultProxy>,
+    pub(crate) proxies: Option<(FaultProxy, RewritingProxy)>,
+    pub(crate) controller_link: Option<FaultProxy>,
     pub(crate) heap_mib: u32,
 }
 
@@ -77,7 +83,9 @@ impl Broker {
             heap_mib: setup.heap_mib,
             listeners: setup.listeners,
             issuer_keys: common.overrides.get(settings::ISSUER_KEYS).cloned(),
-            proxy: setup.proxy,
+            proxies: setup.proxies,
+            controller_link: setup.controller_link,
+            is_cut_off: AtomicBool::new(false),
             is_changed: AtomicBool::new(false),
             run,
             _ports: setup.ports,
@@ -120,17 +128,23 @@ impl Broker {
         let features_file = metadata_dir.join(FIRST_SNAPSHOT);
         let in_data = || Error::io("format the broker's data folder");
         let is_default = self.jars.version() == DEFAULT_VERSION;
-        if let Some(features) = FEATURES.get().filter(|_| is_default) {
-            // 22 characters of base64, as for the id of the cluster.
-            let directory_id = &format!("{}A", Uuid::new_v4().simple())[11..];
-            let identity = format!(
-                "version=1\nnode.id={}\ncluster.id={CLUSTER_ID}\ndirectory.id={directory_id}\n",
-                self.id
-            );
-            return fs::create_dir_all(&metadata_dir)
-                .and_then(|()| fs::write(&features_file, features))
+        // 22 characters of base64, as for the id of the cluster.
+        let directory_id = &format!("{}A", Uuid::new_v4().simple())[11..];
+        let identity = format!(
+            "version=1\nnode.id={}\ncluster.id={CLUSTER_ID}\ndirectory.id={directory_id}\n",
+            self.id
+        );
+        let write_identity = || {
+            fs::create_dir_all(&metadata_dir)
                 .and_then(|()| fs::write(self.data_dir().join("meta.properties"), identity))
-                .map_err(in_data());
+        };
+        // Only controllers have the features from the start.
+        if self.controller_link.is_some() {
+            return write_identity().map_err(in_data());
+        }
+        if let Some(features) = FEATURES.get().filter(|_| is_default) {
+            let written = write_identity().and_then(|()| fs::write(&features_file, features));
+            return written.map_err(in_data());
         }
         self.jars.run(
             "kafka.tools.StorageTool",
@@ -162,7 +176,35 @@ impl Broker {
     /// Returns the proxy in front of this broker, if the cluster was built with
     /// [`through_proxy`](super::TestKafkaBuilder::through_proxy).
     pub fn proxy(&self) -> Option<&FaultProxy> {
-        self.proxy.as_ref()
+        self.proxies.as_ref().map(|(proxy, _)| proxy)
+    }
+
+    pub(super) fn holding_proxy(&self) -> Option<&RewritingProxy> {
+        self.proxies.as_ref().map(|(_, proxy)| proxy)
+    }
+
+    pub(super) async fn cut_controller_link(&self) {
+        self.is_cut_off.store(true, Ordering::Relaxed);
+        self.controller_link().refuse_connections().await;
+    }
+
+    pub(super) async fn heal_controller_link(&self) {
+        self.controller_link().heal().await;
+        self.is_cut_off.store(false, Ordering::Relaxed);
+    }
+
+    fn controller_link(&self) -> &FaultProxy {
+        let link = self.controller_link.as_ref();
+        link.expect("Kafka was built with single_controller(), and this is not its first broker")
+    }
+
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the broker runs and can reach the controller.
+    pub(super) fn is_connected(&self) -> bool {
+        self.is_running() && !self.is_cut_off()
     }
 
     /// Kills the broker's process with SIGKILL. Its ports stay reserved and its data is kept.
@@ -229,13 +271,13 @@ impl Broker {
 
     /// Returns whether another test can use the broker after this one.
     pub(super) fn is_reusable(&self) -> bool {
-        self.is_running() && !self.is_changed.load(Ordering::Relaxed)
+        self.is_connected() && !self.is_changed.load(Ordering::Relaxed)
     }
 
     /// Continues the broker if it is frozen, and ends the faults of its proxy.
     pub(super) fn end_faults(&self) {
         self.unfreeze();
-        if let Some(proxy) = &self.proxy {
+        if let Some(proxy) = self.proxy() {
             proxy.end_faults();
         }
     }

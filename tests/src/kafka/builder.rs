@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 use super::broker::{Broker, BrokerSetup};
 use super::jars::Jars;
 use super::kafka::TestKafka;
+use super::rewriting_proxy::RewritingProxy;
 use super::settings::{Listeners, ProxiedListener, SharedSettings};
 use super::{class_archive, pool, settings};
 use crate::fault_proxy::FaultProxy;
@@ -28,6 +29,7 @@ pub struct TestKafkaBuilder {
     port: Option<u16>,
     initial_rebalance_delay: Duration,
     proxied: bool,
+    single_controller: bool,
     sasl: bool,
     properties: BTreeMap<String, String>,
 }
@@ -41,6 +43,7 @@ impl TestKafkaBuilder {
             port: None,
             initial_rebalance_delay: Duration::ZERO,
             proxied: false,
+            single_controller: false,
             sasl: false,
             properties: BTreeMap::new(),
         }
@@ -78,6 +81,13 @@ impl TestKafkaBuilder {
     pub fn through_proxy(mut self) -> Self {
         self.proxied = true;
         self
+    }
+
+    /// Makes the first broker the only controller, so that each other broker can be
+    /// [cut off](TestKafka::cut_off) from it. Two [`brokers`](Self::brokers) are enough for that.
+    pub fn single_controller(mut self) -> Self {
+        self.single_controller = true;
+        self.property("auto.leader.rebalance.enable", false)
     }
 
     /// Adds a listener that requires a user and a password (`SASL_PLAINTEXT`, mechanism `PLAIN`),
@@ -156,7 +166,8 @@ impl TestKafkaBuilder {
     fn reserve_ports(&self) -> Result<Vec<BrokerPorts>, Error> {
         let reserve = |index| {
             let first_port = self.port.filter(|_| index == 0);
-            BrokerPorts::reserve(first_port, self.sasl, self.proxied)
+            let is_linked = self.single_controller && index > 0;
+            BrokerPorts::reserve(first_port, self.sasl, self.proxied, is_linked)
         };
         (0..self.brokers).map(reserve).collect()
     }
@@ -164,10 +175,19 @@ impl TestKafkaBuilder {
     async fn start_brokers(&self, ports: Vec<BrokerPorts>, jars: Jars) -> Result<TestKafka, Error> {
         let voters: Vec<String> = (1..)
             .zip(&ports)
+            .filter(|(_, ports)| ports.controller_proxy.is_none())
             .map(|(id, ports): (usize, _)| format!("{id}@{}", ports.controller.address()))
             .collect();
+        let controller_links = (1..).zip(&ports).filter_map(|(id, ports)| {
+            let link = ProxiedListener {
+                listens: ports.controller.number(),
+                advertises: ports.controller_proxy.as_ref()?.number(),
+            };
+            Some((id, link))
+        });
         let common = SharedSettings {
             voters: voters.join(","),
+            controller_links: controller_links.collect(),
             brokers: self.brokers,
             initial_rebalance_delay_ms: self.initial_rebalance_delay.as_millis(),
             acls: self.sasl,
@@ -197,16 +217,24 @@ impl TestKafkaBuilder {
 
 struct BrokerPorts {
     plain: ReservedPort,
+    /// With a `controller_proxy`, the first broker listens here.
     controller: ReservedPort,
+    controller_proxy: Option<ReservedPort>,
     sasl: Option<ReservedPort>,
     proxied: Option<(ReservedPort, ReservedPort)>,
 }
 
 impl BrokerPorts {
-    fn reserve(plain: Option<u16>, sasl: bool, proxied: bool) -> Result<Self, Error> {
+    fn reserve(
+        plain: Option<u16>,
+        sasl: bool,
+        proxied: bool,
+        is_linked: bool,
+    ) -> Result<Self, Error> {
         Ok(Self {
             plain: plain.map_or_else(ReservedPort::reserve, ReservedPort::fixed)?,
             controller: ReservedPort::reserve()?,
+            controller_proxy: is_linked.then(ReservedPort::reserve).transpose()?,
             sasl: sasl.then(ReservedPort::reserve).transpose()?,
             proxied: if proxied {
                 Some((ReservedPort::reserve()?, ReservedPort::reserve()?))
@@ -226,21 +254,27 @@ impl BrokerPorts {
                 advertises: outer.number(),
             }),
         };
+        let controller_link = match self.controller_proxy {
+            Some(port) => Some(FaultProxy::start_at(port, &self.controller.address()).await?),
+            None => None,
+        };
         let mut ports = vec![self.plain, self.controller];
         ports.extend(self.sasl);
-        let proxy = match self.proxied {
+        let proxies = match self.proxied {
             None => None,
             Some((inner, outer)) => {
-                let proxy = FaultProxy::start_at(outer, &inner.address()).await?;
+                let holding = RewritingProxy::start_transparent(&inner.address())?;
+                let proxy = FaultProxy::start_at(outer, &holding.bootstrap()).await?;
                 ports.push(inner);
-                Some(proxy)
+                Some((proxy, holding))
             }
         };
         Ok(BrokerSetup {
             id,
             listeners,
             ports,
-            proxy,
+            proxies,
+            controller_link,
             heap_mib,
         })
     }

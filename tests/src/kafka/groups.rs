@@ -9,6 +9,7 @@ use rdkafka::topic_partition_list::Offset;
 
 use super::broker::Broker;
 use super::kafka::{REQUEST_TIMEOUT, TestKafka};
+use super::leaders::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use super::topics::{admin_options, check_results};
 use crate::Error;
 
@@ -207,10 +208,25 @@ impl TestKafka {
     /// # Panics
     /// If there is no coordinator, for example because Kafka has never had a group.
     pub async fn coordinator(&self, group: &str) -> Result<&Broker, Error> {
-        let what = format!("the coordinator of {group}");
-        let hash = java_hash(group);
+        self.coordinator_in(OFFSETS_TOPIC, group).await
+    }
+
+    /// Returns the broker that is the coordinator of a transactional id.
+    ///
+    /// # Errors
+    /// If Kafka does not respond.
+    ///
+    /// # Panics
+    /// If there is no coordinator, for example because Kafka has never had a transaction.
+    pub async fn transaction_coordinator(&self, id: &str) -> Result<&Broker, Error> {
+        self.coordinator_in(TRANSACTIONS_TOPIC, id).await
+    }
+
+    async fn coordinator_in(&self, topic: &'static str, key: &str) -> Result<&Broker, Error> {
+        let what = format!("the coordinator of {key}");
+        let hash = java_hash(key);
         let leader = self.query(&what, None, move |consumer| {
-            let metadata = consumer.fetch_metadata(Some(OFFSETS_TOPIC), REQUEST_TIMEOUT)?;
+            let metadata = consumer.fetch_metadata(Some(topic), REQUEST_TIMEOUT)?;
             let partitions = metadata.topics().iter().flat_map(|t| t.partitions());
             let mut leaders: Vec<(i32, i32)> = partitions.map(|p| (p.id(), p.leader())).collect();
             leaders.sort_unstable();
@@ -222,7 +238,7 @@ impl TestKafka {
             .and_then(|leader| usize::try_from(leader).ok());
         let mut brokers = self.brokers().iter();
         let found = brokers.find(|broker| Some(broker.id()) == leader);
-        Ok(found.expect("the group has a coordinator"))
+        Ok(found.expect("there is a coordinator"))
     }
 
     /// Returns the names of all groups.
@@ -258,10 +274,6 @@ impl TestKafka {
         check_results(&format!("delete group {group}"), answers)
     }
 }
-
-/// The topic in which Kafka stores the state of groups. Each group belongs to one partition, and
-/// the leader of that partition is the group's coordinator.
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// Returns Java's hash of the group id. Kafka chooses the group's partition by this number.
 fn java_hash(group: &str) -> usize {

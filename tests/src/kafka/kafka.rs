@@ -1,20 +1,23 @@
 //! Runs a Kafka cluster whose brokers tests can disrupt.
 
-use std::sync::OnceLock;
+use std::collections::HashMap;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{env, fmt, mem, thread};
 
 use futures::future::try_join_all;
+use kacrab_protocol::generated::ApiKey;
 use rdkafka::ClientConfig;
 use rdkafka::admin::AdminClient;
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::KafkaResult;
 use rdkafka::producer::FutureProducer;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 
 use super::broker::Broker;
 use super::builder::{TestKafkaBuilder, run_blocking};
+use super::held_request::HeldRequest;
 use super::pool;
 use super::settings::USERS;
 use crate::{Error, load, wait};
@@ -49,7 +52,8 @@ pub struct TestKafka {
     /// How the brokers were built, if another test can use them later.
     built_by: Option<TestKafkaBuilder>,
     admin: OnceLock<AdminClient<DefaultClientContext>>,
-    producer: OnceLock<FutureProducer>,
+    /// By the name of their compression.
+    producers: Mutex<HashMap<&'static str, watch::Sender<FutureProducer>>>,
 }
 
 impl TestKafka {
@@ -144,7 +148,7 @@ impl TestKafka {
             brokers,
             built_by: None,
             admin: OnceLock::new(),
-            producer: OnceLock::new(),
+            producers: Mutex::default(),
         }
     }
 
@@ -183,9 +187,18 @@ impl TestKafka {
     /// Returns librdkafka's settings for a native client: the brokers' addresses and short
     /// reconnect delays.
     pub fn client_config(&self) -> ClientConfig {
+        let is_cut_off = |address: &str| {
+            let mut brokers = self.brokers.iter();
+            brokers.any(|broker| broker.is_cut_off() && broker.address() == address)
+        };
+        let current: Vec<&str> = self
+            .bootstrap
+            .split(',')
+            .filter(|at| !is_cut_off(at))
+            .collect();
         let mut config = ClientConfig::new();
         config
-            .set("bootstrap.servers", &self.bootstrap)
+            .set("bootstrap.servers", current.join(","))
             .set("reconnect.backoff.ms", "50")
             .set("reconnect.backoff.max.ms", "500")
             .set("enable.metrics.push", "false")
@@ -218,6 +231,21 @@ impl TestKafka {
     /// Returns the brokers in the order of their ids. The list is empty for an external Kafka.
     pub fn brokers(&self) -> &[Broker] {
         &self.brokers
+    }
+
+    /// Holds back the next request to any broker at [`proxied_bootstrap`](Self::proxied_bootstrap),
+    /// like [`RewritingProxy::hold_request`](super::RewritingProxy::hold_request).
+    ///
+    /// # Panics
+    /// If Kafka was not built with [`through_proxy`](TestKafkaBuilder::through_proxy).
+    pub fn hold_request(&self, key: impl Into<Option<ApiKey>>, containing: &str) -> HeldRequest {
+        let held = HeldRequest::new(key.into(), containing);
+        for proxy in self.brokers.iter().map(Broker::holding_proxy) {
+            proxy
+                .expect("this Kafka was built with through_proxy()")
+                .arm(&held);
+        }
+        held
     }
 
     /// Kills all brokers with SIGKILL.
@@ -270,7 +298,7 @@ impl TestKafka {
         let running = self
             .brokers
             .iter()
-            .filter(|broker| broker.is_running())
+            .filter(|broker| broker.is_connected())
             .count();
         let seen = wait::retry_until(SERVE_TIMEOUT, async || {
             let metadata = self
@@ -322,16 +350,38 @@ impl TestKafka {
         })
     }
 
-    /// Returns the idempotent producer for this Kafka, and creates it at the first call.
-    pub(crate) fn producer(&self) -> &FutureProducer {
-        self.producer.get_or_init(|| {
-            self.client_config()
-                .set("enable.idempotence", "true")
-                .set("queue.buffering.max.messages", "100000")
-                .set("message.max.bytes", "10000000")
-                .create()
-                .expect("a producer can be created")
-        })
+    /// Returns the idempotent producer for this Kafka, and creates it at the first call. It is
+    /// replaced when a broker is [cut off](Self::cut_off).
+    pub(crate) fn producer(&self, compression: &'static str) -> watch::Receiver<FutureProducer> {
+        let mut producers = self
+            .producers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let producer = producers.entry(compression);
+        let producer =
+            producer.or_insert_with(|| watch::Sender::new(self.new_producer(compression)));
+        producer.subscribe()
+    }
+
+    /// librdkafka would go on asking a broker that is cut off for the leaders.
+    pub(super) fn replace_producers(&self) {
+        let producers = self
+            .producers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        for (compression, producer) in &*producers {
+            drop(producer.send_replace(self.new_producer(compression)));
+        }
+    }
+
+    fn new_producer(&self, compression: &str) -> FutureProducer {
+        self.client_config()
+            .set("enable.idempotence", "true")
+            .set("compression.type", compression)
+            .set("queue.buffering.max.messages", "100000")
+            .set("message.max.bytes", "10000000")
+            .create()
+            .expect("a producer can be created")
     }
 
     /// Sends a request to Kafka through a native consumer. If `group` is set, the consumer has this

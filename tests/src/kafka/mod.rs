@@ -10,6 +10,7 @@
 //! kafka.rs          all brokers of a Kafka, shared or for one test
 //! pool.rs           keeps brokers for the next test
 //! topics.rs         topics, partitions and their offsets
+//! leaders.rs        moves leaders and coordinators; cuts a broker off from the controller
 //! records.rs        writes and reads records
 //! segments.rs       reads the segment files of a broker
 //! groups.rs         consumer groups
@@ -21,6 +22,7 @@
 //! raw_produce.rs    writes records that librdkafka cannot write
 //! request_log.rs    finds out under which names clients have sent requests
 //! rewriting_proxy.rs  changes the answers of a broker
+//! held_request.rs   holds the requests of one connection back, and delivers them later
 //! ```
 
 mod acl;
@@ -28,6 +30,7 @@ mod broker;
 mod builder;
 mod class_archive;
 mod groups;
+mod held_request;
 mod jars;
 mod java;
 #[expect(
@@ -35,6 +38,7 @@ mod java;
     reason = "each file has the name of its main type, here Kafka"
 )]
 mod kafka;
+mod leaders;
 mod pool;
 mod quotas;
 mod raw_produce;
@@ -52,7 +56,10 @@ pub use acl::{AclOperation, Resource};
 pub use broker::Broker;
 pub use builder::TestKafkaBuilder;
 pub use groups::{Group, MemberDescription, PartitionLag};
+pub use held_request::HeldRequest;
 pub use java::JavaProgram;
+pub use kacrab_protocol::generated::ApiKey;
 pub use kafka::TestKafka;
+pub use leaders::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 pub use records::{StoredRecord, TestRecord};
 pub use rewriting_proxy::{KafkaAnswer, RewritingProxy};

@@ -5,11 +5,13 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use kacrab_protocol::frame::{RequestFrameSpec, decode_response_envelope, encode_request_frame};
 use kacrab_protocol::generated::{
-    AlterClientQuotasRequestData, AlterClientQuotasResponseData, ApiKey, CreateAclsRequestData,
-    CreateAclsResponseData, DeleteAclsRequestData, DeleteAclsResponseData, DescribeAclsRequestData,
-    DescribeAclsResponseData, DescribeConfigsRequestData, DescribeConfigsResponseData, ErrorCode,
-    IncrementalAlterConfigsRequestData, IncrementalAlterConfigsResponseData, ProduceRequestData,
-    ProduceResponseData,
+    AlterClientQuotasRequestData, AlterClientQuotasResponseData,
+    AlterPartitionReassignmentsRequestData, AlterPartitionReassignmentsResponseData, ApiKey,
+    CreateAclsRequestData, CreateAclsResponseData, DeleteAclsRequestData, DeleteAclsResponseData,
+    DescribeAclsRequestData, DescribeAclsResponseData, DescribeConfigsRequestData,
+    DescribeConfigsResponseData, ElectLeadersRequestData, ElectLeadersResponseData, ErrorCode,
+    IncrementalAlterConfigsRequestData, IncrementalAlterConfigsResponseData, MetadataRequestData,
+    MetadataResponseData, ProduceRequestData, ProduceResponseData,
 };
 use kacrab_protocol::{KafkaString, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -66,6 +68,10 @@ raw_requests! {
         |answer| &answer.results;
     IncrementalAlterConfigs 1: IncrementalAlterConfigsRequestData -> IncrementalAlterConfigsResponseData,
         |answer| &answer.responses;
+    AlterPartitionReassignments 0: AlterPartitionReassignmentsRequestData -> AlterPartitionReassignmentsResponseData,
+        |answer| answer.responses.iter().flat_map(|topic| &topic.partitions);
+    ElectLeaders 2: ElectLeadersRequestData -> ElectLeadersResponseData, |answer| [answer];
+    Metadata 12: MetadataRequestData -> MetadataResponseData, |answer| &answer.topics;
     Produce 9: ProduceRequestData -> ProduceResponseData,
         |answer| answer.responses.iter().flat_map(|topic| &topic.partition_responses);
 }

@@ -132,7 +132,8 @@ impl TestKafka {
         topic: &str,
         records: impl IntoIterator<Item = TestRecord>,
     ) -> Result<Vec<(i32, i64)>, Error> {
-        write(self.producer(), topic, records).await
+        let producer = self.producer("none").borrow().clone();
+        write(&producer, topic, records).await
     }
 
     /// Writes records like [`produce`](Self::produce), compressed with zstd.
@@ -144,17 +145,8 @@ impl TestKafka {
         topic: &str,
         records: impl IntoIterator<Item = TestRecord>,
     ) -> Result<Vec<(i32, i64)>, Error> {
-        write(&self.compressing_producer(), topic, records).await
-    }
-
-    /// Creates an idempotent producer that compresses with zstd.
-    pub(crate) fn compressing_producer(&self) -> FutureProducer {
-        self.client_config()
-            .set("enable.idempotence", "true")
-            .set("compression.type", "zstd")
-            .set("message.max.bytes", "10000000")
-            .create()
-            .expect("a producer can be created")
+        let producer = self.producer("zstd").borrow().clone();
+        write(&producer, topic, records).await
     }
 
     /// Writes records in a transaction, which is then committed or aborted. Aborted records stay in

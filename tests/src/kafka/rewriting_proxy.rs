@@ -1,9 +1,9 @@
-//! Runs a proxy that changes the answers of a real broker, for faults that a test cannot cause in
-//! the broker itself.
+//! Runs a proxy that changes the answers of a real broker or holds requests back, for faults that
+//! a test cannot cause in the broker itself.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::{fmt, io, thread};
+use std::{fmt, io, iter, thread};
 
 use bytes::{Buf, Bytes, BytesMut};
 use kacrab_protocol::ProtocolError;
@@ -14,8 +14,9 @@ use kacrab_protocol::generated::{
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use super::held_request::{HeldRequest, Hold, Trigger};
 use crate::Error;
 
 /// An answer of Kafka that a [`RewritingProxy`] can change.
@@ -68,6 +69,14 @@ struct Rewrites {
     /// Replace the broker's port with the proxy's.
     addresses: Vec<Rewrite>,
     faults: Vec<Rewrite>,
+    triggers: Vec<Trigger>,
+}
+
+impl Rewrites {
+    fn hold(&mut self, request: &[u8]) -> Option<Hold> {
+        self.triggers.retain(Trigger::is_armed);
+        self.triggers.iter().find_map(|one| one.fire(request))
+    }
 }
 
 /// Stands in front of a Kafka with one broker and without TLS, also the shared one. A client that
@@ -84,16 +93,21 @@ impl RewritingProxy {
     /// # Errors
     /// If no port is free, or if no thread can be started.
     pub fn start(upstream: &str) -> Result<Self, Error> {
-        Self::spawn(upstream.to_owned()).map_err(Error::io("start a proxy"))
+        Self::spawn(upstream.to_owned(), advertise).map_err(Error::io("start a proxy"))
     }
 
-    fn spawn(upstream: String) -> io::Result<Self> {
+    /// Starts a proxy that leaves the addresses of brokers as they are.
+    pub(super) fn start_transparent(upstream: &str) -> Result<Self, Error> {
+        Self::spawn(upstream.to_owned(), |_| Vec::new()).map_err(Error::io("start a proxy"))
+    }
+
+    fn spawn(upstream: String, addresses: fn(i32) -> Vec<Rewrite>) -> io::Result<Self> {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         let rewrites = Arc::new(Mutex::new(Rewrites {
-            addresses: advertise(port.into()),
-            faults: Vec::new(),
+            addresses: addresses(port.into()),
+            ..Rewrites::default()
         }));
         let (stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -128,6 +142,18 @@ impl RewritingProxy {
     /// that were added before.
     pub fn rewrite<A: KafkaAnswer>(&self, change: impl FnMut(&mut A) + Send + 'static) {
         lock(&self.rewrites).faults.push(rewrite(change));
+    }
+
+    /// Holds back the next request that has this API key (any, if `None`) and contains this text,
+    /// such as a client id, a group or a topic. Every request contains the empty text.
+    pub fn hold_request(&self, key: impl Into<Option<ApiKey>>, containing: &str) -> HeldRequest {
+        let held = HeldRequest::new(key.into(), containing);
+        self.arm(&held);
+        held
+    }
+
+    pub(super) fn arm(&self, held: &HeldRequest) {
+        lock(&self.rewrites).triggers.push(held.trigger());
     }
 
     /// Removes all changes.
@@ -173,44 +199,107 @@ fn rewrite<A: KafkaAnswer>(mut change: impl FnMut(&mut A) + Send + 'static) -> R
     })
 }
 
+/// Forwards a connection. Its two sides end separately, so that a held request can reach the broker
+/// after the client has gone.
 async fn forward(
-    mut client: TcpStream,
+    client: TcpStream,
     upstream: String,
     rewrites: Arc<Mutex<Rewrites>>,
 ) -> io::Result<()> {
-    let mut broker = TcpStream::connect(upstream).await?;
+    let broker = TcpStream::connect(upstream).await?;
     client.set_nodelay(true)?;
     broker.set_nodelay(true)?;
+    let (request_sender, requests) = mpsc::channel(64);
+    let (response_sender, responses) = mpsc::channel(1);
+    let reset_client = Notify::new();
+    let (client_end, broker_end) = tokio::join!(
+        serve_client(client, request_sender, responses, &reset_client),
+        serve_broker(broker, requests, response_sender, &reset_client, &rewrites),
+    );
+    client_end.and(broker_end)
+}
+
+async fn serve_client(
+    mut client: TcpStream,
+    requests: mpsc::Sender<Bytes>,
+    mut responses: mpsc::Receiver<Bytes>,
+    reset: &Notify,
+) -> io::Result<()> {
     let (mut from_client, mut to_client) = client.split();
-    let (mut from_broker, mut to_broker) = broker.split();
-    // The API key and version of the unanswered requests, by correlation id.
-    let unanswered = Mutex::new(HashMap::new());
-    let requests = async {
+    let reading = async {
         loop {
-            let frame = read_frame(&mut from_client).await?;
-            let mut header = frame.clone();
-            let api = (header.get_i16(), header.get_i16());
-            lock(&unanswered).insert(header.get_i32(), api);
-            write_frame(&mut to_broker, &frame).await?;
+            // After the broker has closed the connection, its last responses are still written.
+            let _ = requests.send(read_frame(&mut from_client).await?).await;
         }
     };
-    let answers = async {
+    let writing = async {
+        while let Some(frame) = responses.recv().await {
+            write_frame(&mut to_client, &frame).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        () = reset.notified() => {}
+        ended = reading => return ended,
+        ended = writing => return ended,
+    }
+    // Closing with a zero linger time sends RST.
+    client.set_zero_linger()
+}
+
+async fn serve_broker(
+    mut broker: TcpStream,
+    mut requests: mpsc::Receiver<Bytes>,
+    responses: mpsc::Sender<Bytes>,
+    reset_client: &Notify,
+    rewrites: &Mutex<Rewrites>,
+) -> io::Result<()> {
+    let (mut from_broker, mut to_broker) = broker.split();
+    // The API key and version of the unanswered requests, by correlation id.
+    let unanswered = watch::Sender::new(HashMap::<i32, (i16, i16)>::new());
+    let writing = async {
+        while let Some(first) = requests.recv().await {
+            let hold = lock(rewrites).hold(&first);
+            let mut frames = vec![first];
+            if let Some(hold) = &hold {
+                hold.wait_for_release(reset_client).await;
+                frames.extend(iter::from_fn(|| requests.try_recv().ok()));
+            }
+            for frame in frames {
+                let mut header = frame.clone();
+                let api = (header.get_i16(), header.get_i16());
+                unanswered.send_modify(|all| {
+                    all.insert(header.get_i32(), api);
+                });
+                write_frame(&mut to_broker, &frame).await?;
+            }
+            if hold.is_some() {
+                let _ = unanswered.subscribe().wait_for(HashMap::is_empty).await;
+            }
+        }
+        Ok(())
+    };
+    let reading = async {
         loop {
             let mut frame = read_frame(&mut from_broker).await?;
-            let api = lock(&unanswered).remove(&frame.clone().get_i32());
+            let mut api = None;
+            unanswered.send_modify(|all| api = all.remove(&frame.clone().get_i32()));
             let (key, version) = api.expect("the broker answers a request");
             {
-                let Rewrites { addresses, faults } = &mut *lock(&rewrites);
+                let Rewrites {
+                    addresses, faults, ..
+                } = &mut *lock(rewrites);
                 for rewrite in addresses.iter_mut().chain(faults) {
                     frame = rewrite(key, version, frame).expect("the answer is valid");
                 }
             }
-            write_frame(&mut to_client, &frame).await?;
+            let _ = responses.send(frame).await;
         }
     };
     tokio::select! {
-        ended = requests => ended,
-        ended = answers => ended,
+        ended = writing => ended,
+        ended = reading => ended,
     }
 }
 

@@ -70,6 +70,8 @@ pub(crate) struct ProxiedListener {
 pub(crate) struct SharedSettings {
     /// `id@host:port` of each broker, separated by commas.
     pub(crate) voters: String,
+    /// If broker 1 is the only controller: its listener for each other broker, by broker id.
+    pub(crate) controller_links: BTreeMap<usize, ProxiedListener>,
     pub(crate) brokers: usize,
     pub(crate) initial_rebalance_delay_ms: u128,
     pub(crate) acls: bool,
@@ -97,19 +99,28 @@ pub(crate) fn server_properties(
         );
         // ZooKeeper starts at the same time.
         set("zookeeper.connection.timeout.ms", "120000".into());
+    } else if let Some(link) = common.controller_links.get(&id) {
+        set("process.roles", "broker".into());
+        set("node.id", id.to_string());
+        let voter = format!("1@127.0.0.1:{}", link.advertises);
+        set("controller.quorum.voters", voter);
+        set("controller.listener.names", link_name(id));
     } else {
         set("process.roles", "broker,controller".into());
         set("node.id", id.to_string());
         set("controller.quorum.voters", common.voters.clone());
-        set("controller.listener.names", "CONTROLLER".into());
+        let mut names = vec!["CONTROLLER".to_owned()];
+        names.extend(common.controller_links.keys().copied().map(link_name));
+        set("controller.listener.names", names.join(","));
     }
     set("inter.broker.listener.name", "PLAINTEXT".into());
     set("log.dirs", data.display().to_string());
-    set_listeners(listeners, common, &mut set);
+    set_listeners(id, listeners, common, &mut set);
 
     // Kafka's internal topics have few partitions, because each one costs files and start-up time.
     let copies = common.brokers.min(3);
-    let in_sync = copies.min(2);
+    // One of several brokers may fail.
+    let in_sync = copies.div_ceil(2);
     for topic in [
         "offsets.topic",
         "transaction.state.log",
@@ -171,17 +182,35 @@ pub(crate) fn server_properties(
     })
 }
 
+/// Returns the name of the listener at which this broker reaches the only controller. A controller
+/// tells each broker the address of the listener that it uses, so each proxy needs its own listener.
+fn link_name(broker: usize) -> String {
+    format!("CONTROLLER{broker}")
+}
+
 fn set_listeners(
+    id: usize,
     listeners: &Listeners,
     common: &SharedSettings,
     set: &mut impl FnMut(&str, String) -> Option<String>,
 ) {
     let at = |name: &str, port: u16| format!("{name}://127.0.0.1:{port}");
     let mut bound = vec![at("PLAINTEXT", listeners.plain)];
-    if !common.zookeeper {
+    let mut advertised = vec![at("PLAINTEXT", listeners.plain)];
+    let mut protocols =
+        "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PROXIED:PLAINTEXT,SASL:SASL_PLAINTEXT".to_owned();
+    let is_controller = !common.zookeeper && !common.controller_links.contains_key(&id);
+    if is_controller {
         bound.push(at("CONTROLLER", listeners.controller));
     }
-    let mut advertised = vec![at("PLAINTEXT", listeners.plain)];
+    for (broker, link) in &common.controller_links {
+        let name = link_name(*broker);
+        let _ = write!(protocols, ",{name}:PLAINTEXT");
+        if is_controller {
+            bound.push(at(&name, link.listens));
+            advertised.push(at(&name, link.advertises));
+        }
+    }
     if let Some(port) = listeners.sasl {
         bound.push(at("SASL", port));
         advertised.push(at("SASL", port));
@@ -192,10 +221,7 @@ fn set_listeners(
     }
     set("listeners", bound.join(","));
     set("advertised.listeners", advertised.join(","));
-    set(
-        "listener.security.protocol.map",
-        "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PROXIED:PLAINTEXT,SASL:SASL_PLAINTEXT".into(),
-    );
+    set("listener.security.protocol.map", protocols);
 }
 
 /// Writes the broker's log to standard output. Without these settings, Kafka logs only errors.
@@ -216,6 +242,7 @@ mod tests {
     fn common(brokers: usize) -> SharedSettings {
         SharedSettings {
             voters: "1@127.0.0.1:2".into(),
+            controller_links: BTreeMap::new(),
             brokers,
             initial_rebalance_delay_ms: 0,
             acls: false,

@@ -123,7 +123,7 @@ impl QueueWorkload {
         let topic = unique("jobs");
         let created = kafka.create_topic(&topic, PARTITIONS).await;
         created.expect("Kafka creates the topic");
-        let (keys, producer) = (Arc::clone(&schemas), kafka.compressing_producer());
+        let (keys, producer) = (Arc::clone(&schemas), kafka.producer("zstd"));
         let record = move |partition, number| record(&keys, partition, number);
         let producer = Producer::start_with(producer, &topic, PARTITIONS, WRITE_INTERVAL, record);
         let client = access.client(PRINCIPALS[0], &cluster.client(0));

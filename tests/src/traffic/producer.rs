@@ -35,13 +35,13 @@ impl Producer {
             let record = TestRecord::value(format!("value {number}"));
             record.key(key.as_str()).header("number", key)
         };
-        let producer = kafka.producer().clone();
+        let producer = kafka.producer("none");
         Self::start_with(producer, topic, partitions, write_interval, record)
     }
 
     /// Does the same with the records that `record` returns for a partition and a running number.
     pub(crate) fn start_with(
-        producer: FutureProducer,
+        mut producers: watch::Receiver<FutureProducer>,
         topic: &str,
         partitions: i32,
         write_interval: Duration,
@@ -60,15 +60,16 @@ impl Producer {
             while *running.borrow() {
                 ticks.tick().await;
                 number += 1;
+                let producer = producers.borrow_and_update().clone();
                 let writing = (0..partitions).map(|partition| {
                     let record = record(partition, number).partition(partition);
                     write(&producer, &topic, record)
                 });
-                for (partition, offset) in futures::future::join_all(writing)
-                    .await
-                    .into_iter()
-                    .flatten()
-                {
+                let written = tokio::select! {
+                    written = futures::future::join_all(writing) => written,
+                    Ok(()) = producers.changed() => continue,
+                };
+                for (partition, offset) in written.into_iter().flatten() {
                     let mut offsets = acknowledged.lock().unwrap_or_else(PoisonError::into_inner);
                     offsets.insert(partition, offset + 1);
                 }

@@ -11,7 +11,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use rdkafka::{Message, Offset};
 use sluice_tests::fault_proxy::Direction;
-use sluice_tests::kafka::{AclOperation, Resource, RewritingProxy, TestRecord};
+use sluice_tests::kafka::{AclOperation, ApiKey, Resource, RewritingProxy, TestRecord};
 use sluice_tests::{TestKafka, eventually, unique};
 use tokio::time::timeout;
 
@@ -278,6 +278,28 @@ async fn a_proxied_client_suffers_faults_and_the_harness_does_not() {
     proxy.heal().await;
     let late = timeout(DEADLINE, consumer.recv()).await.unwrap().unwrap();
     assert_eq!(late.payload(), Some(&b"during"[..]));
+}
+
+#[tokio::test]
+async fn a_held_request_reaches_the_broker_after_its_retry() {
+    let kafka = TestKafka::shared().await;
+    let proxy = RewritingProxy::start(kafka.bootstrap()).unwrap();
+    let topic = unique("orders");
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let mut config = kafka.client_config();
+    config.set("bootstrap.servers", proxy.bootstrap());
+    let producer: FutureProducer = config.create().unwrap();
+
+    let first_copy = proxy.hold_request(ApiKey::Produce, "twice");
+    first_copy.reset_client();
+    for value in ["once", "twice"] {
+        let record = FutureRecord::<str, str>::to(&topic).payload(value);
+        producer.send(record, DEADLINE).await.unwrap();
+    }
+    drop(producer);
+    assert_eq!(kafka.end_offsets(&topic).await.unwrap()[&0], 2);
+    first_copy.deliver().await;
+    assert_eq!(kafka.end_offsets(&topic).await.unwrap()[&0], 3);
 }
 
 #[tokio::test]

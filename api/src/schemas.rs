@@ -97,7 +97,7 @@ impl Input for LookUp {
 }
 
 async fn look_up(request: &RequestContext, LookUp(query): LookUp) -> Result<Reply, Problem> {
-    let registry = request.state().kafka.schemas.as_ref();
+    let registry = request.schemas();
     let registry = registry.ok_or_else(schema_registry_not_configured)?;
     let found = registry.look_up(query, request.times().work_deadline).await;
     let found = found.map_err(|error| match error {

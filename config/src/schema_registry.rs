@@ -10,7 +10,7 @@ use toml::Value;
 use crate::key::Kind;
 use crate::secret::Secret;
 use crate::section::{SectionParser, section};
-use crate::value::{TRAILING_LINE_BREAK, duration, ends_with_line_break, file, list, number, text};
+use crate::value::{TRAILING_LINE_BREAK, duration, ends_with_line_break, file, list, text};
 
 section! {
     /// The schema registry for Avro, Protobuf and JSON Schema. It must offer the API of Confluent
@@ -43,10 +43,6 @@ section! {
         /// to the registry, but a new version is noticed later. Schemas that are found by id never
         /// change, and have no such limit.
         latest_ttl: Duration = duration("1s"..="1h").without_example().default("10s"),
-        /// The maximum number of schemas, and also of subjects, in the cache. A larger value needs
-        /// more memory, a smaller one causes more requests to the registry. A large schema counts
-        /// once more for each 64 KiB.
-        cache_entries: u64 = number(10..=100_000).default(1000),
     }
 }
 
@@ -103,7 +99,7 @@ pub(crate) fn parse(section: &mut SectionParser<'_>) -> Option<SchemaRegistryCon
         certificates,
         timeout: keys.timeout,
         latest_ttl: keys.latest_ttl,
-        cache_entries: keys.cache_entries,
+        cache_bytes: SchemaRegistryConfig::DEFAULT_CACHE_BYTES,
     })
 }
 

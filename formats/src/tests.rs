@@ -15,7 +15,7 @@ use sluice_types::{Format, Offset, ProtobufJson, RecordHeaders, RecordRef};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::schema::{Codec, Part, Reason, Schema, SchemaType, parse_guarded};
+use crate::schema::{Codec, Cost, Part, Reason, Schema, SchemaType, parse_guarded};
 use crate::*;
 
 const LONG: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ fn read(
     out
 }
 
-fn read_value(
+pub(crate) fn read_value(
     schemas: &KnownSchemas,
     format: Format,
     value: &[u8],
@@ -45,7 +45,7 @@ fn read_value(
     serde_json::from_slice(&json).unwrap()
 }
 
-fn record<'a>(value: Option<&'a [u8]>, headers: &'a RecordHeaders) -> RecordRef<'a> {
+pub(crate) fn record<'a>(value: Option<&'a [u8]>, headers: &'a RecordHeaders) -> RecordRef<'a> {
     RecordRef {
         topic: "t",
         partition: 0,
@@ -71,6 +71,14 @@ async fn serve(documents: &[Value]) -> CachedSchemaRegistry {
             by_path.insert(path, it.to_string());
         }
     }
+    serve_paths(by_path, SchemaRegistryConfig::DEFAULT_CACHE_BYTES).await
+}
+
+/// Starts a schema registry that has these responses, for any method.
+pub(crate) async fn serve_paths(
+    by_path: HashMap<String, String>,
+    cache_bytes: u64,
+) -> CachedSchemaRegistry {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let config = SchemaRegistryConfig {
         urls: vec![format!("http://{}", listener.local_addr().unwrap())],
@@ -78,7 +86,7 @@ async fn serve(documents: &[Value]) -> CachedSchemaRegistry {
         certificates: None,
         timeout: LONG,
         latest_ttl: LONG,
-        cache_entries: 100,
+        cache_bytes,
     };
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -86,9 +94,14 @@ async fn serve(documents: &[Value]) -> CachedSchemaRegistry {
             while !head.ends_with("\r\n\r\n") {
                 head.push(stream.read_u8().await.unwrap().into());
             }
+            let length = head
+                .lines()
+                .find_map(|it| it.strip_prefix("content-length: "));
+            let mut sent = vec![0; length.map_or(0, |it| it.parse().unwrap())];
+            stream.read_exact(&mut sent).await.unwrap();
             let (status, body) = match by_path.get(head.split(' ').nth(1).unwrap()) {
                 Some(body) => (200, body.as_str()),
-                None => (404, ""),
+                None => (404, r#"{"error_code":40403}"#),
             };
             let answer = format!("HTTP/1.1 {status} So\r\nconnection: close\r\n\r\n{body}");
             let _ = stream.write_all(answer.as_bytes()).await;
@@ -98,7 +111,7 @@ async fn serve(documents: &[Value]) -> CachedSchemaRegistry {
 }
 
 /// Fetches the schema of a value, as a session does.
-async fn fetch(
+pub(crate) async fn fetch(
     registry: &CachedSchemaRegistry,
     value: &[u8],
     headers: &RecordHeaders,
@@ -250,10 +263,10 @@ impl Codec for Failing {
 #[tokio::test]
 async fn a_format_that_panics_ends_nothing() {
     static FAILING: SchemaType = SchemaType {
-        parse: |_, _| panic!("on purpose"),
+        parse: |_, _, _| panic!("on purpose"),
         ..crate::avro::AVRO
     };
-    let parsed = parse_guarded(&FAILING, String::new(), Vec::new()).await;
+    let parsed = parse_guarded(&FAILING, Default::default(), Cost::default(), |it| it).await;
     assert_eq!(parsed.unwrap().unwrap_err(), "the parser has failed");
 
     let registered = Arc::new(RegisteredSchema {
@@ -261,7 +274,8 @@ async fn a_format_that_panics_ends_nothing() {
         guid: None,
         schema_type: &FAILING,
         schema: Ok(Box::new(Failing)),
-        text_bytes: 0,
+        fingerprint: 0,
+        used_at: tokio::time::Instant::now().into(),
     });
     let (mut schemas, headers) = (KnownSchemas::default(), RecordHeaders::empty());
     let stored = schemas.store(registered.id, Ok(Arc::clone(&registered)));

@@ -16,6 +16,7 @@ use serde_json::Value;
 use sluice_access::{AccessDenied, Caller, RequiredRights};
 use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::{self, LocalSession, RoutedRequest};
+use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_runtime::{BufferedBytes, Deadline};
 use sluice_types::{ConsumerId, TopicName};
@@ -210,6 +211,12 @@ impl RequestContext {
     /// Returns who has sent the request.
     pub fn caller(&self) -> &Caller {
         self.routed.caller()
+    }
+
+    /// Returns the schema registry, if one is configured. Its work counts in the caller's share.
+    pub fn schemas(&self) -> Option<CachedSchemaRegistry> {
+        let registry = self.state().kafka.schemas.as_ref()?;
+        Some(registry.of(self.caller().sharing_principal()))
     }
 
     /// Checks that the caller has the rights that the request needs, and notes for the audit log

@@ -181,7 +181,9 @@ impl TopicStream {
             }
             if !self.batch.ends.is_empty() {
                 idle_topics = 0;
-                match self.write_batch(writer) {
+                let written = self.write_batch(writer);
+                self.schemas.release();
+                match written {
                     (true, _) => break,
                     (false, Some(missing)) => Box::pin(self.fetch_schema(missing)).await?,
                     // Lets other clients run while this one skips many records.
@@ -422,8 +424,10 @@ impl TopicStream {
         let feed = &self.topics[self.current].feed;
         let registry = feed.shared.kafka.schemas.as_ref();
         let registry = registry.ok_or(KafkaError::SchemaRegistryNotConfigured)?;
+        let registry = registry.of(self.spec.principal.as_ref());
         let found = registry.by_id(id, Deadline::after(SCHEMA_TIMEOUT)).await;
         let stored = self.schemas.store(id, found);
+        self.schemas.release();
         stored.map_err(KafkaError::SchemaRegistryUnavailable)
     }
 }

@@ -293,6 +293,7 @@ impl SessionActor {
                 }
             },
         );
+        self.schemas.known.release();
         if discarded > 0 {
             self.env.metrics.filtered_records.inc_by(discarded);
             self.member.skip_gaps();
@@ -681,6 +682,8 @@ impl SessionActor {
             return;
         };
         self.schemas.is_fetching = true;
+        let poll = self.polls.current();
+        let registry = registry.of(poll.and_then(|poll| poll.request.principal.as_ref()));
         let fetching = async move {
             // The client of the schema registry has its own timeouts, which end the request
             // earlier.
@@ -709,6 +712,7 @@ impl SessionActor {
             self.schemas.failure = Some((reason, Instant::now()));
         }
         self.poll_kafka(ctx);
+        self.schemas.known.release();
         self.end_late_poll(ctx);
     }
 

@@ -117,7 +117,8 @@ async fn ingest(request: &RequestContext, input: Ingest) -> Result<Reply, Proble
         request.times().work_deadline,
     );
     let producers = request.producers(&topic)?;
-    let delivery = producers.enqueue(input.records, input.buffered_bytes, &identity, deadline);
+    let (body, principal) = (input.buffered_bytes, request.caller().sharing_principal());
+    let delivery = producers.enqueue(input.records, body, &identity, principal, deadline);
     check_all_written(&delivery.await?.outcomes(deadline).await, &topic)?;
     Ok(Reply::json(&IngestAnswer { written })?.with_record_count(written))
 }

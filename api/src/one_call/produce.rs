@@ -142,7 +142,8 @@ async fn produce(request: &RequestContext, input: ProduceOne) -> Result<Reply, P
     let producers = request.producers(&topic)?;
     let identity = request.caller().kafka_identity();
     let (message, body) = (input.message, input.buffered_bytes);
-    let delivery = producers.enqueue(message, body, &identity, deadline);
+    let principal = request.caller().sharing_principal();
+    let delivery = producers.enqueue(message, body, &identity, principal, deadline);
     match delivery.await?.outcomes(deadline).await.first() {
         Some(Ok(written)) => {
             let answer = ProduceOneAnswer {

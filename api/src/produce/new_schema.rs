@@ -102,7 +102,7 @@ impl NewSchemas {
             let Some((subject, schema)) = new else {
                 continue;
             };
-            let registry = request.state().kafka.schemas.as_ref();
+            let registry = request.schemas();
             let registry = registry.ok_or_else(schema_registry_not_configured)?;
             let deadline = request.times().work_deadline;
             let id = match registry

@@ -152,15 +152,16 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
     let topic = input.records.topic.clone();
     let producers = request.producers(&topic)?;
     let identity = request.caller().kafka_identity();
+    let principal = request.caller().sharing_principal();
     let (mut records, body) = (input.records, input.buffered_bytes);
     input.new_schemas.register(request, &mut records).await?;
     if !records.is_async {
-        let delivery = producers.enqueue(records, body, &identity, deadline);
+        let delivery = producers.enqueue(records, body, &identity, principal, deadline);
         return produce_answer(&delivery.await?.outcomes(deadline).await, &topic);
     }
     let record_count = records.records.len();
     let (id, pending_request) = register_request(state, request.caller(), record_count)?;
-    let delivery = producers.enqueue(records, body, &identity, deadline);
+    let delivery = producers.enqueue(records, body, &identity, principal, deadline);
     let delivery = delivery.await?;
     if delivery.has_failed() {
         return produce_answer(&delivery.outcomes(deadline).await, &topic);

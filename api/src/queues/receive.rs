@@ -306,9 +306,9 @@ async fn write_reply(
         let headers = message.headers.iter();
         trace.link_record(headers.map(|(name, value)| (&**name, value.as_deref())));
         let format = input.parameters.format;
-        let encoder = &state.record_encoder;
+        let (encoder, principal) = (&state.record_encoder, request.caller().sharing_principal());
         encoder
-            .write_members(&mut body, record, format, deadline)
+            .write_members(&mut body, record, format, principal, deadline)
             .await
             .map_err(sluice_kafka::Error::from)?;
         if message.is_unreadable {

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use sluice_formats::{SchemaError, SchemaId, SchemaQuery, SchemaRef, needs_schema};
+use sluice_formats::{SchemaError, SchemaId, SchemaRef, needs_schema};
 use sluice_http::error::{Code, kafka_timeout, record_problem, schema_registry_not_configured};
 use sluice_http::record_stream::RecordStream;
 use sluice_http::reply::JSON;
@@ -382,7 +382,7 @@ impl Batch<'_> {
             (None, _) => format!("{}-{name}", self.topic),
         };
         let (request, deadline) = (self.request, self.request.times().work_deadline);
-        let registry = request.state().kafka.schemas.as_ref();
+        let registry = request.schemas();
         let registry = registry.ok_or_else(schema_registry_not_configured)?;
         let unusable = |error| match error {
             SchemaError::Unavailable(reason) => Error::SchemaRegistryUnavailable(reason).into(),
@@ -391,10 +391,7 @@ impl Batch<'_> {
                 format!("The schema for the {name} cannot be used: {error}."),
             ),
         };
-        let by_number = |id: Option<u32>| {
-            id.and_then(SchemaId::new)
-                .ok_or_else(|| unusable(SchemaError::NotFound))
-        };
+        let by_number = |id| SchemaId::new(id).ok_or_else(|| unusable(SchemaError::NotFound));
         let Ok(latest @ SchemaRef::Latest(_)) = subject.parse::<SchemaRef>() else {
             return Err(invalid(
                 &format!("{name}.subject"),
@@ -402,7 +399,7 @@ impl Batch<'_> {
             ));
         };
         let schema = match (part.schema_id, part.schema, part.schema_version) {
-            (Some(id), _, _) => SchemaRef::Id(by_number(Some(id.0))?),
+            (Some(id), _, _) => SchemaRef::Id(by_number(id.0)?),
             (None, Some(text), _) => {
                 let format = format
                     .ok_or_else(|| invalid(&format!("{name}.type"), "is required with a schema"))?;
@@ -415,11 +412,9 @@ impl Batch<'_> {
             (None, None, Some(Lenient(version))) => {
                 let key = (subject.clone(), version);
                 if !self.versions.contains_key(&key) {
-                    let found = registry
-                        .look_up(SchemaQuery::Version(subject, Some(version)), deadline)
-                        .await;
-                    self.versions
-                        .insert(key.clone(), by_number(found.map_err(unusable)?.id)?);
+                    let found = registry.find_version(subject, version, deadline).await;
+                    let id = found.map_err(unusable)?.id();
+                    self.versions.insert(key.clone(), id);
                 }
                 SchemaRef::Id(self.versions[&key])
             }

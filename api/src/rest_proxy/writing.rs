@@ -50,7 +50,7 @@ pub(super) async fn register(
     format: Format,
     text: String,
 ) -> Result<SchemaId, Problem> {
-    let registry = request.state().kafka.schemas.as_ref();
+    let registry = request.schemas();
     let registry = registry.ok_or_else(schema_registry_not_configured)?;
     let references = Vec::new();
     let (schema, deadline) = (
@@ -102,15 +102,12 @@ impl Converter {
             schema: it.schema.map(SchemaRef::Id),
             message_type: None,
         });
-        let (registry, deadline) = (
-            request.state().kafka.schemas.as_ref(),
-            request.times().work_deadline,
-        );
+        let (registry, deadline) = (request.schemas(), request.times().work_deadline);
         let pair = Serializer::pair(
             topic,
             (key.format, &key_schema),
             (value.format, &value_schema),
-            registry,
+            registry.as_ref(),
             deadline,
         );
         let serializers: [Serializer; 2] = pair.await.map_err(Error::from)?.into();
@@ -244,8 +241,9 @@ pub(super) async fn send(
         is_async: false,
         records,
     };
+    let principal = request.caller().sharing_principal();
     let delivery = producers
-        .enqueue(records, buffered, &identity, deadline)
+        .enqueue(records, buffered, &identity, principal, deadline)
         .await?;
     Ok(delivery.outcomes(deadline).await)
 }

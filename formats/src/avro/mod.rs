@@ -42,9 +42,9 @@ pub(crate) const AVRO: SchemaType = SchemaType {
     title: "Avro",
     registry_name: "AVRO",
     may_block: false,
-    parse: |text, references| {
+    parse: |text, references, cost| {
         let texts = references.iter().map(|(_, text)| text);
-        Ok(Box::new(Schema::parse(text, texts)?))
+        Ok(Box::new(Schema::parse_within(text, texts, cost)?))
     },
 };
 

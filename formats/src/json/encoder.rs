@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use sluice_runtime::Deadline;
-use sluice_types::{Format, Offset, Partition, ProtobufJson, RecordHeaders, RecordRef, TopicName};
+use sluice_types::{
+    Format, Offset, Partition, PrincipalName, ProtobufJson, RecordHeaders, RecordRef, TopicName,
+};
 
 use super::KnownSchemas;
 use super::encode::{PayloadWriter, write_members};
@@ -81,6 +83,7 @@ impl RecordEncoder {
         out: &mut Vec<u8>,
         record: RecordParts<'_>,
         format: OutputFormat,
+        principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<(), Error> {
         let mut headers = RecordHeaders::default();
@@ -107,18 +110,22 @@ impl RecordEncoder {
         }
         loop {
             let missing = {
-                let known = self.known();
+                let mut known = self.known();
                 let payloads = format.payloads(&known);
-                let Some(missing) = payloads.missing_schema(&record) else {
+                let missing = payloads.missing_schema(&record);
+                if missing.is_none() {
                     write_members(out, &record, payloads, format.headers);
-                    return Ok(());
-                };
+                }
+                known.release();
                 missing
+            };
+            let Some(missing) = missing else {
+                return Ok(());
             };
             let Some(registry) = &self.0.registry else {
                 return Err(Error::SchemaRegistryNotConfigured);
             };
-            let found = registry.by_id(missing, deadline).await;
+            let found = registry.of(principal).by_id(missing, deadline).await;
             let stored = self.known().store(missing, found);
             stored.map_err(Error::SchemaRegistryUnavailable)?;
         }
@@ -157,7 +164,7 @@ mod tests {
         let encoder = RecordEncoder::new(None);
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
         let mut out = b"{".to_vec();
-        let written = encoder.write_members(&mut out, record, format, deadline);
+        let written = encoder.write_members(&mut out, record, format, None, deadline);
         written.await.unwrap();
         out.push(b'}');
         let expected = json!({"topic": "orders", "partition": 2, "offset": 7, "timestamp": -1,
@@ -185,7 +192,7 @@ mod tests {
         };
         let (encoder, mut out) = (RecordEncoder::new(None), Vec::new());
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
-        let refused = encoder.write_members(&mut out, record, format, deadline);
+        let refused = encoder.write_members(&mut out, record, format, None, deadline);
         assert_eq!(refused.await, Err(Error::SchemaRegistryNotConfigured));
         assert_eq!(out, b"");
     }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::fmt::Display;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use sluice_types::Format;
@@ -27,6 +27,9 @@ const MISS_DELAY: Duration = Duration::from_secs(1);
 const MAX_ID_DISTANCE: u32 = 100_000;
 
 /// Stores the schemas that were looked up in the schema registry.
+///
+/// A schema that was stored or used stays in memory until [`release`](Self::release) is called.
+/// After that, the node's cache may drop it, and it is missing again.
 #[derive(Default)]
 pub struct KnownSchemas {
     by_id: HashMap<SchemaId, KnownSchema>,
@@ -46,12 +49,24 @@ struct Misses {
 }
 
 enum KnownSchema {
-    Found(Arc<RegisteredSchema>),
+    Found(Found),
     /// The schema registry does not have the schema, or it cannot be used.
     Missing {
         since: Instant,
         reason: SchemaError,
     },
+}
+
+struct Found {
+    cached: Weak<RegisteredSchema>,
+    in_use: OnceLock<Option<Arc<RegisteredSchema>>>,
+}
+
+impl Found {
+    fn get(&self) -> Option<&RegisteredSchema> {
+        let upgrade = || self.cached.upgrade().inspect(|it| it.mark_used());
+        self.in_use.get_or_init(upgrade).as_deref()
+    }
 }
 
 /// Names the schema with which a key or value was decoded.
@@ -85,19 +100,30 @@ impl RecordSchema<'_> {
 impl KnownSchemas {
     /// Returns whether this schema must be fetched before a value with it can be written.
     pub(super) fn is_missing(&self, id: SchemaId) -> bool {
-        !self.was_looked_up(id) && self.may_exist(id)
+        let was_found = || matches!(self.by_id.get(&id), Some(KnownSchema::Found(_)));
+        !self.was_looked_up(id) && (was_found() || self.may_exist(id))
     }
 
     /// Returns whether the registry's answer for this id is known, and still counts.
     pub(super) fn was_looked_up(&self, id: SchemaId) -> bool {
         self.by_id.get(&id).is_some_and(|known| match known {
-            KnownSchema::Found(_) => true,
+            KnownSchema::Found(found) => found.get().is_some(),
             KnownSchema::Missing { since, .. } => since.elapsed() < MISSING_TTL,
         })
     }
 
     pub(super) fn has(&self, id: SchemaId) -> bool {
-        matches!(self.by_id.get(&id), Some(KnownSchema::Found(_)))
+        matches!(self.by_id.get(&id), Some(KnownSchema::Found(it)) if it.get().is_some())
+    }
+
+    /// Lets the node's cache drop the schemas. Call it before waiting for anything, but not between
+    /// the check for missing schemas and the writing of a record.
+    pub fn release(&mut self) {
+        for known in self.by_id.values_mut() {
+            if let KnownSchema::Found(found) = known {
+                found.in_use.take();
+            }
+        }
     }
 
     /// Whether an id is worth a request, after the ids that the schema registry did not have.
@@ -129,7 +155,9 @@ impl KnownSchemas {
         } = framed;
         let unusable = |reason: &dyn Display| format!("has the schema id {id}, but {reason}");
         let registered = match self.by_id.get(&id) {
-            Some(KnownSchema::Found(registered)) => registered,
+            Some(KnownSchema::Found(found)) => found
+                .get()
+                .ok_or_else(|| unusable(&"it was not looked up"))?,
             Some(KnownSchema::Missing { reason, .. }) => return Err(unusable(reason).into()),
             None => return Err(unusable(&"it was not looked up after many unknown ids").into()),
         };
@@ -162,7 +190,10 @@ impl KnownSchemas {
         let schema = match found {
             Ok(registered) => {
                 self.max_id = self.max_id.max(id.number().unwrap_or(0));
-                KnownSchema::Found(registered)
+                KnownSchema::Found(Found {
+                    cached: Arc::downgrade(&registered),
+                    in_use: OnceLock::from(Some(registered)),
+                })
             }
             Err(SchemaError::Unavailable(reason)) => return Err(reason),
             Err(reason @ (SchemaError::NotFound | SchemaError::Unusable(_))) => {

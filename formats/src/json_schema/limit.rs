@@ -4,7 +4,6 @@
 //! limits. So every subschema gets a keyword of ours, which ends the work if a limit is reached.
 
 use std::cell::Cell;
-use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
@@ -15,8 +14,6 @@ use tokio::time::Instant;
 
 /// Its value is `{}`, which is valid among `properties` too. It sorts after other names.
 pub(super) const KEYWORD: &str = "~sluice-limit";
-/// The most different regular expressions in a schema and its references.
-const MAX_PATTERNS: usize = 256;
 
 const REFERENCES: [&str; 3] = ["$ref", "$dynamicRef", "$recursiveRef"];
 /// The keywords whose values are not schemas, and must not be changed.
@@ -107,9 +104,10 @@ pub(super) fn unmarked(message: &str) -> String {
 /// Adds the keyword to a schema and its references.
 #[derive(Default)]
 pub(super) struct Marker {
-    patterns: HashSet<String>,
     /// Up to draft 7, the keywords beside a `$ref` do not count.
     is_ref_alone: bool,
+    /// Draft 4 has no `const`.
+    ignores_const: bool,
 }
 
 impl Marker {
@@ -117,11 +115,9 @@ impl Marker {
         let mut schema: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if let Some(draft) = schema["$schema"].as_str() {
             self.is_ref_alone = draft.contains("/draft-0");
+            self.ignores_const = draft.contains("/draft-04");
         }
         self.mark(&mut schema, false)?;
-        if self.patterns.len() > MAX_PATTERNS {
-            return Err(format!("it has more than {MAX_PATTERNS} patterns"));
-        }
         Ok(schema)
     }
 
@@ -135,18 +131,14 @@ impl Marker {
         };
         for (name, member) in members.iter_mut() {
             let keyword = if has_names { "" } else { name.as_str() };
-            match (name.as_str(), &*member) {
-                ("pattern", Value::String(pattern)) => self.patterns.extend([pattern.clone()]),
-                ("patternProperties", Value::Object(by_pattern)) => {
-                    self.patterns.extend(by_pattern.keys().cloned());
-                }
-                _ => {}
-            }
             if !DATA.contains(&keyword) {
                 self.mark(member, NAMED_SCHEMAS.contains(&keyword))?;
             } else if has_reference(member) {
                 return Err(format!("a $ref within {keyword} is not supported"));
             }
+        }
+        if !has_names {
+            self.replace_const(members);
         }
         for keyword in REFERENCES {
             if members.get(keyword).is_some_and(Value::is_string) {
@@ -155,6 +147,19 @@ impl Marker {
         }
         members.insert(KEYWORD.to_owned(), json!({}));
         Ok(())
+    }
+
+    /// Replaces `const` by an `enum` with one value.
+    fn replace_const(&self, schema: &mut Map<String, Value>) {
+        let Some(value) = schema.remove("const").filter(|_| !self.ignores_const) else {
+            return;
+        };
+        let values = Value::Array(vec![value]);
+        if !schema.contains_key("enum") {
+            schema.insert("enum".to_owned(), values);
+        } else if let Value::Array(all) = schema.entry("allOf").or_insert(json!([])) {
+            all.push(json!({"enum": values, KEYWORD: {}}));
+        }
     }
 
     /// Our keyword is applied after the others. `allOf` applies it before the reference is followed.

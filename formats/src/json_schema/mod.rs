@@ -3,19 +3,24 @@
 //! Records are not validated when they are read: some serializers do not validate, and write
 //! records that break their own schema.
 
+mod cost;
 mod limit;
 #[cfg(test)]
 mod tests;
 
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
-use jsonschema::{Draft, PatternOptions, Retrieve, Uri, ValidationError, Validator};
+use jsonschema::{Draft, Retrieve, Uri, ValidationError, Validator};
 use serde_json::Value;
 use sluice_types::{Format, ProtobufJson};
 
 use crate::json::write_json;
-use crate::schema::{Codec, Reason, Reference, Schema, SchemaMismatch, SchemaType, shorten};
+use crate::schema::{
+    Codec, Cost, Reason, Reference, Schema, SchemaMismatch, SchemaType, parsed_json_bytes, shorten,
+};
+use cost::{Contents, Meter};
 use limit::Limits;
 
 pub(crate) const JSON_SCHEMA: SchemaType = SchemaType {
@@ -24,8 +29,9 @@ pub(crate) const JSON_SCHEMA: SchemaType = SchemaType {
     title: "JSON",
     registry_name: "JSON",
     may_block: true,
-    parse: |text, references| {
-        let validator = compile(text, references).map_err(shorten);
+    parse: |text, references, cost| {
+        let validator = compile(text, references, cost).map_err(shorten);
+        let validator = validator.inspect_err(|_| cost.reset());
         Ok(Box::new(JsonSchema(JsonCodec(validator))))
     },
 };
@@ -131,28 +137,49 @@ fn explain(error: &ValidationError<'_>) -> SchemaMismatch {
 }
 
 /// Without `$schema`, the draft is 2020-12 as in Python, or else 7 as in Java.
-fn compile(text: &str, references: &[Reference]) -> Result<Validator, String> {
+fn compile(text: &str, references: &[Reference], cost: &Cost) -> Result<Validator, String> {
     let mut marker = limit::Marker::default();
-    let root = marker.parse(text)?;
+    let mut parse = |text: &str| {
+        // The marker adds two objects for a reference or a constant.
+        let added = text.matches("Ref\"").count() + text.matches("ref\"").count();
+        let added = added + text.matches("\"const\"").count();
+        cost.spend(parsed_json_bytes(text) + added * 1600)?;
+        marker.parse(text)
+    };
+    let root = parse(text)?;
     let references = references.iter();
-    let references = references.map(|(name, text)| Ok((name.clone(), marker.parse(text)?)));
-    let references = References(references.collect::<Result<_, String>>()?);
+    let references = references.map(|(name, text)| Ok((name.clone(), parse(text)?)));
+    let references: Arc<[_]> = references.collect::<Result<_, String>>()?;
+    let mut contents = Contents::default();
+    contents.add_document(&root);
+    (references.iter()).for_each(|(_, it)| contents.add_document(it));
+    contents.count_patterns(cost)?;
     let build = |draft: Option<Draft>| {
-        let patterns = PatternOptions::fancy_regex()
-            .backtrack_limit(MAX_BACKTRACKING)
-            .size_limit(MAX_PATTERN_BYTES)
-            .dfa_size_limit(MAX_PATTERN_BYTES);
+        let meter = Arc::new(Meter::new(&contents, cost));
+        meter.count_document("", &root)?;
         let mut options = jsonschema::options()
-            .with_retriever(references.clone())
-            .with_pattern_options(patterns)
-            .with_keyword(limit::KEYWORD, limit::compile_keyword)
+            .with_retriever(References(Arc::clone(&references), Arc::clone(&meter)))
+            .with_pattern_options(cost::pattern_options(MAX_PATTERN_BYTES))
+            .with_keyword(limit::KEYWORD, move |schema, value, path| {
+                let counted = meter.count(schema, path.as_str());
+                counted.map_err(ValidationError::custom)?;
+                limit::compile_keyword(schema, value, path)
+            })
+            // The marker has replaced it. With a `const` of ours, the library does not search the
+            // branches of `oneOf` for constants, which it does without a limit.
+            .with_keyword("const", |_, _, _| {
+                Err(ValidationError::custom(
+                    "const is not supported in this place",
+                ))
+            })
             // As in Python's serializer.
             .should_validate_formats(false);
         if let Some(draft) = draft {
             options = options.with_draft(draft);
         }
         let built = COMPILING.run(|| options.build(&root));
-        let built = built.ok_or("it is too complex")?;
+        cost.check(0)?;
+        let built = built.ok_or_else(cost::too_slow)?;
         built.map_err(|error| limit::unmarked(&error.to_string()))
     };
     build(None).or_else(|error| match root.get("$schema") {
@@ -162,8 +189,7 @@ fn compile(text: &str, references: &[Reference]) -> Result<Validator, String> {
 }
 
 /// Resolves a `$ref` only to the references in the schema registry, never to a URL or a file.
-#[derive(Clone)]
-struct References(Vec<(String, Value)>);
+struct References(Arc<[(String, Value)]>, Arc<Meter>);
 
 impl Retrieve for References {
     /// The URI is absolute. The name of a reference is what the `$ref` says, often a relative one.
@@ -175,9 +201,9 @@ impl Retrieve for References {
         };
         let found = self.0.iter().filter(is_named);
         let found = found.max_by_key(|(name, _)| name.len());
-        Ok(found
-            .ok_or("it is not a reference of the schema")?
-            .1
-            .clone())
+        let (_, document) = found.ok_or("it is not a reference of the schema")?;
+        self.1.count_copy(document)?;
+        self.1.count_document(uri.as_str(), document)?;
+        Ok(document.clone())
     }
 }

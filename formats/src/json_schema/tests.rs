@@ -8,7 +8,12 @@ use crate::tests::encode;
 fn schema(schema: &Value, references: &[(&str, Value)]) -> Box<dyn Schema> {
     let references = references.iter();
     let references = references.map(|(name, it)| ((*name).to_owned(), it.to_string()));
-    (JSON_SCHEMA.parse)(&schema.to_string(), &references.collect::<Vec<_>>()).unwrap()
+    (JSON_SCHEMA.parse)(
+        &schema.to_string(),
+        &references.collect::<Vec<_>>(),
+        &Cost::default(),
+    )
+    .unwrap()
 }
 
 // INV-384
@@ -49,6 +54,18 @@ fn a_value_that_does_not_fit_is_refused_with_its_path() {
 }
 
 #[test]
+fn const_applies_beside_enum_and_not_in_draft_4() {
+    let both = schema(
+        &json!({"properties": {"const": {"const": 1, "enum": [1, 2]}}}),
+        &[],
+    );
+    assert!(encode(&*both, None, r#"{"const": 1.0}"#).is_ok());
+    assert!(encode(&*both, None, r#"{"const": 2}"#).is_err());
+    let old = json!({"$schema": "http://json-schema.org/draft-04/schema#", "const": 1});
+    assert!(encode(&*schema(&old, &[]), None, "2").is_ok());
+}
+
+#[test]
 fn the_rules_of_older_drafts_apply() {
     let tuple = schema(&json!({"items": [{"type": "string"}]}), &[]);
     assert!(encode(&*tuple, None, r#"["a", 1]"#).is_ok());
@@ -86,7 +103,7 @@ fn no_url_and_no_file_is_fetched_and_records_are_read_all_the_same() {
 // INV-383
 #[test]
 fn every_limit_ends_a_validation() {
-    let validator = compile(r##"{"items": {"$ref": "#"}}"##, &[]).unwrap();
+    let validator = compile(r##"{"items": {"$ref": "#"}}"##, &[], &Cost::default()).unwrap();
     let value = (0..50).fold(json!([]), |inner, _| json!([inner]));
     let run = |limits: Limits| limits.run(|| validator.is_valid(&value));
     assert_eq!(run(COMPILING), Some(true));

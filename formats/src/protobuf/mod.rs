@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   compile.rs   text or descriptors ──▶ types, with the imports of builtin.rs
+//!   cost.rs      what that needs
 //!   mod.rs       which message type a record has
 //!   decode.rs    bytes ──▶ JSON, within limits
 //!   encode.rs    JSON ──▶ bytes, with the checks that the library lacks
@@ -9,6 +10,7 @@
 
 mod builtin;
 mod compile;
+mod cost;
 mod decode;
 mod encode;
 #[cfg(test)]
@@ -29,8 +31,8 @@ pub(crate) const PROTOBUF: SchemaType = SchemaType {
     title: "Protobuf",
     registry_name: "PROTOBUF",
     may_block: false,
-    parse: |text, references| {
-        let file = compile::compile(text, references)?;
+    parse: |text, references, cost| {
+        let file = compile::compile(text, references, cost)?;
         Ok(Box::new(ProtobufSchema::new(&file)))
     },
 };

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use sluice_types::ProtobufNames;
 
 use super::*;
+use crate::schema::Cost;
 use crate::tests::encode;
 
 const ORDER: &str = r#"
@@ -23,7 +24,7 @@ const ORDER: &str = r#"
     }"#;
 
 fn schema(text: &str) -> Box<dyn Schema> {
-    (PROTOBUF.parse)(text, &[]).unwrap()
+    (PROTOBUF.parse)(text, &[], &Cost::default()).unwrap()
 }
 
 fn decode(schema: &dyn Schema, data: &[u8], options: ProtobufJson) -> Result<Value, Reason> {
@@ -149,7 +150,8 @@ fn depth_and_memory_are_limited_and_every_failure_has_a_reason() {
 
 #[test]
 fn only_references_and_built_in_files_are_imported() {
-    let importing = |path: &str| (PROTOBUF.parse)(&format!("import '{path}';"), &[]);
+    let importing =
+        |path: &str| (PROTOBUF.parse)(&format!("import '{path}';"), &[], &Cost::default());
     let google = "calendar_period color date datetime dayofweek decimal expr fraction interval \
                   latlng localized_text money month phone_number postal_address quaternion timeofday";
     for name in google.split(' ') {
@@ -157,6 +159,6 @@ fn only_references_and_built_in_files_are_imported() {
     }
     importing("confluent/type/variant.proto").unwrap();
     assert!(importing("Cargo.toml").unwrap_err().contains("not found"));
-    let refused = (PROTOBUF.parse)("edition = \"2023\";", &[]).unwrap_err();
+    let refused = (PROTOBUF.parse)("edition = \"2023\";", &[], &Cost::default()).unwrap_err();
     assert!(refused.contains("not editions"), "{refused}");
 }

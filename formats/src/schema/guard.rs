@@ -3,31 +3,30 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-use super::{Reason, Reference, Schema, SchemaMismatch, SchemaType, shorten};
+use super::{Cost, Reason, Reference, Schema, SchemaMismatch, SchemaType, shorten};
 
 /// Parsers follow imports and references by recursion.
 const PARSER_STACK_BYTES: usize = 64 << 20;
-/// Limits the processor time and the memory that parsers use together.
-static PARSERS: Semaphore = Semaphore::const_new(2);
 
-/// Parses a schema on a thread of its own. `None` if no thread can be started.
-pub(crate) async fn parse_guarded(
+/// Parses a schema on a thread of its own, and passes the result to `then` on that thread. `None`
+/// if no thread can be started.
+pub(crate) async fn parse_guarded<T: Send + 'static>(
     schema_type: &'static SchemaType,
-    text: String,
-    references: Vec<Reference>,
-) -> Option<Result<Box<dyn Schema>, String>> {
-    let permit = PARSERS.acquire().await.ok()?;
-    let (sender, parsed) = oneshot::channel();
+    (text, references): (String, Vec<Reference>),
+    cost: Cost,
+    then: impl FnOnce(Result<Box<dyn Schema>, String>) -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, result) = oneshot::channel();
     let thread = thread::Builder::new().name("schema-parser".to_owned());
     let parse = move || {
-        let _permit = permit;
-        let _ = sender.send((schema_type.parse)(&text, &references).map_err(shorten));
+        let parse = AssertUnwindSafe(|| (schema_type.parse)(&text, &references, &cost));
+        let parsed = catch_unwind(parse).unwrap_or(Err("the parser has failed".to_owned()));
+        let _ = sender.send(then(parsed.map_err(shorten).inspect_err(|_| cost.reset())));
     };
     thread.stack_size(PARSER_STACK_BYTES).spawn(parse).ok()?;
-    let panicked = |_| Err("the parser has failed".to_owned());
-    Some(parsed.await.unwrap_or_else(panicked))
+    result.await.ok()
 }
 
 /// Runs a decoder. If it fails, nothing is appended.

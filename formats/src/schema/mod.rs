@@ -2,8 +2,10 @@
 //!
 //! Such a format is a folder that implements [`Codec`], a line in [`SCHEMA_TYPES`], and a variant
 //! of [`Format`]. All of them share the schema id in a prefix or header (`wire.rs`), the caches,
-//! the fallback to base64, and the guard against panics (`guard.rs`).
+//! the fallback to base64, the limit of a schema (`cost.rs`), and the guard against panics
+//! (`guard.rs`).
 
+mod cost;
 mod guard;
 mod mismatch;
 mod wire;
@@ -14,6 +16,7 @@ use std::time::Duration;
 
 use sluice_types::{Format, ProtobufJson};
 
+pub(crate) use cost::{Cost, parsed_json_bytes, value_bytes};
 pub(crate) use guard::{decode_guarded, encode_guarded, parse_guarded};
 pub use mismatch::SchemaMismatch;
 pub(crate) use mismatch::shorten;
@@ -108,8 +111,8 @@ impl<C: Codec> Schema for C {
 pub(crate) type Reference = (String, String);
 
 /// Parses the text of a schema, or says why it is not valid. Each reference comes after those that
-/// it uses itself.
-type ParseSchema = fn(&str, &[Reference]) -> Result<Box<dyn Schema>, String>;
+/// it uses itself. All work must be reported to the [`Cost`] before it is done.
+type ParseSchema = fn(&str, &[Reference], &Cost) -> Result<Box<dyn Schema>, String>;
 
 #[derive(Debug)]
 pub(crate) struct SchemaType {

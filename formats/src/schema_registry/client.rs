@@ -117,6 +117,16 @@ impl SchemaRegistryClient {
         Ok(document)
     }
 
+    /// Returns the schema that this id has in the context of a subject.
+    pub(super) async fn get_in_subject(
+        &self,
+        id: SchemaId,
+        subject: &str,
+    ) -> Result<SchemaDocument, SchemaError> {
+        let path = format!("schemas/ids/{id}?subject={}", path_segment(subject));
+        self.send(Call::GetIfSupported(&path)).await
+    }
+
     /// Returns the id that Confluent's API has for a global id of Apicurio 3.
     async fn content_id(&self, global_id: u32) -> Result<u64, SchemaError> {
         let path = format!("search/versions?globalId={global_id}");

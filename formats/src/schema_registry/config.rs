@@ -19,8 +19,13 @@ pub struct SchemaRegistryConfig {
     pub timeout: Duration,
     /// How long the latest version of a subject is cached.
     pub latest_ttl: Duration,
-    /// The maximum number of cached schemas, and of cached subjects.
-    pub cache_entries: u64,
+    /// The most bytes of all compiled schemas, also those in use, and of all cached subjects. One
+    /// schema may have almost a quarter of them. Compiling needs at most as many bytes again.
+    pub cache_bytes: u64,
+}
+
+impl SchemaRegistryConfig {
+    pub const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
 }
 
 /// Holds the password or the bearer token for the schema registry.

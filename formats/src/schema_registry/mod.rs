@@ -1,18 +1,21 @@
 //! Reads schemas from a schema registry with Confluent's API.
 //!
 //! ```text
-//!   producers, sessions ──▶ schemas.rs   cache; one request for all callers that need a schema
-//!                              │
+//!   producers, sessions ──▶ schemas.rs   finds, compiles and registers schemas
+//!                              ├─ cache.rs     compiled schemas, within a number of bytes
+//!                              ├─ sharing.rs   one task for all callers; principals take turns
 //!                           client.rs    HTTP: addresses in turn, credentials, timeouts
 //! ```
 //!
 //! `documents.rs` has the JSON of the API.
 
+mod cache;
 mod client;
 mod config;
 mod documents;
 mod metrics;
 mod schemas;
+mod sharing;
 #[cfg(test)]
 mod tests;
 

@@ -1,37 +1,54 @@
 //! Caches the schemas of the schema registry.
 
 use std::collections::HashSet;
-use std::hash::Hash;
+use std::hash::{BuildHasher, Hash, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use moka::future::{Cache, CacheBuilder};
+use parking_lot::Mutex;
 use sluice_runtime::Deadline;
-use sluice_types::Format;
+use sluice_types::{Format, PrincipalName};
 use tokio::runtime::Handle;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
+use super::cache::SchemaCache;
 use super::client::SchemaRegistryClient;
 use super::config::SchemaRegistryConfig;
 use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReference};
 use super::metrics::SchemaRegistryMetrics;
+use super::sharing::{Callers, Permit, Permits, SharedTasks};
 use crate::Error;
-use crate::schema::{Reference, Schema, SchemaId, SchemaRef, SchemaType, parse_guarded, shorten};
+use crate::schema::{
+    Cost, Reference, Schema, SchemaId, SchemaRef, SchemaType, parse_guarded, shorten,
+};
 
 /// The maximum number of schemas that one schema may reference, directly or not.
 const MAX_REFERENCES: usize = 1000;
 /// The most bytes in the texts of these schemas.
 const MAX_REFERENCE_BYTES: usize = 4 << 20;
-/// A schema counts as one entry of a cache for each of this many bytes of its texts.
-const ENTRY_BYTES: usize = 64 << 10;
+/// How many schemas or subjects are fetched at once, in total and for one principal. This limits
+/// the texts in memory.
+const LOADS: (usize, usize) = (16, 4);
+/// The same for schemas that are compiled.
+const COMPILATIONS: (usize, usize) = (2, 1);
+/// Each of the four small caches has this part of `cache_bytes`.
+const SMALL_CACHE_DIVISOR: u64 = 64;
+/// What an entry of a small cache needs, besides its subject.
+const SMALL_ENTRY_BYTES: usize = 400;
+/// What a schema needs in the cache even if it cannot be compiled.
+const ENTRY_BYTES: usize = 3000;
 /// How long a request waits for a schema registry that could not be reached before, if an earlier
 /// version is known. This is enough for a registry that works again. While it does not work, one
 /// request in each `latest_ttl` waits this long.
 const RETRY_WAIT: Duration = Duration::from_millis(250);
 /// How long the log does not repeat that a schema cannot be used, or that ids are unknown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+
+const TOO_LATE: &str = "it did not answer in time";
+const STOPPING: &str = "the node is stopping";
 
 /// Holds a schema that the schema registry has returned, with its id.
 #[derive(Debug)]
@@ -43,10 +60,20 @@ pub struct RegisteredSchema {
     pub(crate) schema_type: &'static SchemaType,
     /// An error is kept too, so that a schema is parsed only once.
     pub(crate) schema: Result<Box<dyn Schema>, String>,
-    pub(crate) text_bytes: usize,
+    /// Identifies the text and the references, as the schema registry has returned them for the id.
+    pub(crate) fingerprint: u64,
+    pub(crate) used_at: Mutex<Instant>,
 }
 
 impl RegisteredSchema {
+    pub(crate) fn mark_used(&self) {
+        *self.used_at.lock() = Instant::now();
+    }
+
+    pub(super) fn used_at(&self) -> Instant {
+        *self.used_at.lock()
+    }
+
     pub fn id(&self) -> SchemaId {
         self.id
     }
@@ -101,20 +128,35 @@ pub enum SchemaError {
 ///
 /// Schemas with an id are cached without a time limit. The latest version of a subject is cached
 /// for some time, or until the schema registry can be reached again. Errors are not cached.
+///
+/// Ids are unique only within a context of the schema registry, and records do not name a context.
+/// So a schema is always the one that the registry returns for its id alone. A subject only leads
+/// to an id, and is refused if it has another schema than that id.
 #[derive(Clone)]
-pub struct CachedSchemaRegistry(Arc<CachedSchemaRegistryInner>);
+pub struct CachedSchemaRegistry {
+    inner: Arc<CachedSchemaRegistryInner>,
+    /// For whom the work and the memory count.
+    principal: Option<PrincipalName>,
+}
 
 struct CachedSchemaRegistryInner {
     client: SchemaRegistryClient,
-    by_id: Cache<SchemaId, Arc<RegisteredSchema>>,
+    by_id: SchemaCache,
+    loads: Permits,
+    compilations: Permits,
+    loading: SharedTasks<SchemaId, Outcome<Arc<RegisteredSchema>>>,
+    registering: SharedTasks<u64, Outcome<SchemaId>>,
+    /// Makes fingerprints. Its key is random, so clients cannot find two texts with the same one.
+    hasher: RandomState,
     /// The latest versions of subjects. While they are cached, the schema registry is not asked for
     /// them.
-    latest: Cache<String, Arc<RegisteredSchema>>,
+    latest: Cache<String, Version>,
     /// The last version of each subject that the schema registry has returned, without a time
     /// limit. It is used while the registry cannot be reached.
-    last_known: Cache<String, Arc<RegisteredSchema>>,
-    /// What this node has registered. Clients send their schema with every request.
-    registered: Cache<Arc<Registration>, SchemaId>,
+    last_known: Cache<String, Version>,
+    /// The fingerprints of what this node has registered. Clients send their schema with every
+    /// request.
+    registered: Cache<u64, SchemaId>,
     /// Schemas that cannot be used, and for which this was logged recently. `None` stands for all
     /// ids that the schema registry does not have: bytes without a schema can contain any id.
     reported: Cache<Option<SchemaId>, ()>,
@@ -126,22 +168,49 @@ struct CachedSchemaRegistryInner {
     runtime: Handle,
 }
 
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Hash)]
 struct Registration {
     subject: String,
     format: Format,
     schema: SchemaDefinition,
 }
 
-fn weight(text_bytes: usize) -> u32 {
-    u32::try_from(1 + text_bytes / ENTRY_BYTES).unwrap_or(u32::MAX)
+/// A version of a subject.
+#[derive(Clone, Copy)]
+struct Version {
+    id: SchemaId,
+    fingerprint: u64,
 }
 
-fn schema_cache<K: Eq + Hash + Send + Sync + 'static>(
-    entries: u64,
-) -> CacheBuilder<K, Arc<RegisteredSchema>, Cache<K, Arc<RegisteredSchema>>> {
-    let weigher = |_: &K, schema: &Arc<RegisteredSchema>| weight(schema.text_bytes);
-    Cache::builder().max_capacity(entries).weigher(weigher)
+type Outcome<T> = Result<T, Failure>;
+
+/// Tells why a shared task has no result.
+#[derive(Clone)]
+enum Failure {
+    /// It is the same for all callers.
+    Shared(SchemaError),
+    /// It applies only to the caller that has started the task. Others start it again.
+    Own(&'static str),
+}
+
+impl From<SchemaError> for Failure {
+    fn from(error: SchemaError) -> Self {
+        Self::Shared(error)
+    }
+}
+
+fn small_cache<K, V>(
+    config: &SchemaRegistryConfig,
+    key_bytes: fn(&K) -> usize,
+) -> CacheBuilder<K, V, Cache<K, V>>
+where
+    K: Eq + Hash + Send + Sync + 'static,
+    V: Clone + Send + Sync + 'static,
+{
+    let bytes = move |key: &K, _: &V| SMALL_ENTRY_BYTES + key_bytes(key);
+    Cache::builder()
+        .max_capacity(config.cache_bytes / SMALL_CACHE_DIVISOR)
+        .weigher(move |key, value| u32::try_from(bytes(key, value)).unwrap_or(u32::MAX))
 }
 
 impl CachedSchemaRegistry {
@@ -157,28 +226,39 @@ impl CachedSchemaRegistry {
     ) -> Result<Self, Error> {
         let metrics = SchemaRegistryMetrics::register(metrics)
             .map_err(|error| Error::Internal(error.to_string()))?;
-        Ok(Self(Arc::new(CachedSchemaRegistryInner {
+        let schema_bytes = config.cache_bytes - 4 * (config.cache_bytes / SMALL_CACHE_DIVISOR);
+        let inner = CachedSchemaRegistryInner {
             client: SchemaRegistryClient::new(config, metrics)?,
-            by_id: schema_cache(config.cache_entries).build(),
-            latest: schema_cache(config.cache_entries)
+            by_id: SchemaCache::new(usize::try_from(schema_bytes).unwrap_or(usize::MAX)),
+            loads: Permits::new(LOADS.0, LOADS.1),
+            compilations: Permits::new(COMPILATIONS.0, COMPILATIONS.1),
+            loading: SharedTasks::new(),
+            registering: SharedTasks::new(),
+            hasher: RandomState::new(),
+            latest: small_cache(config, String::len)
                 .time_to_live(config.latest_ttl)
                 .build(),
-            last_known: schema_cache(config.cache_entries).build(),
-            registered: Cache::builder()
-                .max_capacity(config.cache_entries)
-                .weigher(|it: &Arc<Registration>, _| {
-                    let references = it.schema.references.iter();
-                    let references = references.map(|it| it.name.len() + it.subject.len());
-                    weight(it.schema.text.len() + references.sum::<usize>())
-                })
-                .build(),
-            reported: Cache::builder()
-                .max_capacity(config.cache_entries)
+            last_known: small_cache(config, String::len).build(),
+            registered: small_cache(config, |_| 0).build(),
+            reported: small_cache(config, |_| 0)
                 .time_to_live(REPORT_INTERVAL)
                 .build(),
             is_unavailable: AtomicBool::new(false),
             runtime: Handle::current(),
-        })))
+        };
+        Ok(Self {
+            inner: Arc::new(inner),
+            principal: None,
+        })
+    }
+
+    /// Returns the same registry, with work and memory counting in the share of this principal.
+    #[must_use]
+    pub fn of(&self, principal: Option<&PrincipalName>) -> Self {
+        Self {
+            inner: Arc::clone(&self.inner),
+            principal: principal.cloned(),
+        }
     }
 
     /// Returns the schema to which a client refers.
@@ -192,30 +272,64 @@ impl CachedSchemaRegistry {
     ) -> BoxFuture<'a, Result<Arc<RegisteredSchema>, SchemaError>> {
         match name {
             SchemaRef::Id(id) => self.by_id(*id, deadline),
-            SchemaRef::Latest(subject) => Box::pin(self.latest(subject, deadline)),
+            SchemaRef::Latest(subject) => Box::pin(async move {
+                check_subject(subject)?;
+                let version = self.latest(subject, deadline).await?;
+                self.by_version(version, deadline).await
+            }),
         }
+    }
+
+    /// Returns a version of a subject. The errors are those of [`find`](Self::find).
+    pub fn find_version(
+        &self,
+        subject: String,
+        version: u32,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<Arc<RegisteredSchema>, SchemaError>> {
+        Box::pin(async move {
+            check_subject(&subject)?;
+            let query = SchemaQuery::Version(subject, Some(version));
+            let version = self.inner.version(&self.look_up(query, deadline).await?)?;
+            self.by_version(version, deadline).await
+        })
+    }
+
+    /// Returns the schema with the id of a version, if it is the schema of that version.
+    async fn by_version(
+        &self,
+        Version { id, fingerprint }: Version,
+        deadline: Deadline,
+    ) -> Result<Arc<RegisteredSchema>, SchemaError> {
+        if let Some(known) = self.inner.by_id.get(id) {
+            if known.fingerprint == fingerprint {
+                return Ok(known);
+            }
+            // A registry that was set up again assigns its ids again.
+            let current = self.look_up(SchemaQuery::Id(id), deadline).await;
+            if self.inner.fingerprint(&in_context(current)?) != fingerprint {
+                return Err(other_context());
+            }
+            self.inner.by_id.remove(id);
+        }
+        let found = in_context(self.by_id(id, deadline).await)?;
+        let is_same = found.fingerprint == fingerprint;
+        is_same.then_some(found).ok_or_else(other_context)
     }
 
     /// Returns the latest version of a subject. If the schema registry cannot be reached, the first
     /// callers wait until this is known. After that, all callers get the last known version at
     /// once, if there is one.
-    async fn latest(
-        &self,
-        subject: &str,
-        deadline: Deadline,
-    ) -> Result<Arc<RegisteredSchema>, SchemaError> {
-        if let Some(known) = self.0.latest.get(subject).await {
+    async fn latest(&self, subject: &str, deadline: Deadline) -> Result<Version, SchemaError> {
+        if let Some(known) = self.inner.latest.get(subject).await {
             return Ok(known);
         }
-        let (inner, subject) = (Arc::clone(&self.0), subject.to_owned());
+        let (inner, subject) = (Arc::clone(&self.inner), subject.to_owned());
         let last_known = inner.last_known.get(&subject).await;
         match last_known {
             Some(last_known) if inner.is_unavailable.load(Ordering::Relaxed) => {
                 // This is done before the request, so that other callers do not wait.
-                inner
-                    .latest
-                    .insert(subject.clone(), last_known.clone())
-                    .await;
+                inner.latest.insert(subject.clone(), last_known).await;
                 let asking = async move { inner.refresh_latest(subject).await };
                 let patience = deadline.min(Deadline::after(RETRY_WAIT));
                 or_known(self.run_until(asking, patience).await, last_known)
@@ -248,15 +362,11 @@ impl CachedSchemaRegistry {
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<Arc<RegisteredSchema>, SchemaError>> {
         Box::pin(async move {
-            if let Some(known) = self.0.by_id.get(&id).await {
+            if let Some(known) = self.inner.by_id.get(id) {
                 return Ok(known);
             }
-            let inner = Arc::clone(&self.0);
-            let finding = async move {
-                let found = inner.by_id.try_get_with(id, inner.fetch_by_id(id));
-                found.await.map_err(Arc::unwrap_or_clone)
-            };
-            self.run_until(finding, deadline).await
+            let load = |callers| self.clone().load(id, callers);
+            self.share(&self.inner.loading, id, load, deadline).await
         })
     }
 
@@ -269,7 +379,7 @@ impl CachedSchemaRegistry {
         query: SchemaQuery,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<SchemaDocument, SchemaError>> {
-        let inner = Arc::clone(&self.0);
+        let inner = Arc::clone(&self.inner);
         Box::pin(self.run_until(async move { inner.client.get(&query).await }, deadline))
     }
 
@@ -285,20 +395,19 @@ impl CachedSchemaRegistry {
         schema: SchemaDefinition,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<SchemaId, RegistrationError>> {
-        let inner = Arc::clone(&self.0);
         let new = Arc::new(Registration {
             subject,
             format,
             schema,
         });
-        let registering = async move {
-            let registered = inner
-                .registered
-                .try_get_with(Arc::clone(&new), inner.register(&new));
-            registered.await.map_err(Arc::unwrap_or_clone)
-        };
         Box::pin(async move {
-            let registered = self.run_until(registering, deadline).await;
+            let key = self.inner.hasher.hash_one(&new);
+            if let Some(id) = self.inner.registered.get(&key).await {
+                return Ok(id);
+            }
+            let register = |callers| self.clone().register_new(key, Arc::clone(&new), callers);
+            let tasks = &self.inner.registering;
+            let registered = self.share(tasks, key, register, deadline).await;
             registered.map_err(|error| match error {
                 SchemaError::Unavailable(reason) => RegistrationError::Unavailable(reason),
                 SchemaError::Unusable(reason) => RegistrationError::Refused(reason),
@@ -309,7 +418,14 @@ impl CachedSchemaRegistry {
 
     /// Returns how long it may take to find a schema that references no others.
     pub fn max_duration(&self) -> Duration {
-        self.0.client.max_duration()
+        self.inner.client.max_duration()
+    }
+
+    /// Waits until this principal may load something. If the future is dropped, nothing is left.
+    async fn begin_load(&self, deadline: Deadline) -> Result<Permit, SchemaError> {
+        let permit = self.inner.loads.acquire(self.principal.as_ref());
+        let permit = timeout_at(deadline.instant(), permit).await;
+        permit.map_err(|_| unavailable("earlier requests for schemas have not ended in time"))
     }
 
     async fn run_until<T: Send + 'static>(
@@ -317,22 +433,82 @@ impl CachedSchemaRegistry {
         finding: impl Future<Output = Result<T, SchemaError>> + Send + 'static,
         deadline: Deadline,
     ) -> Result<T, SchemaError> {
+        let permit = self.begin_load(deadline).await?;
         // After the deadline the request continues, for the next caller.
-        let finding = self.0.runtime.spawn(finding);
+        let finding = self.inner.runtime.spawn(async move {
+            let _permit = permit;
+            finding.await
+        });
         match timeout_at(deadline.instant(), finding).await {
             Ok(Ok(found)) => found,
-            Ok(Err(_)) => Err(SchemaError::Unavailable("the node is stopping".to_owned())),
-            Err(_) => Err(SchemaError::Unavailable(
-                "it did not answer in time".to_owned(),
-            )),
+            Ok(Err(_)) => Err(unavailable(STOPPING)),
+            Err(_) => Err(unavailable(TOO_LATE)),
         }
     }
-}
 
-impl CachedSchemaRegistryInner {
-    async fn fetch_by_id(&self, id: SchemaId) -> Result<Arc<RegisteredSchema>, SchemaError> {
-        let found = self.client.get(&SchemaQuery::Id(id)).await;
-        if matches!(found, Err(SchemaError::NotFound)) && self.is_unreported(None).await {
+    /// Returns the result of the task for this key, which is started unless it runs already. A task
+    /// begins only with a permit, so nobody waits in the queue of another principal.
+    async fn share<K, T, F>(
+        &self,
+        tasks: &SharedTasks<K, Outcome<T>>,
+        key: K,
+        task: impl Fn(Callers<Outcome<T>>) -> F,
+        deadline: Deadline,
+    ) -> Result<T, SchemaError>
+    where
+        K: Copy + Eq + Hash + Send + 'static,
+        T: Clone + Send + Sync + 'static,
+        F: Future<Output = Outcome<T>> + Send + 'static,
+    {
+        loop {
+            let permit = self.begin_load(deadline).await?;
+            let (mut result, is_own) = tasks.join(key, &self.inner.runtime, |callers| {
+                let task = task(callers);
+                async move {
+                    let _permit = permit;
+                    task.await
+                }
+            });
+            let ended = timeout_at(deadline.instant(), result.changed()).await;
+            ended.map_err(|_| unavailable(TOO_LATE))?.ok();
+            let outcome = result.borrow().clone();
+            match outcome.ok_or_else(|| unavailable(STOPPING))? {
+                Ok(found) => return Ok(found),
+                Err(Failure::Shared(error)) => return Err(error),
+                Err(Failure::Own(reason)) if is_own => return Err(unavailable(reason)),
+                Err(Failure::Own(_)) => {}
+            }
+        }
+    }
+
+    /// Fetches a schema, compiles it, and adds it to the cache.
+    async fn load(
+        self,
+        id: SchemaId,
+        callers: Callers<Outcome<Arc<RegisteredSchema>>>,
+    ) -> Outcome<Arc<RegisteredSchema>> {
+        if let Some(known) = self.inner.by_id.get(id) {
+            return Ok(known);
+        }
+        let found = self.fetch_and_compile(id, callers.closed()).await;
+        let reason = match &found {
+            Ok(found) => found.schema.as_ref().err(),
+            Err(Failure::Shared(SchemaError::Unusable(reason))) => Some(reason),
+            Err(_) => None,
+        };
+        if let Some(reason) = reason
+            && self.inner.is_unreported(Some(id)).await
+        {
+            tracing::warn!(
+                %id,
+                reason,
+                "a schema of the registry cannot be used: records written with it are returned as \
+                 base64, and no record can be written with it"
+            );
+        }
+        if matches!(found, Err(Failure::Shared(SchemaError::NotFound)))
+            && self.inner.is_unreported(None).await
+        {
             tracing::warn!(
                 %id,
                 "the schema registry does not have this id: records with it are returned as \
@@ -340,14 +516,124 @@ impl CachedSchemaRegistryInner {
                  registry"
             );
         }
-        self.parse(id, found?).await
+        found
+    }
+
+    async fn fetch_and_compile(
+        &self,
+        id: SchemaId,
+        abandoned: impl Future<Output = ()>,
+    ) -> Outcome<Arc<RegisteredSchema>> {
+        let (inner, owner) = (Arc::clone(&self.inner), self.principal.clone());
+        let document = inner.client.get(&SchemaQuery::Id(id)).await?;
+        let name = document.type_name();
+        let unknown = || SchemaError::Unusable(shorten(format!("its type is {name}")));
+        let schema_type = SchemaType::named(name).ok_or_else(unknown)?;
+        let guid = document.guid().map(SchemaId::Guid);
+        let fingerprint = inner.fingerprint(&document);
+        let references = document.references.unwrap_or_default();
+        let subject = document.subject.as_deref().unwrap_or_default();
+        let references = inner.fetch_references(subject, references, schema_type);
+        let references = references.await?;
+        let store = move |schema, bytes| {
+            let schema = RegisteredSchema {
+                id,
+                guid,
+                schema_type,
+                schema,
+                fingerprint,
+                used_at: Mutex::new(Instant::now()),
+            };
+            inner.by_id.insert(schema, ENTRY_BYTES + bytes, owner)
+        };
+        let source = (document.schema, references);
+        let stored = self.compile(schema_type, source, abandoned, store).await?;
+        stored.ok_or(Failure::Own(
+            "the schemas that are in use leave no memory for this one",
+        ))
+    }
+
+    async fn register_new(
+        self,
+        key: u64,
+        new: Arc<Registration>,
+        callers: Callers<Outcome<SchemaId>>,
+    ) -> Outcome<SchemaId> {
+        let inner = &self.inner;
+        if let Some(id) = inner.registered.get(&key).await {
+            return Ok(id);
+        }
+        check_subject(&new.subject)?;
+        let no_schemas = || SchemaError::Unusable("its format has no schemas".to_owned());
+        let schema_type = SchemaType::of(new.format).ok_or_else(no_schemas)?;
+        let references = new.schema.references.clone();
+        let references = (inner.fetch_references(&new.subject, references, schema_type)).await?;
+        let source = (new.schema.text.clone(), references);
+        let check = |parsed: Result<Box<dyn Schema>, String>, _| parsed?.find_type(None).map(drop);
+        let checked = self.compile(schema_type, source, callers.closed(), check);
+        checked.await?.map_err(SchemaError::Unusable)?;
+        let id = (inner
+            .client
+            .register(&new.subject, schema_type, &new.schema))
+        .await?;
+        inner.latest.invalidate(&new.subject).await;
+        // The subject can be an alias for one of another context. The registry may have changed the
+        // text, so its own responses are compared.
+        let alone = in_context(inner.client.get(&SchemaQuery::Id(id)).await)?;
+        let fingerprint = inner.fingerprint(&alone);
+        match inner.client.get_in_subject(id, &new.subject).await {
+            Ok(it) if inner.fingerprint(&it) != fingerprint => return Err(other_context().into()),
+            Ok(_) | Err(SchemaError::NotFound) => {}
+            Err(error) => return Err(error.into()),
+        }
+        if (inner.by_id.get(id)).is_some_and(|known| known.fingerprint != fingerprint) {
+            inner.by_id.remove(id);
+        }
+        inner.registered.insert(key, id).await;
+        Ok(id)
+    }
+
+    /// Compiles a schema when it is this principal's turn, unless all callers have left by then.
+    /// `then` gets the schema and its bytes.
+    async fn compile<T: Send + 'static>(
+        &self,
+        schema_type: &'static SchemaType,
+        source: (String, Vec<Reference>),
+        abandoned: impl Future<Output = ()>,
+        then: impl FnOnce(Result<Box<dyn Schema>, String>, usize) -> T + Send + 'static,
+    ) -> Outcome<T> {
+        let _permit = tokio::select! {
+            biased;
+            () = abandoned => return Err(Failure::Own(TOO_LATE)),
+            permit = self.inner.compilations.acquire(self.principal.as_ref()) => permit,
+        };
+        let cost = Cost::new(self.inner.by_id.max_schema_bytes());
+        let counted = cost.clone();
+        let then = move |parsed| then(parsed, counted.kept());
+        let result = parse_guarded(schema_type, source, cost, then).await;
+        Ok(result.ok_or_else(|| unavailable("the node cannot start a thread"))?)
+    }
+}
+
+impl CachedSchemaRegistryInner {
+    fn fingerprint(&self, document: &SchemaDocument) -> u64 {
+        let references = document.references.as_deref().unwrap_or_default();
+        (self.hasher).hash_one((document.type_name(), &document.schema, references))
+    }
+
+    fn version(&self, document: &SchemaDocument) -> Result<Version, SchemaError> {
+        let id = document.id.and_then(SchemaId::new);
+        Ok(Version {
+            id: id.ok_or_else(|| unavailable("its response has no id for the version"))?,
+            fingerprint: self.fingerprint(document),
+        })
     }
 
     /// Requests the latest version of a subject, and replaces the cached one.
-    async fn refresh_latest(&self, subject: String) -> Result<Arc<RegisteredSchema>, SchemaError> {
+    async fn refresh_latest(&self, subject: String) -> Result<Version, SchemaError> {
         let found = self.fetch_latest_or_known(&subject).await;
         match &found {
-            Ok(latest) => self.latest.insert(subject, Arc::clone(latest)).await,
+            Ok(latest) => self.latest.insert(subject, *latest).await,
             Err(_) => self.latest.invalidate(&subject).await,
         }
         found
@@ -355,10 +641,7 @@ impl CachedSchemaRegistryInner {
 
     /// Returns the latest version of a subject, or the last known one while the schema registry
     /// cannot be reached.
-    async fn fetch_latest_or_known(
-        &self,
-        subject: &str,
-    ) -> Result<Arc<RegisteredSchema>, SchemaError> {
+    async fn fetch_latest_or_known(&self, subject: &str) -> Result<Version, SchemaError> {
         let found = self.fetch_latest(subject).await;
         match &found {
             Err(SchemaError::Unavailable(reason)) => {
@@ -373,10 +656,7 @@ impl CachedSchemaRegistryInner {
                 }
                 return last_known.map_or(found, Ok);
             }
-            Ok(latest) => {
-                let latest = Arc::clone(latest);
-                self.last_known.insert(subject.to_owned(), latest).await;
-            }
+            Ok(latest) => self.last_known.insert(subject.to_owned(), *latest).await,
             // This is an answer too: the last known version is no longer the latest one.
             Err(SchemaError::NotFound | SchemaError::Unusable(_)) => {
                 self.last_known.invalidate(subject).await;
@@ -388,40 +668,9 @@ impl CachedSchemaRegistryInner {
         found
     }
 
-    async fn fetch_latest(&self, subject: &str) -> Result<Arc<RegisteredSchema>, SchemaError> {
-        let response = self
-            .client
-            .get(&SchemaQuery::Version(subject.to_owned(), None))
-            .await?;
-        let Some(id) = response.id.and_then(SchemaId::new) else {
-            let reason = "its answer has no id for the latest version".to_owned();
-            return Err(SchemaError::Unavailable(reason));
-        };
-        let read = self.by_id.try_get_with(id, self.parse(id, response));
-        read.await.map_err(Arc::unwrap_or_clone)
-    }
-
-    async fn parse(
-        &self,
-        id: SchemaId,
-        response: SchemaDocument,
-    ) -> Result<Arc<RegisteredSchema>, SchemaError> {
-        let parsed = self.parse_document(id, response).await;
-        if let Err(SchemaError::Unusable(reason))
-        | Ok(RegisteredSchema {
-            schema: Err(reason),
-            ..
-        }) = &parsed
-            && self.is_unreported(Some(id)).await
-        {
-            tracing::warn!(
-                %id,
-                reason,
-                "a schema of the registry cannot be used: records written with it are returned as \
-                 base64, and no record can be written with it"
-            );
-        }
-        parsed.map(Arc::new)
+    async fn fetch_latest(&self, subject: &str) -> Result<Version, SchemaError> {
+        let query = SchemaQuery::Version(subject.to_owned(), None);
+        self.version(&self.client.get(&query).await?)
     }
 
     /// Whether this was not logged recently. It counts as logged from now on.
@@ -429,56 +678,24 @@ impl CachedSchemaRegistryInner {
         self.reported.entry(id).or_insert(()).await.is_fresh()
     }
 
-    async fn parse_document(
-        &self,
-        id: SchemaId,
-        document: SchemaDocument,
-    ) -> Result<RegisteredSchema, SchemaError> {
-        let name = document.type_name();
-        let unknown = || SchemaError::Unusable(shorten(format!("its type is {name}")));
-        let schema_type = SchemaType::named(name).ok_or_else(unknown)?;
-        let guid = document.guid().map(SchemaId::Guid);
-        let references = document.references.unwrap_or_default();
-        let references = self.fetch_references(references, schema_type).await?;
-        let texts = references.iter().map(|(_, text)| text.len());
-        Ok(RegisteredSchema {
-            id,
-            guid,
-            schema_type,
-            text_bytes: document.schema.len() + texts.sum::<usize>(),
-            schema: parse(schema_type, document.schema, references).await?,
-        })
-    }
-
-    async fn register(&self, new: &Registration) -> Result<SchemaId, SchemaError> {
-        let no_schemas = || SchemaError::Unusable("its format has no schemas".to_owned());
-        let schema_type = SchemaType::of(new.format).ok_or_else(no_schemas)?;
-        let references = self
-            .fetch_references(new.schema.references.clone(), schema_type)
-            .await?;
-        let parsed = parse(schema_type, new.schema.text.clone(), references).await?;
-        let checked = parsed.and_then(|schema| schema.find_type(None).map(drop));
-        checked.map_err(SchemaError::Unusable)?;
-        let id = (self.client.register(&new.subject, schema_type, &new.schema)).await?;
-        self.latest.invalidate(&new.subject).await;
-        Ok(id)
-    }
-
     /// Returns all schemas that a schema references. Each one comes after those that
     /// it references itself. If two references have the same name, the first one counts, as in
-    /// Confluent's Java client: schemas may reference several versions of a subject.
+    /// Confluent's Java client: schemas may reference several versions of a subject. A reference
+    /// without a context means the context of the subject that has it.
     async fn fetch_references(
         &self,
+        subject: &str,
         references: Vec<SchemaReference>,
         schema_type: &SchemaType,
     ) -> Result<Vec<Reference>, SchemaError> {
         let mut names: HashSet<String> = HashSet::new();
         let (mut fetched, mut bytes) = (Vec::new(), 0);
         // Schemas whose references are being fetched, the outermost first.
-        let mut open = vec![(None, references.into_iter())];
-        while let Some((_, references)) = open.last_mut() {
+        let context = |subject: &str| context_of(subject).unwrap_or_default().to_owned();
+        let mut open = vec![(None, context(subject), references.into_iter())];
+        while let Some((_, parent_context, references)) = open.last_mut() {
             let Some(reference) = references.next() else {
-                fetched.extend(open.pop().and_then(|(reference, _)| reference));
+                fetched.extend(open.pop().and_then(|(reference, ..)| reference));
                 continue;
             };
             let SchemaReference {
@@ -493,6 +710,10 @@ impl CachedSchemaRegistryInner {
                 let reason = format!("it references more than {MAX_REFERENCES} schemas");
                 return Err(SchemaError::Unusable(reason));
             }
+            let subject = match context_of(&subject) {
+                Some(_) => subject,
+                None => format!("{parent_context}{subject}"),
+            };
             let query = SchemaQuery::Version(subject.clone(), Some(version));
             let response = self.client.get(&query).await;
             let response = response.map_err(|error| match error {
@@ -510,33 +731,55 @@ impl CachedSchemaRegistryInner {
             let names = references
                 .iter()
                 .map(|it| size_of_val(it) + it.name.len() + it.subject.len());
-            bytes += response.schema.len() + names.sum::<usize>();
+            bytes += subject.len() + response.schema.len() + names.sum::<usize>();
             if bytes > MAX_REFERENCE_BYTES {
                 let reason = format!("its references have more than {MAX_REFERENCE_BYTES} bytes");
                 return Err(SchemaError::Unusable(reason));
             }
-            open.push((Some((name, response.schema)), references.into_iter()));
+            let reference = Some((name, response.schema));
+            open.push((reference, context(&subject), references.into_iter()));
         }
         Ok(fetched)
     }
 }
 
-async fn parse(
-    schema_type: &'static SchemaType,
-    text: String,
-    references: Vec<Reference>,
-) -> Result<Result<Box<dyn Schema>, String>, SchemaError> {
-    let parsed = parse_guarded(schema_type, text, references).await;
-    parsed.ok_or_else(|| SchemaError::Unavailable("the node cannot start a thread".to_owned()))
+fn unavailable(reason: &str) -> SchemaError {
+    SchemaError::Unavailable(reason.to_owned())
 }
 
-/// Returns the result, or the known schema if the schema registry could not be reached.
-fn or_known(
-    found: Result<Arc<RegisteredSchema>, SchemaError>,
-    known: Arc<RegisteredSchema>,
-) -> Result<Arc<RegisteredSchema>, SchemaError> {
+/// Returns the context with which a subject begins, such as `:.staging:`.
+fn context_of(subject: &str) -> Option<&str> {
+    let name = subject.strip_prefix(":.").or(subject.strip_prefix(":*"))?;
+    Some(name.find(':').map_or(subject, |end| &subject[..end + 3]))
+}
+
+fn check_subject(subject: &str) -> Result<(), SchemaError> {
+    context_of(subject).map_or(Ok(()), |_| Err(other_context()))
+}
+
+fn other_context() -> SchemaError {
+    let reason = "its subject names or belongs to a context of the schema registry, and the id in a \
+                  record would mean another schema: only the context of schema_registry.url can \
+                  be used, with subjects that do not name it";
+    SchemaError::Unusable(reason.to_owned())
+}
+
+/// For the id of a subject, "not found" means that the id exists only in another context.
+fn in_context<T>(found: Result<T, SchemaError>) -> Result<T, SchemaError> {
+    found.map_err(|error| match error {
+        SchemaError::NotFound => other_context(),
+        error => error,
+    })
+}
+
+/// Returns the result, or the known version if the schema registry could not be reached.
+fn or_known(found: Result<Version, SchemaError>, known: Version) -> Result<Version, SchemaError> {
     match found {
         Err(SchemaError::Unavailable(_)) => Ok(known),
         found => found,
     }
 }
+
+#[cfg(test)]
+#[path = "schemas_tests.rs"]
+mod tests;

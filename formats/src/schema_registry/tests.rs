@@ -44,7 +44,7 @@ impl FakeSchemaRegistry {
             certificates: None,
             timeout: LONG,
             latest_ttl: TTL,
-            cache_entries: 100,
+            cache_bytes: SchemaRegistryConfig::DEFAULT_CACHE_BYTES,
         };
         tokio::spawn(Arc::clone(&fake).serve(listener));
         let schemas = CachedSchemaRegistry::start(&config, &prometheus::Registry::new()).unwrap();
@@ -58,7 +58,8 @@ impl FakeSchemaRegistry {
             while !head.ends_with(b"\r\n\r\n") {
                 head.push(stream.read_u8().await.unwrap());
             }
-            self.asked.fetch_add(1, Ordering::SeqCst);
+            let is_subject = head.starts_with(b"GET /subjects/");
+            self.asked.fetch_add(is_subject.into(), Ordering::SeqCst);
             let behaviour = *self.behaviour.lock();
             let (status, body) = match behaviour {
                 Behaviour::Has(id) => (200, format!(r#"{{"id":{id},"schema":"\"string\""}}"#)),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
 use sluice_runtime::{BlockingPool, BufferBudget, BufferedBytes, Deadline};
-use sluice_types::{KafkaIdentity, TopicName};
+use sluice_types::{KafkaIdentity, PrincipalName, TopicName};
 use tokio::time::Instant;
 
 use super::config::{Linger, ProducerConfig};
@@ -154,6 +154,7 @@ impl Producers {
         request: ProduceRequest,
         body: BufferedBytes,
         identity: &KafkaIdentity,
+        principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<Delivery, Error> {
         let inner = &*self.0;
@@ -172,7 +173,7 @@ impl Producers {
         let account = inner.accounts.get(identity).await?;
         let topics = &account.producers.topics;
         let partitions = partition_count(topics, &request, deadline).await?;
-        let (key, value) = request.serializers(schemas, deadline).await?;
+        let (key, value) = request.serializers(schemas, principal, deadline).await?;
         let codec = account.producers.codec(request.compression);
         // Asynchronous requests always use the same producer, because that keeps their order.
         let shares_batches = !inner.has_own_linger && (request.is_async || codec.is_busy());

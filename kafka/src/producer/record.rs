@@ -10,7 +10,7 @@ use sluice_formats::{
 };
 use sluice_runtime::Deadline;
 use sluice_runtime::telemetry::traces::TraceSpan;
-use sluice_types::{Format, Offset, Partition, RecordHeaders, Timestamp, TopicName};
+use sluice_types::{Format, Offset, Partition, PrincipalName, RecordHeaders, Timestamp, TopicName};
 
 /// The memory that librdkafka needs for a record in addition to its bytes, rounded up.
 const RECORD_OVERHEAD: u64 = 600;
@@ -142,11 +142,14 @@ impl ProduceRequest {
     pub(super) async fn serializers(
         &self,
         registry: Option<&CachedSchemaRegistry>,
+        principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<(Serializer, Serializer), sluice_formats::Error> {
         let key = (self.key_format, &self.key_schema);
         let value = (self.value_format, &self.value_schema);
-        Serializer::pair(&self.topic, key, value, registry, deadline).await
+        let registry = registry.filter(|_| self.needs_schemas());
+        let registry = registry.map(|registry| registry.of(principal));
+        Serializer::pair(&self.topic, key, value, registry.as_ref(), deadline).await
     }
 
     /// Returns how many bytes of the budget the request uses until Kafka has acknowledged all

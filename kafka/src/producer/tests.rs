@@ -91,7 +91,7 @@ fn soon() -> Deadline {
 async fn enqueue(producers: &Producers, request: ProduceRequest) -> Result<Delivery, Error> {
     let body = producers.budget().begin_buffering(None);
     producers
-        .enqueue(request, body, &KafkaIdentity::NODE, soon())
+        .enqueue(request, body, &KafkaIdentity::NODE, None, soon())
         .await
 }
 

@@ -175,7 +175,8 @@ impl TopicTail {
         writer: impl TailWriter,
         deadline: Deadline,
     ) -> Result<TailRecords, Error> {
-        let (registry, format) = (self.0.schemas.as_ref(), writer.format());
+        let registry = self.0.schemas.as_ref().map(|it| it.of(principal));
+        let (registry, format) = (registry.as_ref(), writer.format());
         if format.needs_schemas() && registry.is_none() {
             return Err(Error::SchemaRegistryNotConfigured);
         }
@@ -217,6 +218,7 @@ impl TopicTail {
             limit: limit.get(),
             filter: writer.filter(),
             format,
+            registry: registry.cloned(),
             runtime: Handle::current(),
             max_bytes,
             deadline,
@@ -293,6 +295,7 @@ struct TailRead {
     limit: usize,
     filter: ReadFilter,
     format: MessageFormat,
+    registry: Option<CachedSchemaRegistry>,
     /// Fetches the schemas that the filter needs.
     runtime: Handle,
     max_bytes: u64,
@@ -458,9 +461,11 @@ impl TailRead {
         if self.filter.is_empty() {
             return Ok(true);
         }
-        let (registry, format) = (self.inner.schemas.as_ref(), self.format);
+        let (registry, format) = (self.registry.as_ref(), self.format);
         loop {
-            let id = match (PayloadWriter { format, schemas }).select(record, &self.filter) {
+            let selected = PayloadWriter { format, schemas }.select(record, &self.filter);
+            schemas.release();
+            let id = match selected {
                 Ok(matches) => return Ok(matches),
                 Err(missing) => missing,
             };

@@ -147,7 +147,9 @@ impl Transactions {
         for topic in &request.topics {
             let partition_count = partition_count(&account.producers.topics, topic, deadline);
             let partition_count = partition_count.await?;
-            let (key, value) = topic.serializers(shared.schemas.as_ref(), deadline).await?;
+            let (key, value) = topic
+                .serializers(shared.schemas.as_ref(), principal, deadline)
+                .await?;
             serializers.push(RecordSerializer {
                 key_serializer: key,
                 value_serializer: value,

@@ -169,9 +169,10 @@ async fn another_address_is_asked_when_one_does_not_answer() {
         metric(&node, &format!("{requests}{{outcome=\"failed\"}}")).await,
         1.0
     );
+    // One for the subject, and one for its id.
     assert_eq!(
         metric(&node, &format!("{requests}{{outcome=\"ok\"}}")).await,
-        1.0
+        2.0
     );
 }
 
@@ -204,7 +205,7 @@ async fn concurrent_lookups_of_a_schema_share_one_request() {
         "sluice_schema_registry_requests_total{outcome=\"ok\"}",
     )
     .await;
-    assert_eq!(asked, 1.0);
+    assert_eq!(asked, 2.0, "one for the subject, and one for its id");
 }
 
 #[tokio::test]

@@ -1,0 +1,297 @@
+//! Estimates what the library needs to compile a JSON Schema.
+//!
+//! Each document is counted before the library gets it. The library compiles a subschema again for
+//! each chain of documents that leads to it, so subschemas are counted whenever it reports one.
+
+use std::collections::HashSet;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+use jsonschema::{FancyRegex, PatternOptions};
+use serde_json::{Map, Value, json};
+use tokio::time::Instant;
+
+use super::limit::KEYWORD;
+use super::{COMPILING, MAX_BACKTRACKING, MAX_PATTERN_BYTES};
+use crate::schema::{Cost, value_bytes};
+
+/// What a compiled subschema and a compiled keyword need, besides their location.
+const SUBSCHEMA_BYTES: usize = 600;
+const KEYWORD_BYTES: usize = 200;
+/// The most memory with which matching a regular expression is made faster.
+const PATTERN_CACHE_BYTES: usize = 64 << 10;
+/// What parsing a Unicode class can need.
+const CLASS_BYTES: usize = 40 << 10;
+
+/// The keywords whose subschemas are compiled in every draft. Others may be copied as annotations.
+const APPLICATORS: [&str; 7] = [
+    "properties",
+    "patternProperties",
+    "additionalProperties",
+    "items",
+    "allOf",
+    "anyOf",
+    "oneOf",
+];
+
+pub(super) fn pattern_options(size_limit: usize) -> PatternOptions<FancyRegex> {
+    PatternOptions::fancy_regex()
+        .backtrack_limit(MAX_BACKTRACKING)
+        .size_limit(size_limit)
+        .dfa_size_limit(PATTERN_CACHE_BYTES)
+}
+
+pub(super) fn too_slow() -> String {
+    let seconds = COMPILING.time.as_secs();
+    format!("it is too complex: compiling it exceeds the limit of {seconds} s, or of its stack")
+}
+
+/// Describes what the documents of a schema contain.
+#[derive(Default)]
+pub(super) struct Contents<'s> {
+    patterns: HashSet<&'s str>,
+    /// The different references of each document.
+    targets: HashSet<(usize, &'s str)>,
+    documents: usize,
+    ids: usize,
+    /// The most bytes that `$id`s add to the URI of a document.
+    id_len: usize,
+    property_bytes: usize,
+    /// The most bytes for an object within data. It can be compiled without being reported.
+    data_bytes: usize,
+}
+
+impl<'s> Contents<'s> {
+    pub(super) fn add_document(&mut self, document: &'s Value) {
+        self.documents += 1;
+        self.add(document, 0);
+    }
+
+    fn add(&mut self, value: &'s Value, mut id_len: usize) {
+        let members = match value {
+            Value::Object(members) => members,
+            Value::Array(items) => return items.iter().for_each(|it| self.add(it, id_len)),
+            _ => return,
+        };
+        for (name, member) in members {
+            match (name.as_str(), member) {
+                ("pattern", Value::String(pattern)) => self.patterns.extend([pattern.as_str()]),
+                ("patternProperties", Value::Object(by_pattern)) => {
+                    let patterns = by_pattern.keys().map(String::as_str);
+                    self.patterns.extend(patterns);
+                }
+                ("properties", Value::Object(by_name)) => {
+                    self.property_bytes += by_name.keys().map(|it| 64 + it.len()).sum::<usize>();
+                }
+                ("$ref" | "$dynamicRef", Value::String(target)) => {
+                    self.targets.insert((self.documents, target));
+                }
+                ("$id" | "id", Value::String(id)) => {
+                    self.ids += 1;
+                    id_len += id.len();
+                }
+                _ => {}
+            }
+        }
+        self.id_len = self.id_len.max(id_len);
+        if !members.is_empty() && !members.contains_key(KEYWORD) {
+            self.data_bytes = self.data_bytes.max(compiled_bytes(value, id_len));
+        }
+        members.values().for_each(|it| self.add(it, id_len));
+    }
+
+    /// Counts the regular expressions. The library compiles each one once.
+    pub(super) fn count_patterns(&self, cost: &Cost) -> Result<(), String> {
+        let started = Instant::now();
+        for pattern in &self.patterns {
+            count_pattern(pattern, cost)?;
+            if started.elapsed() > COMPILING.time {
+                return Err(too_slow());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The library does not report the size of a regular expression, but it refuses one that is above a
+/// limit. So the limit is raised until it is enough.
+fn count_pattern(pattern: &str, cost: &Cost) -> Result<(), String> {
+    if pattern == KEYWORD {
+        return Ok(());
+    }
+    // These call a group, which is then compiled once more. ECMA 262 has no such calls.
+    let unescaped = pattern.replace(r"\\", "");
+    if unescaped.contains(r"\g") || unescaped.contains("(?P>") {
+        return Err(format!("a pattern calls a group: {pattern}"));
+    }
+    let count = |parts: &[&str]| -> usize {
+        let counts = parts.iter().map(|it| unescaped.matches(it).count());
+        counts.sum()
+    };
+    cost.check(pattern.len() * 1024 + count(&["\\"]) * CLASS_BYTES)?;
+    // Each attempt parses the text, and does so again for each of some escapes. With a flag, it may
+    // have to find the other case of all letters of each class.
+    let has_flags = count(&["(?"]) > count(&["(?:", "(?=", "(?!", "(?<"]);
+    let attempt = pattern.len() * (64 + 16 * count(&[r"\c", r"\0", r"\b"]))
+        + count(&[r"\p", r"\P"]) * CLASS_BYTES / 8
+        + usize::from(has_flags) * count(&["\\", "["]) * 4 * CLASS_BYTES;
+    // A pattern that needs backtracking is compiled in parts, and the limit is for each part.
+    let groups = count(&["(?"]) - count(&["(?:"]);
+    let is_special = |it: &str| it.starts_with(|c: char| "bBkKGRXZ<>123456789".contains(c));
+    let escapes = unescaped.split('\\').skip(1).filter(|it| is_special(it));
+    let possessive = count(&["++", "*+", "?+", "}+"]);
+    let parts = match groups + escapes.count() + possessive {
+        0 => 1,
+        special => 1 + special + count(&["(", "|"]),
+    };
+    // Alternatives get a table for the search of their beginnings.
+    let table = pattern.len() * if pattern.contains('|') { 600 } else { 64 };
+    let bytes = |size: usize| parts * (PATTERN_CACHE_BYTES + 5 * size) + table;
+    let schema = json!({"pattern": pattern});
+    let mut size = 4 << 10;
+    while size <= MAX_PATTERN_BYTES {
+        cost.spend(attempt)?;
+        cost.check(bytes(size))?;
+        let options = jsonschema::options().with_pattern_options(pattern_options(size));
+        if options.build(&schema).is_ok() {
+            return cost.keep(bytes(size));
+        }
+        size *= 4;
+    }
+    // It is not valid, or too large. That is an error only if it is in a subschema that is used.
+    cost.spend(bytes(MAX_PATTERN_BYTES) / 4)
+}
+
+/// Counts the subschemas that the library compiles.
+pub(super) struct Meter {
+    cost: Cost,
+    id_len: usize,
+    /// The length of the longest URI of a document.
+    uri_len: AtomicUsize,
+    property_bytes: usize,
+    data_bytes: usize,
+    targets: usize,
+    /// For how many more references the library may copy its list of unfinished targets.
+    postponements: AtomicUsize,
+}
+
+impl Meter {
+    pub(super) fn new(contents: &Contents<'_>, cost: &Cost) -> Self {
+        let targets = contents.targets.len();
+        Self {
+            cost: cost.clone(),
+            id_len: contents.id_len,
+            uri_len: AtomicUsize::new(0),
+            property_bytes: contents.property_bytes,
+            data_bytes: contents.data_bytes,
+            targets,
+            postponements: AtomicUsize::new(targets * contents.documents.max(contents.ids)),
+        }
+    }
+
+    fn base_len(&self) -> usize {
+        self.id_len + self.uri_len.load(Relaxed)
+    }
+
+    /// Counts a copy of a reference. The library asks for one for each URI that leads to it.
+    pub(super) fn count_copy(&self, document: &Value) -> Result<(), String> {
+        self.cost.spend(SUBSCHEMA_BYTES + value_bytes(document))
+    }
+
+    /// Counts a document that the library gets. A subschema is reported only after it was compiled,
+    /// so there must be room to compile all of them once.
+    pub(super) fn count_document(&self, uri: &str, document: &Value) -> Result<(), String> {
+        self.uri_len.fetch_max(uri.len(), Relaxed);
+        self.cost.spend(location_bytes(document, self.base_len()))?;
+        self.cost.check(compiled_bytes(document, self.base_len()))
+    }
+
+    /// Counts a compiled subschema, without the subschemas in it that are reported themselves.
+    pub(super) fn count(&self, schema: &Map<String, Value>, path: &str) -> Result<(), String> {
+        let location = self.base_len() + path.len();
+        let is_unevaluated = |name: &String| name.starts_with("unevaluated");
+        let has_unevaluated = schema.keys().any(is_unevaluated);
+        let mut bytes = SUBSCHEMA_BYTES;
+        for (name, value) in schema {
+            let location = location + name.len();
+            bytes += KEYWORD_BYTES + 2 * location;
+            if !APPLICATORS.contains(&name.as_str()) {
+                bytes += value_bytes(value);
+            }
+            let subschemas = match value {
+                Value::Array(items) if name != "enum" && name != "required" => items.iter(),
+                _ => [].iter(),
+            };
+            let named = value.as_object().into_iter().flatten();
+            let subschemas = subschemas.map(|it| ("", it));
+            for (name, it) in subschemas.chain(named.map(|(name, it)| (name.as_str(), it))) {
+                bytes += 3 * name.len();
+                if it.get(KEYWORD).is_none() && !it.is_string() && name != KEYWORD {
+                    bytes += compiled_bytes(it, location + name.len());
+                }
+                if it.get("$ref").or(it.get("$dynamicRef")).is_some() {
+                    self.count_reference()?;
+                }
+            }
+            // These keywords need the names in all subschemas that apply to the same value.
+            if has_unevaluated && (name.ends_with("Of") || !APPLICATORS.contains(&name.as_str())) {
+                bytes += usize::from(!is_unevaluated(name)) * value_bytes(value);
+            }
+        }
+        if has_unevaluated && schema.keys().any(|it| applies_in_place(it)) {
+            bytes += self.property_bytes;
+        }
+        self.cost.keep(bytes)
+    }
+
+    fn count_reference(&self) -> Result<(), String> {
+        if let Some(left) = self.postponements.load(Relaxed).checked_sub(1) {
+            self.postponements.store(left, Relaxed);
+            self.cost.spend(48 * self.targets)?;
+        }
+        self.cost.keep(self.data_bytes)
+    }
+}
+
+fn applies_in_place(keyword: &str) -> bool {
+    keyword.ends_with("Of") || matches!(keyword, "if" | "dependentSchemas")
+}
+
+/// Returns the bytes for a value if all objects and booleans in it are compiled as subschemas.
+fn compiled_bytes(value: &Value, location: usize) -> usize {
+    walk(value, location, &|value, location| match value {
+        Value::Object(_) | Value::Bool(_) => SUBSCHEMA_BYTES + 2 * location,
+        Value::Array(_) => SUBSCHEMA_BYTES / 2,
+        Value::String(text) => 200 + text.len(),
+        _ => 64,
+    })
+}
+
+/// Returns the bytes for the URIs with which the library indexes a document.
+fn location_bytes(document: &Value, base_len: usize) -> usize {
+    walk(document, base_len, &|value, location| match value {
+        Value::Object(_) => 2 * location,
+        _ => 0,
+    })
+}
+
+/// Adds up `bytes` for a value and all that it contains, each with the length of its location.
+fn walk(value: &Value, location: usize, bytes: &impl Fn(&Value, usize) -> usize) -> usize {
+    bytes(value, location)
+        + match value {
+            Value::Array(items) => items.iter().map(|it| walk(it, location + 6, bytes)).sum(),
+            Value::Object(members) => (members.iter())
+                .filter(|(name, _)| *name != KEYWORD)
+                .map(|(name, it)| walk(it, location + 1 + escaped_len(name), bytes))
+                .sum(),
+            _ => 0,
+        }
+}
+
+/// Returns at most how long a name is in a URI.
+fn escaped_len(name: &str) -> usize {
+    let lengths = name
+        .bytes()
+        .map(|it| if it.is_ascii_alphanumeric() { 1 } else { 3 });
+    lengths.sum()
+}

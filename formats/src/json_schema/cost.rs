@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use jsonschema::{FancyRegex, PatternOptions};
+use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
@@ -20,6 +21,8 @@ const SUBSCHEMA_BYTES: usize = 600;
 const KEYWORD_BYTES: usize = 200;
 /// The most memory with which matching a regular expression is made faster.
 const PATTERN_CACHE_BYTES: usize = 64 << 10;
+/// What the meta-schema of a draft needs. The library has these, and does not report them.
+const META_SCHEMA_BYTES: usize = 300 << 10;
 /// What parsing a Unicode class can need.
 const CLASS_BYTES: usize = 40 << 10;
 
@@ -56,6 +59,7 @@ pub(super) struct Contents<'s> {
     ids: usize,
     /// The most bytes that `$id`s add to the URI of a document.
     id_len: usize,
+    may_reach_meta_schema: bool,
     property_bytes: usize,
     /// The most bytes for an object within data. It can be compiled without being reported.
     data_bytes: usize,
@@ -85,9 +89,11 @@ impl<'s> Contents<'s> {
                 }
                 ("$ref" | "$dynamicRef", Value::String(target)) => {
                     self.targets.insert((self.documents, target));
+                    self.may_reach_meta_schema |= is_of_meta_schemas(target);
                 }
                 ("$id" | "id", Value::String(id)) => {
                     self.ids += 1;
+                    self.may_reach_meta_schema |= is_of_meta_schemas(id);
                     id_len += id.len();
                 }
                 _ => {}
@@ -100,8 +106,9 @@ impl<'s> Contents<'s> {
         members.values().for_each(|it| self.add(it, id_len));
     }
 
-    /// Counts the regular expressions. The library compiles each one once.
-    pub(super) fn count_patterns(&self, cost: &Cost) -> Result<(), String> {
+    /// Counts what the library compiles only once: regular expressions and meta-schemas.
+    pub(super) fn count(&self, cost: &Cost) -> Result<(), String> {
+        cost.keep(usize::from(self.may_reach_meta_schema) * 2 * META_SCHEMA_BYTES)?;
         let started = Instant::now();
         for pattern in &self.patterns {
             count_pattern(pattern, cost)?;
@@ -111,6 +118,11 @@ impl<'s> Contents<'s> {
         }
         Ok(())
     }
+}
+
+fn is_of_meta_schemas(uri: &str) -> bool {
+    let decoded = percent_decode_str(uri).decode_utf8_lossy();
+    decoded.to_ascii_lowercase().contains("json-schema.org")
 }
 
 /// The library does not report the size of a regular expression, but it refuses one that is above a
@@ -132,9 +144,11 @@ fn count_pattern(pattern: &str, cost: &Cost) -> Result<(), String> {
     // Each attempt parses the text, and does so again for each of some escapes. With a flag, it may
     // have to find the other case of all letters of each class.
     let has_flags = count(&["(?"]) > count(&["(?:", "(?=", "(?!", "(?<"]);
+    let is_wide = !pattern.is_ascii() || count(&[r"\u", r"\U", r"\x", r"\p", r"\P"]) > 0;
+    let folding = if is_wide { 1 << 20 } else { CLASS_BYTES };
     let attempt = pattern.len() * (64 + 16 * count(&[r"\c", r"\0", r"\b"]))
         + count(&[r"\p", r"\P"]) * CLASS_BYTES / 8
-        + usize::from(has_flags) * count(&["\\", "["]) * 4 * CLASS_BYTES;
+        + usize::from(has_flags) * count(&["\\", "["]) * folding;
     // A pattern that needs backtracking is compiled in parts, and the limit is for each part.
     let groups = count(&["(?"]) - count(&["(?:"]);
     let is_special = |it: &str| it.starts_with(|c: char| "bBkKGRXZ<>123456789".contains(c));
@@ -170,6 +184,7 @@ pub(super) struct Meter {
     uri_len: AtomicUsize,
     property_bytes: usize,
     data_bytes: usize,
+    meta_schema_bytes: usize,
     targets: usize,
     /// For how many more references the library may copy its list of unfinished targets.
     postponements: AtomicUsize,
@@ -178,14 +193,18 @@ pub(super) struct Meter {
 impl Meter {
     pub(super) fn new(contents: &Contents<'_>, cost: &Cost) -> Self {
         let targets = contents.targets.len();
+        let resources = contents.documents.max(contents.ids);
+        // With one resource, all references to a meta-schema share it.
+        let is_compiled_again = contents.may_reach_meta_schema && resources > 1;
         Self {
             cost: cost.clone(),
             id_len: contents.id_len,
             uri_len: AtomicUsize::new(0),
             property_bytes: contents.property_bytes,
             data_bytes: contents.data_bytes,
+            meta_schema_bytes: usize::from(is_compiled_again) * META_SCHEMA_BYTES,
             targets,
-            postponements: AtomicUsize::new(targets * contents.documents.max(contents.ids)),
+            postponements: AtomicUsize::new(targets * resources),
         }
     }
 
@@ -229,8 +248,8 @@ impl Meter {
                 if it.get(KEYWORD).is_none() && !it.is_string() && name != KEYWORD {
                     bytes += compiled_bytes(it, location + name.len());
                 }
-                if it.get("$ref").or(it.get("$dynamicRef")).is_some() {
-                    self.count_reference()?;
+                if let Some(Value::String(target)) = it.get("$ref").or(it.get("$dynamicRef")) {
+                    self.count_reference(target)?;
                 }
             }
             // These keywords need the names in all subschemas that apply to the same value.
@@ -244,12 +263,14 @@ impl Meter {
         self.cost.keep(bytes)
     }
 
-    fn count_reference(&self) -> Result<(), String> {
+    fn count_reference(&self, target: &str) -> Result<(), String> {
         if let Some(left) = self.postponements.load(Relaxed).checked_sub(1) {
             self.postponements.store(left, Relaxed);
             self.cost.spend(48 * self.targets)?;
         }
-        self.cost.keep(self.data_bytes)
+        let leaves_resource = usize::from(!target.starts_with('#'));
+        self.cost
+            .keep(self.data_bytes + leaves_resource * self.meta_schema_bytes)
     }
 }
 

@@ -153,7 +153,7 @@ fn compile(text: &str, references: &[Reference], cost: &Cost) -> Result<Validato
     let mut contents = Contents::default();
     contents.add_document(&root);
     (references.iter()).for_each(|(_, it)| contents.add_document(it));
-    contents.count_patterns(cost)?;
+    contents.count(cost)?;
     let build = |draft: Option<Draft>| {
         let meter = Arc::new(Meter::new(&contents, cost));
         meter.count_document("", &root)?;

@@ -64,13 +64,15 @@ impl Cost {
     pub(crate) fn check(&self, bytes: usize) -> Result<(), String> {
         let (limit, kept) = (self.0.limit, self.kept());
         let peak = kept.saturating_add(self.0.temporary.load(Relaxed));
-        match kept <= limit && peak.saturating_add(bytes) <= 2 * limit {
-            true => Ok(()),
-            false => Err(format!(
-                "it is too complex: with its references, it exceeds the limit of {limit} bytes \
-                 for a compiled schema, or of twice as many for compiling it"
-            )),
+        if kept <= limit && peak.saturating_add(bytes) <= 2 * limit {
+            return Ok(());
         }
+        // All later checks fail too, even if a library drops this error.
+        self.0.temporary.store(usize::MAX, Relaxed);
+        Err(format!(
+            "it is too complex: with its references, it exceeds the limit of {limit} bytes for a \
+             compiled schema, or of twice as many for compiling it"
+        ))
     }
 
     /// Forgets all counts, after what was counted has been dropped.

@@ -86,8 +86,9 @@ async fn a_subject_of_another_context_is_refused_and_changes_no_schema() {
             responses.push((path, json!({"id": id, "schema": age})));
         }
     }
-    let registry = serve(responses).await;
     for (subject, ..) in subjects {
+        // The first lookup finds an empty cache.
+        let registry = serve(responses.clone()).await;
         let latest = SchemaRef::Latest(subject.to_owned());
         let found = registry.find(&latest, soon()).await;
         assert_eq!(found.err(), Some(other_context()), "{subject}");
@@ -96,6 +97,7 @@ async fn a_subject_of_another_context_is_refused_and_changes_no_schema() {
         let record = read(&registry, &[0, 0, 0, 0, 1, 0x0e]).await;
         assert_eq!(record["value"], json!({"cents": 7}));
     }
+    let registry = serve(responses).await;
     for subject in [":.staging:people", "alias", "newer"] {
         let new = registry.register(subject.to_owned(), Format::Avro, definition(&age), soon());
         let refused = new.await;

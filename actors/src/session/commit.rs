@@ -99,6 +99,9 @@ impl SessionActor {
     /// Returns the offsets to commit, and the requested partitions that the session does not hold.
     fn offsets_to_commit(&self, what: &Commit) -> Result<(Offsets, Partitions), Error> {
         match what {
+            Commit::Delivered if self.member.state.is_streamed() => Err(Error::InvalidCursor(
+                "is required: the session cannot know which events of its stream have arrived",
+            )),
             Commit::Delivered => Ok((self.member.state.delivered_offsets(), Partitions::new())),
             Commit::Offsets(offsets) => {
                 let (assigned, not_assigned) = split_assigned(&self.member.state, offsets);

@@ -115,15 +115,9 @@ impl SessionActor {
         if let Some(shared) = poll.shared {
             return self.enqueue_poll(poll, shared, deadline, reply, ctx);
         }
-        let cursor = match poll.cursor.as_deref() {
-            Some(text) => match Cursor::decode(text, &self.open_request.claim.id) {
-                Ok(cursor) => Some(cursor),
-                Err(fault) => {
-                    let _ = reply.send(Err(Error::InvalidCursor(fault)));
-                    return;
-                }
-            },
-            None => None,
+        let cursor = match self.cursor_of(&poll) {
+            Ok(cursor) => cursor,
+            Err(fault) => return drop(reply.send(Err(Error::InvalidCursor(fault)))),
         };
         if let Some(older) = self.cancel_current_poll(ctx) {
             let _ = older.reply.send(Err(Error::Superseded));
@@ -147,6 +141,21 @@ impl SessionActor {
             self.schedule_out_of_range(ctx);
         }
         self.queue_auto_commit(ctx);
+    }
+
+    /// Returns the cursor after which a poll continues, or what is wrong with it.
+    fn cursor_of(&self, poll: &PollRequest) -> Result<Option<Cursor>, &'static str> {
+        let (session, state) = (&self.open_request, &self.member.state);
+        let Some(text) = &poll.cursor else {
+            let initial = || Cursor::initial(session.creation_stamp);
+            return Ok(state.is_streamed().then(initial));
+        };
+        let cursor = Cursor::decode(text, &session.claim.id)?;
+        // Partitions that do not fit would be read again with each event.
+        if cursor.is_unconfirmed && state.partition_states().len() > Cursor::MAX_PARTITIONS {
+            return Err("cannot hold the session's partitions: a stream can have 1,000");
+        }
+        Ok(Some(cursor))
     }
 
     /// Moves the positions to the cursor of the waiting poll. If the session has no partitions,

@@ -112,7 +112,11 @@ async fn commit(
     let deadline = request.times().work_deadline;
     let committed = match session.commit(commit.clone(), deadline).await {
         Err(SessionError::InvalidCursor(fault)) => {
-            let error = FieldError::new("cursor", format!("has a cursor that {fault}"));
+            let message = match commit {
+                Commit::Delivered => fault.to_owned(),
+                _ => format!("has a cursor that {fault}"),
+            };
+            let error = FieldError::new("cursor", message);
             return Err(invalid_fields(vec![error]).into());
         }
         committed => committed?,

@@ -1,6 +1,9 @@
 //! Serves a session as a stream: the entry node polls it again and again, each time with the cursor
 //! of the answer before. So all that holds for polls with `after` holds here, and the connection of
 //! the client outlives the owner.
+//!
+//! An event that was written to the connection may never arrive. So all cursors except the client's
+//! own are marked as [unconfirmed](Cursor::is_unconfirmed).
 
 use std::time::Duration;
 
@@ -9,7 +12,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use sluice_http::error::Code;
-use sluice_types::ConsumerId;
+use sluice_kafka::Cursor;
+use sluice_types::{ConsumerId, CreationStamp};
 use tokio::time::{Instant, sleep_until};
 
 use super::assignment::ASSIGNMENT;
@@ -30,8 +34,8 @@ const TAKEOVER_TIME: Duration = Duration::from_secs(3);
 operation! {
     /// Sends the answers of polls as a stream, until the client closes it.
     ///
-    /// Each event `records` is an answer of consume, and its id is the answer's `cursor`. Commit as
-    /// usual. If the owner of the session is lost, the stream continues after a pause. It renews the
+    /// Each event `records` is an answer of consume, and its id is the answer's `cursor`. Commit this
+    /// cursor. If the owner of the session is lost, the stream continues after a pause. It renews the
     /// session, and counts as its one poll: a newer poll or stream ends it with the event `end`.
     STREAM: GET "/api/consumers/{id}/stream" => serve_stream(open),
     access: PrincipalsOrTicket,
@@ -125,8 +129,11 @@ impl PollLoop {
         };
         let answer: Answer = serde_json::from_slice(&body)
             .map_err(|error| Problem::internal(format!("cannot read an answer: {error}")))?;
+        let cursor = Cursor::decode(&answer.cursor, &self.input.id)
+            .map_err(|fault| Problem::internal(format!("the cursor of a response {fault}")))?;
+        let next = unconfirmed(cursor, &self.input.id);
         if answer.records.is_empty()
-            && after == Some(&answer.cursor)
+            && after == Some(&next.0)
             && self.generation == Some(answer.generation)
         {
             on_delivered();
@@ -139,7 +146,7 @@ impl PollLoop {
         events.push(Some("records"), id, &body);
         events.count_records(answer.records.len());
         events.on_sent(on_delivered);
-        query.after = Some(CursorText(answer.cursor));
+        query.after = Some(next);
         self.generation = Some(answer.generation);
         Ok(Some(events))
     }
@@ -174,10 +181,18 @@ impl PollLoop {
     }
 }
 
+fn unconfirmed(mut cursor: Cursor, id: &ConsumerId) -> CursorText {
+    cursor.is_unconfirmed = true;
+    CursorText(cursor.encode(id))
+}
+
 async fn open(
     request: RequestContext,
-    input: Subscriber,
+    mut input: Subscriber,
 ) -> Result<impl Stream<Item = Result<Events, Problem>>, Problem> {
+    // Without positions, the stamp does not matter.
+    let initial = || unconfirmed(Cursor::initial(CreationStamp::from_number(0)), &input.id);
+    input.query.after.get_or_insert_with(initial);
     let mut polls = PollLoop {
         request,
         input,

@@ -344,6 +344,7 @@ impl<U> GroupMember<U> {
     /// records.
     pub fn final_auto_commit(&self) -> Offsets {
         match self.settings.auto_commit_interval {
+            Some(_) if self.state.is_streamed() => self.state.uncommitted(),
             Some(_) => self.state.uncommitted_delivered(),
             None => Offsets::new(),
         }

@@ -21,6 +21,7 @@ pub(crate) const MAX_LEN: usize = 16 * 1024;
 const VERSION: u8 = 1;
 const MANUAL_FLAG: u8 = 1;
 const ANSWER_START_FLAG: u8 = 2;
+const UNCONFIRMED_FLAG: u8 = 4;
 /// What is added to the topic indexes of [`AnswerStart::starts`] and [`AnswerStart::previous_ends`].
 const STARTS_BASE: u32 = 1 << 12;
 const PREVIOUS_ENDS_BASE: u32 = 2 << 12;
@@ -41,6 +42,9 @@ pub struct Cursor {
     pub creation_stamp: CreationStamp,
     /// Whether the session was manually assigned when it sent the answer.
     pub is_manual: bool,
+    /// Whether a stream sent the cursor instead of the client. It then only says where to continue,
+    /// and does not prove that the client has received anything.
+    pub is_unconfirmed: bool,
     /// The number of the last seek before the answer.
     pub seek_seq: SeekSeq,
     /// The assignment's generation at the time of the answer.
@@ -82,18 +86,26 @@ impl AnswerStart {
 /// Returns a cursor for a client that has no answer of the session yet. It has no positions, so
 /// each partition continues at the last known position of the client.
 pub fn initial_cursor(id: &ConsumerId, creation_stamp: CreationStamp) -> String {
-    let cursor = Cursor {
-        creation_stamp,
-        is_manual: false,
-        seek_seq: SeekSeq::NONE,
-        generation: 0,
-        positions: Vec::new(),
-        answer: AnswerStart::default(),
-    };
-    cursor.encode(id)
+    Cursor::initial(creation_stamp).encode(id)
 }
 
 impl Cursor {
+    /// The number of positions that certainly fit into the text.
+    pub const MAX_PARTITIONS: usize = 1_000;
+
+    /// Returns a cursor without positions, see [`initial_cursor`].
+    pub fn initial(creation_stamp: CreationStamp) -> Self {
+        Self {
+            creation_stamp,
+            is_manual: false,
+            is_unconfirmed: false,
+            seek_seq: SeekSeq::NONE,
+            generation: 0,
+            positions: Vec::new(),
+            answer: AnswerStart::default(),
+        }
+    }
+
     /// Encodes the cursor as text. Positions that would make it longer than `MAX_LEN` are left
     /// out. About 1,000 positions fit, however large their offsets are.
     pub fn encode(&self, id: &ConsumerId) -> String {
@@ -104,6 +116,7 @@ impl Cursor {
         let answer = self.answer.encode();
         bytes.push(
             (u8::from(self.is_manual) * MANUAL_FLAG)
+                | (u8::from(self.is_unconfirmed) * UNCONFIRMED_FLAG)
                 | (u8::from(answer.is_some()) * ANSWER_START_FLAG),
         );
         put_varint(&mut bytes, self.seek_seq.get());
@@ -175,6 +188,7 @@ impl Cursor {
         Some(Self {
             creation_stamp,
             is_manual: flags & MANUAL_FLAG != 0,
+            is_unconfirmed: flags & UNCONFIRMED_FLAG != 0,
             seek_seq,
             generation,
             positions,
@@ -254,6 +268,7 @@ mod tests {
         Cursor {
             creation_stamp: CreationStamp::from_number(42),
             is_manual: false,
+            is_unconfirmed: false,
             seek_seq: SeekSeq::from_number(3),
             generation: 7,
             positions,
@@ -304,13 +319,14 @@ mod tests {
             mut entries in prop::collection::vec((0u32..3, 0i32..50, 0i64..i64::MAX), 0..60),
             generation in 0..i32::MAX,
             is_manual: bool,
+            is_unconfirmed: bool,
         ) {
             entries.sort_by_key(|(topic, ..)| *topic);
             let positions: Vec<_> = entries.into_iter().map(|(t, p, o)| position(t, p, o)).collect();
             let (starts, previous_ends) = positions.split_at(positions.len() / 3);
             let (starts, previous_ends) = (starts.to_vec(), previous_ends.to_vec());
             let answer = AnswerStart { is_known: true, starts, previous_ends };
-            let written = Cursor { generation, is_manual, answer, ..cursor(positions) };
+            let written = Cursor { generation, is_manual, is_unconfirmed, answer, ..cursor(positions) };
             prop_assert_eq!(Cursor::decode(&written.encode(&id()), &id()), Ok(written));
         }
 

@@ -1,9 +1,13 @@
 //! Tests a session as a stream. `access/rules/filters.rs` kills its owner.
 
+use std::time::Duration;
+
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{EventReader, TestKafka, TestNode, TestTopic};
+use sluice_tests::{EventReader, TestKafka, TestNode, TestTopic, eventually};
+
+const DEADLINE: Duration = Duration::from_secs(60);
 
 fn numbers(numbers: std::ops::Range<i32>) -> impl Iterator<Item = TestRecord> {
     numbers.map(|number| TestRecord::value(format!("[\n{number}]")))
@@ -44,6 +48,60 @@ async fn a_stream_resumes_at_its_event_id_and_ends_the_older_one() {
     assert_eq!(newer.last().await.data["reason"], "consumer_not_found");
     let gone = topic.client().send(request()).await;
     gone.expect_problem(404, "consumer_not_found");
+}
+
+// INV-580
+#[tokio::test]
+async fn lost_events_of_a_gained_partition_come_again() {
+    let topic = TestTopic::create(2).await;
+    let session = topic.subscribe(json!({"value_format": "json"})).await;
+    let other = topic.subscribe(json!({"group_id": session.group()})).await;
+    let shared = eventually(DEADLINE, "the sessions share the topic", async || {
+        let held = (session.positions().await, other.positions().await);
+        let is_shared = held.0.len() == 1 && held.1.len() == 1;
+        is_shared.then(|| held.1.clone()).ok_or(held)
+    });
+    let gained = *shared.await.keys().next().unwrap();
+    let path = session.path("stream?max_records=1");
+    let request = || topic.client().request(Method::GET, &path);
+    let mut dead = EventReader::open(request()).await;
+    let (_, id) = dead.session_values(0).await;
+
+    // The connection takes these events, but its client never sees them.
+    let to_gained = |record: TestRecord| record.partition(gained);
+    topic.produce(numbers(0..3).map(to_gained)).await;
+    other.delete().await;
+    dead.session_values(3).await;
+    drop(dead);
+
+    let mut resumed = EventReader::open(request().header("last-event-id", id)).await;
+    topic.produce(numbers(3..4).map(to_gained)).await;
+    assert_eq!(resumed.session_values(1).await.0, [json!([0])]);
+}
+
+// INV-580
+#[tokio::test]
+async fn records_of_a_stream_count_as_received_only_if_the_client_commits_them() {
+    let topic = TestTopic::create(1).await;
+    topic.produce(numbers(0..3)).await;
+    let options =
+        json!({"value_format": "json", "auto_commit": true, "auto_commit_interval_ms": 1});
+    let session = topic.subscribe(options).await;
+    let path = session.path("stream?max_records=1");
+    let open = || EventReader::open(topic.client().request(Method::GET, &path));
+    let mut stream = open().await;
+    let (_, id) = stream.session_values(1).await;
+    session.commit(json!({"cursor": id})).await.expect(200);
+    stream.session_values(2).await;
+    let refused = session.commit(json!({})).await;
+    refused.expect_problem(422, "invalid_field");
+    drop(stream);
+
+    let mut without_cursor = open().await;
+    let (values, _) = without_cursor.session_values(2).await;
+    assert_eq!(values, [json!([1]), json!([2])]);
+    session.delete().await;
+    assert_eq!(session.committed().await[&0], 1);
 }
 
 #[tokio::test]

@@ -198,9 +198,12 @@ impl SubscriptionState {
     pub fn handover_positions(&self) -> Offsets {
         let mut positions = self.positions();
         positions.retain(|topic_partition, position| {
-            let unacknowledged = self
-                .partition_state(topic_partition)
-                .and_then(|partition| partition.acquired.first_unacknowledged());
+            let unacknowledged = self.partition_state(topic_partition).and_then(|partition| {
+                match self.is_streamed {
+                    true => Some(partition.confirmed_position()),
+                    false => partition.acquired.first_unacknowledged(),
+                }
+            });
             *position =
                 unacknowledged.map_or(*position, |unacknowledged| unacknowledged.min(*position));
             true

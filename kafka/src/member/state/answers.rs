@@ -149,6 +149,9 @@ impl SubscriptionState {
 
     /// Acknowledges all records delivered so far, because the client asks for more.
     pub fn acknowledge_delivered(&mut self) {
+        if self.is_streamed {
+            return;
+        }
         self.uses_cursors = false;
         for partition in &mut self.partition_states {
             if let Some(committable) = partition.committable_offset() {

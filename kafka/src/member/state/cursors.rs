@@ -20,13 +20,19 @@ impl SubscriptionState {
     ///
     /// Partitions without a valid position in the cursor go back to the last known position of the
     /// client, because it may never have received an answer with their records.
+    /// An [unconfirmed](Cursor::is_unconfirmed) cursor does not advance that position.
     pub fn resume_after(&mut self, cursor: &Cursor) -> Offsets {
         self.in_flight = None;
         self.uses_cursors = true;
+        let was_streamed = std::mem::replace(&mut self.is_streamed, cursor.is_unconfirmed);
         let valid = self.valid_positions(cursor);
         let mut seek_to = Offsets::new();
         for partition in &mut self.partition_states {
             let from_cursor = valid.get(&partition.topic_partition).copied();
+            // While a stream is open, commits are all that comes from its client.
+            if was_streamed || cursor.is_unconfirmed {
+                partition.client_position = partition.confirmed_position();
+            }
             let resumed_at = from_cursor.unwrap_or(partition.client_position);
             if partition.answered_position != resumed_at {
                 seek_to.insert(&partition.topic_partition, resumed_at);
@@ -37,16 +43,21 @@ impl SubscriptionState {
             partition.position = resumed_at;
             partition.answered_position = resumed_at;
             partition.acquired.clear();
-            if from_cursor.is_some() {
+            // Records must not be committed before they are delivered again.
+            partition.delivered =
+                from_cursor.or(partition.delivered.map(|end| end.min(resumed_at)));
+            if from_cursor.is_some() && !cursor.is_unconfirmed {
                 partition.client_position = resumed_at;
-                partition.delivered = from_cursor;
                 partition.acknowledged = from_cursor;
-            } else {
-                // Records must not be committed before they are delivered again.
-                partition.delivered = partition.delivered.map(|end| end.min(resumed_at));
             }
         }
         seek_to
+    }
+
+    /// Returns whether the latest records went to a stream. A connection or a proxy may have lost
+    /// any number of them, so they do not count as received.
+    pub fn is_streamed(&self) -> bool {
+        self.is_streamed
     }
 
     pub fn valid_positions(&self, cursor: &Cursor) -> Offsets {
@@ -130,6 +141,7 @@ impl SubscriptionState {
         Cursor {
             creation_stamp: self.creation_stamp,
             is_manual: self.is_manual,
+            is_unconfirmed: false,
             seek_seq: self.seek_seq,
             generation: self.generation,
             positions,
@@ -148,12 +160,7 @@ impl SubscriptionState {
             return Offsets::new();
         }
         self.collect_offsets(|partition| {
-            // The client also has the records that it has committed.
-            let client_position = partition
-                .committed
-                .map_or(partition.client_position, |end| {
-                    partition.client_position.max(end)
-                });
+            let client_position = partition.confirmed_position();
             (client_position < partition.position).then_some(client_position)
         })
     }
@@ -211,6 +218,7 @@ impl SubscriptionState {
     pub fn begin_rewind(&mut self) -> Partitions {
         self.in_flight = None;
         self.uses_cursors = false;
+        self.is_streamed = false;
         let mut rewinding = Partitions::new();
         for partition in &mut self.partition_states {
             partition.delivered = None;

@@ -47,6 +47,8 @@ pub struct SubscriptionState {
     unacknowledged: BTreeMap<u64, Instant>,
     /// Whether the client sent a cursor when it last asked for more records.
     uses_cursors: bool,
+    /// Whether a stream has asked for records since the client last did.
+    is_streamed: bool,
 }
 
 impl SubscriptionState {
@@ -70,6 +72,7 @@ impl SubscriptionState {
             in_flight: None,
             unacknowledged: BTreeMap::new(),
             uses_cursors: false,
+            is_streamed: false,
         }
     }
 

@@ -94,6 +94,13 @@ impl PartitionState {
         self.committed.unwrap_or(self.read_start)
     }
 
+    /// Returns the offset before which the client certainly has all records: it has sent a cursor
+    /// for them, or committed them.
+    pub(super) fn confirmed_position(&self) -> Offset {
+        let committed = self.committed.map(|end| end.min(self.position));
+        committed.map_or(self.client_position, |end| end.max(self.client_position))
+    }
+
     /// Returns whether answers had records that are not committed.
     pub fn has_uncommitted(&self) -> bool {
         self.last_answer_end.min(self.position) > self.last_commit()

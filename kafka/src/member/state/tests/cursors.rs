@@ -96,6 +96,47 @@ fn records_of_a_partition_that_the_cursor_does_not_know_come_again() {
     check_position(&state, 20);
 }
 
+/// Sends the records of partition 0 before `end` to a stream, which then polls again.
+fn stream_up_to(state: &mut SubscriptionState, end: i64) -> Cursor {
+    let number = answer_up_to(state, end);
+    state.complete_delivery(number, true);
+    let cursor = Cursor {
+        is_unconfirmed: true,
+        ..state.next_cursor()
+    };
+    assert!(state.resume_after(&cursor).is_empty());
+    cursor
+}
+
+// INV-580
+#[test]
+fn a_late_poll_of_an_old_stream_confirms_nothing() {
+    let mut state = state();
+    let before_gain = state.next_cursor();
+    state.assign(&offsets(&[(0, 10)]), 4, false);
+    let late = stream_up_to(&mut state, 15);
+    assert_eq!(state.resume_after(&before_gain), offsets(&[(0, 10)]));
+    assert_eq!(state.resume_after(&late), offsets(&[(0, 15)]));
+    state.acknowledge_delivered();
+    assert_eq!(state.uncommitted(), offsets(&[(1, 10)]));
+    assert_eq!(state.resume_after(&before_gain), offsets(&[(0, 10)]));
+}
+
+// INV-580
+#[test]
+fn a_stream_is_handed_over_at_what_its_client_has_committed() {
+    let mut state = state();
+    let cursor = stream_up_to(&mut state, 15);
+    state.set_committed(&offsets(&[(0, 12)]));
+    let positions = state.handover_positions();
+    assert_eq!(positions, offsets(&[(0, 12), (1, 10)]));
+
+    let mut next_owner = super::state();
+    next_owner.assign(&positions, 3, true);
+    next_owner.apply_handover(&positions, &state.client_positions());
+    assert_eq!(next_owner.resume_after(&cursor), offsets(&[(0, 15)]));
+}
+
 #[test]
 fn a_client_that_begins_to_send_cursors_does_not_go_back() {
     let mut state = state();

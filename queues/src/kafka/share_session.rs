@@ -4,6 +4,7 @@
 //! request has the next epoch of the session, so there can be only one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use kacrab_protocol::generated::{
@@ -25,6 +26,11 @@ use super::{BrokerId, PartitionKey, kafka_uuid, topic_id};
 /// Returns exactly as many records as requested, not whole batches (KIP-1206).
 const RECORD_LIMIT_MODE: i8 = 1;
 
+/// A broker rotates the partitions of a fetch by its epoch. With a constant number of
+/// acknowledgements between fetches, some partitions may never come first, and starve while others
+/// have a backlog. So after one in this many full fetches, at random, an epoch is skipped.
+const FETCHES_PER_SKIPPED_EPOCH: u64 = 8;
+
 /// Fetches and acknowledges messages in a share session, on its own connection to one broker.
 pub(crate) struct ShareSession {
     connection: BrokerConnection,
@@ -34,6 +40,8 @@ pub(crate) struct ShareSession {
     epoch: i32,
     /// The partitions that the broker knows to be in the session.
     partitions: BTreeSet<PartitionKey>,
+    /// Whether the last fetch returned as many messages as it had asked for.
+    was_full: bool,
 }
 
 /// Limits the messages and the waiting time of a share fetch.
@@ -133,6 +141,7 @@ impl ShareSession {
             member: kafka_text(member_id),
             epoch: 0,
             partitions: BTreeSet::new(),
+            was_full: false,
         })
     }
 
@@ -145,6 +154,14 @@ impl ShareSession {
         partitions: &BTreeSet<PartitionKey>,
         limits: FetchLimits,
     ) -> Result<FetchResponse, Error> {
+        let is_drawn = || {
+            RandomState::new()
+                .hash_one(())
+                .is_multiple_of(FETCHES_PER_SKIPPED_EPOCH)
+        };
+        if self.was_full && partitions.len() > 1 && is_drawn() {
+            self.acknowledge(&[]).await?;
+        }
         let max_records = i32::try_from(limits.max_messages).unwrap_or(i32::MAX);
         let added = by_topic(partitions.difference(&self.partitions));
         let removed = by_topic(self.partitions.difference(partitions));
@@ -186,6 +203,11 @@ impl ShareSession {
                 });
             }
         }
+        let counts = response
+            .partitions
+            .iter()
+            .map(|fetched| fetched.offsets.len());
+        self.was_full = counts.sum::<usize>() >= limits.max_messages;
         Ok(response)
     }
 

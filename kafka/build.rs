@@ -1,4 +1,4 @@
-//! Applies `librdkafka.patch`, which has the changes and their reasons.
+//! Applies `librdkafka.patch`, which has the changes and their reasons, and adds `fair_fetch.c`.
 //!
 //! rdkafka-sys builds librdkafka as a static library. This script compiles the changed files again.
 //! The linker gets them first, so it does not take their originals from that library.
@@ -10,11 +10,21 @@ use std::{env, fs};
 const PATCH: &str = include_str!("librdkafka.patch");
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed=librdkafka.patch");
+    for file in ["librdkafka.patch", "fair_fetch.c", "fair_fetch.h"] {
+        println!("cargo::rerun-if-changed={file}");
+    }
     let root = env::var("DEP_RDKAFKA_ROOT").map_err(|_| "librdkafka must be linked statically")?;
     let (root, out) = (PathBuf::from(root), PathBuf::from(env::var("OUT_DIR")?));
     let mut build = cc::Build::new();
-    build.include(root.join("src")).opt_level(2).warnings(false);
+    build.includes([&out, &root.join("src")]).include(".");
+    build.file("fair_fetch.c").opt_level(2).warnings(false);
+    // A header includes those of its own folder, so all must be beside the changed ones.
+    for entry in fs::read_dir(root.join("src"))? {
+        let name = entry?.file_name();
+        if name.as_encoded_bytes().ends_with(b".h") {
+            fs::copy(root.join("src").join(&name), out.join(name))?;
+        }
+    }
     // The layout of librdkafka's structures depends on its flags.
     let settings = fs::read_to_string(root.join("Makefile.config"))
         .map_err(|_| "librdkafka must be built without the feature cmake-build")?;
@@ -36,7 +46,9 @@ fn main() -> Result<(), Box<dyn Error>> {
             source = source.replace(&before, &after);
         }
         fs::write(out.join(name), source)?;
-        build.file(out.join(name));
+        if name.ends_with(".c") {
+            build.file(out.join(name));
+        }
     }
     build.link_lib_modifier("+whole-archive");
     Ok(build.try_compile("rdkafka_patched")?)

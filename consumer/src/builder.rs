@@ -38,7 +38,7 @@ const CONSUMER_PROPERTIES: &[(&str, &str)] = &[
     ("partition.assignment.strategy", "cooperative-sticky"),
     ("isolation.level", "read_committed"),
     ("queued.min.messages", "100000"),
-    ("queued.max.messages.kbytes", "4096"),
+    ("queued.max.messages.kbytes", "8192"),
     ("fetch.message.max.bytes", "1048576"),
     ("fetch.max.bytes", "8388608"),
     // A seek, and a partition that is resumed, must wait for the fetch that is running.

@@ -176,6 +176,7 @@ impl Worker {
         let summary = self.member.fetch_buffer.drain_with_limit(
             &connection.consumer,
             &mut self.member.state,
+            self.settings.max_records_per_partition,
             MAX_BUFFERED,
             |record| collector.visit(record),
         );

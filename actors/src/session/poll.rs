@@ -73,6 +73,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a poll that waits only for a schema may exceed its time.
 const EXTRA_WAIT: Duration = Duration::from_secs(3);
 
+/// Most records of a partition in a row while others wait. Small polls have shorter turns, which
+/// take a little more time per record.
+const MAX_TURN_LENGTH: usize = 16;
+
 /// Most bytes in the buffer before partitions are paused: the default size limit of an answer.
 const MAX_BUFFERED_BYTES: u64 = 1024 * 1024;
 /// Most records and bytes that are buffered between two polls of an active client. librdkafka keeps
@@ -273,6 +277,7 @@ impl SessionActor {
         let mut summary = self.member.fetch_buffer.drain(
             &connection.consumer,
             &mut self.member.state,
+            (max_records / MAX_TURN_LENGTH).clamp(1, MAX_TURN_LENGTH),
             |record| {
                 let size = record.size();
                 if answer.count > 0
@@ -777,7 +782,8 @@ impl SessionActor {
     fn read_ahead(&mut self, connection: &GroupConnection) -> FetchSummary {
         self.limit_buffer();
         let is_active = |served: Instant| served.elapsed() < ACTIVE_AFTER_POLL;
-        if self.last_poll_served.is_some_and(is_active) {
+        // Otherwise, the broker that responds first would fill the buffer alone.
+        if self.last_poll_served.is_some_and(is_active) || self.member.awaits_first_fetch() {
             return self.buffer_up_to(connection, MAX_BETWEEN_POLLS);
         }
         let summary = self.buffer_up_to(connection, (usize::MAX, MAX_BUFFERED_BYTES));

@@ -203,6 +203,11 @@ impl KafkaConsumer {
         (self.generation() >= 0 && self.is_member() && !self.assignment_lost()).then_some(metadata)
     }
 
+    /// Sets how many records of a partition [`poll`](Self::poll) returns in a row.
+    pub(crate) fn set_turn_length(&self, records: usize) {
+        self.parts().records.set_turn_length(records);
+    }
+
     /// Takes the next record or event. Events are posted, see [`next_event`](Self::next_event).
     /// Returns `None` if there is nothing to take.
     pub fn poll(&self) -> Option<PollOutcome<'_>> {

@@ -86,6 +86,7 @@ impl<U> GroupMember<U> {
         self.pause(&out_of_range.partitions());
         self.handle_missing_starts(uncommitted_starts, leaderless, &out_of_range);
         self.status = AssignmentStatus::Assigned;
+        self.assigned_at = Instant::now();
         self.brokers_down = false;
         self.kafka_error = None;
         let generation = self.state.generation();

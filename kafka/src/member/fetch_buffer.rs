@@ -1,5 +1,5 @@
 //! The fetch buffer passes records from the Kafka consumer to a visitor, such as a poll. It keeps
-//! the records that the visitor does not take.
+//! the records that the visitor does not take. The partitions take turns, as in the Kafka consumer.
 
 use std::collections::VecDeque;
 
@@ -83,11 +83,12 @@ pub struct FetchSummary {
 /// Buffers records of one Kafka consumer.
 #[derive(Default)]
 pub struct FetchBuffer {
-    /// In the order in which the partitions are drained.
+    /// In the order of their turns.
     partitions: VecDeque<PartitionBuffer>,
     record_count: usize,
     memory_size: u64,
-    /// Index of the partition that got the latest record, and usually gets the next one.
+    /// Index of the partition that got the latest record. The next record is usually for the same
+    /// partition or the following one.
     last_index: usize,
     /// Reused for the headers of each record.
     headers: RecordHeaders,
@@ -172,16 +173,17 @@ impl FetchBuffer {
         self.memory_size = 0;
     }
 
-    /// Passes records to `visit`, first the buffered ones, partition by partition, then those of
-    /// the Kafka consumer. It stops when `visit` wants no more or no record is left. Records that
-    /// `visit` does not take stay in the buffer.
+    /// Passes records to `visit`, first the buffered ones, then those of the Kafka consumer. It
+    /// stops when `visit` wants no more or no record is left. Records that `visit` does not take
+    /// stay in the buffer. A turn of a partition has up to `turn_length` records.
     pub fn drain(
         &mut self,
         consumer: &KafkaConsumer,
         state: &mut SubscriptionState,
+        turn_length: usize,
         visit: impl FnMut(&RecordRef<'_>) -> DrainControl,
     ) -> FetchSummary {
-        self.drain_with_limit(consumer, state, (usize::MAX, u64::MAX), visit)
+        self.drain_with_limit(consumer, state, turn_length, (usize::MAX, u64::MAX), visit)
     }
 
     /// Passes records to `visit` as [`drain`](Self::drain) does, but stops when the buffer has
@@ -190,14 +192,17 @@ impl FetchBuffer {
         &mut self,
         consumer: &KafkaConsumer,
         state: &mut SubscriptionState,
+        turn_length: usize,
         limit: (usize, u64),
         mut visit: impl FnMut(&RecordRef<'_>) -> DrainControl,
     ) -> FetchSummary {
         let mut summary = FetchSummary::default();
-        for _ in 0..self.partitions.len() {
-            match self.drain_partition(state, &mut visit) {
-                DrainControl::Take | DrainControl::Discard => {}
-                DrainControl::SkipPartition => self.partitions.rotate_left(1),
+        consumer.set_turn_length(turn_length);
+        let mut skipped_in_a_row = 0;
+        while skipped_in_a_row < self.partitions.len() {
+            match self.drain_turn(state, turn_length, &mut visit) {
+                DrainControl::Take | DrainControl::Discard => skipped_in_a_row = 0,
+                DrainControl::SkipPartition => skipped_in_a_row += 1,
                 DrainControl::TakeLast | DrainControl::Stop => return summary,
             }
         }
@@ -228,24 +233,28 @@ impl FetchBuffer {
         summary
     }
 
-    /// Passes the records of the first buffered partition to `visit`. Returns `Take` or `Discard` if
-    /// none is left and it wants more.
-    fn drain_partition(
+    /// Passes up to `turn_length` records of the first buffered partition to `visit`, and returns its
+    /// last decision. The partition then goes last, unless `visit` has stopped at once.
+    fn drain_turn(
         &mut self,
         state: &mut SubscriptionState,
+        turn_length: usize,
         visit: &mut impl FnMut(&RecordRef<'_>) -> DrainControl,
     ) -> DrainControl {
         let Some(buffer) = self.partitions.front_mut() else {
             return DrainControl::Take;
         };
-        let mut control = DrainControl::Take;
+        let (mut control, mut taken) = (DrainControl::Take, 0);
         while matches!(control, DrainControl::Take | DrainControl::Discard)
+            && taken < turn_length
             && let Some(buffered) = buffer.records.front()
         {
             let record = buffered.as_record_ref(&buffer.topic_partition);
             control = visit(&record);
-            if matches!(control, DrainControl::Stop | DrainControl::SkipPartition) {
-                return control;
+            match control {
+                DrainControl::Stop if taken == 0 => return control,
+                DrainControl::Stop | DrainControl::SkipPartition => break,
+                DrainControl::Take | DrainControl::TakeLast | DrainControl::Discard => taken += 1,
             }
             if control != DrainControl::Discard
                 && let Some(index) = state.partition_index(record.topic, record.partition)
@@ -260,6 +269,8 @@ impl FetchBuffer {
         }
         if buffer.records.is_empty() {
             self.partitions.pop_front();
+        } else {
+            self.partitions.rotate_left(1);
         }
         control
     }
@@ -286,15 +297,15 @@ impl FetchBuffer {
     }
 
     fn push(&mut self, topic_partition: &TopicPartition, record: &RecordRef<'_>) {
-        let is_of = |buffer: &PartitionBuffer| buffer.topic_partition == *topic_partition;
-        if !self.partitions.get(self.last_index).is_some_and(is_of) {
-            self.last_index = self.partitions.iter().position(is_of).unwrap_or_else(|| {
-                self.partitions.push_back(PartitionBuffer {
-                    topic_partition: topic_partition.clone(),
-                    records: VecDeque::new(),
-                    memory_size: 0,
-                });
-                self.partitions.len() - 1
+        let count = self.partitions.len();
+        let first = self.last_index.min(count);
+        let is_of = |index: &usize| self.partitions[*index].topic_partition == *topic_partition;
+        self.last_index = (first..count).chain(0..first).find(is_of).unwrap_or(count);
+        if self.last_index == count {
+            self.partitions.push_back(PartitionBuffer {
+                topic_partition: topic_partition.clone(),
+                records: VecDeque::new(),
+                memory_size: 0,
             });
         }
         let size = record.memory_size();

@@ -24,6 +24,8 @@ use crate::{Error, SessionMetadata};
 const TOPIC_IDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the brokers usually need at most to respond to the first fetch of an assignment.
+const FIRST_FETCH_TIME: Duration = Duration::from_secs(1);
 
 /// Holds the ids of topics in Kafka, or the error of the request for them.
 pub type TopicIdsResult = Result<BTreeMap<TopicName, TopicId>, Error>;
@@ -86,6 +88,7 @@ pub struct GroupMember<U> {
     pub kafka_error: Option<Error>,
     /// librdkafka has reported that all brokers are down, and no broker has answered since.
     pub brokers_down: bool,
+    pub(super) assigned_at: Instant,
     /// When paused partitions were last resumed.
     pub fetch_resumed_at: Option<Instant>,
     /// Topics that were created again, until their first assigned partitions have a start offset.
@@ -120,6 +123,7 @@ impl<U> GroupMember<U> {
             ops: MemberOpQueue::default(),
             kafka_error: None,
             brokers_down: false,
+            assigned_at: Instant::now(),
             fetch_resumed_at: None,
             recreated_topics: BTreeSet::new(),
             is_reposition_running: false,
@@ -134,6 +138,16 @@ impl<U> GroupMember<U> {
     /// Returns whether the member has an assignment, which may be empty.
     pub fn is_assigned(&self) -> bool {
         self.status != AssignmentStatus::Joining
+    }
+
+    /// Returns whether partitions were just assigned, and a broker has yet to respond for one.
+    pub fn awaits_first_fetch(&self) -> bool {
+        let mut all = self.state.partition_states().iter();
+        self.assigned_at.elapsed() < FIRST_FETCH_TIME
+            && self.connection.as_ref().is_some_and(|connection| {
+                let consumer = &connection.consumer;
+                all.any(|partition| consumer.cached_end(&partition.topic_partition).is_none())
+            })
     }
 
     /// Returns a [`StartFinder`], which finds the start offsets of partitions for this member.

@@ -8,6 +8,7 @@
 //! bounds.rs     where reading may resume: between certain and possible commits
 //! delivery.rs   no record is missing, skipped, out of order, or repeated without permission
 //! commits.rs    no commit is ahead of the delivered records, and none is lost
+//! fairness.rs   partitions with a backlog advance evenly
 //! requests.rs   each request gets an allowed answer in time
 //! ```
 //! The checks have no side effects: they take a history and return violations.
@@ -15,6 +16,7 @@
 mod bounds;
 mod commits;
 mod delivery;
+mod fairness;
 mod history;
 mod requests;
 #[cfg(test)]
@@ -29,6 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use bounds::ResumeBounds;
 
+pub use fairness::Fairness;
 pub use history::{Event, EventKind, GroupStart, History, OffsetsByPartition};
 pub(crate) use requests::check_requests;
 pub use requests::{AllowedAnswers, Disruption, ObservedRequest, RequestOutcome};
@@ -71,6 +74,7 @@ pub struct Contract {
     /// Whether sessions commit automatically. Clients do not see these commits.
     pub auto_commit: bool,
     pub answers: AllowedAnswers,
+    pub fairness: Option<Fairness>,
 }
 
 /// Checks the history of one group and one topic.
@@ -87,6 +91,9 @@ pub fn check_history(
     let mut violations = delivery::check_delivery(history, contract, ends);
     violations.extend(commits::check_commits(history, ends, committed));
     violations.extend(check_requests(requests, &contract.answers));
+    if let Some(required) = &contract.fairness {
+        violations.extend(fairness::check_fairness(history, required));
+    }
     violations.sort_by_key(|violation| violation.at);
     violations
 }

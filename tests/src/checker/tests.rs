@@ -106,6 +106,22 @@ impl HistoryBuilder {
     }
 }
 
+#[test]
+fn only_a_partition_with_a_backlog_can_starve() {
+    let late = EventKind::Poll {
+        has_cursor: true,
+        generation: 1,
+        records: vec![(1, 0)],
+    };
+    let history = HistoryBuilder::default().poll_with_cursor("a", 1, 0, 10);
+    let history = history.add_event("a", late).history;
+    let count = |end, max_lead| {
+        let backlog = [(0, 10), (1, end)].into();
+        fairness::check_fairness(&history, &Fairness { backlog, max_lead }).len()
+    };
+    assert_eq!([count(1, 9), count(1, 10), count(0, 9)], [1, 0, 0]);
+}
+
 fn skipped(expected: i64, came: i64) -> ViolationKind {
     ViolationKind::Skipped {
         partition: 0,

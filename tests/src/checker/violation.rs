@@ -54,6 +54,13 @@ pub enum ViolationKind {
         /// The offset of the next record.
         actual: i64,
     },
+    /// A record of a backlog came long after those of another partition.
+    Starved {
+        partition: i32,
+        offset: i64,
+        /// How many more records had come from the other partition.
+        lead: usize,
+    },
     /// The committed offset is higher than the delivered records allow.
     CommittedAhead {
         partition: i32,
@@ -138,6 +145,16 @@ impl fmt::Display for Violation {
                 actual: came,
             } => {
                 write!(f, "out of order: {partition}/{came} came after {before}")
+            }
+            ViolationKind::Starved {
+                partition,
+                offset,
+                lead,
+            } => {
+                write!(
+                    f,
+                    "starved: {partition}/{offset} came when another partition was {lead} records ahead"
+                )
             }
             ViolationKind::CommittedAhead {
                 partition,

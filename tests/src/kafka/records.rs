@@ -149,6 +149,25 @@ impl TestKafka {
         write(&producer, topic, records).await
     }
 
+    /// Writes records like [`produce`](Self::produce), at most `batch_size` in a batch.
+    ///
+    /// # Errors
+    /// If Kafka refuses a record. Other records may have been written.
+    pub async fn produce_in_batches(
+        &self,
+        topic: &str,
+        records: impl IntoIterator<Item = TestRecord>,
+        batch_size: usize,
+    ) -> Result<Vec<(i32, i64)>, Error> {
+        let producer = self
+            .client_config()
+            .set("enable.idempotence", "true")
+            .set("batch.num.messages", batch_size.to_string())
+            .create()
+            .map_err(Error::kafka("create a producer"))?;
+        write(&producer, topic, records).await
+    }
+
     /// Writes records in a transaction, which is then committed or aborted. Aborted records stay in
     /// the log and use offsets.
     ///

@@ -250,6 +250,7 @@ impl Traffic {
         Contract {
             repeats: allowed_errors.repeats,
             auto_commit: self.auto_commit,
+            fairness: None,
             answers: AllowedAnswers {
                 problems,
                 disruptions: cluster.disruptions(),

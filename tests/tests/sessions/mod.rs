@@ -7,6 +7,7 @@
 //! stream.rs        polls as a stream
 //! filter.rs        filters, also of `GET /messages`
 //! cursor/          polls with `after`
+//! fairness.rs      partitions advance evenly
 //! fetch_buffer.rs  what a session fetches while it is not polled
 //! fetch_errors.rs  partitions for which the broker answers with an error
 //! commit/          commits
@@ -21,6 +22,7 @@ mod assignment;
 mod commit;
 mod consume;
 mod cursor;
+mod fairness;
 mod fencing;
 mod fetch_buffer;
 mod fetch_errors;

@@ -1,6 +1,6 @@
 //! Takes records and events from the queue of a consumer. The records stay in librdkafka's memory.
 
-use std::ffi::{CStr, c_void};
+use std::ffi::{CStr, c_int, c_void};
 use std::marker::PhantomData;
 use std::ptr;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use rdkafka::types::RDKafkaRespErr;
 use super::conversion::{borrow_bytes, copy_list, copy_partition, copy_text, error_code};
 use crate::client::context::QueueEvent;
 
-/// Returns the records and events of a consumer from its librdkafka queue, in order.
+/// Returns the records and events of a consumer from librdkafka. Its partitions take turns, see
+/// `kafka/fair_fetch.c`.
 ///
 /// Unlike [`BaseConsumer::poll`], it returns every event. So only [`poll`](Self::poll) may take
 /// events from the queue until the consumer is closed.
@@ -28,24 +29,35 @@ unsafe impl<C: ConsumerContext> Send for RecordQueue<C> {}
 unsafe impl<C: ConsumerContext> Sync for RecordQueue<C> {}
 
 impl<C: ConsumerContext> RecordQueue<C> {
-    /// Returns the queue of a consumer, which must have a group id.
+    /// Returns the queue of a consumer, which must have a group id, and no partitions and no other
+    /// `RecordQueue` yet.
     pub(crate) fn new(consumer: Arc<BaseConsumer<C>>) -> Option<Self> {
         // SAFETY: the client outlives the queue because `self` holds the consumer. The reference to
         // the queue belongs to `self` and is released once, in `drop`.
         let queue = unsafe { sys::rd_kafka_queue_get_consumer(consumer.client().native_ptr()) };
-        (!queue.is_null()).then(|| Self {
-            queue,
-            _consumer: consumer,
+        (!queue.is_null()).then(|| {
+            // SAFETY: the queue is valid, and `drop` closes it.
+            unsafe { sluice_open(queue) };
+            Self {
+                queue,
+                _consumer: consumer,
+            }
         })
     }
 
-    /// Takes the first record or event from the consumer's queue, if one comes within `wait`.
+    /// Sets how many records of a partition come in a row. At first, that is one.
+    pub(crate) fn set_turn_length(&self, records: usize) {
+        // SAFETY: the queue belongs to `self`, and is open.
+        unsafe { sluice_set_turn_length(self.queue, records.try_into().unwrap_or(c_int::MAX)) }
+    }
+
+    /// Takes the next record or event from the consumer's queue, if one comes within `wait`.
     pub(crate) fn poll(&self, wait: Duration) -> Option<QueueEvent<'_>> {
         let millis = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
         // SAFETY: the queue belongs to `self`. The event is destroyed once: by the record that owns
         // it, or else here, after everything was copied out of it. Texts are NUL-terminated.
         unsafe {
-            let event = sys::rd_kafka_queue_poll(self.queue, millis);
+            let event = sluice_poll(self.queue, millis);
             if event.is_null() {
                 return None;
             }
@@ -114,11 +126,23 @@ unsafe fn failed_event(
 impl<C: ConsumerContext> Drop for RecordQueue<C> {
     fn drop(&mut self) {
         // SAFETY: the reference belongs to `self` and is released once.
-        unsafe { sys::rd_kafka_queue_destroy(self.queue) }
+        unsafe {
+            sluice_close(self.queue);
+            sys::rd_kafka_queue_destroy(self.queue);
+        }
     }
 }
 
 unsafe extern "C" {
+    // Defined in `kafka/fair_fetch.c`.
+    fn sluice_open(queue: *mut sys::rd_kafka_queue_t);
+    fn sluice_close(queue: *mut sys::rd_kafka_queue_t);
+    fn sluice_set_turn_length(queue: *mut sys::rd_kafka_queue_t, records: c_int);
+    fn sluice_poll(
+        queue: *mut sys::rd_kafka_queue_t,
+        timeout_ms: c_int,
+    ) -> *mut sys::rd_kafka_event_t;
+
     /// Defined in `kafka/librdkafka.patch`.
     fn sluice_encoded_headers(
         message: *const sys::rd_kafka_message_t,

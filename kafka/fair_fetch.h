@@ -1,0 +1,79 @@
+/* The state and the hooks of fair_fetch.c. librdkafka.patch adds them to librdkafka. */
+
+#ifndef SLUICE_FAIR_FETCH_H
+#define SLUICE_FAIR_FETCH_H
+
+#include "rd.h"
+#include "rdsysqueue.h"
+
+struct rd_kafka_s;
+struct rd_kafka_broker_s;
+struct rd_kafka_buf_s;
+struct rd_kafka_q_s;
+struct rd_kafka_toppar_s;
+
+struct sluice_consumer {
+        rd_bool_t is_enabled;
+        /* The memory of the queued records, with their overhead. */
+        rd_atomic64_t memory;
+        /* A fetch response stays in memory until its last record is destroyed. */
+        rd_atomic64_t response_bytes;
+
+        /* Guards the rest. It is locked after the queue of a partition, and before `events`. */
+        mtx_t lock;
+        /* The consumer's own queue; NULL after sluice_close. */
+        struct rd_kafka_q_s *events;
+        TAILQ_HEAD(, rd_kafka_toppar_s) started;
+        /* The partitions whose queue may not be empty, in the order of their turns. */
+        TAILQ_HEAD(, rd_kafka_toppar_s) ready;
+        /* The number of records in a turn, and how many of them the current turn has had. */
+        int turn_length;
+        int turn_used;
+        /* Counts the records that were taken. */
+        int64_t clock;
+        /* The `clock` at which waiting events are returned; 0 if none waits. */
+        int64_t events_due;
+};
+
+struct sluice_partition {
+        /* Guarded by the consumer's lock. */
+        TAILQ_ENTRY(rd_kafka_toppar_s) started_link;
+        TAILQ_ENTRY(rd_kafka_toppar_s) ready_link;
+        rd_bool_t is_started;
+        rd_bool_t is_ready;
+        /* The `clock` at which the partition last made progress. */
+        int64_t served_at;
+
+        /* Written by the broker's thread, for the latest fetch. */
+        rd_ts_t fetched_at;
+        int64_t rank;
+        int64_t share;
+        int32_t max_bytes;
+        /* What the latest response with records had, and how much of it was read. */
+        struct {
+                int64_t bytes;
+                int64_t read_bytes;
+                int64_t read_batches;
+                int64_t read_load;
+                int64_t read_memory;
+        } response;
+};
+
+/* Returns false if the partition's queue must be forwarded as usual. */
+rd_bool_t sluice_start_partition(struct rd_kafka_toppar_s *rktp);
+void sluice_stop_partition(struct rd_kafka_toppar_s *rktp);
+
+/* Leaves the partitions of the next fetch in the broker's active list, in order and with their
+ * `max_bytes`. Returns how long the broker may wait, in milliseconds, or -1 to fetch nothing now. */
+int sluice_plan_fetch(struct rd_kafka_broker_s *rkb, rd_ts_t now);
+
+void sluice_begin_response(struct rd_kafka_buf_s *response);
+void sluice_end_response(struct rd_kafka_s *rk);
+void sluice_begin_records(struct rd_kafka_toppar_s *rktp, size_t bytes);
+/* Returns whether the partition has its share, with the records in `parsed`. */
+rd_bool_t sluice_end_batch(struct rd_kafka_toppar_s *rktp,
+                           struct rd_kafka_q_s *parsed,
+                           size_t bytes_left);
+void sluice_end_records(struct rd_kafka_toppar_s *rktp, int count);
+
+#endif

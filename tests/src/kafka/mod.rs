@@ -23,6 +23,7 @@
 //! request_log.rs    finds out under which names clients have sent requests
 //! rewriting_proxy.rs  changes the answers of a broker
 //! held_request.rs   holds the requests of one connection back, and delivers them later
+//! network_fault.rs  held requests and cut off brokers, for tests with random faults
 //! ```
 
 mod acl;
@@ -39,6 +40,7 @@ mod java;
 )]
 mod kafka;
 mod leaders;
+mod network_fault;
 mod pool;
 mod quotas;
 mod raw_produce;
@@ -61,5 +63,6 @@ pub use java::JavaProgram;
 pub use kacrab_protocol::generated::ApiKey;
 pub use kafka::TestKafka;
 pub use leaders::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+pub use network_fault::NetworkFault;
 pub use records::{StoredRecord, TestRecord};
 pub use rewriting_proxy::{KafkaAnswer, RewritingProxy};

@@ -154,6 +154,12 @@ impl QueueWorkload {
         workload
     }
 
+    /// Lets the workers repeat each acknowledgement until its result is known. From then on no node
+    /// may fail, because its results would end with it.
+    pub fn repeat_acknowledgements(&self) {
+        self.mode.send_replace(WorkerMode::Persistent);
+    }
+
     /// Returns the nodes that serve the queue.
     pub fn cluster(&self) -> &TestCluster {
         &self.cluster

@@ -38,7 +38,10 @@ const MAX_MESSAGES: u64 = 10;
 /// How much longer than its wait a request may take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The pause after a receive request that failed.
+/// How long a worker repeats an acknowledgement until the test fails.
+const REPEAT_TIME: Duration = Duration::from_secs(55);
+
+/// The pause after a request that failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Selects how the workers of a test handle the messages of a queue.
@@ -46,6 +49,8 @@ const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 pub(super) enum WorkerMode {
     /// Finish most messages, and fail in every possible way with others.
     Mixed,
+    /// The same, and repeat each acknowledgement until its result is known.
+    Persistent,
     /// Finish each message.
     Reliable,
     /// Send no further requests.
@@ -64,6 +69,7 @@ pub(super) struct QueueWorker {
     rng: SeededRng,
     /// The receipts that the next receive request acknowledges.
     done: Vec<String>,
+    repeats_acks: bool,
 }
 
 impl QueueWorker {
@@ -84,6 +90,7 @@ impl QueueWorker {
             recorder: recorder.clone(),
             rng,
             done: Vec::new(),
+            repeats_acks: false,
         }
     }
 
@@ -91,8 +98,9 @@ impl QueueWorker {
     pub(super) async fn run(mut self, mode: watch::Receiver<WorkerMode>) {
         loop {
             let current_mode = *mode.borrow();
+            self.repeats_acks |= current_mode == WorkerMode::Persistent;
             match current_mode {
-                WorkerMode::Mixed => self.work_and_fail().await,
+                WorkerMode::Mixed | WorkerMode::Persistent => self.work_and_fail().await,
                 WorkerMode::Reliable => {
                     let receipts = self.receive(MAX_VISIBILITY).await;
                     self.act(WorkerActionKind::Ack, &receipts).await;
@@ -228,10 +236,24 @@ impl QueueWorker {
             WorkerActionKind::Extend(time) => ("extend", json!({"visibility_ms": millis(time)})),
         };
         body["receipts"] = json!(receipts);
-        let (answer, request) = self.send(action, body, ANSWER_TIMEOUT).await;
-        let results = answer.as_ref().and_then(ReceiptOutcome::all_of);
-        self.recorder
-            .record_actions(kind, &request, receipts, results.as_deref());
+        let began = self.recorder.now();
+        loop {
+            let (answer, request) = self.send(action, body.clone(), ANSWER_TIMEOUT).await;
+            let results = answer.as_ref().and_then(ReceiptOutcome::all_of);
+            let is_known = |results: &Vec<_>| !results.contains(&ReceiptOutcome::NotConfirmed);
+            let repeats = self.repeats_acks && kind == WorkerActionKind::Ack;
+            if !repeats || results.as_ref().is_some_and(is_known) {
+                // Only the last results count, so the checker sees an `expired` that is not true.
+                let request = ObservedRequest { began, ..request };
+                let results = results.as_deref();
+                return self
+                    .recorder
+                    .record_actions(kind, &request, receipts, results);
+            }
+            let is_stuck = request.ended > began + REPEAT_TIME;
+            assert!(!is_stuck, "an acknowledgement stays not confirmed");
+            sleep(FAILURE_PAUSE).await;
+        }
     }
 
     async fn send(

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use sluice_tests::kafka::{ApiKey, NetworkFault};
 use sluice_tests::{QueueWorkload, SeededRng, TestCluster, TestKafka};
 use tokio::time::{Instant, sleep};
 
@@ -130,6 +131,42 @@ async fn hundreds_of_workers_lose_nothing_for_ten_minutes() {
     while Instant::now() < end {
         let fault = *rng.choose(&FAULTS);
         inject_fault(fault, &kafka, &workload, &mut rng).await;
+    }
+    let problems = ALLOWED_PROBLEMS.to_vec();
+    workload.finish(&kafka, problems).await;
+}
+
+// INV-570, INV-571, INV-572
+#[tokio::test]
+#[ignore = "takes ten minutes: make soak"]
+async fn late_requests_and_outdated_brokers_lose_no_message() {
+    let kafka = TestKafka::start_for_network_faults().await;
+    let mut rng = SeededRng::from_env();
+    let cluster = TestCluster::builder(&kafka.proxied_bootstrap());
+    let workload = QueueWorkload::start(cluster, &kafka, 40, &mut rng).await;
+    workload.repeat_acknowledgements();
+    let faults = NetworkFault::all(&[
+        ApiKey::ShareAcknowledge,
+        ApiKey::ShareFetch,
+        ApiKey::Produce,
+        ApiKey::Fetch,
+    ]);
+    let end = Instant::now() + fault_duration(10.0);
+    loop {
+        for fault in rng.shuffled(&faults) {
+            eprintln!("{:9.3} s  {fault:?}", workload.now().as_secs_f64());
+            let work = async || {
+                for _ in 0..3 {
+                    workload.wait_for_progress().await;
+                }
+            };
+            workload
+                .during_broker_outage(kafka.inject(fault, work))
+                .await;
+        }
+        if Instant::now() >= end {
+            break;
+        }
     }
     let problems = ALLOWED_PROBLEMS.to_vec();
     workload.finish(&kafka, problems).await;

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::json;
-use sluice_tests::kafka::TestRecord;
-use sluice_tests::{
-    ApiClient, SeededRng, TestCluster, TestKafka, TestServer, TestTopic, eventually,
-};
+use sluice_tests::kafka::{ApiKey, NetworkFault, TestRecord};
+use sluice_tests::{ApiClient, SeededRng, TestCluster, TestKafka, TestServer, eventually, unique};
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::{DEADLINE, export, request};
@@ -150,51 +149,73 @@ impl Client {
     }
 }
 
-async fn check_oracle(cluster: &TestCluster, entries: &[ApiClient]) {
-    let topic = TestTopic::create(PARTITIONS as i32).await;
-    let (written, total, has_faults) = (Cell::new(0), OnceCell::new(), Cell::new(true));
-    let writing = async {
-        while has_faults.get() {
-            let first = written.get();
-            topic.produce((first..first + 25).map(record)).await;
-            written.set(first + 25);
-            if first % 500 == 250 {
-                let records = (1_000_000..1_000_030).map(record);
-                let aborted = topic
-                    .kafka()
-                    .produce_in_transaction(topic.name(), records, false);
-                aborted.await.unwrap();
-            }
-            sleep(Duration::from_millis(150)).await;
-        }
-        total.set(written.get()).unwrap();
-    };
-    let let_records_flow = async || {
-        let goal = written.get() + 250;
+/// Counts the records that are written while the faults last.
+#[derive(Default)]
+struct Written {
+    count: Cell<u64>,
+    /// Nothing is written while a test holds this lock.
+    pause: Mutex<()>,
+}
+
+impl Written {
+    async fn wait_for_more(&self) {
+        let goal = self.count.get() + 250;
         eventually(DEADLINE, "records are written", async || {
-            written.get() >= goal
+            self.count.get() >= goal
         })
         .await;
+    }
+}
+
+async fn break_nodes(cluster: &TestCluster, written: &Written) {
+    cluster.kill(0).await;
+    written.wait_for_more().await;
+    cluster.restart(0).await;
+    cluster.freeze(1);
+    written.wait_for_more().await;
+    written.wait_for_more().await;
+    cluster.unfreeze(1);
+    written.wait_for_more().await;
+    cluster.terminate(2);
+    assert_eq!(cluster.wait_for_exit(2, DEADLINE).await, Some(0));
+    cluster.restart(2).await;
+}
+
+async fn check_oracle(
+    kafka: &TestKafka,
+    cluster: &TestCluster,
+    entries: &[ApiClient],
+    inject_faults: impl AsyncFnOnce(&TestCluster, &Written),
+) {
+    let topic = &unique("oracle");
+    kafka.create_topic(topic, PARTITIONS as i32).await.unwrap();
+    let (written, total, has_faults) = (Written::default(), OnceCell::new(), Cell::new(true));
+    let writing = async {
+        while has_faults.get() {
+            let turn = written.pause.lock().await;
+            let first = written.count.get();
+            let records = (first..first + 25).map(record);
+            kafka.produce(topic, records).await.unwrap();
+            written.count.set(first + 25);
+            if first % 500 == 250 {
+                let records = (1_000_000..1_000_030).map(record);
+                let aborted = kafka.produce_in_transaction(topic, records, false);
+                aborted.await.unwrap();
+            }
+            drop(turn);
+            sleep(Duration::from_millis(150)).await;
+        }
+        total.set(written.count.get()).unwrap();
     };
     let breaking = async {
-        let_records_flow().await;
-        cluster.kill(0).await;
-        let_records_flow().await;
-        cluster.restart(0).await;
-        cluster.freeze(1);
-        let_records_flow().await;
-        let_records_flow().await;
-        cluster.unfreeze(1);
-        let_records_flow().await;
-        cluster.terminate(2);
-        assert_eq!(cluster.wait_for_exit(2, DEADLINE).await, Some(0));
-        cluster.restart(2).await;
-        let_records_flow().await;
+        written.wait_for_more().await;
+        inject_faults(cluster, &written).await;
+        written.wait_for_more().await;
         has_faults.set(false);
     };
     let mut rng = SeededRng::from_env();
     let clients = (0..CLIENTS).map(|index| Client::new(index, rng.fork()));
-    let (topic, total) = (topic.name(), &total);
+    let total = &total;
     let reading = join_all(clients.map(|mut client| async move {
         let count = |numbers: &Numbers| numbers.iter().map(Vec::len).sum::<usize>();
         let mut expected = None;
@@ -224,8 +245,8 @@ async fn check_oracle(cluster: &TestCluster, entries: &[ApiClient]) {
     println!("{CLIENTS} clients have exactly their share of {total} records");
 }
 
-async fn start_cluster() -> TestCluster {
-    let cluster = TestCluster::builder(TestKafka::shared().await.bootstrap());
+async fn start_cluster(bootstrap: &str) -> TestCluster {
+    let cluster = TestCluster::builder(bootstrap);
     let cluster = cluster.env("SLUICE_LIMITS__STREAM_BUFFER_BYTES", "1MiB");
     cluster.env("SLUICE_DRAIN__LINGER", "2s").start().await
 }
@@ -233,14 +254,47 @@ async fn start_cluster() -> TestCluster {
 // INV-440
 #[tokio::test]
 async fn each_client_gets_exactly_its_records() {
-    let cluster = start_cluster().await;
-    check_oracle(&cluster, &[0, 1, 2].map(|node| cluster.client(node))).await;
+    let kafka = TestKafka::shared().await;
+    let cluster = start_cluster(kafka.bootstrap()).await;
+    let entries = [0, 1, 2].map(|node| cluster.client(node));
+    check_oracle(kafka, &cluster, &entries, break_nodes).await;
+}
+
+// INV-440
+#[tokio::test]
+#[ignore = "takes minutes: make soak"]
+async fn each_client_gets_exactly_its_records_despite_late_requests_and_outdated_brokers() {
+    let kafka = TestKafka::start_for_network_faults().await;
+    let cluster = start_cluster(&kafka.proxied_bootstrap()).await;
+    let entries = [0, 1, 2].map(|node| cluster.client(node));
+    check_oracle(&kafka, &cluster, &entries, async |cluster, written| {
+        for fault in [NetworkFault::Hold, NetworkFault::HoldAndReset] {
+            let work = async || written.wait_for_more().await;
+            kafka.inject(fault(ApiKey::Fetch), work).await;
+        }
+        let stale = &kafka.brokers()[1];
+        kafka.move_leaders(stale, |_| true).await;
+        written.wait_for_more().await;
+        // The writer must know whether each record was written.
+        let pause = written.pause.lock().await;
+        kafka.cut_off(stale).await;
+        drop(pause);
+        // This node finds the new leader, and its clients take their cursors to the other nodes.
+        cluster.kill(0).await;
+        cluster.restart(0).await;
+        for _ in 0..5 {
+            written.wait_for_more().await;
+        }
+        kafka.reconnect(stale).await;
+    })
+    .await;
 }
 
 #[tokio::test]
 #[ignore = "needs haproxy: make soak"]
 async fn each_client_gets_exactly_its_records_behind_haproxy() {
-    let cluster = start_cluster().await;
+    let kafka = TestKafka::shared().await;
+    let cluster = start_cluster(kafka.bootstrap()).await;
     let config = include_str!("../../../deploy/haproxy.cfg");
     let mut config = config.replace("bind :8080", "bind {address}");
     for (number, node) in cluster.nodes().iter().enumerate() {
@@ -248,5 +302,11 @@ async fn each_client_gets_exactly_its_records_behind_haproxy() {
         config = config.replace(&format!("sluice-{number}:8080"), &address);
     }
     let haproxy = TestServer::start("haproxy", &["-db", "-f"], &config).await;
-    check_oracle(&cluster, &[ApiClient::new(haproxy.url())]).await;
+    check_oracle(
+        kafka,
+        &cluster,
+        &[ApiClient::new(haproxy.url())],
+        break_nodes,
+    )
+    .await;
 }

@@ -9,11 +9,13 @@
 //! ```text
 //! node_faults.rs      the faults of a single node
 //! broker_faults.rs    one node at a time, and sometimes a broker too
+//! network_faults.rs   requests reach Kafka late, and a broker is cut off from the controller
 //! two_node_faults.rs  two of three nodes: no majority until one of them is back
 //! soak.rs             one node after another, with many sessions
 //! ```
 
 mod broker_faults;
+mod network_faults;
 mod node_faults;
 mod soak;
 mod two_node_faults;
@@ -89,7 +91,14 @@ async fn run_random_faults<F>(
     plan_round: impl Fn(&mut SeededRng) -> Vec<F>,
     inject_fault: impl AsyncFn(F, &TestCluster, &Traffic, &mut SeededRng),
 ) {
-    let cluster = TestCluster::builder(kafka.bootstrap());
+    let cluster = match kafka
+        .brokers()
+        .iter()
+        .any(|broker| broker.proxy().is_some())
+    {
+        true => TestCluster::builder(&kafka.proxied_bootstrap()),
+        false => TestCluster::builder(kafka.bootstrap()),
+    };
     let cluster = cluster.env("SLUICE_DRAIN__LINGER", LINGER).start().await;
     let mut rng = SeededRng::from_env();
     let traffic = start_traffic(6, &cluster, kafka, &mut rng).await;

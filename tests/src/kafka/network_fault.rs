@@ -1,0 +1,69 @@
+//! Injects the faults of the network around a broker into tests with random faults.
+
+use kacrab_protocol::generated::ApiKey;
+
+use super::kafka::TestKafka;
+
+#[derive(Clone, Copy, Debug)]
+pub enum NetworkFault {
+    /// One request arrives late. Its client waits for the response.
+    Hold(ApiKey),
+    /// One request arrives late. Its client sees a reset at once.
+    HoldAndReset(ApiKey),
+    /// One request arrives, but its client sees a reset instead of the response.
+    LoseResponse(ApiKey),
+    /// The leader of all partitions is cut off from the controller.
+    CutOff,
+}
+
+impl NetworkFault {
+    /// Returns all faults, for each of these requests.
+    pub fn all(requests: &[ApiKey]) -> Vec<Self> {
+        let kinds = [Self::Hold, Self::HoldAndReset, Self::LoseResponse];
+        let late = requests.iter().flat_map(|key| kinds.map(|kind| kind(*key)));
+        late.chain([Self::CutOff]).collect()
+    }
+}
+
+impl TestKafka {
+    /// Starts the smallest Kafka that can have each [`NetworkFault`]. Clients must use its
+    /// [`proxied_bootstrap`](Self::proxied_bootstrap).
+    ///
+    /// # Panics
+    /// If it cannot be started.
+    pub async fn start_for_network_faults() -> Self {
+        let builder = Self::builder().brokers(2).single_controller();
+        builder.through_proxy().start().await
+    }
+
+    /// Injects a fault, which lasts until `let_clients_work` returns. Before a cut, it is called
+    /// once more, so that the clients find the broker.
+    ///
+    /// # Panics
+    /// If no client sends the request, or if Kafka does not recover.
+    pub async fn inject(&self, fault: NetworkFault, let_clients_work: impl AsyncFn()) {
+        match fault {
+            NetworkFault::Hold(key)
+            | NetworkFault::HoldAndReset(key)
+            | NetworkFault::LoseResponse(key) => {
+                let held = self.hold_request(key, "");
+                held.wait_until_held().await;
+                if !matches!(fault, NetworkFault::Hold(_)) {
+                    held.reset_client();
+                }
+                if !matches!(fault, NetworkFault::LoseResponse(_)) {
+                    let_clients_work().await;
+                }
+                held.deliver().await;
+            }
+            NetworkFault::CutOff => {
+                let broker = &self.brokers()[1];
+                self.move_leaders(broker, |_| true).await;
+                let_clients_work().await;
+                self.cut_off(broker).await;
+                let_clients_work().await;
+                self.reconnect(broker).await;
+            }
+        }
+    }
+}

@@ -57,7 +57,7 @@ impl KafkaClients {
         if let Some(client) = by_user.get(&user).and_then(Weak::upgrade) {
             return client;
         }
-        let client = Arc::new(KafkaClient::new(self.properties.clone(), user.clone()));
+        let client = KafkaClient::new(self.properties.clone(), user.clone());
         by_user.insert(user, Arc::downgrade(&client));
         client
     }

@@ -184,11 +184,15 @@ async fn read_partition(
         let left = &offsets[contents.len()..];
         let batches = match client.fetch(partition, leader, *first).await? {
             Fetched::Batches { batches, .. } => batches,
-            Fetched::OutOfRange { start } => {
-                let gone = left.partition_point(|offset| *offset < start).max(1);
+            Fetched::OutOfRange { start } if *first < start => {
+                let gone = left.partition_point(|offset| *offset < start);
                 contents.extend((0..gone).map(|_| Content::Gone));
                 continue;
             }
+            Fetched::OutOfRange { .. } if contents.is_empty() => {
+                return Err(kafka::Error::beyond_the_end(*first));
+            }
+            Fetched::OutOfRange { .. } => break,
         };
         let (range, wanted, mut bytes) =
             (*first..=left[left.len() - 1], left.to_vec(), budget.bytes);

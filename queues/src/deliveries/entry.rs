@@ -6,9 +6,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sluice_types::{KafkaUserName, Offset, Partition, Timestamp, TopicName};
 
+use super::signature::LetterKey;
 use crate::{Action, MAX_HOLD, Outcome, ReceiptNumber};
 
-/// Describes a message that the share group no longer delivers, or the progress of a redrive.
+/// Describes a message that the share group no longer delivers, the progress of a redrive, or the key
+/// for dead letters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) topic: TopicName,
@@ -54,6 +56,8 @@ pub(crate) enum EntryState {
         next: i64,
         end: i64,
     },
+    /// Not a message: the key with which the queue signs its dead letters.
+    LetterKey(Box<LetterKey>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -164,6 +168,22 @@ impl Entry {
             failure: None,
         };
         self.with(EntryState::Dead(Box::new(letter)), now)
+    }
+
+    /// Applies an acknowledgement that the share group has not confirmed, to the entry that the
+    /// message has, if any. That entry comes from a later delivery, so it lacks the receipt.
+    pub(crate) fn acknowledge_unconfirmed(
+        current: Option<&Self>,
+        topic: &TopicName,
+        receipt: ReceiptNumber,
+        rules: EntryRules,
+    ) -> Decision {
+        let new = || Self::new(topic.clone(), rules.now);
+        let mut entry = current.cloned().unwrap_or_else(new);
+        if !entry.is_done() {
+            entry.receipts.insert(0, receipt);
+        }
+        entry.finish(receipt, &Action::Acknowledge, rules)
     }
 
     /// Applies a worker's action. A late one counts if nobody else has had the message since, and a

@@ -15,9 +15,10 @@ use super::entry::{
     Entry, EntryState, Letter, LetterFailure, LetterOrigin, LetterReason, between, later,
 };
 use super::log::{DeliveryLog, MAX_BATCH, now};
+use super::signature::LetterKey;
 use super::view::{Schedule, position};
 use crate::kafka::{
-    EARLIEST, Fetched, LATEST, MAX_FETCH_BYTES, PartitionKey, PartitionLeader, RecordContent,
+    self, EARLIEST, Fetched, LATEST, MAX_FETCH_BYTES, PartitionKey, PartitionLeader, RecordContent,
     Records,
 };
 use crate::retry::FailureCount;
@@ -138,6 +139,7 @@ impl DeliveryLog {
             let due: Vec<_> = due.map(|(key, entry)| (key, entry.clone())).collect();
             (view.spec().clone(), due)
         };
+        let letter_key = &self.letter_key().await.map_err(|error| error.to_string())?;
         let known: HashMap<RecordKey, Entry> = due.iter().cloned().collect();
         // The Kafka user may be gone, so every second retry reads as the node.
         for (_, entry) in &mut due {
@@ -169,7 +171,7 @@ impl DeliveryLog {
         let taken = taken.filter_map(|((key, content), entry)| Some((key, entry.ok()?, content)));
         let (spec, partitions) = (&spec, &partitions);
         let writes = taken.map(|(key, entry, content)| async move {
-            let writing = self.write_letter(key, &entry, content, spec, partitions);
+            let writing = self.write_letter(key, &entry, content, spec, partitions, letter_key);
             let written = timeout_at(deadline, writing).await;
             let written = written.unwrap_or_else(|_| Err(Error::KafkaTimeout.to_string()));
             let (result, topic) = (written.clone(), spec.dead_letter_topic.clone());
@@ -220,6 +222,7 @@ impl DeliveryLog {
         content: Content,
         spec: &QueueSpec,
         partitions: &Result<LetterPartitions, Error>,
+        letter_key: &LetterKey,
     ) -> Result<(), String> {
         let Some(letter) = letter_of(entry) else {
             return Ok(());
@@ -230,7 +233,8 @@ impl DeliveryLog {
             Content::Gone | Content::Unreadable => None,
             Content::Failed(error) => return Err(error.to_string()),
         };
-        let record = letter_record(self.queue.as_str(), key, entry, letter, record);
+        let mut record = letter_record(self.queue.as_str(), key, entry, letter, record);
+        letter_key.sign(&mut record);
         let size = record.size();
         let index = position(key, entry).0.get().cast_unsigned() as usize % partitions.len();
         let (partition, leader) = &partitions[index];
@@ -328,13 +332,13 @@ impl DeliveryLog {
             .await;
         let batches = match fetched.map_err(|error| error.during(&format!("read {topic}")))? {
             Fetched::Batches { batches, .. } => batches,
-            Fetched::OutOfRange { start } => {
-                range.next = if start > range.next {
-                    start
-                } else {
-                    range.run_end
-                };
+            Fetched::OutOfRange { start } if range.next < start => {
+                range.next = start;
                 return Ok(0);
+            }
+            Fetched::OutOfRange { .. } => {
+                let error = kafka::Error::beyond_the_end(range.next);
+                return Err(error.during(&format!("read {topic}")).into());
             }
         };
         let (offsets, mut budget) = (range.next..=range.run_end - 1, MAX_FETCH_BYTES);
@@ -347,9 +351,11 @@ impl DeliveryLog {
             return Err(Error::KafkaUnavailable(text));
         }
         range.next = records.end;
+        let letter_key = self.letter_key().await?;
         let entries = records
             .found
             .into_iter()
+            .filter(|(_, record)| letter_key.has_signed(record))
             .filter_map(|(offset, mut record)| {
                 let origin = remove_letter_headers(&mut record)?.origin_in(self.queue.as_str())?;
                 let is_read = spec.topics.contains(&origin.topic);

@@ -22,7 +22,7 @@ use crate::kafka_clients::KafkaClients;
 use crate::memory::{HeldMemory, MessageMemory};
 use crate::metrics::Metrics;
 use crate::retry::FailureCount;
-use crate::state::RecordKey;
+use crate::state::{LogAck, RecordKey};
 use crate::{
     Action, Error, Outcome, QueueRegistry, ReceiptNumber, ShareMemberStatus, WorkerRights,
 };
@@ -40,8 +40,8 @@ const ENTRY_BYTES: u64 = 400;
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the rights of workers with stored messages are checked.
 const RIGHTS_INTERVAL: Duration = Duration::from_secs(2);
-/// A topic counts as deleted if it is missing for this time. A broker can have outdated metadata,
-/// but is fenced after 9 s without the controller (`broker.session.timeout.ms`).
+/// A topic counts as deleted if it is missing for this time. By then, the client has compared the
+/// brokers several times, and has left one with outdated metadata.
 const MISSING_TIME: Duration = Duration::from_secs(20);
 /// The time between two attempts to delete old records.
 const TRUNCATION_PAUSE: Duration = Duration::from_secs(10);
@@ -114,6 +114,8 @@ struct Reader {
 pub(crate) enum Target {
     Message(RecordKey),
     Receipt(ReceiptNumber),
+    /// The message of a receipt that the log may not know.
+    Delivery(RecordKey, ReceiptNumber),
 }
 
 type Decide = dyn Fn(Option<&Entry>, EntryRules) -> Decision + Send + Sync;
@@ -383,6 +385,25 @@ impl DeliveryLog {
         );
     }
 
+    /// Acknowledges a message for which the share group has not confirmed that.
+    pub(crate) fn acknowledge_unconfirmed(
+        &self,
+        ack: LogAck,
+        report: impl FnOnce(Outcome) + Send + Sync + 'static,
+    ) {
+        let LogAck {
+            receipt,
+            key,
+            topic,
+        } = ack;
+        self.change(
+            Target::Delivery(key, receipt),
+            Instant::now() + CHANGE_TIMEOUT,
+            move |entry, rules| Entry::acknowledge_unconfirmed(entry, &topic, receipt, rules),
+            move |decision| report(decision.err().unwrap_or(Outcome::Confirmed)),
+        );
+    }
+
     async fn write_changes(&self) {
         let mut failures = FailureCount::default();
         loop {
@@ -423,18 +444,23 @@ impl DeliveryLog {
             .await?;
         let (mut written, mut records, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         {
-            let (view, started_at, mut keys) = (self.view(), Instant::now(), HashSet::new());
+            let (exists, view, started_at) = (self.exists(), self.view(), Instant::now());
+            let (mut keys, mut receipts) = (HashSet::new(), HashSet::new());
             let rules = EntryRules {
                 now: now(),
                 max_deliveries: view.spec().max_deliveries.get().into(),
             };
             for change in std::mem::take(batch) {
-                let key = match change.target {
-                    Target::Message(key) => Some(key),
-                    Target::Receipt(receipt) => view.key_of(receipt),
+                let (key, receipt) = match change.target {
+                    Target::Message(key) => (Some(key), None),
+                    Target::Receipt(receipt) => (view.key_of(receipt), Some(receipt)),
+                    Target::Delivery(key, receipt) => (Some(key), Some(receipt)),
                 };
-                // A second record about the same message would be void.
-                if change.deadline <= started_at || key.is_some_and(|key| keys.contains(&key)) {
+                // A second record about the same message or receipt would be void.
+                if change.deadline <= started_at
+                    || key.is_some_and(|key| keys.contains(&key))
+                    || receipt.is_some_and(|receipt| receipts.contains(&receipt))
+                {
                     batch.push(change);
                     continue;
                 }
@@ -442,21 +468,31 @@ impl DeliveryLog {
                     let entry = (change.decide)(view.get(key), rules)?;
                     Ok((key, entry))
                 });
-                match decided {
-                    Ok((key, entry)) => {
+                let (value, decision) = match (decided, receipt) {
+                    (Ok((key, entry)), _) => {
                         keys.insert(key);
-                        records.push(RecordContent {
-                            timestamp: rules.now.as_millis(),
-                            value: Some(view.encode(key, &entry)),
-                            ..RecordContent::default()
-                        });
-                        written.push((change, entry));
+                        receipts.extend(entry.receipts.iter().copied());
+                        (view.encode(key, &entry), Ok(entry))
                     }
-                    Err(Outcome::Expired) if change.may_be_stored => {
+                    (Err(Outcome::Expired), _) if change.may_be_stored => {
                         refused.push((change, Outcome::NotConfirmed));
+                        continue;
                     }
-                    Err(outcome) => refused.push((change, outcome)),
-                }
+                    (Err(Outcome::Expired), Some(receipt)) if exists => {
+                        receipts.insert(receipt);
+                        (view.encode_refusal(receipt), Err(Outcome::Expired))
+                    }
+                    (Err(outcome), _) => {
+                        refused.push((change, outcome));
+                        continue;
+                    }
+                };
+                records.push(RecordContent {
+                    timestamp: rules.now.as_millis(),
+                    value: Some(value),
+                    ..RecordContent::default()
+                });
+                written.push((change, decision));
             }
         }
         for (change, outcome) in refused {
@@ -467,17 +503,17 @@ impl DeliveryLog {
         }
         let appended = self.append(found, records).await;
         let mut again = Vec::new();
-        for ((mut change, entry), index) in written.into_iter().zip(0..) {
+        for ((mut change, decision), index) in written.into_iter().zip(0..) {
             let is_valid = match appended {
                 Ok(Some(first)) => self.view().is_valid(first + index),
                 Ok(None) => Some(false),
                 Err(_) => None,
             };
             if is_valid == Some(true) {
-                (change.report)(Ok(entry));
+                (change.report)(decision);
                 continue;
             }
-            change.may_be_stored |= is_valid.is_none();
+            change.may_be_stored |= is_valid.is_none() && decision.is_ok();
             change.queued_at = Instant::now();
             again.push(change);
         }

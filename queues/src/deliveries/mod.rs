@@ -19,12 +19,14 @@
 //!   log.rs       reads, writes and truncates the log
 //!   content.rs   reads the records to which entries point
 //!   letters.rs   writes dead letters, and redrives them
+//!   signature.rs proves that a dead letter was written by its queue
 //! ```
 
 mod content;
 mod entry;
 mod letters;
 mod log;
+mod signature;
 mod view;
 
 #[cfg(test)]

@@ -169,6 +169,22 @@ fn messages_of_a_topic_that_was_taken_out_wait_until_it_is_back() {
     }
 }
 
+// INV-571
+#[test]
+fn a_refusal_and_a_write_that_have_not_seen_each_other_do_not_both_count() {
+    let records = [view(0).encode_refusal(NEW), view(0).encode(key(1), &open())];
+    for order in [[0, 1], [1, 0]] {
+        let mut view = view(0);
+        for (offset, index) in (0..).zip(order) {
+            view.apply(offset, &records[index]);
+        }
+        assert_eq!(
+            [view.is_valid(0), view.is_valid(1)],
+            [Some(true), Some(false)]
+        );
+    }
+}
+
 /// The message has the headers of an older letter, which must not count.
 #[test]
 fn a_letter_turns_into_its_message_again() {

@@ -12,6 +12,10 @@
 //! A record is void if its writer had not read all earlier records about the same message, valid or
 //! not. It is also void if its writer was more than a window of offsets behind. So a reader needs
 //! only that window before a record to decide about it, and older records can be deleted.
+//!
+//! A read can be outdated, and a write that has timed out can still arrive. So a node tells a worker
+//! that its receipt has expired only after it has written a valid record that says so. For this, the
+//! first rule also holds for records that name the same receipt.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -35,6 +39,13 @@ struct LogRecord {
     entry: Entry,
 }
 
+/// Is the value of a record that changes no entry: the action with this receipt is refused.
+#[derive(Serialize, Deserialize)]
+struct Refusal {
+    expired: ReceiptNumber,
+    read: i64,
+}
+
 /// Holds the entries that result from the records between `start` and `end`.
 pub(crate) struct View {
     /// Is the same on all nodes, for ever.
@@ -44,6 +55,8 @@ pub(crate) struct View {
     end: i64,
     /// The offset of the last record about each message, valid or not.
     last_offsets: HashMap<RecordKey, i64>,
+    /// The same for each receipt.
+    last_receipt_offsets: HashMap<ReceiptNumber, i64>,
     entries: HashMap<RecordKey, (i64, Entry)>,
     void: BTreeSet<i64>,
     index: Index,
@@ -133,6 +146,7 @@ impl View {
             start,
             end: start,
             last_offsets: HashMap::new(),
+            last_receipt_offsets: HashMap::new(),
             entries: HashMap::new(),
             void: BTreeSet::new(),
             index: Index::default(),
@@ -173,15 +187,25 @@ impl View {
         serde_json::to_vec(&record).unwrap_or_default().into()
     }
 
+    /// Returns a record that is valid only if this view has all records about the receipt.
+    pub(super) fn encode_refusal(&self, expired: ReceiptNumber) -> Bytes {
+        let read = self.end;
+        serde_json::to_vec(&Refusal { expired, read })
+            .unwrap_or_default()
+            .into()
+    }
+
     /// Applies the next record. One that no node has written is void.
     pub(super) fn apply(&mut self, offset: i64, value: &[u8]) {
         self.end = offset + 1;
         let Some((key, read, entry)) = decode(value) else {
-            self.void.insert(offset);
+            let refusal = serde_json::from_slice::<Refusal>(value);
+            if !refusal.is_ok_and(|it| self.admit(offset, it.read, None, &[it.expired])) {
+                self.void.insert(offset);
+            }
             return;
         };
-        let last_offset = self.last_offsets.insert(key, offset);
-        if last_offset >= Some(read) || read < self.start.max(offset - self.window) {
+        if !self.admit(offset, read, Some(key), &entry.receipts) {
             self.void.insert(offset);
             return;
         }
@@ -190,6 +214,21 @@ impl View {
         }
         self.index.add(key, &entry, &self.spec);
         self.entries.insert(key, (offset, entry));
+    }
+
+    /// Notes what the record at `offset` is about, and returns whether it is valid.
+    fn admit(
+        &mut self,
+        offset: i64,
+        read: i64,
+        key: Option<RecordKey>,
+        receipts: &[ReceiptNumber],
+    ) -> bool {
+        let mut last_offset = key.and_then(|key| self.last_offsets.insert(key, offset));
+        for receipt in receipts {
+            last_offset = last_offset.max(self.last_receipt_offsets.insert(*receipt, offset));
+        }
+        last_offset < Some(read) && read >= self.start.max(offset - self.window)
     }
 
     /// Records that the log has no further record before `end`, and none any more before `start`.
@@ -201,6 +240,8 @@ impl View {
         self.start = start;
         self.void = self.void.split_off(&start);
         self.last_offsets.retain(|_, offset| *offset >= start);
+        self.last_receipt_offsets
+            .retain(|_, offset| *offset >= start);
         for (key, (_, entry)) in self.entries.extract_if(|_, (offset, _)| *offset < start) {
             self.index.remove(key, &entry, &self.spec);
         }

@@ -1,11 +1,12 @@
 //! Sends requests to a Kafka cluster, as one user.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kacrab_protocol::generated::MetadataResponseData;
 use parking_lot::Mutex;
 use sluice_types::KafkaUserName;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -18,6 +19,7 @@ use super::connection::{BrokerConnection, ConnectionContext};
 use super::error::Error;
 use super::requests::ApiRequest;
 use super::settings::{ClientSettings, PropertyMap};
+use super::survey::Survey;
 use crate::KafkaProperties;
 
 /// If a broker has not accepted a connection after this time, the next one is tried as well.
@@ -42,6 +44,8 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Each request has a connection for itself. Connections are used again. If there are too many
 /// requests to a broker, further ones wait.
 pub(crate) struct KafkaClient {
+    pub(super) this: Weak<Self>,
+    pub(super) survey: Mutex<Option<Survey>>,
     properties: Arc<dyn KafkaProperties>,
     user: Option<KafkaUserName>,
     settings: Mutex<Option<LoadedSettings>>,
@@ -65,15 +69,20 @@ struct UnusedConnection {
 
 impl KafkaClient {
     /// Makes a Kafka client for one user. It connects when it is used.
-    pub(crate) fn new(properties: Arc<dyn KafkaProperties>, user: Option<KafkaUserName>) -> Self {
-        Self {
+    pub(crate) fn new(
+        properties: Arc<dyn KafkaProperties>,
+        user: Option<KafkaUserName>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            survey: Mutex::default(),
             properties,
             user,
             settings: Mutex::default(),
             brokers: Mutex::default(),
             unused: Mutex::default(),
             turns: Mutex::default(),
-        }
+        })
     }
 
     /// Opens a connection to a broker for a single caller.
@@ -82,22 +91,32 @@ impl KafkaClient {
         BrokerConnection::open(address, self.context().await?).await
     }
 
-    /// Sends a request to any broker, and returns the answer.
+    /// Sends a request to the broker with the newest metadata, and returns the answer.
     pub(super) async fn call<R: ApiRequest>(&self, request: &R) -> Result<R::Answer, Error> {
-        self.call_at(None, request).await
+        let newest = self.newest_broker().await?;
+        let mut answer = self.call_at(newest.as_ref(), request).await;
+        if newest.is_some() && answer.is_err() {
+            *self.survey.lock() = None;
+            if let Err(Error::Unreachable(_) | Error::ConnectionLost { .. }) = answer {
+                let next = self.newest_broker().await?;
+                answer = self.call_at(next.as_ref(), request).await;
+            }
+        }
+        answer
     }
 
-    /// Sends a request to this broker, and returns the answer.
+    /// Sends a request to this broker, unless it is fenced, and returns the answer.
     pub(super) async fn call_broker<R: ApiRequest>(
         &self,
         broker: BrokerId,
         request: &R,
     ) -> Result<R::Answer, Error> {
+        self.newest_broker().await?;
         let address = self.address(broker)?;
         self.call_at(Some(&address), request).await
     }
 
-    async fn call_at<R: ApiRequest>(
+    pub(super) async fn call_at<R: ApiRequest>(
         &self,
         address: Option<&BrokerAddress>,
         request: &R,
@@ -155,7 +174,7 @@ impl KafkaClient {
         &self,
         context: &ConnectionContext,
     ) -> Result<BrokerConnection, Error> {
-        let mut addresses: Vec<BrokerAddress> = self.brokers.lock().values().cloned().collect();
+        let mut addresses = self.addresses();
         // The known brokers may all have been replaced.
         addresses.extend(context.settings.bootstrap.iter().cloned());
         let mut addresses = addresses.into_iter();
@@ -213,8 +232,19 @@ impl KafkaClient {
     }
 
     /// Replaces the known brokers, after new metadata.
-    pub(super) fn set_brokers(&self, brokers: BTreeMap<BrokerId, BrokerAddress>) {
-        *self.brokers.lock() = brokers;
+    pub(super) fn set_brokers(&self, metadata: &MetadataResponseData) {
+        let brokers = metadata.brokers.iter().filter_map(|broker| {
+            let address = BrokerAddress {
+                host: broker.host.to_string(),
+                port: u16::try_from(broker.port).ok()?,
+            };
+            Some((BrokerId(broker.node_id), address))
+        });
+        *self.brokers.lock() = brokers.collect();
+    }
+
+    pub(super) fn addresses(&self) -> Vec<BrokerAddress> {
+        self.brokers.lock().values().cloned().collect()
     }
 
     pub(super) fn broker_ids(&self) -> Vec<BrokerId> {
@@ -226,12 +256,13 @@ impl KafkaClient {
         address.ok_or_else(|| Error::Unreachable(format!("broker {broker} is not running")))
     }
 
-    /// Takes an unused connection to this broker, or to any.
+    /// Takes an unused connection to this broker, or to any that is not fenced.
     fn take_unused(&self, address: Option<&BrokerAddress>) -> Option<BrokerConnection> {
+        let wanted = address.map_or_else(|| self.addresses(), |address| vec![address.clone()]);
         let mut unused = self.unused.lock();
         unused.retain(|unused| unused.since.elapsed() < IDLE_CONNECTION_TTL);
         let matches = |unused: &UnusedConnection| {
-            address.is_none_or(|address| unused.connection.address() == address)
+            wanted.is_empty() || wanted.contains(unused.connection.address())
         };
         let index = unused.iter().rposition(matches)?;
         Some(unused.swap_remove(index).connection)

@@ -64,6 +64,14 @@ impl Error {
         }
     }
 
+    /// Returns the error for an offset that should exist, but lies beyond the broker's last record.
+    pub(crate) fn beyond_the_end(offset: i64) -> Self {
+        Self::Refused {
+            code: ErrorCode::OffsetOutOfRange,
+            message: format!("the partition ends before offset {offset}"),
+        }
+    }
+
     /// Adds to the text of a broker's refusal what was tried, for example "read orders".
     pub(crate) fn during(mut self, action: &str) -> Self {
         if let Self::Refused { message, .. } | Self::Unreachable(message) = &mut self {
@@ -152,10 +160,11 @@ impl From<Error> for crate::Error {
             | ErrorCode::PolicyViolation => Self::Unsupported(format!(
                 "kafka refuses the configuration of a queue: {text}"
             )),
-            // Kafka's own clients retry these too, but `is_retriable` does not list them.
+            // These can pass too, but `is_retriable` does not list them.
             ErrorCode::ShareSessionLimitReached
             | ErrorCode::KafkaStorageError
             | ErrorCode::ListenerNotFound
+            | ErrorCode::OffsetOutOfRange
             | ErrorCode::FencedLeaderEpoch
             | ErrorCode::UnknownLeaderEpoch
             | ErrorCode::InconsistentTopicId => Self::KafkaUnavailable(text),

@@ -8,7 +8,6 @@ use kacrab_protocol::generated::{
 };
 use sluice_types::{GroupId, Partition, TopicName, TopicPartition};
 
-use super::address::BrokerAddress;
 use super::client::KafkaClient;
 use super::error::Error;
 use super::requests::kafka_text;
@@ -109,20 +108,8 @@ impl KafkaClient {
         &self,
         topics: Vec<MetadataRequestTopic>,
     ) -> Result<MetadataResponseData, Error> {
-        let request = MetadataRequestData {
-            topics: Some(topics),
-            allow_auto_topic_creation: false,
-            ..MetadataRequestData::default()
-        };
-        let answer = self.call(&request).await?;
-        let brokers = answer.brokers.iter().filter_map(|broker| {
-            let address = BrokerAddress {
-                host: broker.host.to_string(),
-                port: u16::try_from(broker.port).ok()?,
-            };
-            Some((BrokerId(broker.node_id), address))
-        });
-        self.set_brokers(brokers.collect());
+        let answer = self.call(&metadata_request(topics)).await?;
+        self.set_brokers(&answer);
         Ok(answer)
     }
 
@@ -141,5 +128,13 @@ impl KafkaClient {
         };
         Error::check(found.error_code, found.error_message.as_ref())?;
         Ok(BrokerId(found.node_id))
+    }
+}
+
+pub(super) fn metadata_request(topics: Vec<MetadataRequestTopic>) -> MetadataRequestData {
+    MetadataRequestData {
+        topics: Some(topics),
+        allow_auto_topic_creation: false,
+        ..MetadataRequestData::default()
     }
 }

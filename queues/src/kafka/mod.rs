@@ -29,6 +29,7 @@ mod records;
 mod requests;
 mod settings;
 mod share_session;
+mod survey;
 mod tls;
 mod topic_admin;
 mod versions;

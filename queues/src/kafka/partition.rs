@@ -32,7 +32,8 @@ pub(crate) enum Fetched {
         /// The high watermark.
         end: i64,
     },
-    /// The partition does not have the offset.
+    /// The broker does not have the offset. Unless it is before `start`, the record may still exist:
+    /// a leader that was replaced without noticing it lacks the newer records.
     OutOfRange {
         /// The first offset of the partition.
         start: i64,

@@ -26,11 +26,7 @@ impl BrokerVersions {
     /// Asks the broker which request versions and features it has. This is the first request on
     /// each connection.
     pub(super) async fn ask(connection: &mut BrokerConnection) -> Result<Self, Error> {
-        let request = ApiVersionsRequestData {
-            client_software_name: kafka_text("sluice"),
-            client_software_version: kafka_text(env!("CARGO_PKG_VERSION")),
-            ..ApiVersionsRequestData::default()
-        };
+        let request = versions_request();
         let encode = |buffer: &mut _| request.encode(buffer, FIRST_VERSION);
         let mut body = connection
             .round_trip(ApiKey::ApiVersions, FIRST_VERSION, encode)
@@ -77,6 +73,14 @@ impl BrokerVersions {
     /// Returns whether share groups are turned on in the cluster.
     pub(super) fn has_share_groups(&self) -> bool {
         self.has_share_groups
+    }
+}
+
+pub(super) fn versions_request() -> ApiVersionsRequestData {
+    ApiVersionsRequestData {
+        client_software_name: kafka_text("sluice"),
+        client_software_version: kafka_text(env!("CARGO_PKG_VERSION")),
+        ..ApiVersionsRequestData::default()
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::context::ShareMemberContext;
+use super::leaders;
 use crate::kafka::{AcquiredContent, BrokerId, Error, FetchResponse, ShareSession};
 use crate::retry::FailureCount;
 use crate::state::{BrokerStep, RecordKey, TOO_MANY_MESSAGES};
@@ -18,16 +19,17 @@ const TOO_MANY_ENTRIES: &str = "the queue has as many delayed and open messages 
 
 /// Serves a broker as long as it leads a partition of the queue.
 pub(super) async fn run(context: Arc<ShareMemberContext>, broker: BrokerId, member_id: String) {
-    let mut failures = FailureCount::default();
+    let (mut failures, mut has_lost_broker) = (FailureCount::default(), false);
     context.wait_until_ready().await;
     while context.update(|state, _| state.is_leader(broker)) {
         let client = &context.resources.client;
         let group = &context.queue.name;
         let served = match ShareSession::connect(client, broker, group, &member_id).await {
-            Ok(session) => serve(&context, broker, session, &mut failures).await,
+            Ok(session) => serve(&context, broker, session, has_lost_broker, &mut failures).await,
             Err(error) => Err(error),
         };
         let Err(error) = served else { break };
+        has_lost_broker = true;
         let delay = failures.add("the connection to a broker is lost", &error);
         context.update(|state, now| {
             state.broker_lost(broker, now);
@@ -42,6 +44,7 @@ async fn serve(
     context: &ShareMemberContext,
     broker: BrokerId,
     mut session: ShareSession,
+    mut may_have_restarted: bool,
     failures: &mut FailureCount,
 ) -> Result<(), Error> {
     context.update(|state, _| state.broker_connected(broker));
@@ -72,7 +75,14 @@ async fn serve(
             BrokerStep::Fetch(partitions, limits) => {
                 let mut response = session.fetch(&partitions, limits).await?;
                 failures.reset();
-                skip_stored(context, &mut response);
+                // Only the leader epoch shows that messages may have been delivered before a restart.
+                let mut fetched = response.partitions.iter();
+                if may_have_restarted && fetched.any(|partition| !partition.offsets.is_empty()) {
+                    let found = timeout(SYNC_TIMEOUT, leaders::find(context)).await;
+                    may_have_restarted = !matches!(found, Ok(Ok(_)));
+                    context.moved_partitions.notify_one();
+                }
+                skip_stored(context, &mut response, may_have_restarted);
                 context.update(|state, now| state.fetched(broker, response, now));
             }
             BrokerStep::Acknowledge(acks) => {
@@ -94,12 +104,14 @@ async fn serve(
 }
 
 /// Removes the content of messages that the delivery log has, so that no client gets them from here.
-fn skip_stored(context: &ShareMemberContext, response: &mut FetchResponse) {
+/// With `skips_all`, all messages go through the log.
+fn skip_stored(context: &ShareMemberContext, response: &mut FetchResponse, skips_all: bool) {
     let view = context.resources.log.view();
     for fetched in &mut response.partitions {
         for acquired in &mut fetched.offsets {
             let (partition, offset) = (fetched.key, acquired.offset);
-            if view.get(RecordKey { partition, offset }).is_some() {
+            let is_record = matches!(acquired.content, AcquiredContent::Record(_));
+            if (skips_all && is_record) || view.get(RecordKey { partition, offset }).is_some() {
                 acquired.content = AcquiredContent::Skipped;
             }
         }

@@ -134,6 +134,17 @@ impl ShareMemberContext {
             let deadline = Instant::now() + CHANGE_TIMEOUT;
             self.resources.log.finish(receipt, action, reply, deadline);
         }
+        for ack in effects.log_acks {
+            let (member, receipt) = (self.this.clone(), ack.receipt);
+            self.resources
+                .log
+                .acknowledge_unconfirmed(ack, move |outcome| {
+                    if let Some(context) = member.upgrade() {
+                        context
+                            .update(|state, now| state.acknowledged_in_log(receipt, outcome, now));
+                    }
+                });
+        }
         for (reply, outcome) in effects.outcomes {
             // Nobody waits for it if the client's request has ended.
             let _ = reply.send(outcome);

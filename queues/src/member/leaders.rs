@@ -14,8 +14,9 @@ use crate::Error;
 use crate::kafka::BrokerId;
 use crate::retry::FailureCount;
 
-/// How often new partitions are looked for.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the member looks for new partitions, and for leaders that were replaced without
+/// noticing it.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long to wait between two requests for metadata at least.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
@@ -53,7 +54,7 @@ pub(super) async fn run(context: Arc<ShareMemberContext>, member_id: String) {
 }
 
 /// Finds the leaders. Returns the brokers that need a task.
-async fn find(context: &ShareMemberContext) -> Result<Vec<BrokerId>, Error> {
+pub(super) async fn find(context: &ShareMemberContext) -> Result<Vec<BrokerId>, Error> {
     let leaders = context.resources.client.leaders(context.topics()).await?;
     if leaders.missing.len() == context.topics().len() {
         return Err(Error::TopicNotFound(leaders.missing));

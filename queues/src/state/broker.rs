@@ -9,7 +9,6 @@ use tokio::time::Instant;
 
 use super::outbox::{AckGroup, AckOutbox};
 use super::{QueueState, Source};
-use crate::Outcome;
 use crate::kafka::{BrokerId, FetchLimits, PartitionAcks, PartitionKey, PartitionLeader};
 
 /// Sets how long a broker waits for the first message if this member has nothing to acknowledge,
@@ -43,12 +42,12 @@ pub(crate) enum BrokerStep {
 }
 
 /// Tracks the fetches and acknowledgements of this share group member at one broker.
-pub(super) struct BrokerState<S> {
+pub(super) struct BrokerState {
     pub(super) partitions: Arc<BTreeSet<PartitionKey>>,
     pub(super) activity: Activity,
-    pub(super) outbox: AckOutbox<S>,
+    pub(super) outbox: AckOutbox,
     /// The acknowledgements of the request that is under way.
-    pub(super) sent: Vec<AckGroup<S>>,
+    pub(super) sent: Vec<AckGroup>,
     /// The number of messages that this member holds from the broker.
     pub(super) held: usize,
     /// When the broker last answered a fetch. Messages for which no client waited any more do not
@@ -80,7 +79,7 @@ pub(super) enum Activity {
     },
 }
 
-impl<S> Default for BrokerState<S> {
+impl Default for BrokerState {
     fn default() -> Self {
         Self {
             partitions: Arc::default(),
@@ -96,7 +95,7 @@ impl<S> Default for BrokerState<S> {
     }
 }
 
-impl<S> BrokerState<S> {
+impl BrokerState {
     pub(super) fn can_fetch(&self, now: Instant) -> bool {
         self.activity == Activity::Idle && !self.partitions.is_empty() && !self.is_paused(now)
     }
@@ -146,7 +145,7 @@ impl<S> BrokerState<S> {
     /// Starts a request with acknowledgements.
     pub(super) fn start_acknowledging(
         &mut self,
-        groups: Vec<AckGroup<S>>,
+        groups: Vec<AckGroup>,
         now: Instant,
     ) -> BrokerStep {
         self.activity = Activity::Acknowledging { sent_at: now };
@@ -242,13 +241,13 @@ impl<W, S> QueueState<W, S> {
             Arc::make_mut(&mut state.partitions).remove(&partition);
         }
         for ack in state.outbox.take_partition(partition) {
-            self.give_up_ack(ack);
+            self.give_up_ack(&ack);
         }
     }
 
     /// Returns whether a broker leads a partition. If not, it is forgotten.
     pub(crate) fn is_leader(&mut self, broker: BrokerId) -> bool {
-        let is_leader = |state: &BrokerState<S>| !state.partitions.is_empty();
+        let is_leader = |state: &BrokerState| !state.partitions.is_empty();
         let has_partitions = self.brokers.get(&broker).is_some_and(is_leader);
         if !has_partitions {
             self.brokers.remove(&broker);
@@ -280,11 +279,8 @@ impl<W, S> QueueState<W, S> {
         let sent = std::mem::take(&mut state.sent)
             .into_iter()
             .flat_map(|group| group.acks);
-        for (_, ack) in sent.collect::<Vec<_>>() {
-            self.answer(ack.replies, Outcome::NotConfirmed);
-        }
-        for ack in queued {
-            self.give_up_ack(ack);
+        for ack in sent.map(|(_, ack)| ack).chain(queued) {
+            self.give_up_ack(&ack);
         }
         for key in self
             .held

@@ -93,16 +93,16 @@ impl<W, S> QueueState<W, S> {
         let mut outdated = Vec::new();
         let mut groups = state.outbox.take_request();
         for group in &mut groups {
-            let is_outdated = |(_, ack): &mut (i64, OutgoingAck<S>)| ack.valid_until <= now;
+            let is_outdated = |(_, ack): &mut (i64, OutgoingAck)| ack.valid_until <= now;
             outdated.extend(group.acks.extract_if(.., is_outdated).map(|(_, ack)| ack));
         }
-        groups.retain(|group: &AckGroup<S>| !group.acks.is_empty());
+        groups.retain(|group: &AckGroup| !group.acks.is_empty());
         let step = match groups.is_empty() {
             true => None,
             false => Some(state.start_acknowledging(groups, now)),
         };
         for ack in outdated {
-            self.give_up_ack(ack);
+            self.give_up_ack(&ack);
         }
         step
     }
@@ -166,7 +166,7 @@ impl<W, S> QueueState<W, S> {
     /// Its answer must come before the last request ends. Otherwise, nobody would take the messages
     /// that it delivers in the last moment: they would have to be stored, and come later at
     /// another node. But each request has every broker asked once, even if its time is over.
-    fn fetch_wait(&self, broker: &BrokerState<S>, now: Instant) -> Option<Duration> {
+    fn fetch_wait(&self, broker: &BrokerState, now: Instant) -> Option<Duration> {
         let last_end = self.waiting.last_end().unwrap_or(now);
         let time_left = last_end.saturating_duration_since(now + ANSWER_TIME);
         let limit = match broker.last_empty >= self.waiting.last_arrival() {
@@ -293,7 +293,7 @@ impl<W, S> QueueState<W, S> {
         self.forget_earlier_delivery(key);
         if self.held.get(key).is_some() {
             // This member has claimed the message in the delivery log.
-            return self.acknowledge(broker, key, AckKind::Accept, None, None, lock.until);
+            return self.acknowledge(broker, key, AckKind::Accept, lock.until);
         }
         let topic = self
             .leaders
@@ -302,11 +302,11 @@ impl<W, S> QueueState<W, S> {
             .map(|leader| leader.topic.clone());
         let (Some(topic), Ok(offset)) = (topic, Offset::new(key.offset)) else {
             // The queue does not read this partition any more, or another broker leads it now.
-            return self.acknowledge(broker, key, AckKind::Release, None, None, lock.until);
+            return self.acknowledge(broker, key, AckKind::Release, lock.until);
         };
         let content = match content {
             AcquiredContent::Gap => {
-                return self.acknowledge(broker, key, AckKind::Gap, None, None, lock.until);
+                return self.acknowledge(broker, key, AckKind::Gap, lock.until);
             }
             // Kafka drops a message after some deliveries, and the delivery log may have it already.
             AcquiredContent::Record(content) if is_new => Some(content),
@@ -346,7 +346,7 @@ impl<W, S> QueueState<W, S> {
         let brokers = self.brokers.values_mut();
         let acks = brokers.filter_map(|broker| broker.outbox.remove(key));
         for ack in acks.collect::<Vec<_>>() {
-            self.give_up_ack(ack);
+            self.give_up_ack(&ack);
         }
     }
 }

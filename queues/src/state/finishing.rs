@@ -1,8 +1,9 @@
 //! Finishes messages for clients, and handles the responses of brokers to acknowledgements.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
 
+use sluice_types::TopicName;
 use tokio::time::Instant;
 
 use super::broker::Activity;
@@ -14,6 +15,22 @@ use crate::{Action, Outcome, ReceiptNumber};
 
 /// After a failure, acknowledgements are sent again after this time.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Asks the delivery log to acknowledge a message. The caller reports the result with
+/// [`acknowledged_in_log`](QueueState::acknowledged_in_log).
+#[derive(Clone, Debug)]
+pub(crate) struct LogAck {
+    pub(crate) receipt: ReceiptNumber,
+    pub(crate) key: RecordKey,
+    pub(crate) topic: TopicName,
+}
+
+/// Tracks a client's acknowledgement until the broker or the delivery log has decided about it.
+pub(super) struct UnconfirmedAck<S> {
+    ack: LogAck,
+    replies: Vec<S>,
+    is_sent_to_log: bool,
+}
 
 impl<W, S> QueueState<W, S> {
     /// Acknowledges, releases, rejects or extends the message with this receipt. The outcome comes
@@ -30,12 +47,10 @@ impl<W, S> QueueState<W, S> {
     ) -> Result<(), S> {
         let found = self.held.by_receipt(receipt);
         let Some((key, held)) = found.and_then(|key| Some((key, self.held.get(key)?))) else {
-            let outcome = self.finished.outcome(receipt);
-            let Some(outcome) = outcome.filter(|_| *action == Action::Acknowledge) else {
-                return Err(reply);
+            return match action {
+                Action::Acknowledge => self.repeat_ack(receipt, reply),
+                _ => Err(reply),
             };
-            self.answer(vec![reply], outcome);
-            return Ok(());
         };
         self.last_used = now;
         let valid_until = held.lock.until;
@@ -54,22 +69,45 @@ impl<W, S> QueueState<W, S> {
                 self.answer(Vec::from_iter(replies), Outcome::NotConfirmed);
             }
             (_, Source::Broker(broker), Action::Acknowledge) if held.claim.is_none() => {
+                let topic = held.message.topic.clone();
+                let unconfirmed = UnconfirmedAck {
+                    ack: LogAck {
+                        receipt,
+                        key,
+                        topic,
+                    },
+                    replies: vec![reply],
+                    is_sent_to_log: false,
+                };
+                self.unconfirmed.insert(receipt, unconfirmed);
                 self.forget(key);
-                self.finished.add(receipt, now);
-                self.acknowledge(
-                    broker,
-                    key,
-                    AckKind::Accept,
-                    Some(receipt),
-                    Some(reply),
+                let ack = OutgoingAck {
+                    kind: AckKind::Accept,
+                    receipt: Some(receipt),
                     valid_until,
-                );
+                };
+                self.send_ack(broker, key, ack);
             }
             _ => {
                 // The client can be faster than the report that its answer is sent.
                 self.held.change(key, |held| held.stage.open(now));
                 self.store(key, Some((action.clone(), reply)), now);
             }
+        }
+        Ok(())
+    }
+
+    fn repeat_ack(&mut self, receipt: ReceiptNumber, reply: S) -> Result<(), S> {
+        match self.unconfirmed.get_mut(&receipt) {
+            // The connection to the broker may hang.
+            Some(unconfirmed) => {
+                unconfirmed.replies.push(reply);
+                self.acknowledge_in_log(receipt);
+            }
+            None if self.confirmed.contains(receipt) => {
+                self.answer(vec![reply], Outcome::Confirmed)
+            }
+            None => return Err(reply),
         }
         Ok(())
     }
@@ -92,7 +130,7 @@ impl<W, S> QueueState<W, S> {
                 AckResult::Moved => {
                     let partition = group.partition;
                     for (_, ack) in group.acks {
-                        self.give_up_ack(ack);
+                        self.give_up_ack(&ack);
                     }
                     self.partition_moved(broker, partition);
                 }
@@ -101,7 +139,7 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    fn confirm(&mut self, group: AckGroup<S>, lock: MessageLock, now: Instant) {
+    fn confirm(&mut self, group: AckGroup, lock: MessageLock, now: Instant) {
         for (offset, ack) in group.acks {
             if ack.kind == AckKind::Renew {
                 let key = RecordKey {
@@ -114,15 +152,14 @@ impl<W, S> QueueState<W, S> {
                 }
             }
             if let Some(receipt) = ack.receipt {
-                self.finished.confirm(receipt);
+                self.settle(receipt, Outcome::Confirmed, now);
             }
-            self.answer(ack.replies, Outcome::Confirmed);
         }
     }
 
     /// One wrong acknowledgement has spoilt all others of its partition. Halves are sent again,
     /// until it is alone.
-    fn refuse(&mut self, broker: BrokerId, mut group: AckGroup<S>) {
+    fn refuse(&mut self, broker: BrokerId, mut group: AckGroup) {
         if group.acks.len() > 1 {
             if let Some(state) = self.brokers.get_mut(&broker) {
                 state.outbox.split(group);
@@ -139,31 +176,58 @@ impl<W, S> QueueState<W, S> {
         if ack.kind == AckKind::Renew && self.is_from_broker(key) {
             self.lose(key);
         }
-        self.give_up_ack(ack);
+        self.give_up_ack(&ack);
     }
 
-    /// Reports the outcome of an acknowledgement that was refused, or is not sent any more.
-    /// Requests that are repeated later have the same outcome.
-    pub(super) fn give_up_ack(&mut self, ack: OutgoingAck<S>) {
-        let outcome = match ack.may_be_stored {
-            true => Outcome::NotConfirmed,
-            false => Outcome::Expired,
-        };
-        if let Some(receipt) = ack.receipt
-            && outcome == Outcome::Expired
-        {
-            self.finished.remove(receipt);
+    /// Handles an acknowledgement that the broker will not confirm. It may have stored it or not. If
+    /// not, the next delivery goes through the delivery log. So the log can decide in both cases.
+    pub(super) fn give_up_ack(&mut self, ack: &OutgoingAck) {
+        if let Some(receipt) = ack.receipt {
+            self.acknowledge_in_log(receipt);
         }
-        self.answer(ack.replies, outcome);
     }
 
-    fn send_again(&mut self, broker: BrokerId, group: AckGroup<S>, now: Instant) {
+    fn acknowledge_in_log(&mut self, receipt: ReceiptNumber) {
+        if let Some(unconfirmed) = self.unconfirmed.get_mut(&receipt)
+            && !std::mem::replace(&mut unconfirmed.is_sent_to_log, true)
+        {
+            self.effects.log_acks.push(unconfirmed.ack.clone());
+        }
+    }
+
+    /// Handles the result of a [`LogAck`]. It is repeated until its outcome is known.
+    pub(crate) fn acknowledged_in_log(
+        &mut self,
+        receipt: ReceiptNumber,
+        outcome: Outcome,
+        now: Instant,
+    ) {
+        if outcome != Outcome::NotConfirmed {
+            return self.settle(receipt, outcome, now);
+        }
+        if let Some(unconfirmed) = self.unconfirmed.get_mut(&receipt) {
+            self.effects.log_acks.push(unconfirmed.ack.clone());
+            let replies = std::mem::take(&mut unconfirmed.replies);
+            self.answer(replies, outcome);
+        }
+    }
+
+    fn settle(&mut self, receipt: ReceiptNumber, outcome: Outcome, now: Instant) {
+        let Some(unconfirmed) = self.unconfirmed.remove(&receipt) else {
+            return;
+        };
+        if outcome == Outcome::Confirmed {
+            self.confirmed.add(receipt, now);
+        }
+        self.answer(unconfirmed.replies, outcome);
+    }
+
+    fn send_again(&mut self, broker: BrokerId, group: AckGroup, now: Instant) {
         let Some(state) = self.brokers.get_mut(&broker) else {
             return;
         };
         state.paused_until = Some(now + RETRY_PAUSE);
-        for (offset, mut ack) in group.acks {
-            ack.may_be_stored = true;
+        for (offset, ack) in group.acks {
             let key = RecordKey {
                 partition: group.partition,
                 offset,
@@ -181,41 +245,27 @@ const RECEIPT_TTL: Duration = Duration::from_secs(60);
 
 /// Remembers the receipts of the last messages that clients have acknowledged in the share group.
 #[derive(Default)]
-pub(super) struct FinishedReceipts {
-    by_receipt: HashMap<ReceiptNumber, Outcome>,
-    /// The same receipts with the times of the requests, in order.
+pub(super) struct ConfirmedReceipts {
+    receipts: HashSet<ReceiptNumber>,
+    /// The same receipts with the times of their confirmation, in order.
     order: VecDeque<(Instant, ReceiptNumber)>,
 }
 
-impl FinishedReceipts {
-    /// Remembers a request to finish a message, whose effect is not confirmed yet. Each receipt can
-    /// be added only once.
-    pub(super) fn add(&mut self, receipt: ReceiptNumber, now: Instant) {
+impl ConfirmedReceipts {
+    /// Each receipt can be added only once.
+    fn add(&mut self, receipt: ReceiptNumber, now: Instant) {
         while let Some((since, oldest)) = self.order.front()
             && (self.order.len() >= MAX_RECEIPTS || *since + RECEIPT_TTL <= now)
         {
-            self.by_receipt.remove(oldest);
+            self.receipts.remove(oldest);
             self.order.pop_front();
         }
         self.order.push_back((now, receipt));
-        self.by_receipt.insert(receipt, Outcome::NotConfirmed);
+        self.receipts.insert(receipt);
     }
 
-    /// Records that the request with this receipt had its effect.
-    fn confirm(&mut self, receipt: ReceiptNumber) {
-        if let Some(outcome) = self.by_receipt.get_mut(&receipt) {
-            *outcome = Outcome::Confirmed;
-        }
-    }
-
-    /// Forgets a request that has no effect any more.
-    pub(super) fn remove(&mut self, receipt: ReceiptNumber) {
-        self.by_receipt.remove(&receipt);
-    }
-
-    /// Returns the outcome of a repeated request; `None` if the first one is not remembered.
-    pub(super) fn outcome(&self, receipt: ReceiptNumber) -> Option<Outcome> {
-        self.by_receipt.get(&receipt).copied()
+    fn contains(&self, receipt: ReceiptNumber) -> bool {
+        self.receipts.contains(&receipt)
     }
 }
 
@@ -225,18 +275,14 @@ mod tests {
 
     #[test]
     fn a_limited_number_of_receipts_is_remembered_for_a_limited_time() {
-        let mut finished = FinishedReceipts::default();
+        let mut confirmed = ConfirmedReceipts::default();
         let now = Instant::now();
-        let receipts = (0..=MAX_RECEIPTS as u64).map(ReceiptNumber);
-        for receipt in receipts {
-            finished.add(receipt, now);
+        for number in 0..=MAX_RECEIPTS as u64 {
+            confirmed.add(ReceiptNumber(number), now);
         }
-        let outcome = |finished: &FinishedReceipts, number| finished.outcome(ReceiptNumber(number));
-        assert_eq!(outcome(&finished, 0), None);
-        assert_eq!(outcome(&finished, 1), Some(Outcome::NotConfirmed));
-        let later = now + RECEIPT_TTL;
-        finished.add(ReceiptNumber(0), later);
-        assert_eq!(outcome(&finished, 1), None);
-        assert_eq!(finished.by_receipt.len(), 1);
+        assert!(!confirmed.contains(ReceiptNumber(0)));
+        assert!(confirmed.contains(ReceiptNumber(1)));
+        confirmed.add(ReceiptNumber(0), now + RECEIPT_TTL);
+        assert_eq!(confirmed.receipts, [ReceiptNumber(0)].into());
     }
 }

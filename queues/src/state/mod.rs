@@ -14,7 +14,8 @@
 //! ```
 //! So a message is held only for seconds. Then the delivery log has it (`deliveries/`). `Accept` is
 //! an acknowledgement, which waits in an outbox for the next request to its broker. If the
-//! connection to the broker is lost, its messages are forgotten: Kafka delivers them to anybody.
+//! connection to the broker is lost, its messages are forgotten: Kafka delivers them to anybody. A
+//! client's acknowledgement that the broker does not confirm is written to the delivery log instead.
 //!
 //! The tasks in `member/` call the methods here, and carry out the [`Effects`].
 
@@ -41,7 +42,8 @@ use crate::{Action, Error, Message, Outcome, ReceiptNumber};
 use broker::BrokerState;
 pub(crate) use broker::BrokerStep;
 pub(crate) use fetching::TOO_MANY_MESSAGES;
-use finishing::FinishedReceipts;
+pub(crate) use finishing::LogAck;
+use finishing::{ConfirmedReceipts, UnconfirmedAck};
 pub(crate) use held::RecordKey;
 pub(crate) use held::Source;
 use held::{HeldMessage, HeldMessages, Stage};
@@ -70,13 +72,14 @@ pub(crate) struct QueueState<W, S> {
     epoch: Instant,
     waiting: WaitingReceives<W>,
     held: HeldMessages<S>,
-    finished: FinishedReceipts,
+    unconfirmed: HashMap<ReceiptNumber, UnconfirmedAck<S>>,
+    confirmed: ConfirmedReceipts,
     /// Until when messages are expected from the delivery log. They come before new ones.
     claims_until: Option<Instant>,
     leaders: HashMap<PartitionKey, PartitionLeader>,
     /// For each partition, a leader epoch and the first offset that this member has got in it.
     first_offsets: HashMap<PartitionKey, (i32, i64)>,
-    brokers: BTreeMap<BrokerId, BrokerState<S>>,
+    brokers: BTreeMap<BrokerId, BrokerState>,
     /// Why messages cannot be fetched at the moment, if that is known, and since when.
     problem: Option<(Error, Instant)>,
     /// The last error of a partition that was reported, and when.
@@ -111,6 +114,7 @@ pub(crate) struct Effects<W, S> {
     pub(crate) stores: Vec<Store>,
     /// Actions of clients on messages that this member has just stopped holding.
     pub(crate) for_log: Vec<(ReceiptNumber, Action, S)>,
+    pub(crate) log_acks: Vec<LogAck>,
 }
 
 impl<W, S> Default for Effects<W, S> {
@@ -123,6 +127,7 @@ impl<W, S> Default for Effects<W, S> {
             partition_error: None,
             stores: Vec::new(),
             for_log: Vec::new(),
+            log_acks: Vec::new(),
         }
     }
 }
@@ -135,7 +140,8 @@ impl<W, S> QueueState<W, S> {
             epoch: now,
             waiting: WaitingReceives::default(),
             held: HeldMessages::default(),
-            finished: FinishedReceipts::default(),
+            unconfirmed: HashMap::new(),
+            confirmed: ConfirmedReceipts::default(),
             claims_until: None,
             leaders: HashMap::new(),
             first_offsets: HashMap::new(),
@@ -165,7 +171,7 @@ impl<W, S> QueueState<W, S> {
         self.held.insert(key, held);
     }
 
-    fn broker_of(&mut self, held: &HeldMessage<S>) -> Option<&mut BrokerState<S>> {
+    fn broker_of(&mut self, held: &HeldMessage<S>) -> Option<&mut BrokerState> {
         match held.source {
             Source::Broker(broker) => self.brokers.get_mut(&broker),
             Source::Claim(_) => None,
@@ -201,28 +207,27 @@ impl<W, S> QueueState<W, S> {
         }
     }
 
-    /// Queues an acknowledgement. `receipt` is that of the client who has finished the message.
+    /// Queues an acknowledgement for which no client waits.
     fn acknowledge(
         &mut self,
         broker: BrokerId,
         key: RecordKey,
         kind: AckKind,
-        receipt: Option<ReceiptNumber>,
-        reply: Option<S>,
         valid_until: Instant,
     ) {
-        let replies = reply.into_iter().collect();
-        let Some(broker) = self.brokers.get_mut(&broker) else {
-            return self.answer(replies, Outcome::Expired);
-        };
         let ack = OutgoingAck {
             kind,
-            receipt,
-            replies,
+            receipt: None,
             valid_until,
-            may_be_stored: false,
         };
-        broker.outbox.push(key, ack);
+        self.send_ack(broker, key, ack);
+    }
+
+    fn send_ack(&mut self, broker: BrokerId, key: RecordKey, ack: OutgoingAck) {
+        match self.brokers.get_mut(&broker) {
+            Some(broker) => broker.outbox.push(key, ack),
+            None => self.give_up_ack(&ack),
+        }
         self.effects.has_work = true;
     }
 }

@@ -12,56 +12,44 @@ use crate::kafka::{AckKind, PartitionKey};
 const MAX_ACKS: usize = 5_000;
 
 /// Holds an acknowledgement that is queued or on its way to a broker.
-pub(super) struct OutgoingAck<S> {
+pub(super) struct OutgoingAck {
     pub(super) kind: AckKind,
     /// The receipt of the client who has finished the message.
     pub(super) receipt: Option<ReceiptNumber>,
-    /// The clients that wait for the result.
-    pub(super) replies: Vec<S>,
     /// When Kafka's lock on the message ends. After that, the acknowledgement could be about
     /// another delivery of the message.
     pub(super) valid_until: Instant,
-    /// Whether an earlier attempt failed in a way that leaves open whether Kafka has stored it.
-    pub(super) may_be_stored: bool,
 }
 
 /// Holds the acknowledgements of one partition in a request.
-pub(super) struct AckGroup<S> {
+pub(super) struct AckGroup {
     pub(super) partition: PartitionKey,
     /// The acknowledgements, in the order of their offsets.
-    pub(super) acks: Vec<(i64, OutgoingAck<S>)>,
+    pub(super) acks: Vec<(i64, OutgoingAck)>,
 }
 
 /// Stores the acknowledgements that wait for the next request to their broker.
-pub(super) struct AckOutbox<S> {
-    queued: BTreeMap<RecordKey, OutgoingAck<S>>,
+#[derive(Default)]
+pub(super) struct AckOutbox {
+    queued: BTreeMap<RecordKey, OutgoingAck>,
     /// Groups that were refused as a whole, because at least one acknowledgement is wrong. Each
     /// half is sent without any others of the same partition, until the wrong one is alone.
-    suspects: Vec<AckGroup<S>>,
+    suspects: Vec<AckGroup>,
 }
 
-impl<S> Default for AckOutbox<S> {
-    fn default() -> Self {
-        Self {
-            queued: BTreeMap::new(),
-            suspects: Vec::new(),
-        }
-    }
-}
-
-impl<S> AckOutbox<S> {
+impl AckOutbox {
     /// Queues an acknowledgement. It replaces a renewal of the same message.
-    pub(super) fn push(&mut self, key: RecordKey, mut ack: OutgoingAck<S>) {
+    pub(super) fn push(&mut self, key: RecordKey, mut ack: OutgoingAck) {
         if let Some(replaced) = self.remove(key) {
-            ack.replies.extend(replaced.replies);
+            ack.receipt = ack.receipt.or(replaced.receipt);
         }
         self.queued.insert(key, ack);
     }
 
     /// Queues an acknowledgement that has failed. One that was queued meanwhile replaces it.
-    pub(super) fn push_again(&mut self, key: RecordKey, ack: OutgoingAck<S>) {
+    pub(super) fn push_again(&mut self, key: RecordKey, ack: OutgoingAck) {
         match self.queued.get_mut(&key) {
-            Some(newer) => newer.replies.extend(ack.replies),
+            Some(newer) => newer.receipt = newer.receipt.or(ack.receipt),
             None => {
                 self.queued.insert(key, ack);
             }
@@ -69,7 +57,7 @@ impl<S> AckOutbox<S> {
     }
 
     /// Removes the acknowledgement of a message.
-    pub(super) fn remove(&mut self, key: RecordKey) -> Option<OutgoingAck<S>> {
+    pub(super) fn remove(&mut self, key: RecordKey) -> Option<OutgoingAck> {
         if let Some(ack) = self.queued.remove(&key) {
             return Some(ack);
         }
@@ -86,7 +74,7 @@ impl<S> AckOutbox<S> {
     }
 
     /// Queues both halves of a group of acknowledgements that the broker has refused.
-    pub(super) fn split(&mut self, mut group: AckGroup<S>) {
+    pub(super) fn split(&mut self, mut group: AckGroup) {
         let second = group.acks.split_off(group.acks.len() / 2);
         let partition = group.partition;
         for acks in [group.acks, second] {
@@ -95,8 +83,8 @@ impl<S> AckOutbox<S> {
     }
 
     /// Takes the acknowledgements that the next request to the broker can contain.
-    pub(super) fn take_request(&mut self) -> Vec<AckGroup<S>> {
-        let mut groups: Vec<AckGroup<S>> = Vec::new();
+    pub(super) fn take_request(&mut self) -> Vec<AckGroup> {
+        let mut groups: Vec<AckGroup> = Vec::new();
         let mut is_alone = BTreeSet::new();
         let suspects = std::mem::take(&mut self.suspects);
         for group in suspects {
@@ -126,7 +114,7 @@ impl<S> AckOutbox<S> {
         groups
     }
 
-    pub(super) fn take_all(&mut self) -> Vec<OutgoingAck<S>> {
+    pub(super) fn take_all(&mut self) -> Vec<OutgoingAck> {
         let suspects = std::mem::take(&mut self.suspects).into_iter();
         let suspects = suspects.flat_map(|group| group.acks).map(|(_, ack)| ack);
         let queued = std::mem::take(&mut self.queued).into_values();
@@ -134,7 +122,7 @@ impl<S> AckOutbox<S> {
     }
 
     /// Takes all queued acknowledgements of one partition.
-    pub(super) fn take_partition(&mut self, partition: PartitionKey) -> Vec<OutgoingAck<S>> {
+    pub(super) fn take_partition(&mut self, partition: PartitionKey) -> Vec<OutgoingAck> {
         let is_ours = |key: &RecordKey| key.partition == partition;
         let queued = self.queued.extract_if(.., |key, _| is_ours(key));
         let mut taken: Vec<_> = queued.map(|(_, ack)| ack).collect();

@@ -96,7 +96,7 @@ impl<W, S> QueueState<W, S> {
         });
         match renewed {
             Some((Source::Broker(broker), valid_until)) => {
-                self.acknowledge(broker, key, AckKind::Renew, None, None, valid_until);
+                self.acknowledge(broker, key, AckKind::Renew, valid_until);
             }
             Some((Source::Claim(_), _)) => self.request_write(key, StoreKind::Renewal(now)),
             None => {}
@@ -171,7 +171,7 @@ impl<W, S> QueueState<W, S> {
                 if let (Source::Broker(broker), Some(claim)) = (store.source, store.claim)
                     && let Some(mut held) = self.forget(key)
                 {
-                    self.acknowledge(broker, key, AckKind::Accept, None, None, held.lock.until);
+                    self.acknowledge(broker, key, AckKind::Accept, held.lock.until);
                     held.source = Source::Claim(claim);
                     self.hold(key, held);
                 }
@@ -198,7 +198,7 @@ impl<W, S> QueueState<W, S> {
                     self.answer(Vec::from_iter(storing.reply), outcome);
                 }
                 if let Source::Broker(broker) = held.source {
-                    self.acknowledge(broker, key, AckKind::Accept, None, None, held.lock.until);
+                    self.acknowledge(broker, key, AckKind::Accept, held.lock.until);
                 }
             }
         }
@@ -238,7 +238,7 @@ impl<W, S> QueueState<W, S> {
             if let Some(held) = self.held.get(key)
                 && let (Source::Broker(broker), until) = (held.source, held.lock.until)
             {
-                self.acknowledge(broker, key, AckKind::Accept, None, None, until);
+                self.acknowledge(broker, key, AckKind::Accept, until);
             }
             self.lose(key);
             let stage = Stage::Spare(now + SPARE_TIME);
@@ -297,7 +297,7 @@ impl<W, S> QueueState<W, S> {
     /// Ends the requests of a queue that drains, unless a fetch is under way.
     pub(super) fn end_unanswerable(&mut self) {
         let is_fetching =
-            |broker: &BrokerState<S>| matches!(broker.activity, Activity::Fetching { .. });
+            |broker: &BrokerState| matches!(broker.activity, Activity::Fetching { .. });
         if self.phase == QueuePhase::Draining && !self.brokers.values().any(is_fetching) {
             self.end_all(&Ok(Vec::new()));
         }

@@ -71,7 +71,9 @@ async fn a_rejected_message_becomes_a_dead_letter_with_all_its_parts() {
         ("sluice-timestamp", "5"),
         ("sluice-delivery-count", "1"),
     ];
-    assert_eq!(text_headers(letter), expected);
+    let mut headers = text_headers(letter);
+    assert_eq!(headers.pop().unwrap().0, "sluice-signature");
+    assert_eq!(headers, expected);
     assert_eq!(letter.headers[2].1, None);
 }
 

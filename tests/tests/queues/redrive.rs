@@ -1,7 +1,7 @@
 //! Tests that the dead letters of a queue can become its messages again.
 
 use serde_json::{Value, json};
-use sluice_tests::kafka::TestRecord;
+use sluice_tests::kafka::{StoredRecord, TestRecord};
 use sluice_tests::{TestQueue, unique};
 
 use super::{
@@ -62,6 +62,44 @@ async fn a_redrive_ends_although_workers_reject_its_messages_again() {
     }
     // The headers of Sluice do not pile up, and still say where the message was first.
     assert_eq!(letters[2].headers, first.headers);
+}
+
+// INV-573
+#[tokio::test]
+async fn a_redrive_skips_records_that_the_queue_has_not_written() {
+    let (topic, queue) = new_queue(1).await;
+    let record = TestRecord::value("v").key("k").header("h", "1");
+    topic.produce([record]).await;
+    reject_next(&queue, 1).await;
+    let letters = letter_topic(&queue);
+    let genuine = wait_for_letters(&topic, &letters, 1).await.remove(0);
+    let changes: [fn(&mut StoredRecord); 6] = [
+        |letter| letter.value = Some(b"forged".into()),
+        |letter| letter.key = None,
+        |letter| letter.headers[0].1 = Some(b"2".into()),
+        |letter| letter.headers.insert(0, ("more".into(), None)),
+        |letter| letter.headers.push(("more".into(), None)),
+        |letter| letter.headers.truncate(letter.headers.len() - 1),
+    ];
+    let forged = changes.map(|change| {
+        let mut letter = genuine.clone();
+        change(&mut letter);
+        let mut record = TestRecord::value(letter.value.unwrap());
+        if let Some(key) = letter.key {
+            record = record.key(key);
+        }
+        let headers = letter.headers.into_iter();
+        headers.fold(record, |record, (name, value)| match value {
+            Some(value) => record.header(&name, value),
+            None => record.null_header(&name),
+        })
+    });
+    topic.kafka().produce(&letters, forged).await.unwrap();
+
+    assert_eq!(redrive(&queue).await, 1);
+    let messages = queue.receive(json!({"max_messages": 10})).await;
+    assert_eq!(offsets(&messages), [0]);
+    assert_eq!(messages[0].value.as_deref(), Some("v"));
 }
 
 // INV-311

@@ -24,11 +24,11 @@ fn a_repeated_acknowledgement_has_the_outcome_of_the_first_one() {
     let receipt = queue.deliver(&[3])[0];
     queue.finish(receipt, Action::Acknowledge);
     queue.finish(receipt, Action::Acknowledge);
-    assert_eq!(queue.outcomes(), [Outcome::NotConfirmed]);
     assert_eq!(queue.sent(), "3 Accept");
     queue.acknowledged(AckResult::Done);
+    queue.write_log();
     queue.finish(receipt, Action::Acknowledge);
-    assert_eq!(queue.outcomes(), [Outcome::Confirmed; 2]);
+    assert_eq!(queue.outcomes(), [Outcome::Confirmed; 3]);
     // Another request has no effect.
     queue.finish(receipt, Action::Extend(MINUTE));
     assert_eq!(queue.outcomes(), [Outcome::Expired]);
@@ -41,7 +41,7 @@ fn a_refused_acknowledgement_does_not_spoil_others() {
         queue.finish(receipt, Action::Acknowledge);
     }
     let mut outcomes = Vec::new();
-    // Kafka has given offset 2 to another member.
+    queue.claim_elsewhere(2);
     while let BrokerStep::Acknowledge(partitions) = queue.step(0) {
         let offsets: Vec<i64> = partitions[0]
             .acks
@@ -53,6 +53,7 @@ fn a_refused_acknowledgement_does_not_spoil_others() {
             false => AckResult::Done,
         };
         queue.acknowledged(result);
+        queue.write_log();
         let count = |outcome| (offsets.clone(), outcome);
         outcomes.extend(queue.outcomes().into_iter().map(count));
     }
@@ -79,20 +80,35 @@ fn an_acknowledgement_that_fails_is_sent_again() {
     // When Kafka's lock has ended, it may have been stored or not.
     queue.advance(LOCK);
     queue.step(0);
-    assert_eq!(queue.outcomes(), [Outcome::NotConfirmed]);
+    queue.write_log();
+    assert_eq!(queue.log[&key(3)].state, EntryState::Acknowledged);
+    assert_eq!(queue.outcomes(), [Outcome::Confirmed]);
 }
 
+// INV-571
 #[test]
 fn an_acknowledgement_that_may_be_stored_is_not_reported_as_expired() {
     let mut queue = QueueFixture::new(1);
-    let receipt = queue.deliver(&[3])[0];
-    queue.finish(receipt, Action::Acknowledge);
+    let receipts = queue.deliver(&[3]);
+    queue.finish(receipts[0], Action::Acknowledge);
     queue.sent();
-    queue.acknowledged(AckResult::Failed);
-    queue.advance(SECOND);
-    assert_eq!(queue.sent(), "3 Accept");
-    queue.acknowledged(AckResult::Moved);
+    queue.state.broker_lost(BrokerId(0), queue.now);
+    queue.state.broker_connected(BrokerId(0));
+    queue.state.effects.log_acks.pop().unwrap();
+    queue
+        .state
+        .acknowledged_in_log(receipts[0], Outcome::NotConfirmed, queue.now);
     assert_eq!(queue.outcomes(), [Outcome::NotConfirmed]);
+
+    // It is remembered for longer than those that are confirmed.
+    queue.advance(2 * MINUTE);
+    let other = queue.deliver(&[4])[0];
+    queue.finish(other, Action::Acknowledge);
+    queue.sent();
+    queue.acknowledged(AckResult::Done);
+    queue.finish(receipts[0], Action::Acknowledge);
+    queue.write_log();
+    assert_eq!(queue.outcomes(), [Outcome::Confirmed; 2]);
 }
 
 #[test]
@@ -103,6 +119,8 @@ fn a_frozen_node_does_not_acknowledge_messages_of_others() {
     queue.now += LOCK;
     queue.finish(receipts[1], Action::Acknowledge);
     assert_eq!(queue.step(0), BrokerStep::Wait(None));
+    queue.claim_elsewhere(3);
+    queue.write_log();
     assert_eq!(queue.outcomes(), [Outcome::Expired; 2]);
 }
 
@@ -115,6 +133,8 @@ fn an_acknowledgement_that_came_too_late_is_also_expired_when_it_is_repeated() {
     // The process is frozen before it can send the acknowledgement.
     queue.now += LOCK;
     assert_eq!(queue.step(0), BrokerStep::Wait(None));
+    queue.claim_elsewhere(3);
+    queue.write_log();
     queue.finish(receipt, Action::Acknowledge);
     assert_eq!(queue.outcomes(), [Outcome::Expired; 2]);
 }

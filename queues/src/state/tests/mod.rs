@@ -248,6 +248,27 @@ impl QueueFixture {
             let outcome = self.apply_store(&store);
             self.state.stored(&store, outcome, self.now);
         }
+        for ack in std::mem::take(&mut self.state.effects.log_acks) {
+            let outcome = self.apply_log_ack(&ack);
+            self.state
+                .acknowledged_in_log(ack.receipt, outcome, self.now);
+        }
+    }
+
+    fn apply_log_ack(&mut self, ack: &LogAck) -> Outcome {
+        let current = self.log.get(&ack.key);
+        let decision =
+            Entry::acknowledge_unconfirmed(current, &ack.topic, ack.receipt, self.rules());
+        let written = decision.map(|entry| self.log.insert(ack.key, entry));
+        written.err().unwrap_or(Outcome::Confirmed)
+    }
+
+    /// Adds the entry that another node writes when it has fetched and claimed the message.
+    fn claim_elsewhere(&mut self, offset: i64) {
+        let now = self.rules().now;
+        let entry = Entry::new("jobs".parse().unwrap(), now);
+        let claimed = entry.with(EntryState::Claimed(99), later(now, CLAIM_TIME));
+        self.log.insert(key(offset), claimed);
     }
 
     /// Confirms the locks of the messages that move to the log, and writes their entries.

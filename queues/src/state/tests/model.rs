@@ -24,6 +24,11 @@ enum QueueOp {
         is_applied: bool,
         is_known: bool,
     },
+    /// The same for the first acknowledgement that goes to the log.
+    AcknowledgeInLog {
+        is_applied: bool,
+        is_known: bool,
+    },
     Claim,
     Wait(Duration),
     /// The process does not run. Its timers are late.
@@ -129,6 +134,21 @@ impl SharedPartition {
                     self.queue
                         .state
                         .stored(&store, outcome.unwrap_or(Outcome::NotConfirmed), now);
+                }
+            }
+            QueueOp::AcknowledgeInLog {
+                is_applied,
+                is_known,
+            } => {
+                if !self.queue.state.effects.log_acks.is_empty() {
+                    let ack = self.queue.state.effects.log_acks.remove(0);
+                    let outcome = is_applied.then(|| self.queue.apply_log_ack(&ack));
+                    let outcome = outcome
+                        .filter(|_| is_known)
+                        .unwrap_or(Outcome::NotConfirmed);
+                    self.queue
+                        .state
+                        .acknowledged_in_log(ack.receipt, outcome, now);
                 }
             }
             QueueOp::Claim => {
@@ -290,6 +310,8 @@ fn any_op() -> impl Strategy<Value = QueueOp> {
         1 => Just(QueueOp::LoseConnection),
         12 => (prop::bool::weighted(0.8), prop::bool::weighted(0.8))
             .prop_map(|(is_applied, is_known)| QueueOp::Write { is_applied, is_known }),
+        3 => (prop::bool::weighted(0.8), prop::bool::weighted(0.8))
+            .prop_map(|(is_applied, is_known)| QueueOp::AcknowledgeInLog { is_applied, is_known }),
         3 => Just(QueueOp::Claim),
         4 => (0..4_000_u64).prop_map(|time| QueueOp::Wait(Duration::from_millis(time))),
         1 => (0..4_000_u64).prop_map(|time| QueueOp::Freeze(Duration::from_millis(time))),

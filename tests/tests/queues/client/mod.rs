@@ -4,6 +4,7 @@
 //! messages.rs   codecs, partitions, and many clients
 //! group.rs      configure, describe and delete the share group
 //! failures.rs   brokers and nodes that are lost, frozen or replaced
+//! network.rs    requests that arrive late, and brokers with outdated data
 //! security.rs   logins, TLS and ACLs
 //! tls.rs        the `ssl.` properties have the same effect as in librdkafka
 //! oidc.rs       logins with tokens of an identity provider
@@ -12,6 +13,7 @@
 mod failures;
 mod group;
 mod messages;
+mod network;
 mod oidc;
 mod security;
 mod tls;

@@ -28,8 +28,9 @@ pub use input::{
     HeadersError, MissingSchema, SchemaChoice, SerializeError, Serializer, read_headers,
 };
 pub use json::{
-    KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordParts, filtered_key, json_at,
-    write_headers_object, write_integer, write_position, write_record, write_string,
+    DetachedRecord, KnownSchemas, OutputFormat, PayloadWriter, RecordEncoder, RecordParts,
+    filtered_key, json_at, write_headers_object, write_integer, write_position, write_record,
+    write_string,
 };
 pub use output_format::{HeadersFormat, MessageFormat};
 pub use schema::{InvalidSchemaRef, SchemaId, SchemaMismatch, SchemaRef, needs_schema};

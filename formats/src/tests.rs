@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use sluice_runtime::Deadline;
+use sluice_runtime::work::{Allowance, Stop};
 use sluice_types::{Format, Offset, ProtobufJson, RecordHeaders, RecordRef};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -245,6 +246,38 @@ async fn what_cannot_be_decoded_says_why() {
     }
 }
 
+// INV-590
+#[tokio::test]
+async fn every_format_asks_for_the_memory_of_its_trees_before_it_builds_them() {
+    let document = |id, schema_type, schema: &str| json!({"subject": "s", "id": id, "schemaType": schema_type, "schema": schema});
+    let avro = r#"{"type": "record", "name": "A", "fields": [{"name": "a", "type": {"type": "array", "items": "A"}}]}"#;
+    let proto = r#"syntax = "proto3"; message A { repeated A a = 1; }"#;
+    let documents = [
+        document(1, "AVRO", avro),
+        document(2, "PROTOBUF", proto),
+        document(3, "JSON", "{}"),
+    ];
+    let (registry, headers) = (serve(&documents).await, RecordHeaders::empty());
+    let json = json!({"a": vec![json!({"a": []}); 5_000]}).to_string();
+    for (id, format) in (1..).zip([Format::Avro, Format::Protobuf, Format::JsonSchema]) {
+        let found = registry.by_id(SchemaId::Number(id), Deadline::after(LONG));
+        let serializer = Serializer::with_schema(Part::VALUE, format, found.await.unwrap(), None);
+        let serializer = serializer.unwrap();
+        let write = || serializer.serialize(json.as_bytes(), false, headers, 1 << 20);
+        let mut allowance = Allowance::pooled(None);
+        let Err(Stop::Bytes(needed @ 3_000_000..6_000_000)) = allowance.run(write) else {
+            panic!("{format:?} has not asked");
+        };
+        allowance.set_reserved(needed);
+        let written = allowance.run(write).unwrap().unwrap();
+
+        let (_, schemas) = fetch(&registry, &written, headers).await;
+        let read = Allowance::pooled(None).run(|| read_value(&schemas, format, &written, headers));
+        let has_tree = format == Format::Protobuf;
+        assert_eq!(matches!(read, Err(Stop::Bytes(3_000_000..))), has_tree);
+    }
+}
+
 #[derive(Debug)]
 struct Failing;
 
@@ -254,7 +287,7 @@ impl Codec for Failing {
         panic!("on purpose");
     }
 
-    fn encode(&self, _: &mut Vec<u8>, _: &[u8], _: Duration) -> Result<(), SchemaMismatch> {
+    fn encode(&self, _: &mut Vec<u8>, _: &[u8], _: usize) -> Result<(), SchemaMismatch> {
         panic!("on purpose");
     }
 }
@@ -301,7 +334,7 @@ pub(crate) fn encode(
     let mut out = Vec::new();
     let encoded = schema
         .find_type(name)?
-        .encode(&mut out, json.as_bytes(), LONG);
+        .encode(&mut out, json.as_bytes(), 1 << 20);
     encoded.map(|()| out).map_err(|it| it.to_string())
 }
 

@@ -117,6 +117,15 @@ impl RequestPlace {
         has_place
     }
 
+    /// Returns the principal in whose share the place counts.
+    pub(crate) fn principal(&self) -> Option<PrincipalName> {
+        let held = self.held.get()?;
+        let place = held.take();
+        let principal = place.as_ref().and_then(|place| place.principal().cloned());
+        held.set(place);
+        principal
+    }
+
     /// Frees the place, because streams have a limit of their own. A full port still does not close
     /// the connection.
     pub(crate) fn release_for_stream(&self) {

@@ -493,8 +493,8 @@ impl RequestContext {
         let Some(codec) = codec else {
             return Ok((body, buffered_bytes));
         };
-        let sent_bytes = body.len();
-        let decompressing = actix_web::web::block(move || {
+        let (sent_bytes, principal) = (body.len(), buffered_bytes.principal().cloned());
+        let decompressing = sluice_runtime::work::on_pool(principal.as_ref(), move || {
             let mut charge = buffered_bytes.begin_more();
             (codec.decompress(&body, limit, &mut charge), charge)
         });

@@ -180,8 +180,9 @@ impl PortService {
         if is_stream {
             place.release_for_stream();
         }
+        let principal = place.principal();
         let mut response = reply
-            .into_client_response(path.dialect, encoding, sending)
+            .into_client_response(path.dialect, encoding, principal.as_ref(), sending)
             .await;
         rules.add_cors_headers(page_origin, response.headers_mut());
         let mut access = path.routes.iter().map(|route| route.access);

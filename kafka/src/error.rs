@@ -25,6 +25,9 @@ pub enum Error {
     /// Produce requests already use the whole buffer. Nothing of this request was sent.
     #[error("the produce buffer is full")]
     QueueFull,
+    /// A produce request needs more of the buffer than one request can get. Nothing was sent.
+    #[error("the request needs more than {limit} bytes of memory")]
+    RequestTooLarge { limit: u64 },
     /// The maximum number of polls already waits at the session.
     #[error("too many polls are waiting at the session")]
     TooManyWaiting,

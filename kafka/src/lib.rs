@@ -40,7 +40,7 @@ pub use kafka::Kafka;
 pub use member::{Cursor, SessionMetadata, initial_cursor};
 pub use producer::transaction;
 pub use producer::{
-    Compression, Delivery, ProduceRequest, ProducerConfig, ProducerHeaders, ProducerRecord,
-    Producers, RecordError, RecordMetadata, RecordOutcome,
+    Compression, Converter, Delivery, ProduceRequest, ProducerConfig, ProducerHeaders,
+    ProducerRecord, Producers, RecordError, RecordMetadata, RecordOutcome, RefusedRecords,
 };
 pub use reader::{LogEvent, LogReader, TailRecords, TailWriter, TopicLog, TopicTail};

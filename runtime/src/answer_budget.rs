@@ -6,12 +6,16 @@ use std::sync::Arc;
 use sluice_types::PrincipalName;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use crate::{BufferBudget, BufferedBytes};
+use crate::work::{self, Allowance, Stop};
+use crate::{BlockingError, BufferBudget, BufferedBytes};
 
 /// One answer may use this part of the free bytes (1/8). If many clients read slowly, further
 /// answers get smaller, but never empty. The rest is also needed because records take more bytes as
 /// JSON.
 const FREE_SPACE_DIVISOR: u64 = 8;
+
+/// A conversion reserves twice what it is known to need, but at most this much more.
+const MAX_EXTRA_BYTES: u64 = 16 << 20;
 
 /// Limits the total size of the answers that a node is sending, for its own sessions and for those
 /// of other nodes, or of those for [one principal](Self::of). Clones share it.
@@ -70,6 +74,15 @@ impl AnswerBudget {
         }
     }
 
+    /// Returns a principal's share for memory that waits for room. Callers without a principal have
+    /// one share together, so that they leave half of the budget to responses that do not wait.
+    pub fn waiting_share(&self, principal: Option<&PrincipalName>) -> WaitingShare {
+        WaitingShare(Self {
+            shared: Arc::clone(&self.shared),
+            owner: self.shared.bytes.begin_in_share(principal),
+        })
+    }
+
     /// Returns how many bytes of records another answer may have now. It is never less than 1,
     /// which allows one record.
     pub fn max_answer_bytes(&self) -> NonZeroU64 {
@@ -96,12 +109,16 @@ impl AnswerBudget {
     ///
     /// If the future is dropped, nothing is counted.
     pub async fn hold_when_free(&self, bytes: u64) -> HeldBytes {
+        self.wait_for(|| self.try_hold(bytes)).await
+    }
+
+    async fn wait_for(&self, try_hold: impl Fn() -> Option<HeldBytes>) -> HeldBytes {
         loop {
             // Register before the check, so that no notification between the check and the wait is
             // missed.
             let mut freed = std::pin::pin!(self.shared.freed.notified());
             freed.as_mut().enable();
-            if let Some(held) = self.try_hold(bytes) {
+            if let Some(held) = try_hold() {
                 return held;
             }
             freed.await;
@@ -113,6 +130,75 @@ impl AnswerBudget {
         match counted.grow(bytes) {
             Ok(()) => Some(self.held(counted)),
             Err(_) => (self.owner.used_by_owner() == 0).then(|| self.hold(bytes)),
+        }
+    }
+}
+
+/// Reserves memory for large records and their conversion, within the share of a principal.
+#[derive(Clone, Debug)]
+pub struct WaitingShare(AnswerBudget);
+
+impl WaitingShare {
+    pub fn principal(&self) -> Option<&PrincipalName> {
+        self.0.owner.principal()
+    }
+
+    /// Counts bytes at once, even if there is no room.
+    pub fn hold_now(&self, bytes: u64) -> HeldBytes {
+        self.0.hold(bytes)
+    }
+
+    /// Counts bytes if there is room. An eighth of the budget is enough room for any number, so that
+    /// every record can be read.
+    pub fn try_hold(&self, bytes: u64) -> Option<HeldBytes> {
+        let required = bytes.min(self.0.shared.limit / FREE_SPACE_DIVISOR);
+        let mut counted = self.0.owner.begin_more();
+        counted.grow(required).ok()?;
+        counted.grow_beyond_share(bytes - required);
+        Some(self.0.held(counted))
+    }
+
+    /// Waits until [`try_hold`](Self::try_hold) succeeds, behind the principal's earlier callers.
+    pub async fn hold(&self, bytes: u64) -> HeldBytes {
+        self.hold_before(bytes, async {}).await.0
+    }
+
+    /// Like [`hold`](Self::hold), and later callers also wait for `next`.
+    pub async fn hold_before<T>(
+        &self,
+        bytes: u64,
+        next: impl Future<Output = T>,
+    ) -> (HeldBytes, T) {
+        // Only the first one is woken whenever bytes become free.
+        let _first = self.0.owner.queue().await;
+        (self.0.wait_for(|| self.try_hold(bytes)).await, next.await)
+    }
+
+    /// Runs work on the pool that has ended inline with `stop`. Whenever it needs more memory, this
+    /// waits for it and repeats the work. Returns the result with the memory that was reserved.
+    ///
+    /// # Errors
+    /// As [`work::on_pool`].
+    pub async fn convert<T: Send + 'static>(
+        &self,
+        mut stop: Stop,
+        mut work: impl FnMut(&mut Allowance) -> Result<T, Stop> + Send + 'static,
+    ) -> Result<(T, HeldBytes), BlockingError> {
+        loop {
+            let held = match stop {
+                // The work may not know all that it needs yet.
+                Stop::Bytes(needed) => self.hold(needed + needed.min(MAX_EXTRA_BYTES)).await,
+                Stop::Steps | Stop::Time => self.hold_now(0),
+            };
+            let running = work::on_pool(self.principal(), move || {
+                let mut allowance = Allowance::pooled(None);
+                allowance.set_reserved(held.bytes());
+                (work(&mut allowance).map(|result| (result, held)), work)
+            });
+            (stop, work) = match running.await? {
+                (Ok(done), _) => return Ok(done),
+                (Err(stop), work) => (stop, work),
+            };
         }
     }
 }
@@ -178,6 +264,10 @@ impl StreamedAnswer {
         let more = length.saturating_sub(self.held.bytes());
         let more = self.held.budget().hold(more);
         self.held.merge(more);
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.held.bytes()
     }
 
     /// Ends the answer, and returns its bytes, which are still counted.
@@ -250,6 +340,30 @@ mod tests {
         assert!(other.hold_when_free(400).now_or_never().is_some());
         drop(stuck);
         assert_eq!(slow.max_answer_bytes().get(), 200);
+    }
+
+    // INV-592
+    #[tokio::test]
+    async fn a_conversion_waits_for_its_memory_and_leaves_room_for_others() {
+        const MIB: u64 = 1 << 20;
+        let budget = AnswerBudget::new(64 * MIB);
+        let [slow, other] =
+            [None, "other".parse().ok()].map(|it| budget.waiting_share(it.as_ref()));
+        let needing = |bytes: u64| {
+            move |allowance: &mut Allowance| {
+                allowance.run(|| work::allocate(bytes as usize).is_ok())
+            }
+        };
+        let (_, held) = slow.convert(Stop::Steps, needing(100 * MIB)).await.unwrap();
+        assert!(held.bytes() >= 100 * MIB, "more than the whole budget");
+        assert!(slow.try_hold(1).is_none());
+
+        let (_, others) = other.convert(Stop::Steps, needing(4 * MIB)).await.unwrap();
+        assert!(others.bytes() >= 4 * MIB);
+        let mut waiting = Box::pin(slow.hold(4 * MIB));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        drop(held);
+        assert_eq!(waiting.await.bytes(), 4 * MIB);
     }
 
     // INV-67

@@ -49,25 +49,40 @@ impl BufferBudgetInner {
     }
 }
 
-/// How many bytes each principal uses.
+/// The share of one principal.
+#[derive(Debug)]
+struct Share {
+    /// `None` stands for all callers without a principal.
+    name: Option<PrincipalName>,
+    used: AtomicU64,
+    /// Locked by the first of those who wait for room in this share.
+    queue: tokio::sync::Mutex<()>,
+}
+
 #[derive(Default)]
 struct PrincipalTable {
-    by_name: HashMap<PrincipalName, Arc<AtomicU64>>,
+    by_name: HashMap<Option<PrincipalName>, Arc<Share>>,
     /// At which size idle principals are looked for again.
     sweep_size: usize,
 }
 
 impl PrincipalTable {
-    fn get(&mut self, name: &PrincipalName) -> Arc<AtomicU64> {
-        if let Some(used) = self.by_name.get(name) {
-            return Arc::clone(used);
+    fn get(&mut self, name: Option<PrincipalName>) -> Arc<Share> {
+        if let Some(share) = self.by_name.get(&name) {
+            return Arc::clone(share);
         }
         if self.by_name.len() >= self.sweep_size.max(MIN_SWEEP_SIZE) {
             // The requests of a principal share the counter with the table.
-            self.by_name.retain(|_, used| Arc::strong_count(used) > 1);
+            self.by_name.retain(|_, share| Arc::strong_count(share) > 1);
             self.sweep_size = 2 * self.by_name.len();
         }
-        Arc::clone(self.by_name.entry(name.clone()).or_default())
+        let share = Arc::new(Share {
+            name: name.clone(),
+            used: AtomicU64::new(0),
+            queue: tokio::sync::Mutex::default(),
+        });
+        self.by_name.insert(name, Arc::clone(&share));
+        share
     }
 }
 
@@ -88,10 +103,19 @@ impl BufferBudget {
     /// Begins to count the bytes of a request, with none so far. Without a principal, only the
     /// limit for all requests counts.
     pub fn begin_buffering(&self, principal: Option<&PrincipalName>) -> BufferedBytes {
-        let principals = || self.0.principals.lock();
+        self.begin(principal.map(|name| self.0.principals.lock().get(Some(name.clone()))))
+    }
+
+    /// Like [`begin_buffering`](Self::begin_buffering), but all callers without a principal count
+    /// as one.
+    pub(crate) fn begin_in_share(&self, principal: Option<&PrincipalName>) -> BufferedBytes {
+        self.begin(Some(self.0.principals.lock().get(principal.cloned())))
+    }
+
+    fn begin(&self, share: Option<Arc<Share>>) -> BufferedBytes {
         BufferedBytes {
             budget: self.clone(),
-            used_by_principal: principal.map(|name| principals().get(name)),
+            share,
             bytes: 0,
             excess_bytes: 0,
         }
@@ -116,8 +140,7 @@ impl fmt::Debug for BufferBudget {
 #[derive(Debug)]
 pub struct BufferedBytes {
     budget: BufferBudget,
-    /// The bytes of all requests of the same principal.
-    used_by_principal: Option<Arc<AtomicU64>>,
+    share: Option<Arc<Share>>,
     bytes: u64,
     /// Further bytes, which count only for the principal.
     excess_bytes: u64,
@@ -127,12 +150,26 @@ impl BufferedBytes {
     /// Returns a new, empty count of bytes for the same budget and principal.
     #[must_use]
     pub fn begin_more(&self) -> Self {
-        Self {
-            budget: self.budget.clone(),
-            used_by_principal: self.used_by_principal.clone(),
-            bytes: 0,
-            excess_bytes: 0,
-        }
+        self.budget.begin(self.share.clone())
+    }
+
+    /// Returns the principal for whom the bytes count.
+    pub fn principal(&self) -> Option<&PrincipalName> {
+        self.share.as_ref()?.name.as_ref()
+    }
+
+    /// Returns how many bytes one request can have if there are no others, whoever sends it.
+    pub fn max_request_bytes(&self) -> u64 {
+        (self.budget.0.limit / 2).max(self.budget.0.min_share)
+    }
+
+    /// Waits until the earlier callers with the same share have dropped their guards.
+    pub(crate) async fn queue(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        Some(self.share.as_ref()?.queue.lock().await)
+    }
+
+    fn used_by_principal(&self) -> Option<&AtomicU64> {
+        self.share.as_ref().map(|share| &share.used)
     }
 
     /// Returns how many bytes of this request are counted.
@@ -142,14 +179,14 @@ impl BufferedBytes {
 
     /// Returns how many bytes the principal uses; without one, how many all requests use.
     pub(crate) fn used_by_owner(&self) -> u64 {
-        let used = self.used_by_principal.as_deref();
+        let used = self.used_by_principal();
         used.unwrap_or(&self.budget.0.used).load(Ordering::Relaxed)
     }
 
     /// Returns how many bytes are free, less those that the principal uses.
     pub(crate) fn headroom(&self) -> u64 {
         let free = self.budget.0.limit.saturating_sub(self.budget.used());
-        match self.used_by_principal {
+        match self.share {
             Some(_) => free.saturating_sub(self.used_by_owner()),
             None => free,
         }
@@ -158,7 +195,7 @@ impl BufferedBytes {
     /// Adds bytes that cannot be refused. Those above the principal's share count only for the
     /// principal, so that they take no room from others.
     pub(crate) fn grow_beyond_share(&mut self, bytes: u64) {
-        let Some(principal) = &self.used_by_principal else {
+        let Some(principal) = self.used_by_principal() else {
             return self.grow_beyond_limit(bytes);
         };
         let excess = bytes.saturating_sub(self.headroom() / 2);
@@ -183,7 +220,7 @@ impl BufferedBytes {
         let free_after = |used: u64| inner.limit.checked_sub(used.checked_add(bytes)?);
         let more = |used: u64| free_after(used).map(|_| used + bytes);
         let used = add(&inner.used, more)?;
-        if let Some(principal) = &self.used_by_principal {
+        if let Some(principal) = self.used_by_principal() {
             let share = free_after(used).unwrap_or(0).max(inner.min_share);
             let more = |used: u64| Some(used + bytes).filter(|sum| *sum <= share);
             if add(principal, more).is_err() {
@@ -201,7 +238,7 @@ impl BufferedBytes {
     pub fn grow_beyond_limit(&mut self, bytes: u64) {
         let inner = &*self.budget.0;
         inner.used.fetch_add(bytes, Ordering::Relaxed);
-        if let Some(principal) = &self.used_by_principal {
+        if let Some(principal) = self.used_by_principal() {
             principal.fetch_add(bytes, Ordering::Relaxed);
         }
         self.bytes += bytes;
@@ -213,7 +250,7 @@ impl Drop for BufferedBytes {
     fn drop(&mut self) {
         let inner = &*self.budget.0;
         inner.used.fetch_sub(self.bytes, Ordering::Relaxed);
-        if let Some(principal) = &self.used_by_principal {
+        if let Some(principal) = self.used_by_principal() {
             principal.fetch_sub(self.bytes(), Ordering::Relaxed);
         }
         inner.report(-signed(self.bytes));
@@ -318,7 +355,7 @@ mod tests {
         }
         let principals = budget.0.principals.lock();
         assert!(principals.by_name.len() <= MIN_SWEEP_SIZE);
-        assert!(principals.by_name.contains_key(&"active".parse().unwrap()));
+        assert!(principals.by_name.contains_key(&"active".parse().ok()));
         drop((principals, active));
     }
 }

@@ -1,5 +1,5 @@
-//! Provides what all parts of a node need to run: deadlines, memory budgets, threads for blocking
-//! calls, TLS and HTTP clients, and the log.
+//! Provides what all parts of a node need to run: deadlines, memory budgets, limits for work,
+//! threads for blocking calls, TLS and HTTP clients, and the log.
 
 #![forbid(unsafe_code)]
 
@@ -8,10 +8,13 @@ mod blocking_pool;
 mod buffer_budget;
 mod deadline;
 mod http_client;
+mod permits;
 pub mod telemetry;
+pub mod work;
 
-pub use answer_budget::{AnswerBudget, HeldBytes, StreamedAnswer};
+pub use answer_budget::{AnswerBudget, HeldBytes, StreamedAnswer, WaitingShare};
 pub use blocking_pool::{BlockingError, BlockingPool};
 pub use buffer_budget::{BufferBudget, BufferExhausted, BufferedBytes};
 pub use deadline::Deadline;
 pub use http_client::{crypto_provider, http_client_builder, root_cause, send_request};
+pub use permits::{Permit, Permits};

@@ -25,7 +25,7 @@ pub(crate) struct Batch {
     pub(crate) records: VecDeque<Arc<Record>>,
     /// The partitions that have moved, and their offsets after the records.
     pub(crate) ends: Vec<(usize, i64)>,
-    pub(crate) _held: Option<HeldBytes>,
+    pub(crate) held: Option<HeldBytes>,
 }
 
 /// A client of the buffer.
@@ -116,6 +116,11 @@ impl Buffer {
                 self.groups.remove(&key);
             }
         }
+    }
+
+    /// Lets a subscriber pull again although it has not used up its batch.
+    pub(crate) fn rewind(&mut self, subscriber: &Subscriber) {
+        self.idle.remove(&subscriber.id);
     }
 
     pub(crate) fn wake_all(&self) {
@@ -287,7 +292,7 @@ mod tests {
         Batch {
             records: records.iter().map(copy).collect(),
             ends: Vec::from_iter(records.last().map(|last| (0, last.0 + 1))),
-            _held: None,
+            held: None,
         }
     }
 

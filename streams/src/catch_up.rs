@@ -4,15 +4,13 @@
 //! no reader ever waits for a client. A reader that is still at a client's position is used again,
 //! with what it has fetched ahead.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_kafka::{Error, LogEvent, LogReader};
-use sluice_runtime::AnswerBudget;
+use sluice_runtime::{AnswerBudget, Permit, Permits};
 use sluice_types::{PrincipalName, TopicName};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::buffer::Batch;
@@ -35,12 +33,11 @@ const TURN_TIME: Duration = Duration::from_millis(500);
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct CatchUp {
-    turns: Arc<Semaphore>,
-    turns_by_principal: Mutex<HashMap<PrincipalName, Weak<Semaphore>>>,
+    turns: Permits,
     /// The least recently used first.
     idle: Mutex<Vec<IdleReader>>,
     /// The memory of the batches that clients have not sent yet.
-    budget: AnswerBudget,
+    pub(crate) budget: AnswerBudget,
 }
 
 struct IdleReader {
@@ -53,44 +50,27 @@ struct IdleReader {
 
 /// The right to read one batch.
 pub(crate) struct Turn {
-    _permits: [Option<OwnedSemaphorePermit>; 2],
+    _permit: Permit,
     budget: AnswerBudget,
 }
 
 impl CatchUp {
     pub(crate) fn new(budget: AnswerBudget) -> Self {
         Self {
-            turns: Arc::new(Semaphore::new(MAX_READERS)),
-            turns_by_principal: Mutex::default(),
+            turns: Permits::new(MAX_READERS, MAX_READERS_OF_PRINCIPAL),
             idle: Mutex::default(),
             budget,
         }
     }
 
-    /// Waits for a turn. Clients get them in the order in which they ask.
+    /// Waits for memory and for a turn. Clients get them in the order in which they ask.
     pub(crate) async fn wait_for_turn(&self, principal: Option<&PrincipalName>) -> Turn {
-        let own = match principal {
-            Some(name) => self.turns_of(name).acquire_owned().await.ok(),
-            None => None,
-        };
+        let share = self.budget.waiting_share(principal);
+        let waiting = share.hold_before(MIN_BATCH_BYTES, self.turns.acquire(principal));
         Turn {
-            _permits: [own, Arc::clone(&self.turns).acquire_owned().await.ok()],
+            _permit: waiting.await.1,
             budget: self.budget.of(principal),
         }
-    }
-
-    fn turns_of(&self, principal: &PrincipalName) -> Arc<Semaphore> {
-        let mut all = self.turns_by_principal.lock();
-        all.get(principal)
-            .and_then(Weak::upgrade)
-            .unwrap_or_else(|| {
-                if all.len() == all.capacity() {
-                    all.retain(|_, turns| turns.strong_count() > 0);
-                }
-                let turns = Arc::new(Semaphore::new(MAX_READERS_OF_PRINCIPAL));
-                all.insert(principal.clone(), Arc::downgrade(&turns));
-                turns
-            })
     }
 
     pub(crate) fn close_idle_readers(&self) {
@@ -113,7 +93,7 @@ impl CatchUp {
             return Ok(idle.remove(index).reader);
         }
         // The others are kept for their clients, while there is room for one more.
-        let is_full = idle.len() > self.turns.available_permits();
+        let is_full = idle.len() > self.turns.available();
         let of_topic = || idle.iter().position(|idle| idle.epoch == of.epoch);
         let index = find(&[]).or_else(|| is_full.then(|| of_topic().unwrap_or(0)));
         let taken = index.map(|index| idle.remove(index));
@@ -185,7 +165,7 @@ impl Turn {
             }
         }
         batch.ends.clone_from(&positions);
-        batch._held = Some(self.budget.hold(bytes));
+        batch.held = Some(self.budget.hold(bytes));
         let fetched = shared.metrics.fetched.with_label_values(&["catch_up"]);
         fetched.inc_by(batch.records.len() as u64);
         if unread == 0 {

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::Error;
 use crate::buffer::{Batch, Buffer};
 use crate::catch_up::CatchUp;
+use crate::convert::JsonInFlight;
 use crate::metrics::Metrics;
 use crate::record::Record;
 
@@ -59,6 +60,7 @@ pub(crate) struct Shared {
     pub(crate) kafka: Arc<Kafka>,
     pub(crate) tail: TopicTail,
     pub(crate) catch_up: CatchUp,
+    pub(crate) in_flight: JsonInFlight,
     pub(crate) metrics: Metrics,
     feeds: Mutex<Vec<Weak<Feed>>>,
     /// Each feed counts as one byte, for the principal that has needed it first.
@@ -84,6 +86,7 @@ impl TopicStreams {
             kafka: Arc::clone(kafka),
             tail,
             catch_up: CatchUp::new(AnswerBudget::new(config.buffer_bytes / 2)),
+            in_flight: JsonInFlight::default(),
             feeds: Mutex::default(),
             places: BufferBudget::new(config.max_topics as u64, 1, metrics.topics.clone()),
             metrics,

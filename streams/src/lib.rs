@@ -8,6 +8,7 @@
 //!           catch_up.rs        for clients that are behind the buffer
 //!
 //!   record.rs  a record, and its JSON in each format     cursor.rs  the text of a position
+//!   convert.rs filters and encodes records, within limits
 //! ```
 //! A client's whole state is its cursor. It pulls what follows that cursor when its connection has
 //! room, so nothing is queued for it, and nobody waits for it.
@@ -16,6 +17,7 @@
 
 mod buffer;
 mod catch_up;
+mod convert;
 mod cursor;
 mod feed;
 mod metrics;

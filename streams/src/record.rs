@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use sluice_formats::{HeadersFormat, MessageFormat, filtered_key};
+use sluice_runtime::work::{self, Allowance, Stop};
 use sluice_types::{Offset, RecordHeaders, RecordRef};
 
 /// The memory of a record besides its bytes: this struct, and its entries in the buffer.
@@ -24,6 +25,9 @@ pub(crate) struct Record {
     /// The memory without the JSON, in bytes.
     pub(crate) size: u64,
     json: Mutex<JsonCache>,
+    /// The memory that the last attempt on the pool has lacked, so that others do not repeat it.
+    /// Locked during an attempt. HTTP workers never wait for it.
+    pooled: Mutex<Option<(Encoding, u64)>>,
 }
 
 #[derive(Default)]
@@ -31,6 +35,8 @@ struct JsonCache {
     /// The size of the buffer that has the record. Only then is its JSON kept.
     buffer_bytes: Option<Arc<AtomicU64>>,
     by_encoding: Vec<(Encoding, Bytes)>,
+    /// Whether no more clients try to encode the record inline.
+    needs_pool: bool,
 }
 
 impl Record {
@@ -44,6 +50,7 @@ impl Record {
             headers: record.headers.clone(),
             size: record.memory_size() + OVERHEAD_BYTES,
             json: Mutex::default(),
+            pooled: Mutex::default(),
         })
     }
 
@@ -63,20 +70,45 @@ impl Record {
         }
     }
 
-    /// Returns the JSON of the record. While it is in a buffer, `encode` is called only once for
-    /// each encoding.
-    pub(crate) fn json(&self, encoding: Encoding, encode: impl FnOnce() -> Bytes) -> Bytes {
-        let cache = &mut *self.json.lock();
+    /// Returns the JSON of the record. While it is in a buffer, it is encoded only once for each
+    /// encoding, unless the buffer would grow far beyond `max_bytes` before it is trimmed.
+    pub(crate) fn json(
+        &self,
+        encoding: Encoding,
+        allowance: &mut Allowance,
+        max_bytes: u64,
+        encode: impl FnOnce(&mut Allowance) -> Result<Bytes, Stop>,
+    ) -> Result<Bytes, Stop> {
+        let pooled = (!allowance.is_inline()).then(|| self.pooled.lock());
+        let mut cache = self.json.lock();
         if let Some((_, json)) = cache.by_encoding.iter().find(|known| known.0 == encoding) {
-            return json.clone();
+            return Ok(json.clone());
         }
-        let json = encode();
-        if let Some(bytes) = &cache.buffer_bytes {
-            bytes.fetch_add(json.len() as u64, Ordering::Relaxed);
+        let json = match pooled {
+            None if cache.needs_pool => return Err(Stop::Steps),
+            None => encode(allowance).inspect_err(|_| cache.needs_pool = true)?,
+            Some(mut lacked) => {
+                cache.needs_pool = true;
+                if let Some((_, bytes)) = lacked.filter(|lacked| lacked.0 == encoding) {
+                    allowance.run(|| work::allocate(bytes as usize))??;
+                }
+                let encoded = MutexGuard::unlocked(&mut cache, || encode(allowance));
+                if let Err(Stop::Bytes(bytes)) = encoded {
+                    *lacked = Some((encoding, bytes));
+                }
+                drop(lacked);
+                encoded?
+            }
+        };
+        let (length, limit) = (json.len() as u64, max_bytes + max_bytes / 4 + 2 * self.size);
+        if let Some(bytes) = &cache.buffer_bytes
+            && bytes.load(Ordering::Relaxed) + length <= limit
+        {
+            bytes.fetch_add(length, Ordering::Relaxed);
             cache.by_encoding.reserve_exact(1);
             cache.by_encoding.push((encoding, json.clone()));
         }
-        json
+        Ok(json)
     }
 
     /// Counts the record and its JSON in the size of a buffer, until [`leave`](Self::leave).

@@ -1,6 +1,5 @@
 //! Gives one client the records that follow its cursor.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,25 +7,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prometheus::IntGauge;
-use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId, needs_schema, write_record};
+use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId, needs_schema};
 use sluice_kafka::Error as KafkaError;
-use sluice_runtime::Deadline;
+use sluice_runtime::work::{self, Allowance, Stop};
+use sluice_runtime::{Deadline, WaitingShare};
 use sluice_types::TopicName;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::buffer::{Batch, Subscriber};
+use crate::convert::{STEP_BYTES, Step};
 use crate::cursor::Cursor;
 use crate::feed::{Description, Feed};
-use crate::record::{Record, hash_text};
+use crate::record::hash_text;
 use crate::start::topic_id;
 use crate::{Error, StreamSpec};
 
 /// How long a cursor that has moved without a record for the client stays unsent, at most.
 const POSITION_INTERVAL: Duration = Duration::from_secs(5);
-/// How many bytes of records are looked at before the events are sent.
-const STEP_BYTES: u64 = 128 * 1024;
+/// A stream may keep so many bytes of records from the buffer without counting them.
+const MAX_UNCOUNTED_BYTES: u64 = 2 * STEP_BYTES;
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause before a position that Kafka has refused is checked.
 const REFUSED_DELAY: Duration = Duration::from_millis(200);
@@ -64,7 +65,7 @@ pub trait EventWriter {
 
 /// Reads topics for one client.
 pub struct TopicStream {
-    spec: StreamSpec,
+    spec: Arc<StreamSpec>,
     cursor: Cursor,
     /// In the order of the cursor.
     topics: Vec<Follower>,
@@ -79,6 +80,10 @@ pub struct TopicStream {
     has_ended: bool,
     /// Its own, so that the unknown ids of one client do not limit the lookups of another.
     schemas: KnownSchemas,
+    /// Renewed only when the stream has waited for records. So a backlog is converted on the pool.
+    inline: Allowance,
+    /// The size of the next record's JSON, if there was no room for it.
+    awaited_bytes: Option<u64>,
     wake: Arc<Notify>,
     /// Whether the cursor has moved since the last event, and when that was.
     has_moved: bool,
@@ -120,7 +125,7 @@ impl TopicStream {
         feeds: Vec<(Arc<Feed>, Description)>,
     ) -> Self {
         let mut stream = Self {
-            spec,
+            spec: Arc::new(spec),
             cursor,
             topics: Vec::with_capacity(feeds.len()),
             current: 0,
@@ -129,6 +134,8 @@ impl TopicStream {
             notices: VecDeque::new(),
             has_ended: false,
             schemas: KnownSchemas::default(),
+            inline: Allowance::INLINE,
+            awaited_bytes: None,
             wake: Arc::default(),
             has_moved: false,
             sent_at: Instant::now(),
@@ -181,9 +188,10 @@ impl TopicStream {
             }
             if !self.batch.ends.is_empty() {
                 idle_topics = 0;
-                let written = self.write_batch(writer);
-                self.schemas.release();
-                match written {
+                let Some(step) = self.convert().await? else {
+                    continue;
+                };
+                match self.write_step(step, writer) {
                     (true, _) => break,
                     (false, Some(missing)) => Box::pin(self.fetch_schema(missing)).await?,
                     // Lets other clients run while this one skips many records.
@@ -212,6 +220,7 @@ impl TopicStream {
             } else {
                 idle_topics = 0;
                 self.wait().await;
+                self.inline = Allowance::INLINE;
             }
         }
         self.sent_at = Instant::now();
@@ -382,42 +391,120 @@ impl TopicStream {
         self.topics[index].checked = (known == count).then_some(description);
     }
 
-    /// Writes a part of the batch. Returns whether it has written an event, and the schema that it
-    /// lacks to go on.
-    fn write_batch(&mut self, writer: &mut impl EventWriter) -> (bool, Option<SchemaId>) {
-        let (spec, feed) = (&self.spec, &self.topics[self.current].feed);
-        let payloads = PayloadWriter {
-            format: spec.format,
-            schemas: &self.schemas,
+    /// Filters and encodes the first records of the batch. Returns `None` if it has dropped the batch.
+    async fn convert(&mut self) -> Result<Option<Step>, KafkaError> {
+        let (feed, spent) = (&self.topics[self.current].feed, self.inline.spent());
+        let (records, inline) = (self.batch.records.iter(), &mut self.inline);
+        let converted = match self.awaited_bytes.take() {
+            Some(bytes) => Err(Stop::Bytes(bytes)),
+            None => Step::convert(records, feed, &self.spec, &self.schemas, inline),
         };
-        let (mut has_written, mut bytes) = (false, 0);
-        while bytes < STEP_BYTES && !self.batch.ends.is_empty() {
-            let mut json = None;
-            if let Some(record) = self.batch.records.front() {
-                let borrowed = record.borrow(feed.topic.as_str());
-                let encode = || encode(feed, record, payloads, spec);
-                json = match payloads.select(&borrowed, &spec.filter) {
-                    Err(missing) => return (has_written, Some(missing)),
-                    Ok(false) => None,
-                    Ok(true) if !payloads.has_schemas(&borrowed) => Some(encode()),
-                    Ok(true) => Some(record.json((spec.format, spec.headers), encode)),
-                };
-                bytes += record.size;
-                let next = record.offset() + 1;
-                self.has_moved |= self.cursor.advance(self.current, record.partition, next);
-                self.batch.records.pop_front();
+        self.schemas.release();
+        match converted {
+            Ok(step) => {
+                work::pause(self.inline.spent() - spent + step.bytes).await;
+                Ok(Some(step))
             }
-            if self.batch.records.is_empty() {
-                for (partition, end) in std::mem::take(&mut self.batch).ends {
-                    self.has_moved |= self.cursor.advance(self.current, partition, end);
+            Err(stop) => Box::pin(self.convert_on_pool(stop)).await,
+        }
+    }
+
+    async fn convert_on_pool(&mut self, stop: Stop) -> Result<Option<Step>, KafkaError> {
+        if let Err((share, bytes)) = self.count_batch() {
+            drop(share.hold(bytes).await);
+            return Ok(None);
+        }
+        let (feed, spec) = (&self.topics[self.current].feed, Arc::clone(&self.spec));
+        let (feed, mut bytes) = (Arc::clone(feed), 0);
+        let records = self.batch.records.iter().take_while(|record| {
+            bytes += record.size;
+            bytes - record.size < STEP_BYTES
+        });
+        let records: Vec<_> = records.cloned().collect();
+        let (format, schemas) = (spec.format, &self.schemas);
+        let borrowed = records.iter().map(|it| it.borrow(feed.topic.as_str()));
+        let schemas = PayloadWriter { format, schemas }.schemas_of(borrowed);
+        let convert =
+            move |it: &mut Allowance| Step::convert(records.iter(), &feed, &spec, &schemas, it);
+        let (mut step, held) = self.response_share().convert(stop, convert).await?;
+        step.reserved = Some(held).filter(|held| held.bytes() > 0);
+        Ok(Some(step))
+    }
+
+    fn response_share(&self) -> WaitingShare {
+        let budget = self.topics[self.current].feed.shared.tail.answer_budget();
+        budget.waiting_share(self.spec.principal.as_ref())
+    }
+
+    /// Counts large records from the buffer before the stream waits, because the buffer may drop them
+    /// meanwhile. If there is no room, this drops the batch, and returns where it lacks how much.
+    fn count_batch(&mut self) -> Result<(), (WaitingShare, u64)> {
+        if self.batch.held.is_some() {
+            return Ok(());
+        }
+        let bytes = self.batch.records.iter().map(|record| record.size).sum();
+        if bytes <= MAX_UNCOUNTED_BYTES {
+            return Ok(());
+        }
+        let topic = &self.topics[self.current];
+        let budget = &topic.feed.shared.catch_up.budget;
+        let share = budget.waiting_share(self.spec.principal.as_ref());
+        self.batch.held = share.try_hold(bytes);
+        if self.batch.held.is_some() {
+            return Ok(());
+        }
+        (self.batch, self.awaited_bytes) = (Batch::default(), None);
+        topic.feed.state.lock().buffer.rewind(&topic.subscriber);
+        Err((share, bytes))
+    }
+
+    /// Writes the converted records. Returns whether it has written an event, and the schema that it
+    /// lacks to go on.
+    fn write_step(
+        &mut self,
+        step: Step,
+        writer: &mut impl EventWriter,
+    ) -> (bool, Option<SchemaId>) {
+        let (mut has_written, mut missing) = (false, step.missing);
+        self.finish_batch();
+        for mut json in step.json {
+            if let Some(uncounted) = json {
+                let length = uncounted.len() as u64;
+                let hold = |bytes| match step.reserved {
+                    Some(_) => Some(self.response_share().hold_now(bytes)),
+                    None => self.response_share().try_hold(bytes),
+                };
+                let in_flight = &self.topics[self.current].feed.shared.in_flight;
+                json = in_flight.count(uncounted, self.spec.principal.as_ref(), hold);
+                if json.is_none() {
+                    (self.awaited_bytes, missing) = (Some(length), None);
+                    break;
                 }
             }
+            if let Some(record) = self.batch.records.pop_front() {
+                let next = record.offset() + 1;
+                self.has_moved |= self.cursor.advance(self.current, record.partition, next);
+            }
+            self.finish_batch();
             if let Some(json) = json {
                 writer.record(self.cursor.text(), &json);
                 (has_written, self.has_moved) = (true, false);
             }
         }
-        (has_written, None)
+        if has_written {
+            // The client may take long to read the events.
+            let _ = self.count_batch();
+        }
+        (has_written, missing)
+    }
+
+    /// Moves the cursor to the ends of the batch, if it has no more records.
+    fn finish_batch(&mut self) {
+        if self.batch.records.is_empty() {
+            for (partition, end) in std::mem::take(&mut self.batch).ends {
+                self.has_moved |= self.cursor.advance(self.current, partition, end);
+            }
+        }
     }
 
     async fn fetch_schema(&mut self, id: SchemaId) -> Result<(), KafkaError> {
@@ -434,26 +521,6 @@ impl TopicStream {
 
 fn ends(description: &Description) -> Vec<i64> {
     description.log.offsets.iter().map(|log| log.end).collect()
-}
-
-fn encode(feed: &Feed, record: &Record, payloads: PayloadWriter<'_>, spec: &StreamSpec) -> Bytes {
-    thread_local!(static SCRATCH: RefCell<Vec<u8>> = RefCell::default());
-    feed.shared.metrics.encoded.inc();
-    SCRATCH.with_borrow_mut(|json| {
-        json.clear();
-        json.shrink_to(STEP_BYTES as usize);
-        let record = record.borrow(feed.topic.as_str());
-        write_record(json, &record, payloads, spec.headers);
-        // A value that is JSON is copied as it is. Its line breaks are only white space.
-        let one_line = |byte: &u8| {
-            if matches!(byte, b'\n' | b'\r') {
-                b' '
-            } else {
-                *byte
-            }
-        };
-        json.iter().map(one_line).collect::<Vec<_>>().into()
-    })
 }
 
 /// Counts itself in a gauge while it exists.

@@ -41,7 +41,7 @@ const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
 ///
 /// A writer only appends to `body`: earlier parts of the answer may be in other chunks, or already
 /// sent. It keeps no state, because the session can discard an answer and begin again. It runs on
-/// the session's thread, and must not block.
+/// the session's thread, or on the pool for a large record, and must not block.
 pub trait AnswerWriter: Debug + Send + Sync {
     /// Returns the formats of keys and values. The session fetches the schemas that they need.
     fn format(&self, spec: &SessionSpec) -> MessageFormat;
@@ -117,18 +117,16 @@ impl AnswerBuilder {
         }
     }
 
-    /// Appends a record to the body. A large body is streamed in chunks, if the poll allows it.
-    pub(super) fn add(
-        &mut self,
-        record: &RecordRef<'_>,
-        payloads: PayloadWriter<'_>,
-        pool: &ChunkPool,
-    ) {
+    /// Returns the body to which this record must be appended. If it is, call [`add`](Self::add).
+    pub(super) fn body_for(&mut self, record: &RecordRef<'_>, pool: &ChunkPool) -> &mut Vec<u8> {
         if self.body_chunks.is_none() {
             self.make_room(record.size(), pool);
         }
-        self.writer
-            .write_record(&mut self.body, self.count, record, payloads);
+        &mut self.body
+    }
+
+    /// Counts a record that was appended. A large body is streamed in chunks, if the poll allows it.
+    pub(super) fn add(&mut self, record: &RecordRef<'_>) {
         let headers = record.headers.iter();
         self.trace
             .link_record(headers.map(|it| (it.name, it.value)));
@@ -366,7 +364,9 @@ mod tests {
                 value: Some(value.as_bytes()),
                 headers: RecordHeaders::empty(),
             };
-            answer.add(&record, payloads, pool);
+            let index = answer.count;
+            TestWriter.write_record(answer.body_for(&record, pool), index, &record, payloads);
+            answer.add(&record);
         }
         answer
     }

@@ -6,6 +6,7 @@
 //!                   │    └──► ops.rs: one op at a time, on the group member of `sluice_kafka`
 //!                   ▼           rebalance.rs, manual_assignment.rs, commit.rs, seek.rs,
 //!   poll.rs, poll_queue.rs      transaction.rs, handover.rs, ending.rs
+//!   conversion.rs: large records, on the pool
 //!                   ▼
 //!   answer.rs: the body in chunks, written by the poll's `AnswerWriter`
 //!                   ▼
@@ -19,6 +20,7 @@
 mod actor;
 mod answer;
 mod commit;
+mod conversion;
 mod delivery;
 mod ending;
 mod handover;

@@ -35,17 +35,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use sluice_formats::{KnownSchemas, PayloadWriter, RegisteredSchema, SchemaError, SchemaId};
+use sluice_formats::{
+    DetachedRecord, KnownSchemas, PayloadWriter, RegisteredSchema, SchemaError, SchemaId,
+};
 use sluice_kafka::client::trim_memory_soon;
 use sluice_kafka::member::{
     AssignmentStatus, DrainControl, FetchSummary, GroupConnection, no_broker_error,
 };
 use sluice_kafka::{Cursor, Error};
 use sluice_runtime::Deadline;
+use sluice_runtime::work::Allowance;
 use tokio::time::Instant;
 
 use super::actor::SessionActor;
 use super::answer::{AnswerBuilder, AnswerSummary};
+use super::conversion::{Conversion, write_selected};
 use super::delivery::{AckId, DeliveryAck};
 use super::mailbox::SessionReply;
 use super::phase::SessionPhase;
@@ -67,11 +71,13 @@ const DELIVERY_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Most bytes of memory of the records that a filter discards in one turn. Timers and the other
 /// sessions of the thread run between two turns.
 const MAX_DISCARDED_BYTES: u64 = 2 * 1024 * 1024;
+/// Most steps of filtering and decoding in one turn. A response with records is sent after them.
+const MAX_TURN_STEPS: u64 = 8 << 20;
 
 /// How long the session waits after a failed request to the schema registry.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How long a poll that waits only for a schema may exceed its time.
-const EXTRA_WAIT: Duration = Duration::from_secs(3);
+/// How long a poll that waits only for a schema or a conversion may exceed its time.
+pub(super) const EXTRA_WAIT: Duration = Duration::from_secs(3);
 
 /// Most records of a partition in a row while others wait. Small polls have shorter turns, which
 /// take a little more time per record.
@@ -251,8 +257,17 @@ impl SessionActor {
         let Some(waiting) = self.polls.current_mut() else {
             return FetchSummary::default();
         };
+        let mut converted = match waiting.conversion.take() {
+            Some(Conversion::Done(converted)) => Some(converted),
+            None => None,
+            running => {
+                waiting.conversion = running;
+                return self.read_ahead(connection);
+            }
+        };
+        let writer = &*waiting.request.writer;
         let payloads = PayloadWriter {
-            format: waiting.request.writer.format(spec),
+            format: writer.format(spec),
             schemas: &self.schemas.known,
         };
         let mut answer = waiting
@@ -272,7 +287,7 @@ impl SessionActor {
             .get()
             .min(self.answer_size.max_bytes());
         let max_records = waiting.request.max_records.get() as usize;
-        let (mut is_full, mut missing) = (false, None);
+        let (mut is_full, mut missing, mut large, mut steps) = (false, None, None, 0);
         let (filter, mut discarded, mut discarded_bytes) = (&spec.options.filter, 0, 0);
         let mut summary = self.member.fetch_buffer.drain(
             &connection.consumer,
@@ -286,9 +301,35 @@ impl SessionActor {
                     is_full = true;
                     return DrainControl::Stop;
                 }
-                let selected = payloads.select(record, filter);
+                if discarded_bytes >= MAX_DISCARDED_BYTES || steps >= MAX_TURN_STEPS {
+                    return DrainControl::Stop;
+                }
+                let (index, mut inline) = (answer.count, Allowance::INLINE);
+                let body = answer.body_for(record, &self.env.chunk_pool);
+                let written = match converted.take_if(|it| index == 0 && it.is_of(record)) {
+                    Some(converted) => {
+                        body.extend_from_slice(&converted.json);
+                        Ok(converted.selected)
+                    }
+                    None => write_selected(
+                        &mut inline,
+                        body,
+                        (writer, index),
+                        record,
+                        (payloads, filter),
+                    ),
+                };
+                steps += inline.spent();
+                let selected = match written {
+                    Ok(selected) => selected,
+                    Err(stop) => {
+                        is_full = index > 0;
+                        large = (!is_full).then(|| (DetachedRecord::new(record, payloads), stop));
+                        return DrainControl::Stop;
+                    }
+                };
                 missing = selected.err();
-                if missing.is_some() || discarded_bytes >= MAX_DISCARDED_BYTES {
+                if missing.is_some() {
                     return DrainControl::Stop;
                 }
                 if selected == Ok(false) {
@@ -296,7 +337,7 @@ impl SessionActor {
                     discarded_bytes += record.memory_size();
                     return DrainControl::Discard;
                 }
-                answer.add(record, payloads, &self.env.chunk_pool);
+                answer.add(record);
                 is_full = answer.count >= max_records
                     || answer.record_bytes >= max_bytes
                     || answer.len() >= budget;
@@ -312,15 +353,22 @@ impl SessionActor {
             self.env.metrics.filtered_records.inc_by(discarded);
             self.member.skip_gaps();
         }
-        if discarded_bytes >= MAX_DISCARDED_BYTES && !mem::replace(&mut self.has_next_turn, true) {
+        let is_turn_over = discarded_bytes >= MAX_DISCARDED_BYTES || steps >= MAX_TURN_STEPS;
+        if is_turn_over && !mem::replace(&mut self.has_next_turn, true) {
             ctx.run_later(Duration::from_millis(1), |actor, ctx| {
                 actor.has_next_turn = false;
                 actor.poll_kafka(ctx);
             });
         }
+        let must_wait = missing.is_some() || large.is_some();
+        if let Some((record, stop)) = large {
+            self.start_conversion(record, stop, ctx);
+        }
         if let Some(id) = missing {
             self.schemas.is_awaited = answer.count == 0;
             self.fetch_schema(id, ctx);
+        }
+        if must_wait {
             // Events that are queued behind this record must still be handled.
             let read_ahead = self.read_ahead(connection);
             summary.has_records |= read_ahead.has_records;
@@ -457,6 +505,7 @@ impl SessionActor {
         self.poll_kafka(ctx);
         if !self.check_lease(ctx)
             || self.await_schema(poll_id, ctx)
+            || self.await_conversion(poll_id, ctx)
             || self.wait_for_fetch(poll_id, ctx)
         {
             return;

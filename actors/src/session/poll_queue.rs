@@ -10,6 +10,7 @@ use sluice_runtime::Deadline;
 use tokio::time::Instant;
 
 use super::answer::AnswerBuilder;
+use super::conversion::Conversion;
 use super::mailbox::SessionReply;
 use crate::{ExplicitAck, PollAnswer, PollRequest};
 
@@ -136,6 +137,10 @@ pub(super) struct WaitingPoll {
     times_out_at: Option<Instant>,
     /// The time is over, and the poll waits only for a schema that is being fetched.
     pub(super) awaits_schema_only: bool,
+    /// The time is over, and the poll has waited only for its conversion.
+    pub(super) awaits_conversion_only: bool,
+    /// The large record with which the response will begin.
+    pub(super) conversion: Option<Conversion>,
     /// The records that the poll has collected.
     pub(super) answer: Option<AnswerBuilder>,
     /// The cursor of the client, until there are partitions to which it can be applied.
@@ -165,6 +170,8 @@ impl WaitingPoll {
             is_timer_started: false,
             times_out_at: None,
             awaits_schema_only: false,
+            awaits_conversion_only: false,
+            conversion: None,
             answer: None,
             resume_cursor: None,
             reply,

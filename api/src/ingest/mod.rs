@@ -94,7 +94,7 @@ impl Input for Ingest {
             value_schema: SchemaChoice::default(),
             compression,
             is_async: false,
-            records: parse_body(body, parse).await?,
+            records: parse_body(body, &buffered_bytes, parse).await?,
         };
         Ok(Self {
             records,

@@ -7,6 +7,7 @@ use sluice_formats::{
     MessageFormat, PayloadWriter, write_headers_object, write_integer, write_position, write_string,
 };
 use sluice_kafka::TailWriter;
+use sluice_runtime::work;
 use sluice_types::{ReadFilter, RecordRef, SessionSpec, Timestamp};
 
 /// Defines the `ack` value that acknowledges no records. Answers without messages have it; clients
@@ -84,6 +85,8 @@ impl TailWriter for MessagesWriter {
         for record in records.iter().rev() {
             let mut message = Vec::new();
             write_message(&mut message, record, payloads);
+            // Plain text has not reported by how much its escapes make it longer.
+            let _ = work::temporary(|| work::allocate(message.len()));
             length += message.len() as u64;
             if length > max_bytes && !messages.is_empty() {
                 break;

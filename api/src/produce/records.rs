@@ -119,7 +119,10 @@ impl Input for Produce {
         let (query, errors) = fields.parse_and_continue();
         let (body, buffered_bytes) = request.read_records().await?;
         let max_records = request.state().produce_records;
-        let body = parse_body(body, move |body| parse(body, max_records, errors)).await?;
+        let body = parse_body(body, &buffered_bytes, move |body| {
+            parse(body, max_records, errors)
+        })
+        .await?;
         let query = query.ok_or_else(|| Problem::internal("an error of the query was lost"))?;
         let records = ProduceRequest {
             topic,

@@ -80,7 +80,7 @@ impl TransactionRecords {
             let records = query.map(|query| group_by_topic(parsed, query, &mut errors));
             Ok((records, members, errors))
         };
-        let (records, members, errors) = parse_body(body, parse).await?;
+        let (records, members, errors) = parse_body(body, &buffered_bytes, parse).await?;
         let mut fields = Fields::<T>::from_body(Some(members), errors);
         check_members(&mut fields);
         let members = fields.parse()?;

@@ -17,8 +17,9 @@ use sluice_http::error::schema_registry_not_configured;
 use sluice_http::reply::JSON;
 use sluice_http::request_times::{QUEUE_CREATION_TIME, RequestStep, TimeLimit};
 use sluice_queues::{Action, Outcome, Receive, WorkerRights};
+use sluice_runtime::StreamedAnswer;
 use sluice_types::{GroupId, TopicName};
-use tokio::task::yield_now;
+use tokio::time::timeout_at;
 
 use super::configuration::{INTERNAL_NAME, is_internal, named_topics};
 use super::finish::{ApiReceipt, DEFAULT_VISIBILITY_MS, Receipts, Visibility, parse_receipts};
@@ -178,8 +179,8 @@ pub(super) fn parse(
     })
 }
 
-/// How many bytes of an answer are written before other requests of this thread have their turn.
-const BYTES_PER_TURN: usize = 256 * 1024;
+/// A response that is being written is counted in steps of this size.
+const MAX_UNCOUNTED_BYTES: u64 = 64 * 1024;
 
 /// Holds a request for messages of a queue.
 struct ReceiveInput {
@@ -285,12 +286,20 @@ async fn write_reply(
 ) -> Result<Reply, Problem> {
     let (state, deadline) = (request.state(), request.times().work_deadline);
     let mut body = b"{\"messages\":[".to_vec();
-    let mut turn_end = BYTES_PER_TURN;
+    let principal = request.caller().sharing_principal();
+    let share = state.answer_budget.of(principal);
+    let waiting_share = state.answer_budget.waiting_share(principal);
+    let (mut held, mut count) = (StreamedAnswer::from(share.hold(0)), 0);
     let trace = TraceSpan::current();
     for (index, (receipt, message)) in messages
         .iter(&state.identity.node(), state.clock.now())
         .enumerate()
     {
+        // The messages were chosen by their bytes, and their JSON can have many times as many.
+        let start = body.len();
+        if index > 0 && start as u64 > share.max_answer_bytes().get() {
+            break;
+        }
         let separator = if index == 0 { "" } else { "," };
         // Writing to a vector cannot fail.
         let _ = write!(body, "{separator}{{\"receipt\":{},", Value::from(receipt));
@@ -306,28 +315,39 @@ async fn write_reply(
         let headers = message.headers.iter();
         trace.link_record(headers.map(|(name, value)| (&**name, value.as_deref())));
         let format = input.parameters.format;
-        let (encoder, principal) = (&state.record_encoder, request.caller().sharing_principal());
-        encoder
-            .write_members(&mut body, record, format, principal, deadline)
-            .await
-            .map_err(sluice_kafka::Error::from)?;
+        let encoder = &state.record_encoder;
+        // Only the first message waits for memory, because the response holds none yet.
+        let writing = encoder.write_members(
+            &mut body,
+            record,
+            format,
+            &waiting_share,
+            index == 0,
+            deadline,
+        );
+        let written = timeout_at(deadline.instant(), writing).await;
+        let written = written.map_err(|_| sluice_kafka::Error::TooManyReads)?;
+        if !written.map_err(sluice_kafka::Error::from)? {
+            body.truncate(start);
+            break;
+        }
         if message.is_unreadable {
             body.extend_from_slice(b",\"unreadable\":true");
         }
         let _ = write!(body, ",\"delivery_count\":{}}}", message.delivery_count);
-        if body.len() > turn_end {
-            yield_now().await;
-            turn_end = body.len() + BYTES_PER_TURN;
+        if body.len() as u64 > held.bytes() + MAX_UNCOUNTED_BYTES {
+            held.hold(body.len() as u64);
         }
+        count += 1;
     }
+    messages.truncate(count);
     body.push(b']');
     if let Some(results) = ack_results {
         let _ = write!(body, ",\"ack_results\":{}", json!(results));
     }
     body.push(b'}');
-    let share = state.answer_budget.of(request.caller().sharing_principal());
-    messages.hold(share.hold(body.len() as u64));
-    let count = messages.count();
+    held.hold(body.len() as u64);
+    messages.hold(held.finish());
     let reply = Reply::new(JSON, body).with_record_count(count);
     Ok(reply.with_ack(messages))
 }

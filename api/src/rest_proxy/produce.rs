@@ -18,7 +18,7 @@ use super::input::{
     Bounded, Lenient, PartitionNumber, invalid, invalid_body, path_partition, sent_format,
 };
 use super::writing::{
-    Converter, Encoding, Header, MAX_INLINE_BYTES, decode_headers, register, run, send,
+    Encoding, Header, convert, converter, decode_headers, payload_bytes, register, send,
 };
 use crate::prelude::*;
 
@@ -59,7 +59,6 @@ pub(super) struct Produce {
     partition: Option<Partition>,
     records: Vec<ProducerRecord>,
     sources: [Source; 2],
-    body_bytes: usize,
     buffered: BufferedBytes,
 }
 
@@ -71,8 +70,8 @@ impl Input for Produce {
             sent_format(request.headers()),
             request.state().produce_records,
         );
-        let (body_bytes, name) = (body.len(), topic.clone());
-        let parsing = parse_body(body, move |body| {
+        let name = topic.clone();
+        let parsing = parse_body(body, &buffered, move |body| {
             parse(body, &name, partition, format, max_records)
         });
         let (records, sources) = parsing.await?;
@@ -81,7 +80,6 @@ impl Input for Produce {
             partition,
             records,
             sources,
-            body_bytes,
             buffered,
         })
     }
@@ -219,27 +217,21 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
         key.into_encoding(request).await?,
         value.into_encoding(request).await?,
     ];
-    let converter = Converter::new(request, &topic, encodings).await?;
-    let (name, mut bytes_left) = (topic.clone(), request.state().body_bytes);
-    let is_long = converter.may_block() || input.body_bytes > MAX_INLINE_BYTES;
-    let converting = run(is_long, move || {
-        for (index, record) in records.iter_mut().enumerate() {
-            let size = converter.convert(record).map_err(|error| {
-                let problem = record_problem(&error, &name);
-                let detail = format!("No record was written. Record {index}: {}", problem.detail);
-                Problem::new(problem.code, detail)
-            })?;
-            // The defaults of a schema can make records much longer than their text.
-            bytes_left = bytes_left.checked_sub(size).ok_or_else(|| {
-                Problem::new(
-                    Code::BodyTooLarge,
-                    "The encoded records are larger than limits.body_bytes: send fewer.",
-                )
-            })?;
-        }
-        Ok(records)
-    });
-    let outcomes = send(request, &topic, converting.await?, input.buffered).await?;
+    let mut converter = converter(request, &topic, &input.buffered, input.buffered.bytes())?;
+    let mut refused = convert(request, &mut converter, &topic, encodings, &mut records).await?;
+    if let Some((index, error)) = refused.pop_first() {
+        let problem = record_problem(&error, &topic);
+        let detail = format!("No record was written. Record {index}: {}", problem.detail);
+        return Err(Problem::new(problem.code, detail));
+    }
+    // The defaults of a schema can make records much longer than their text.
+    if records.iter().map(payload_bytes).sum::<usize>() > request.state().body_bytes {
+        let detail = "The encoded records are larger than limits.body_bytes: send fewer.";
+        return Err(Problem::new(Code::BodyTooLarge, detail));
+    }
+    // The producers count the records from here on.
+    drop(converter);
+    let outcomes = send(request, &topic, records, input.buffered).await?;
     let offsets: Vec<Entry> = outcomes.iter().map(|it| entry(it, &topic)).collect();
     let errors = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
     let is_for_request = |error: &&RecordError| match error {

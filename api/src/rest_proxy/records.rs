@@ -14,7 +14,7 @@ use sluice_formats::{SchemaError, SchemaId, SchemaRef, needs_schema};
 use sluice_http::error::{Code, kafka_timeout, record_problem, schema_registry_not_configured};
 use sluice_http::record_stream::RecordStream;
 use sluice_http::reply::JSON;
-use sluice_kafka::{Error, ProduceRequest, ProducerHeaders, ProducerRecord};
+use sluice_kafka::{Converter, Error, ProduceRequest, ProducerHeaders, ProducerRecord};
 use sluice_runtime::BufferedBytes;
 use sluice_types::{Format, Timestamp, TopicName};
 use tokio::sync::mpsc;
@@ -26,7 +26,7 @@ use super::input::{
     Bounded, EmbeddedFormat, Lenient, PartitionNumber, format_name, invalid, invalid_body,
 };
 use super::writing::{
-    Converter, Encoding, Header, MAX_INLINE_BYTES, decode_headers, register, run, send,
+    Encoding, Header, convert, converter, decode_headers, payload_bytes, register, send,
 };
 use crate::prelude::*;
 
@@ -234,9 +234,11 @@ async fn write(
     texts: Vec<Bytes>,
     buffered: BufferedBytes,
 ) -> (Vec<u8>, usize) {
+    let used_bytes = texts.iter().map(|text| text.len() as u64).sum();
     let mut batch = Batch {
         request,
         topic,
+        converter: converter(request, topic, &buffered, used_bytes),
         versions: HashMap::new(),
         bytes_left: request.state().body_bytes,
         headers_left: ProduceRequest::MAX_HEADERS,
@@ -248,6 +250,8 @@ async fn write(
             parts
         }));
     }
+    // The producers count the records from here on.
+    drop(batch);
     let mut outcomes = match records.is_empty() {
         true => Ok(Vec::new().into_iter()),
         false => send(request, topic, records, buffered)
@@ -281,6 +285,7 @@ async fn write(
 struct Batch<'a> {
     request: &'a RequestContext,
     topic: &'a TopicName,
+    converter: Result<Converter, Problem>,
     /// The ids of versions of subjects, for which the node has no cache.
     versions: HashMap<(String, u32), SchemaId>,
     bytes_left: usize,
@@ -300,7 +305,7 @@ impl Batch<'_> {
         };
         let headers = decode_headers(sent.headers)?;
         let header_count = headers.len();
-        let mut record = ProducerRecord {
+        let record = ProducerRecord {
             key: data(&sent.key),
             value: data(&sent.value),
             partition: sent.partition_id.map(|it| it.0.0),
@@ -312,20 +317,14 @@ impl Batch<'_> {
             self.encoding("key", sent.key).await?,
             self.encoding("value", sent.value).await?,
         ];
-        let (converter, topic) = (
-            Converter::new(self.request, self.topic, encodings).await?,
-            self.topic.clone(),
-        );
-        let converting = run(
-            converter.may_block() || text.len() > MAX_INLINE_BYTES,
-            move || {
-                let size = converter
-                    .convert(&mut record)
-                    .map_err(|error| record_problem(&error, &topic))?;
-                Ok((record, size))
-            },
-        );
-        let (record, size) = converting.await?;
+        let converter = self.converter.as_mut().map_err(|problem| problem.clone())?;
+        let mut records = vec![record];
+        let converting = convert(self.request, converter, self.topic, encodings, &mut records);
+        if let Some((_, error)) = converting.await?.pop_first() {
+            return Err(record_problem(&error, self.topic));
+        }
+        let record = records.pop().unwrap_or_default();
+        let size = payload_bytes(&record);
         let left = self
             .bytes_left
             .checked_sub(size)

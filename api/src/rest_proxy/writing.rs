@@ -2,8 +2,6 @@
 //!
 //! The records of a request are converted before any is sent, so that a wrong one can refuse all.
 
-use std::borrow::Cow;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use bytes::Bytes;
@@ -14,9 +12,10 @@ use sluice_formats::{
 };
 use sluice_http::error::{Code, schema_registry_not_configured};
 use sluice_kafka::{
-    Compression, Error, ProduceRequest, ProducerHeaders, ProducerRecord, RecordError, RecordOutcome,
+    Compression, Converter, Error, ProduceRequest, ProducerHeaders, ProducerRecord, RecordOutcome,
+    RefusedRecords,
 };
-use sluice_runtime::BufferedBytes;
+use sluice_runtime::{BufferedBytes, work};
 use sluice_types::{Format, Partition, RecordHeaders, TopicName};
 
 use super::input::{Bounded, invalid};
@@ -85,76 +84,75 @@ impl Encoding {
     }
 }
 
-/// Replaces the JSON texts in records by the bytes for Kafka.
-pub(super) struct Converter {
-    serializers: [Serializer; 2],
-    has_json_keys: bool,
-    max_record_bytes: usize,
+/// Returns the converter for a request that has `used_bytes` in the budget of `buffered`.
+pub(super) fn converter(
+    request: &RequestContext,
+    topic: &TopicName,
+    buffered: &BufferedBytes,
+    used_bytes: u64,
+) -> Result<Converter, Problem> {
+    let max_record_bytes = request.producers(topic)?.max_record_bytes();
+    let deadline = request.times().work_deadline;
+    Ok(Converter::new(
+        buffered,
+        used_bytes,
+        max_record_bytes,
+        deadline,
+    ))
 }
 
-impl Converter {
-    pub(super) async fn new(
-        request: &RequestContext,
-        topic: &TopicName,
-        [key, value]: [Encoding; 2],
-    ) -> Result<Self, Problem> {
-        let [key_schema, value_schema] = [key, value].map(|it| SchemaChoice {
-            schema: it.schema.map(SchemaRef::Id),
-            message_type: None,
+/// Replaces the JSON texts in records by the bytes for Kafka.
+pub(super) async fn convert(
+    request: &RequestContext,
+    converter: &mut Converter,
+    topic: &TopicName,
+    [key, value]: [Encoding; 2],
+    records: &mut Vec<ProducerRecord>,
+) -> Result<RefusedRecords, Problem> {
+    let [key_schema, value_schema] = [key, value].map(|it| SchemaChoice {
+        schema: it.schema.map(SchemaRef::Id),
+        message_type: None,
+    });
+    let (registry, deadline) = (request.schemas(), request.times().work_deadline);
+    let pair = Serializer::pair(
+        topic,
+        (key.format, &key_schema),
+        (value.format, &value_schema),
+        registry.as_ref(),
+        deadline,
+    );
+    let serializers: [Serializer; 2] = pair.await.map_err(Error::from)?.into();
+    let has_json_keys = matches!(key.format, Format::Json | Format::JsonSchema);
+    let mut sent = std::mem::take(records);
+    let key_bytes = sent.iter().flat_map(|it| &it.key).map(Bytes::len).sum();
+    let preparing = work::by_size(request.caller().sharing_principal(), key_bytes, move || {
+        sent.iter_mut().for_each(|it| prepare(it, has_json_keys));
+        sent
+    });
+    *records = preparing.await.map_err(Error::from)?;
+    let serializers = serializers.map(Serializer::with_standard_json);
+    Ok(converter.convert(serializers, records).await?)
+}
+
+fn prepare(record: &mut ProducerRecord, has_json_keys: bool) {
+    if let Some(key) = record.key.as_mut().filter(|_| has_json_keys) {
+        compact(key);
+    }
+    if record.key.is_none() && record.value.is_none() {
+        // Only the copy of a record may have neither.
+        let copy = record.headers.sent().iter().map(|it| {
+            (
+                Bytes::copy_from_slice(it.name),
+                it.value.map(Bytes::copy_from_slice),
+            )
         });
-        let (registry, deadline) = (request.schemas(), request.times().work_deadline);
-        let pair = Serializer::pair(
-            topic,
-            (key.format, &key_schema),
-            (value.format, &value_schema),
-            registry.as_ref(),
-            deadline,
-        );
-        let serializers: [Serializer; 2] = pair.await.map_err(Error::from)?.into();
-        Ok(Self {
-            serializers: serializers.map(Serializer::with_standard_json),
-            has_json_keys: matches!(key.format, Format::Json | Format::JsonSchema),
-            max_record_bytes: request.producers(topic)?.max_record_bytes(),
-        })
+        record.headers = ProducerHeaders::Copied(copy.collect());
     }
+}
 
-    pub(super) fn may_block(&self) -> bool {
-        self.serializers.iter().any(Serializer::may_block)
-    }
-
-    /// Returns the number of bytes of key and value.
-    pub(super) fn convert(&self, record: &mut ProducerRecord) -> Result<usize, RecordError> {
-        if let Some(key) = record.key.as_mut().filter(|_| self.has_json_keys) {
-            compact(key);
-        }
-        let headers = match &record.headers {
-            ProducerHeaders::Sent(headers) => headers,
-            ProducerHeaders::None | ProducerHeaders::Copied(_) => RecordHeaders::empty(),
-        };
-        let mut size = 0;
-        for (part, serializer) in [&mut record.key, &mut record.value]
-            .into_iter()
-            .zip(&self.serializers)
-        {
-            let Some(text) = part else { continue };
-            *text = match serializer.serialize(text, false, headers, self.max_record_bytes)? {
-                Cow::Borrowed(bytes) => text.slice_ref(bytes),
-                Cow::Owned(bytes) => bytes.into(),
-            };
-            size += text.len();
-        }
-        if record.key.is_none() && record.value.is_none() {
-            // Only the copy of a record may have neither.
-            let copy = headers.iter().map(|it| {
-                (
-                    Bytes::copy_from_slice(it.name),
-                    it.value.map(Bytes::copy_from_slice),
-                )
-            });
-            record.headers = ProducerHeaders::Copied(copy.collect());
-        }
-        Ok(size)
-    }
+/// Returns the number of bytes of key and value.
+pub(super) fn payload_bytes(record: &ProducerRecord) -> usize {
+    record.key.iter().chain(&record.value).map(Bytes::len).sum()
 }
 
 /// Writes a valid JSON text as the other servers do before they hash it: without spaces, and with
@@ -186,22 +184,6 @@ pub(super) fn compact(json: &mut Bytes) {
     }
     *json = out.into();
 }
-
-/// Runs work that can take long on a thread for blocking work.
-pub(super) async fn run<T: Send + 'static>(
-    is_long: bool,
-    work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
-) -> Result<T, Problem> {
-    match is_long {
-        false => work(),
-        true => actix_web::web::block(work)
-            .await
-            .unwrap_or_else(|error| Err(Problem::internal(error.to_string()))),
-    }
-}
-
-/// Texts over this size are converted on a thread for blocking work.
-pub(super) const MAX_INLINE_BYTES: usize = 256 * 1024;
 
 /// Sends converted records, and waits for their outcomes.
 pub(super) async fn send(

@@ -60,6 +60,15 @@ impl ReceivedMessages {
         self.messages.len()
     }
 
+    /// Keeps the first messages. The others go to the next request, and have not been delivered.
+    pub fn truncate(&mut self, count: usize) {
+        let unread: Vec<ReceiptNumber> = self.receipts().skip(count).collect();
+        if !unread.is_empty() {
+            self.messages.truncate(count);
+            self.queues.return_unread(&self.queue, &unread);
+        }
+    }
+
     /// Keeps the memory of the answer reserved until the client has it. Call it when the answer is
     /// complete.
     pub fn hold(&mut self, held: HeldBytes) {

@@ -30,6 +30,10 @@ impl Decimal {
         let Some(size) = self.fixed_size else {
             return Ok(bytes);
         };
+        if size > MAX_BYTES {
+            let message = format!("is a decimal of more than {MAX_BYTES} bytes in its schema");
+            return Err(SchemaMismatch::new(message));
+        }
         let Some(missing) = size.checked_sub(bytes.len()) else {
             return Err(SchemaMismatch::new(format!(
                 "does not fit into {size} bytes"

@@ -1,29 +1,30 @@
 //! Converts Avro data to JSON, according to a schema.
 
+use sluice_runtime::work;
 use uuid::Uuid;
 
 use super::encode::DURATION_FIELDS;
 use super::schema::{Schema, TypeId, TypeKind};
 use crate::json::{MAX_DEPTH, is_readable_name, write_integer, write_string};
-use crate::schema::max_json_len;
+use crate::schema::{Reason, max_json_len};
 
 /// How many more items than bytes the data may have. Some items, such as null, have no bytes.
 const MAX_EMPTY_ITEMS: usize = 1024;
 
-/// Appends Avro data as JSON. Returns false and appends nothing if the data does not match the
-/// schema, or if JSON parsers of clients may refuse the result.
-pub(super) fn decode_to_json(out: &mut Vec<u8>, schema: &Schema, data: &[u8]) -> bool {
-    decode_as(out, schema, data, false)
-}
+const MISMATCH: Reason =
+    Reason::Borrowed("does not match its schema, or common JSON parsers would refuse it");
 
+/// Appends Avro data as JSON, or nothing if the data does not match the schema, or if JSON parsers
+/// of clients may refuse the result.
+///
 /// With `is_standard`, the JSON is that of Avro's specification: every union names its branch, and
 /// logical types are the types that they annotate.
-pub(super) fn decode_as(
+pub(super) fn decode(
     out: &mut Vec<u8>,
     schema: &Schema,
     data: &[u8],
     is_standard: bool,
-) -> bool {
+) -> Result<(), Reason> {
     let start = out.len();
     let mut decoder = AvroDecoder {
         schema,
@@ -31,12 +32,17 @@ pub(super) fn decode_as(
         data,
         items_left: data.len() + MAX_EMPTY_ITEMS,
         max_json_end: start.saturating_add(max_json_len(data)),
+        reported: work::Output(start),
     };
-    let is_whole = decoder.decode_value(out, schema.root(), 0).is_some() && decoder.data.is_empty();
-    if !is_whole {
-        out.truncate(start);
+    if decoder.decode_value(out, schema.root(), 0).is_some() && decoder.data.is_empty() {
+        return Ok(());
     }
-    is_whole
+    let reason = match out.len() > decoder.max_json_end {
+        true => format!("would have more than {} bytes as JSON", max_json_len(data)).into(),
+        false => MISMATCH,
+    };
+    out.truncate(start);
+    Err(reason)
 }
 
 /// Reads data step by step. The methods return `None` if it does not match the schema.
@@ -48,6 +54,7 @@ struct AvroDecoder<'a> {
     items_left: usize,
     /// The maximum length of the output.
     max_json_end: usize,
+    reported: work::Output,
 }
 
 impl<'a> AvroDecoder<'a> {
@@ -55,6 +62,7 @@ impl<'a> AvroDecoder<'a> {
         if depth > MAX_DEPTH || out.len() > self.max_json_end {
             return None;
         }
+        self.reported.grow_to(out.len()).ok()?;
         let kind = &self.schema.get_type(type_id).kind;
         let underlying = self.is_standard.then(|| kind.underlying_kind()).flatten();
         match underlying.as_ref().unwrap_or(kind) {

@@ -1,12 +1,17 @@
 //! Converts JSON to Avro data, according to a schema.
 
+use sluice_runtime::work;
 use uuid::Uuid;
 
 use super::json_value::{JsonObject, JsonValue};
 use super::schema::{Field, Schema, TypeId, TypeKind};
 use super::union_branch::parse_non_finite;
 use crate::SchemaMismatch;
-use crate::schema::MAX_DEPTH;
+use crate::schema::{MAX_DEPTH, reserve_tree};
+
+/// How many values defaults may add for each byte that a record may have. Null and records take no
+/// bytes, so the length does not limit them.
+const DEFAULTS_PER_BYTE: usize = 2;
 
 /// Appends a value, which is given as a JSON text, as Avro data.
 ///
@@ -17,10 +22,9 @@ pub(super) fn encode_json(
     out: &mut Vec<u8>,
     schema: &Schema,
     json: &[u8],
+    max_len: usize,
 ) -> Result<(), SchemaMismatch> {
-    let json = JsonValue::parse(json)?;
-    let mut encoder = AvroEncoder { out, schema };
-    encoder.encode_value(schema.root(), &json, Depth(0), ValueSource::Client)
+    encode_from(ValueSource::Client, out, schema, json, max_len)
 }
 
 /// Like [`encode_json`], for the JSON of Avro's specification.
@@ -28,15 +32,37 @@ pub(super) fn encode_standard_json(
     out: &mut Vec<u8>,
     schema: &Schema,
     json: &[u8],
+    max_len: usize,
 ) -> Result<(), SchemaMismatch> {
+    encode_from(ValueSource::Standard, out, schema, json, max_len)
+}
+
+fn encode_from(
+    source: ValueSource,
+    out: &mut Vec<u8>,
+    schema: &Schema,
+    json: &[u8],
+    max_len: usize,
+) -> Result<(), SchemaMismatch> {
+    reserve_tree(json)?;
     let json = JsonValue::parse(json)?;
-    let mut encoder = AvroEncoder { out, schema };
-    encoder.encode_value(schema.root(), &json, Depth(0), ValueSource::Standard)
+    let mut encoder = AvroEncoder {
+        reported: work::Output(out.len()),
+        out,
+        schema,
+        max_len,
+        defaults: 0,
+    };
+    encoder.encode_value(schema.root(), &json, Depth(0), source)
 }
 
 struct AvroEncoder<'a> {
     out: &'a mut Vec<u8>,
+    reported: work::Output,
     schema: &'a Schema,
+    max_len: usize,
+    /// How many values were taken from defaults.
+    defaults: usize,
 }
 
 /// The number of arrays and objects that contain a value.
@@ -65,6 +91,19 @@ enum ValueSource {
 }
 
 impl AvroEncoder<'_> {
+    fn check_limits(&mut self, source: ValueSource) -> Result<(), SchemaMismatch> {
+        self.defaults += usize::from(matches!(source, ValueSource::Default));
+        let max_defaults = self.max_len.saturating_mul(DEFAULTS_PER_BYTE);
+        if self.defaults > max_defaults {
+            let message = format!("exceeds the limit of {max_defaults} values from defaults");
+            return Err(SchemaMismatch::new(message));
+        }
+        if self.out.len() > self.max_len {
+            return Err(SchemaMismatch::new("makes the record too large"));
+        }
+        Ok(self.reported.grow_to(self.out.len())?)
+    }
+
     fn encode_value(
         &mut self,
         type_id: TypeId,
@@ -72,7 +111,9 @@ impl AvroEncoder<'_> {
         depth: Depth,
         source: ValueSource,
     ) -> Result<(), SchemaMismatch> {
+        self.check_limits(source)?;
         let kind = &self.schema.get_type(type_id).kind;
+        work::spend(kind.steps(json))?;
         let underlying = match source {
             ValueSource::Client => None,
             ValueSource::Standard | ValueSource::Default => kind.underlying_kind(),
@@ -337,7 +378,9 @@ impl AvroEncoder<'_> {
 pub(super) const DURATION_FIELDS: [&str; 3] = ["months", "days", "millis"];
 
 fn unknown_field(fields: &[Field], object: &JsonObject<'_>) -> SchemaMismatch {
-    let is_field = |name: &str| fields.iter().any(|field| field.name == name);
+    let is_field = |name: &str| {
+        work::spend(fields.len()).is_ok() && fields.iter().any(|field| field.name == name)
+    };
     let name = object.keys().find(|name| !is_field(name));
     let names: Vec<&str> = fields.iter().map(|field| field.name.as_str()).collect();
     let message = format!("is not a field; the fields are {}", names.join(", "));

@@ -27,12 +27,10 @@ mod schema;
 mod tests;
 mod union_branch;
 
-use std::time::Duration;
-
 use sluice_types::{Format, ProtobufJson};
 
 use crate::schema::{Codec, Reason, SchemaMismatch, SchemaType};
-use decode::decode_to_json;
+use decode::decode;
 use encode::encode_json;
 use schema::Schema;
 
@@ -41,21 +39,15 @@ pub(crate) const AVRO: SchemaType = SchemaType {
     name: "avro",
     title: "Avro",
     registry_name: "AVRO",
-    may_block: false,
     parse: |text, references, cost| {
         let texts = references.iter().map(|(_, text)| text);
         Ok(Box::new(Schema::parse_within(text, texts, cost)?))
     },
 };
 
-const MISMATCH: Reason =
-    Reason::Borrowed("does not match its schema, or common JSON parsers would refuse it");
-
 impl Codec for Schema {
     fn decode(&self, out: &mut Vec<u8>, data: &[u8], _: ProtobufJson) -> Result<(), Reason> {
-        decode_to_json(out, self, data)
-            .then_some(())
-            .ok_or(MISMATCH)
+        decode(out, self, data, false)
     }
 
     fn decode_standard(
@@ -64,21 +56,19 @@ impl Codec for Schema {
         data: &[u8],
         _: ProtobufJson,
     ) -> Result<(), Reason> {
-        decode::decode_as(out, self, data, true)
-            .then_some(())
-            .ok_or(MISMATCH)
+        decode(out, self, data, true)
     }
 
     fn encode_standard(
         &self,
         out: &mut Vec<u8>,
         json: &[u8],
-        _: Duration,
+        max_len: usize,
     ) -> Result<(), SchemaMismatch> {
-        encode::encode_standard_json(out, self, json)
+        encode::encode_standard_json(out, self, json, max_len)
     }
 
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: Duration) -> Result<(), SchemaMismatch> {
-        encode_json(out, self, json)
+    fn encode(&self, out: &mut Vec<u8>, json: &[u8], max_len: usize) -> Result<(), SchemaMismatch> {
+        encode_json(out, self, json, max_len)
     }
 }

@@ -77,6 +77,23 @@ impl Schema {
 }
 
 impl TypeKind {
+    /// Estimates the steps to check the outermost level of a value.
+    pub(super) fn steps(&self, json: &JsonValue<'_>) -> usize {
+        const STEPS_PER_ITEM: usize = 16;
+        let items = match self {
+            Self::Enum(symbols) => symbols.len(),
+            Self::Union(branches) => branches.len(),
+            Self::Record(fields) => fields.len(),
+            Self::Decimal(decimal) => decimal.precision.min(1 << 12),
+            _ => 0,
+        };
+        let text_len = match json {
+            JsonValue::String(text) | JsonValue::Number(text) => text.len(),
+            _ => 0,
+        };
+        (1 + items) * STEPS_PER_ITEM + text_len
+    }
+
     /// Returns the Avro type that a logical type annotates. Defaults in a schema are values of that
     /// type.
     pub(super) fn underlying_kind(&self) -> Option<Self> {

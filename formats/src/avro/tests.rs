@@ -17,14 +17,15 @@ pub(super) fn encoded(schema: &Schema, json: &Value) -> Result<Vec<u8>, String> 
 /// Encodes a JSON text. A [`Value`] would have rounded its numbers.
 fn encoded_text(schema: &Schema, json: &str) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
-    encode_json(&mut out, schema, json.as_bytes()).map_err(|mismatch| mismatch.to_string())?;
+    encode_json(&mut out, schema, json.as_bytes(), 1 << 20)
+        .map_err(|mismatch| mismatch.to_string())?;
     Ok(out)
 }
 
 /// Converts Avro data to a JSON value, or returns `None` if the data cannot be decoded.
 pub(super) fn decoded(schema: &Schema, data: &[u8]) -> Option<Value> {
     let mut out = b"before".to_vec();
-    let is_whole = decode_to_json(&mut out, schema, data);
+    let is_whole = decode(&mut out, schema, data, false).is_ok();
     let text = out.strip_prefix(b"before").unwrap();
     assert!(is_whole || text.is_empty());
     is_whole.then(|| serde_json::from_slice(text).unwrap())
@@ -396,4 +397,58 @@ fn item_blocks_may_have_a_byte_size() {
         decoded(&of, &[5, 6, 2, 4, 6, 2, 8, 0]),
         Some(json!([1, 2, 3, 4]))
     );
+}
+
+// INV-594
+#[test]
+fn defaults_are_expanded_only_up_to_the_size_of_a_record() {
+    let field = |name, of: Value, default| json!({"name": name, "type": of, "default": default});
+    let record = |name: String, fields| json!({"type": "record", "name": name, "fields": fields});
+    let encode = |of: &Value, json: &str, max_len| {
+        let mut out = Vec::new();
+        let encoded = encode_json(&mut out, &schema(of), json.as_bytes(), max_len);
+        (out.len(), encoded.map_err(|it| it.to_string()))
+    };
+    let nested = (1..=6).fold(record("R0".into(), json!([])), |inner, level| {
+        let again = inner["name"].clone();
+        let fields = [field("a", inner, json!({})), field("b", again, json!({}))];
+        record(format!("R{level}"), json!(fields))
+    });
+    assert_eq!(encode(&nested, "{}", 100), (0, Ok(())));
+    let told = encode(&nested, "{}", 10).1.unwrap_err();
+    assert!(
+        told.ends_with("the limit of 20 values from defaults"),
+        "{told}"
+    );
+
+    let text = field("a", json!("string"), json!("x".repeat(50)));
+    let items = json!({"type": "array", "items": record("Item".into(), json!([text]))});
+    let (length, encoded) = encode(&items, &json!(vec![json!({}); 100]).to_string(), 100);
+    assert!(encoded.is_err() && length < 200, "{length}");
+
+    let wide = json!({"type": "fixed", "name": "F", "size": 2_000, "logicalType": "decimal", "precision": 4});
+    assert!(
+        encode(&wide, "1", 100)
+            .1
+            .unwrap_err()
+            .contains("1024 bytes")
+    );
+}
+
+// INV-590
+#[test]
+fn the_json_of_a_value_is_reported_while_it_grows_and_has_a_limit() {
+    let item = json!({"type": "record", "name": "R", "fields": [{"name": "n".repeat(2_000), "type": "boolean"}]});
+    let items = schema(&json!({"type": "array", "items": item}));
+    // A block of 196,608 items.
+    let data = [&[0x80, 0x80, 24], &[0; 196_609][..]].concat();
+    let (mut out, mut inline) = (Vec::new(), sluice_runtime::work::Allowance::INLINE);
+    assert!(
+        inline
+            .run(|| decode(&mut out, &items, &data, false))
+            .is_err()
+    );
+    assert!(out.capacity() < 8 << 20, "{}", out.capacity());
+    let told = decode(&mut out, &items, &data, false).unwrap_err();
+    assert_eq!(told, "would have more than 17956888 bytes as JSON");
 }

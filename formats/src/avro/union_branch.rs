@@ -3,6 +3,7 @@
 //! Only the outermost level of the value is checked. To try whole branches could take very long if
 //! unions are nested.
 
+use sluice_runtime::work;
 use uuid::Uuid;
 
 use super::json_value::{JsonValue, json_type_name};
@@ -89,6 +90,10 @@ impl Schema {
     /// Returns the branch of an Avro union that is not null, if there is only one. Its values are
     /// written without its name.
     pub(super) fn only_non_null_branch(&self, branches: &[TypeId]) -> Option<usize> {
+        // A valid union has null only once.
+        if branches.len() > 2 {
+            return None;
+        }
         let mut others = (0..branches.len()).filter(|index| !self.is_null(branches[*index]));
         let only = others.next()?;
         others.next().is_none().then_some(only)
@@ -141,6 +146,9 @@ impl Schema {
     }
 
     fn kind_accepts(&self, kind: &TypeKind, json: &JsonValue<'_>) -> bool {
+        if work::spend(kind.steps(json)).is_err() {
+            return false;
+        }
         match kind {
             TypeKind::Null => matches!(json, JsonValue::Null),
             TypeKind::Boolean => matches!(json, JsonValue::Bool(_)),
@@ -174,7 +182,10 @@ impl Schema {
             TypeKind::Array(_) => matches!(json, JsonValue::Array(_)),
             TypeKind::Map(_) => matches!(json, JsonValue::Object(_)),
             TypeKind::Record(fields) => json.as_object().is_some_and(|object| {
-                let is_field = |name: &str| fields.iter().any(|field| field.name == name);
+                let is_field = |name: &str| {
+                    work::spend(fields.len()).is_ok()
+                        && fields.iter().any(|field| field.name == name)
+                };
                 object.keys().all(|name| is_field(name))
                     && fields.iter().all(|field| {
                         field.default.is_some() || object.contains_key(field.name.as_str())

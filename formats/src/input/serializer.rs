@@ -2,13 +2,10 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use base64::Engine;
 use sluice_runtime::Deadline;
 use sluice_types::{Format, RecordHeaders, TopicName};
-use tokio::time::Instant;
 
 use super::{BASE64, json_type_name, parse_string};
 use crate::schema::{Codec, Part, SchemaType, encode_guarded, shorten, wire_prefix};
@@ -16,8 +13,6 @@ use crate::{
     CachedSchemaRegistry, Error, RegisteredSchema, SchemaError, SchemaMismatch, SchemaRef,
 };
 
-/// How long the keys or the values of one request may be checked, if their format can take long.
-const MAX_ENCODING_TIME: Duration = Duration::from_secs(5);
 /// How many times longer than the largest record a JSON text may be that is encoded with a schema.
 /// As a tree in memory, it uses many times its length.
 const MAX_JSON_RATIO: usize = 2;
@@ -77,8 +72,6 @@ struct SchemaSerializer {
     registered: Arc<RegisteredSchema>,
     message_type: Option<String>,
     is_standard_json: bool,
-    /// How many microseconds the encoder has taken so far.
-    spent: AtomicU64,
 }
 
 impl Serializer {
@@ -138,7 +131,6 @@ impl Serializer {
             registered,
             message_type,
             is_standard_json: false,
-            spent: AtomicU64::new(0),
         });
         Ok(Self { part, kind })
     }
@@ -162,13 +154,14 @@ impl Serializer {
         self
     }
 
-    /// Returns whether converting even a short text can take seconds.
-    pub fn may_block(&self) -> bool {
-        matches!(&self.kind, SerializerKind::Schema(it) if it.registered.schema_type.may_block)
+    /// Returns whether texts stay unchanged, unless they are base64.
+    pub fn is_json(&self) -> bool {
+        matches!(self.kind, SerializerKind::Json)
     }
 
     /// Converts a valid JSON text to bytes, for a record with these headers and at most
     /// `record_bytes` bytes. With `is_base64`, the text is base64 whatever the format is.
+    /// Formats with schemas report to [`sluice_runtime::work`].
     pub fn serialize<'t>(
         &self,
         text: &'t [u8],
@@ -196,7 +189,8 @@ impl Serializer {
                 if text.len() > limit {
                     return Err(SerializeError::TooLarge { limit });
                 }
-                schema.serialize(self.part, text, headers).map(Cow::Owned)
+                let bytes = schema.serialize(self.part, text, headers, record_bytes)?;
+                Ok(Cow::Owned(bytes))
             }
             SerializerKind::MissingSchema(missing) => {
                 Err(SerializeError::SchemaNotFound(Arc::clone(missing)))
@@ -211,21 +205,18 @@ impl SchemaSerializer {
         part: Part,
         text: &[u8],
         headers: &RecordHeaders,
+        limit: usize,
     ) -> Result<Vec<u8>, SerializeError> {
         let schema = self.registered.schema.as_deref().map_err(Clone::clone);
         let codec = schema.and_then(|schema| schema.find_type(self.message_type.as_deref()));
         let codec = codec.map_err(SerializeError::Invalid)?;
         let mut bytes = self.prefix(part, codec, headers)?;
-        let spent = Duration::from_micros(self.spent.load(Ordering::Relaxed));
-        let started = self.registered.schema_type.may_block.then(Instant::now);
-        let time_left = MAX_ENCODING_TIME.saturating_sub(spent);
         let encoded = encode_guarded(|| match self.is_standard_json {
-            true => codec.encode_standard(&mut bytes, text, time_left),
-            false => codec.encode(&mut bytes, text, time_left),
+            true => codec.encode_standard(&mut bytes, text, limit),
+            false => codec.encode(&mut bytes, text, limit),
         });
-        if let Some(started) = started {
-            let micros = started.elapsed().as_micros() as u64;
-            self.spent.fetch_add(micros, Ordering::Relaxed);
+        if bytes.len() > limit {
+            return Err(SerializeError::TooLarge { limit });
         }
         let what = part.name;
         encoded.map_err(|mismatch| SerializeError::SchemaMismatch { what, mismatch })?;

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
+use sluice_runtime::work;
 use sluice_types::{Format, RecordHeaders, RecordRef};
 
 use super::escape::{write_string, write_string_if_utf8};
@@ -37,6 +38,12 @@ impl PayloadWriter<'_> {
         self.schema_ids(record).all(|id| self.schemas.has(id))
     }
 
+    /// Returns the schemas that these records name, for another thread.
+    pub fn schemas_of<'r>(&self, records: impl Iterator<Item = RecordRef<'r>>) -> KnownSchemas {
+        let ids = records.flat_map(|record| Vec::from_iter(self.schema_ids(&record)));
+        self.schemas.subset(ids)
+    }
+
     fn schema_ids(&self, record: &RecordRef<'_>) -> impl Iterator<Item = SchemaId> {
         let id = |part, bytes: Option<&[u8]>, format: Option<Format>| {
             let bytes = bytes.filter(|_| format.is_some_and(needs_schema))?;
@@ -52,8 +59,12 @@ impl PayloadWriter<'_> {
     /// marked with the reason, and so is JSON that common parsers refuse.
     pub fn write(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) {
         let (key, value) = (Some(self.format.key), self.format.value);
-        self.write_member(out, Part::KEY, record.key, record.headers, key);
-        self.write_member(out, Part::VALUE, record.value, record.headers, value);
+        work::temporary(|| {
+            if work::allocate(record.size() as usize).is_ok() {
+                self.write_member(out, Part::KEY, record.key, record.headers, key);
+                self.write_member(out, Part::VALUE, record.value, record.headers, value);
+            }
+        });
     }
 
     fn write_member(

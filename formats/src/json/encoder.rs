@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use sluice_runtime::Deadline;
+use sluice_runtime::work::{self, Allowance};
+use sluice_runtime::{Deadline, WaitingShare};
 use sluice_types::{
     Format, Offset, Partition, PrincipalName, ProtobufJson, RecordHeaders, RecordRef, TopicName,
 };
 
-use super::KnownSchemas;
 use super::encode::{PayloadWriter, write_members};
+use super::{DetachedRecord, KnownSchemas};
 use crate::schema_registry::CachedSchemaRegistry;
 use crate::{Error, HeadersFormat, MessageFormat, needs_schema};
 
@@ -59,8 +60,6 @@ pub struct RecordEncoder(Arc<RecordEncoderInner>);
 struct RecordEncoderInner {
     registry: Option<CachedSchemaRegistry>,
     known: Mutex<KnownSchemas>,
-    /// Always empty, for formats that need no schema.
-    no_schemas: KnownSchemas,
 }
 
 impl RecordEncoder {
@@ -68,12 +67,14 @@ impl RecordEncoder {
         Self(Arc::new(RecordEncoderInner {
             registry,
             known: Mutex::default(),
-            no_schemas: KnownSchemas::default(),
         }))
     }
 
     /// Appends the members of a record's JSON object, without its braces, so that others can be
     /// added. Fetches the schemas that are not known yet.
+    ///
+    /// A large record waits for memory in `share`. Unless it `may_wait`, this appends nothing for
+    /// such a record and returns `false`.
     ///
     /// # Errors
     /// [`Error::SchemaRegistryNotConfigured`], [`Error::SchemaRegistryUnavailable`]. Nothing is
@@ -83,9 +84,10 @@ impl RecordEncoder {
         out: &mut Vec<u8>,
         record: RecordParts<'_>,
         format: OutputFormat,
-        principal: Option<&PrincipalName>,
+        share: &WaitingShare,
+        may_wait: bool,
         deadline: Deadline,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let mut headers = RecordHeaders::default();
         for (name, value) in record.headers {
             headers.push(name, value.as_deref());
@@ -99,28 +101,58 @@ impl RecordEncoder {
             value: record.value,
             headers: &headers,
         };
-        if !format.needs_schemas() {
-            write_members(
-                out,
-                &record,
-                format.payloads(&self.0.no_schemas),
-                format.headers,
-            );
-            return Ok(());
+        let schemas = match format.needs_schemas() {
+            true => {
+                self.schemas_of(&record, format, share.principal(), deadline)
+                    .await?
+            }
+            false => KnownSchemas::default(),
+        };
+        let (payloads, mut inline) = (format.payloads(&schemas), Allowance::INLINE);
+        let written = inline.append(out, |out| {
+            write_members(out, &record, payloads, format.headers)
+        });
+        match written {
+            Ok(()) => work::pause(inline.spent() + record.size()).await,
+            Err(_) if !may_wait => return Ok(false),
+            Err(stop) => {
+                let detached = DetachedRecord::new(&record, payloads);
+                let converting = share.convert(stop, move |allowance| {
+                    let (mut json, record) = (Vec::new(), detached.record());
+                    allowance.append(&mut json, |json| {
+                        write_members(json, &record, detached.payloads(), format.headers);
+                    })?;
+                    Ok(json)
+                });
+                let converted = converting.await;
+                let (json, _held) = converted.map_err(|it| Error::Internal(it.to_string()))?;
+                out.extend_from_slice(&json);
+            }
         }
+        Ok(true)
+    }
+
+    /// Returns a copy of the record's schemas, so that no lock is held while it is converted.
+    async fn schemas_of(
+        &self,
+        record: &RecordRef<'_>,
+        format: OutputFormat,
+        principal: Option<&PrincipalName>,
+        deadline: Deadline,
+    ) -> Result<KnownSchemas, Error> {
         loop {
             let missing = {
                 let mut known = self.known();
                 let payloads = format.payloads(&known);
-                let missing = payloads.missing_schema(&record);
-                if missing.is_none() {
-                    write_members(out, &record, payloads, format.headers);
-                }
+                let found = match payloads.missing_schema(record) {
+                    None => Ok(payloads.schemas_of([*record].into_iter())),
+                    Some(missing) => Err(missing),
+                };
                 known.release();
-                missing
-            };
-            let Some(missing) = missing else {
-                return Ok(());
+                match found {
+                    Ok(schemas) => return Ok(schemas),
+                    Err(missing) => missing,
+                }
             };
             let Some(registry) = &self.0.registry else {
                 return Err(Error::SchemaRegistryNotConfigured);
@@ -139,6 +171,7 @@ impl RecordEncoder {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
+    use sluice_runtime::AnswerBudget;
 
     use super::*;
 
@@ -164,7 +197,8 @@ mod tests {
         let encoder = RecordEncoder::new(None);
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
         let mut out = b"{".to_vec();
-        let written = encoder.write_members(&mut out, record, format, None, deadline);
+        let share = AnswerBudget::new(1).waiting_share(None);
+        let written = encoder.write_members(&mut out, record, format, &share, true, deadline);
         written.await.unwrap();
         out.push(b'}');
         let expected = json!({"topic": "orders", "partition": 2, "offset": 7, "timestamp": -1,
@@ -192,7 +226,8 @@ mod tests {
         };
         let (encoder, mut out) = (RecordEncoder::new(None), Vec::new());
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
-        let refused = encoder.write_members(&mut out, record, format, None, deadline);
+        let share = AnswerBudget::new(1).waiting_share(None);
+        let refused = encoder.write_members(&mut out, record, format, &share, true, deadline);
         assert_eq!(refused.await, Err(Error::SchemaRegistryNotConfigured));
         assert_eq!(out, b"");
     }

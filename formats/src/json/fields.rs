@@ -4,11 +4,13 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde_json::value::RawValue;
+use sluice_runtime::work;
 use sluice_types::{
     Filter, FilterField, Format, JsonPointer, ProtobufJson, ProtobufNames, ReadFilter, RecordRef,
 };
 
-use super::{KnownSchemas, PayloadWriter, json_at};
+use super::pointer::json_at_all;
+use super::{KnownSchemas, PayloadWriter};
 use crate::schema::{Framed, Part};
 use crate::{MessageFormat, SchemaId, needs_schema};
 
@@ -21,7 +23,8 @@ impl PayloadWriter<'_> {
     /// # Errors
     /// A schema that must be fetched first.
     pub fn select(&self, record: &RecordRef<'_>, filter: &ReadFilter) -> Result<bool, SchemaId> {
-        if !filter.is_empty() && !RecordFields::new(record, *self).matches(filter)? {
+        let matches = || RecordFields::new(record, *self).matches(filter);
+        if !filter.is_empty() && !work::temporary(matches)? {
             return Ok(false);
         }
         self.missing_schema(record).map_or(Ok(true), Err)
@@ -118,25 +121,28 @@ impl<'a> RecordFields<'a> {
 
     /// The fields of the value come last, so a record with another key needs no schema.
     fn matches_all(&mut self, filter: &Filter) -> Result<bool, SchemaId> {
+        let mut in_value = Vec::new();
         for (field, texts) in filter.fields() {
             let matches = match field {
                 FilterField::Key => is_among(self.key()?.as_deref(), texts),
                 FilterField::KeyPrefix => (self.key()?)
                     .is_some_and(|key| texts.iter().any(|text| key.starts_with(text.as_bytes()))),
                 FilterField::Header(name) => {
+                    let _ = work::spend(4 * self.record.headers.len());
                     let headers = self.record.headers.iter();
                     let last = headers.filter(|found| found.name == name.as_bytes()).last();
                     is_among(last.and_then(|header| header.value), texts)
                 }
                 FilterField::Value(pointer) => {
-                    (self.value_text(pointer)?).is_some_and(|text| texts.contains(&text))
+                    in_value.push((pointer, texts));
+                    true
                 }
             };
             if !matches {
                 return Ok(false);
             }
         }
-        Ok(true)
+        self.value_matches(in_value)
     }
 
     fn key(&mut self) -> Result<Option<Cow<'_, [u8]>>, SchemaId> {
@@ -144,16 +150,33 @@ impl<'a> RecordFields<'a> {
         Ok(content.map(filtered_key))
     }
 
-    fn value_text(&mut self, pointer: &JsonPointer) -> Result<Option<String>, SchemaId> {
+    fn value_matches(
+        &mut self,
+        mut conditions: Vec<(&JsonPointer, &BTreeSet<String>)>,
+    ) -> Result<bool, SchemaId> {
         let may_be_protobuf =
             matches!(self.values[0].format, Some(Format::Protobuf | Format::Auto));
         for field in &mut self.values[..1 + usize::from(may_be_protobuf)] {
-            let json = field.content(self.record.value, &self.record)?;
-            if let Some(text) = json.and_then(|json| scalar_at(json, pointer)) {
-                return Ok(Some(text));
+            if conditions.is_empty() {
+                break;
             }
+            let json = field.content(self.record.value, &self.record)?;
+            let json = json.filter(|json| work::spend(json.len()).is_ok());
+            let Some(json) = json.and_then(|json| serde_json::from_slice(json).ok()) else {
+                continue;
+            };
+            let found = json_at_all(json, conditions.iter().map(|it| it.0));
+            let mut not_found = Vec::new();
+            for (condition, found) in conditions.into_iter().zip(found) {
+                match found.and_then(scalar_text) {
+                    Some(text) if condition.1.contains(&text) => {}
+                    Some(_) => return Ok(false),
+                    None => not_found.push(condition),
+                }
+            }
+            conditions = not_found;
         }
-        Ok(None)
+        Ok(conditions.is_empty())
     }
 }
 
@@ -162,15 +185,11 @@ fn is_among(bytes: Option<&[u8]>, texts: &BTreeSet<String>) -> bool {
     text.is_some_and(|text| texts.contains(text))
 }
 
-/// Numbers are not parsed, so that long ids keep all their digits.
-fn scalar_at(json: &[u8], pointer: &JsonPointer) -> Option<String> {
-    let found = json_at(serde_json::from_slice(json).ok()?, pointer)?;
-    (!found.get().starts_with(['[', '{'])).then(|| text_of(found))
-}
-
-/// Returns the content of a string, and the JSON text of anything else.
-fn text_of(json: &RawValue) -> String {
-    serde_json::from_str(json.get()).unwrap_or_else(|_| json.get().to_owned())
+/// Returns the content of a string, and the JSON text of another scalar. Numbers are not parsed, so
+/// that long ids keep all their digits.
+fn scalar_text(json: &RawValue) -> Option<String> {
+    let json = Some(json.get()).filter(|json| !json.starts_with(['[', '{']))?;
+    Some(serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()))
 }
 
 #[cfg(test)]
@@ -239,11 +258,30 @@ mod tests {
             (&[("/tags", r#"["a", true]"#)], false),
             (&[("/a~1b", "null"), ("/twice", "2")], true),
             (&[("/missing", "null")], false),
+            (&[("/tags/0", "a"), ("/tags/1", "true")], true),
+            (&[("/twice", "2"), ("/twice/a", "2")], false),
         ];
         for (conditions, expected) in cases {
             let matched = matches(&filter(conditions).into(), Some("alice"), Some(VALUE));
             assert_eq!(matched, *expected, "{conditions:?}");
         }
+    }
+
+    // INV-590
+    #[test]
+    fn ten_fields_cost_no_more_than_one_and_a_large_value_is_not_compared_inline() {
+        let names: Vec<String> = (0..10).map(|n| format!("/a/{n}")).collect();
+        let run = |fields: usize, padding: usize| {
+            let value = format!(r#"{{"a": [{}"{}"]}}"#, "1,".repeat(10), "x".repeat(padding));
+            let conditions = names[..fields].iter().map(|name| (name.as_str(), "1"));
+            let filter = filter(&Vec::from_iter(conditions)).into();
+            let mut allowance = work::Allowance::INLINE;
+            let matched = allowance.run(|| matches(&filter, None, Some(&value)));
+            matched.map(|matched| (matched, allowance.spent()))
+        };
+        assert!(matches!(run(1, 1_000), Ok((true, 1_000..))));
+        assert_eq!(run(10, 1_000), run(1, 1_000));
+        assert_eq!(run(1, 3 << 20), Err(work::Stop::Steps));
     }
 
     #[test]

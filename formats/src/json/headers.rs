@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use sluice_runtime::work;
 use sluice_types::RecordHeaders;
 
 use super::encode::{write_base64, write_integer};
@@ -12,6 +13,9 @@ use super::readable::is_readable_name;
 /// Writes the headers of a record as a JSON object: `,"headers":{…}`. If several headers have the
 /// same name, only the last one is written.
 pub fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
+    if !reserve(headers) {
+        return;
+    }
     out.extend_from_slice(b",\"headers\":{");
     let mut binary_names = Vec::new();
     let (mut is_first, mut omitted) = (true, 0);
@@ -52,6 +56,13 @@ pub fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
     }
 }
 
+/// Reports the work for the headers. Returns `false` if it must stop.
+fn reserve(headers: &RecordHeaders) -> bool {
+    const COST_OF_HEADER: usize = 64;
+    let cost = COST_OF_HEADER * headers.len();
+    cost == 0 || (work::spend(cost).is_ok() && work::temporary(|| work::allocate(cost)).is_ok())
+}
+
 /// Returns a function that takes a header's index and name, and returns whether a later header has
 /// the same name.
 fn overridden(headers: &RecordHeaders) -> impl Fn(usize, &[u8]) -> bool {
@@ -68,6 +79,9 @@ fn overridden(headers: &RecordHeaders) -> impl Fn(usize, &[u8]) -> bool {
 
 /// Writes all headers of a record as a JSON array, in their order: `,"headers":[…]`.
 pub(super) fn write_headers_list(out: &mut Vec<u8>, headers: &RecordHeaders) {
+    if !reserve(headers) {
+        return;
+    }
     out.extend_from_slice(b",\"headers\":[");
     for (index, header) in headers.iter().enumerate() {
         if index > 0 {

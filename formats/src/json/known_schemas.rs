@@ -6,11 +6,12 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use sluice_runtime::work;
 use sluice_types::Format;
 use tokio::time::Instant;
 
 use super::{write_integer, write_string};
-use crate::schema::{Framed, Reason, SchemaId, SchemaType, decode_guarded};
+use crate::schema::{Framed, Reason, STOPPED, SchemaId, SchemaType, decode_guarded};
 use crate::schema_registry::{RegisteredSchema, SchemaError};
 
 /// Most schemas that are kept. Beyond that, all are removed, and those in use are fetched again.
@@ -48,6 +49,7 @@ struct Misses {
     latest: Instant,
 }
 
+#[derive(Clone)]
 enum KnownSchema {
     Found(Found),
     /// The schema registry does not have the schema, or it cannot be used.
@@ -57,6 +59,7 @@ enum KnownSchema {
     },
 }
 
+#[derive(Clone)]
 struct Found {
     cached: Weak<RegisteredSchema>,
     in_use: OnceLock<Option<Arc<RegisteredSchema>>>,
@@ -126,6 +129,15 @@ impl KnownSchemas {
         }
     }
 
+    /// Returns a copy that knows only these ids.
+    pub(super) fn subset(&self, ids: impl Iterator<Item = SchemaId>) -> Self {
+        let known = |id| Some((id, self.by_id.get(&id)?.clone()));
+        Self {
+            by_id: ids.filter_map(known).collect(),
+            ..*self
+        }
+    }
+
     /// Whether an id is worth a request, after the ids that the schema registry did not have.
     fn may_exist(&self, id: SchemaId) -> bool {
         let misses = self.misses.as_ref();
@@ -163,6 +175,7 @@ impl KnownSchemas {
         };
         let schema_type = registered.schema_type;
         let schema = registered.schema_for(format).map_err(|it| unusable(&it))?;
+        work::spend(2 * data.len()).map_err(|_| STOPPED)?;
         decode_guarded(out, |out| {
             let codec = match in_header {
                 [] => schema.read_type(&mut data)?,

@@ -7,8 +7,12 @@
 //!     known_schemas.rs  the schemas that the records need
 //!   encoder.rs        writes records that come from no session, and fetches their schemas
 //!   fields.rs         compares records with filters
+//!   detached.rs       the copy of a record for another thread
 //! ```
+//! Filtering and writing report to [`sluice_runtime::work`]. If that stops them, their result is
+//! wrong, and must be discarded.
 
+mod detached;
 mod encode;
 mod encoder;
 mod escape;
@@ -18,6 +22,7 @@ mod known_schemas;
 mod pointer;
 mod readable;
 
+pub use detached::DetachedRecord;
 pub use encode::{PayloadWriter, write_integer, write_position, write_record};
 pub(crate) use encode::{UNREADABLE, write_json};
 pub use encoder::{OutputFormat, RecordEncoder, RecordParts};

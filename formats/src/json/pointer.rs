@@ -1,47 +1,113 @@
-//! Follows a JSON Pointer through a text, without building a tree.
+//! Follows JSON Pointers through a text, without building a tree.
 
 use std::fmt;
 
 use serde::Deserializer;
-use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
+use sluice_runtime::work;
 use sluice_types::JsonPointer;
 
 /// Returns the part of a JSON text that a pointer names. Of members with the same name, the last
 /// one counts, as in the parsers of clients.
 pub fn json_at<'j>(json: &'j RawValue, pointer: &JsonPointer) -> Option<&'j RawValue> {
-    let mut names = pointer.names();
-    names.try_fold(json, |outer, name| {
-        outer.deserialize_any(Child(name)).ok()?
-    })
+    json_at_all(json, [pointer].into_iter())[0]
 }
 
-/// Finds the member with this name, or the item with this index.
-struct Child(String);
+/// Like [`json_at`], with one pass for each level, however many pointers there are.
+pub(super) fn json_at_all<'j, 'p>(
+    json: &'j RawValue,
+    pointers: impl Iterator<Item = &'p JsonPointer>,
+) -> Vec<Option<&'j RawValue>> {
+    let paths: Vec<Vec<String>> = pointers.map(|it| it.names().collect()).collect();
+    let mut wanted: Vec<_> = paths.iter().map(Vec::as_slice).zip(0..).collect();
+    wanted.sort_unstable();
+    let mut found = vec![None; paths.len()];
+    descend(json, &wanted, 0, &mut found);
+    found
+}
 
-impl<'j> Visitor<'j> for Child {
-    type Value = Option<&'j RawValue>;
+/// `wanted` has sorted paths whose first `depth` names lead to `json`, each with its index in
+/// `found`.
+fn descend<'j>(
+    json: &'j RawValue,
+    wanted: &[(&[String], usize)],
+    depth: usize,
+    found: &mut [Option<&'j RawValue>],
+) {
+    let (here, deeper) = wanted.split_at(wanted.partition_point(|it| it.0.len() == depth));
+    here.iter().for_each(|it| found[it.1] = Some(json));
+    if deeper.is_empty() || work::spend(json.get().len()).is_err() {
+        return;
+    }
+    let by_name = || deeper.chunk_by(|a, b| a.0[depth] == b.0[depth]);
+    let names: Vec<&str> = by_name().map(|same| same[0].0[depth].as_str()).collect();
+    let children = json.deserialize_any(Children(&names)).unwrap_or_default();
+    for (same, child) in by_name().zip(children) {
+        if let Some(child) = child {
+            descend(child, same, depth + 1, found);
+        }
+    }
+}
+
+/// Finds the members with these names, or the items with these indexes.
+struct Children<'n>(&'n [&'n str]);
+
+impl<'j> Visitor<'j> for Children<'_> {
+    type Value = Vec<Option<&'j RawValue>>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object or an array")
     }
 
     fn visit_map<A: MapAccess<'j>>(self, mut members: A) -> Result<Self::Value, A::Error> {
-        let mut found = None;
-        while let Some((name, value)) = members.next_entry::<String, _>()? {
-            found = (name == self.0).then_some(value).or(found);
+        let mut found = vec![None; self.0.len()];
+        while let Some(at) = members.next_key_seed(NameIndex(self.0))? {
+            let value = members.next_value()?;
+            if let Some(at) = at {
+                found[at] = Some(value);
+            }
         }
         Ok(found)
     }
 
     fn visit_seq<A: SeqAccess<'j>>(self, mut items: A) -> Result<Self::Value, A::Error> {
-        let wanted = self.0.parse::<usize>().ok();
-        let wanted = wanted.filter(|index| index.to_string() == self.0);
-        let (mut found, mut index) = (None, 0);
+        let parse = |name: &&str| {
+            name.parse()
+                .ok()
+                .filter(|it: &usize| it.to_string() == *name)
+        };
+        let wanted: Vec<_> = self.0.iter().map(parse).collect();
+        let (mut found, mut index) = (vec![None; wanted.len()], 0);
         while let Some(item) = items.next_element()? {
-            found = (wanted == Some(index)).then_some(item).or(found);
+            if let Some(at) = wanted.iter().position(|it| *it == Some(index)) {
+                found[at] = Some(item);
+            }
             index += 1;
         }
         Ok(found)
+    }
+}
+
+/// Looks the name of a member up among these, without copying it.
+struct NameIndex<'n>(&'n [&'n str]);
+
+impl<'j> DeserializeSeed<'j> for NameIndex<'_> {
+    type Value = Option<usize>;
+
+    fn deserialize<D: Deserializer<'j>>(self, name: D) -> Result<Self::Value, D::Error> {
+        name.deserialize_str(self)
+    }
+}
+
+impl Visitor<'_> for NameIndex<'_> {
+    type Value = Option<usize>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a name")
+    }
+
+    fn visit_str<E>(self, name: &str) -> Result<Self::Value, E> {
+        Ok(self.0.iter().position(|wanted| *wanted == name))
     }
 }

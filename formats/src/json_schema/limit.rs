@@ -10,10 +10,14 @@ use std::time::Duration;
 use jsonschema::paths::Location;
 use jsonschema::{Keyword, ValidationError};
 use serde_json::{Map, Value, json};
+use sluice_runtime::work;
 use tokio::time::Instant;
 
 /// Its value is `{}`, which is valid among `properties` too. It sorts after other names.
 pub(super) const KEYWORD: &str = "~sluice-limit";
+
+/// Lets a validation check its allowance after every few subschemas.
+const WORK_PER_STEP: usize = 16 << 10;
 
 const REFERENCES: [&str; 3] = ["$ref", "$dynamicRef", "$recursiveRef"];
 /// The keywords whose values are not schemas, and must not be changed.
@@ -61,6 +65,7 @@ fn take_step() {
         return;
     };
     if left.steps == 0
+        || work::spend(WORK_PER_STEP).is_err()
         || started.elapsed() >= left.time
         || stack.abs_diff(stack_address()) > left.stack_bytes
     {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use jsonschema::{Draft, Retrieve, Uri, ValidationError, Validator};
 use serde_json::Value;
+use sluice_runtime::work;
 use sluice_types::{Format, ProtobufJson};
 
 use crate::json::write_json;
@@ -28,7 +29,6 @@ pub(crate) const JSON_SCHEMA: SchemaType = SchemaType {
     name: "json_schema",
     title: "JSON",
     registry_name: "JSON",
-    may_block: true,
     parse: |text, references, cost| {
         let validator = compile(text, references, cost).map_err(shorten);
         let validator = validator.inspect_err(|_| cost.reset());
@@ -74,11 +74,13 @@ impl Codec for JsonCodec {
         write_json(out, data)
     }
 
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8], time: Duration) -> Result<(), SchemaMismatch> {
+    fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: usize) -> Result<(), SchemaMismatch> {
+        // One step can match a regular expression.
+        work::require_pool()?;
         let validator = self.0.as_ref().map_err(SchemaMismatch::new)?;
         let value = SchemaMismatch::parse_json(json)?;
         let limits = |steps| Limits {
-            time,
+            time: Duration::MAX,
             steps,
             stack_bytes: VALIDATING_STACK_BYTES,
         };

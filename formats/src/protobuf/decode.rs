@@ -5,10 +5,11 @@ use std::io::{self, Write};
 
 use prost_reflect::prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
+use sluice_runtime::work;
 use sluice_types::{ProtobufJson, ProtobufNames};
 
 use crate::json::{UNREADABLE, is_readable};
-use crate::schema::{Reason, max_json_len};
+use crate::schema::{Reason, STOPPED, max_json_len};
 
 /// The most memory that the values of a decoded message may take, in addition to their bytes.
 const MAX_MEMORY: usize = 64 << 20;
@@ -30,17 +31,22 @@ pub(super) fn decode(
 ) -> Result<(), Reason> {
     let mut budget = Budget {
         bytes: MAX_MEMORY,
+        has_defaults: options.defaults,
         has_any: descriptor.parent_pool().get_message_by_name(ANY).is_some(),
     };
     budget.charge_message(Some(descriptor), &mut { data }, 0)?;
+    work::allocate(MAX_MEMORY - budget.bytes + data.len()).map_err(|_| STOPPED)?;
     let message = DynamicMessage::decode(descriptor.clone(), data);
     let message = message.map_err(|error| format!("{NO_MATCH}: {error}"))?;
     let options = SerializeOptions::new()
         .use_proto_field_name(options.names == ProtobufNames::Original)
         .skip_default_fields(!options.defaults);
     let start = out.len();
-    let end = start + max_json_len(data).min(6 * data.len() + MAX_MEMORY);
-    let mut json = serde_json::Serializer::new(LimitedWriter { out, end });
+    let mut json = serde_json::Serializer::new(LimitedWriter {
+        out,
+        reported: work::Output(start),
+        end: start + max_json_len(data),
+    });
     let written = message.serialize_with_options(&mut json, &options);
     written.map_err(|error| format!("has no JSON form: {error}"))?;
     match str::from_utf8(&out[start..]).is_ok_and(is_readable) {
@@ -52,6 +58,8 @@ pub(super) fn decode(
 /// Checks the depth and the memory of a message before the library decodes it.
 struct Budget {
     bytes: usize,
+    /// Whether the fields that are not set are written too.
+    has_defaults: bool,
     /// Whether the schema knows `Any`.
     has_any: bool,
 }
@@ -59,7 +67,7 @@ struct Budget {
 impl Budget {
     fn charge(&mut self, bytes: usize) -> Result<(), Reason> {
         self.bytes = self.bytes.checked_sub(bytes).ok_or("has too many fields")?;
-        Ok(())
+        work::spend(bytes).map_err(|_| STOPPED)
     }
 
     /// Reads to the end of the data, or of a group. Without a descriptor, all fields are unknown.
@@ -72,7 +80,8 @@ impl Budget {
         if depth > MAX_DEPTH {
             return Err(UNREADABLE);
         }
-        self.charge(MESSAGE_BYTES)?;
+        let all_fields = descriptor.filter(|_| self.has_defaults);
+        self.charge(MESSAGE_BYTES + all_fields.map_or(0, |it| it.fields().len()))?;
         let any = descriptor.filter(|it| it.full_name() == ANY);
         let (mut type_url, mut packed_message): (&[u8], &[u8]) = (&[], &[]);
         let mut single_messages = BTreeSet::new();
@@ -82,6 +91,10 @@ impl Budget {
             let oneof = field.as_ref().and_then(|field| field.containing_oneof());
             // Setting a member of a oneof clears all others.
             self.charge(VALUE_BYTES + oneof.map_or(0, |oneof| oneof.fields().len()))?;
+            if let (None, Some(descriptor)) = (&field, descriptor) {
+                // Extensions are searched one by one.
+                self.charge(descriptor.extensions().len())?;
+            }
             let extension = || descriptor?.get_extension(number);
             let (kind, cardinality) = (field.map(|it| (it.kind(), it.cardinality())))
                 .or_else(|| extension().map(|it| (it.kind(), it.cardinality())))
@@ -146,13 +159,15 @@ impl Budget {
 
 struct LimitedWriter<'o> {
     out: &'o mut Vec<u8>,
+    reported: work::Output,
     end: usize,
 }
 
 impl Write for LimitedWriter<'_> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.out.len() + bytes.len() > self.end {
+        let length = self.out.len() + bytes.len();
+        if length > self.end || self.reported.grow_to(length).is_err() {
             return Err(io::Error::other("it would be too long"));
         }
         self.out.extend_from_slice(bytes);

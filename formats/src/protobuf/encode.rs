@@ -8,6 +8,7 @@ use prost_reflect::{
 };
 use serde_json::Value;
 use serde_path_to_error::{Deserializer, Segment, Track};
+use sluice_runtime::work;
 
 use super::decode::ANY;
 use crate::SchemaMismatch;
@@ -65,6 +66,8 @@ fn check_message(descriptor: &MessageDescriptor, json: &mut Value) -> Result<(),
     let Value::Object(members) = json else {
         return Ok(());
     };
+    // For the required fields, and for the library, which goes through a whole oneof for a member.
+    work::spend(32 * descriptor.fields().len())?;
     if descriptor.parent_file().syntax() == Syntax::Proto2 {
         let has = |name: &str| members.get(name).is_some_and(|value| !value.is_null());
         for field in descriptor.fields() {

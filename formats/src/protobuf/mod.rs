@@ -17,7 +17,6 @@ mod encode;
 mod tests;
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use prost_reflect::prost::encoding::{decode_varint, encode_varint};
 use prost_reflect::{FileDescriptor, MessageDescriptor};
@@ -30,7 +29,6 @@ pub(crate) const PROTOBUF: SchemaType = SchemaType {
     name: "protobuf",
     title: "Protobuf",
     registry_name: "PROTOBUF",
-    may_block: false,
     parse: |text, references, cost| {
         let file = compile::compile(text, references, cost)?;
         Ok(Box::new(ProtobufSchema::new(&file)))
@@ -125,7 +123,7 @@ impl Codec for MessageType {
         decode::decode(out, &self.descriptor, data, options)
     }
 
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: Duration) -> Result<(), SchemaMismatch> {
+    fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: usize) -> Result<(), SchemaMismatch> {
         encode::encode(out, &self.descriptor, json)
     }
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use serde_json::Value;
 use serde_json::value::RawValue;
+use sluice_runtime::work::{self, Stop};
 
-use super::MAX_DEPTH;
+use super::{MAX_DEPTH, reserve_tree};
 
 /// Tells where a JSON value does not fit its schema, and why. Names from clients and schemas
 /// can have any length, and a mismatch can be kept for long. So both texts are limited.
@@ -29,13 +31,31 @@ impl SchemaMismatch {
         }
     }
 
-    /// Reports a value whose check takes more time or stack than a request has.
+    /// Reports a value whose check takes more steps or stack than it may.
     pub(crate) fn too_costly() -> Self {
         Self::new("cannot be checked within the limits: send less, or simplify the schema")
     }
 
+    /// Reports a value of a request that has used up its time.
+    pub fn too_slow(limit: Duration) -> Self {
+        Self::new(format!(
+            "cannot be checked within the {} s that a request has for all its records: send less, \
+             or simplify the schema",
+            limit.as_secs()
+        ))
+    }
+
+    /// Reports a value that needs more memory than a request can ever get.
+    pub fn too_much_memory(needed: u64, limit: u64) -> Self {
+        Self::new(format!(
+            "needs {needed} bytes of memory to be checked, and the limit for a request is {limit}: \
+             send fewer objects and items in one record"
+        ))
+    }
+
     /// Parses valid JSON. It can still be too deep, or have a number that is too large.
     pub(crate) fn parse_json(json: &[u8]) -> Result<Value, Self> {
+        reserve_tree(json)?;
         let invalid = |error| Self::invalid_json(&String::from_utf8_lossy(json), &error);
         serde_json::from_slice(json).map_err(invalid)
     }
@@ -48,6 +68,7 @@ impl SchemaMismatch {
 
     /// Finds a number that is valid JSON but too large for all types, such as 1e400.
     fn find_oversized_number(json: &str, depth: usize) -> Option<Self> {
+        work::spend(32 * json.len()).ok()?;
         let error = serde_json::from_str::<Value>(json).err()?;
         let depth = depth.checked_sub(1)?;
         if let Ok(members) = serde_json::from_str::<BTreeMap<String, &RawValue>>(json) {
@@ -92,6 +113,13 @@ impl SchemaMismatch {
     /// Returns how many bytes the path and the message of the mismatch use.
     pub fn text_bytes(&self) -> usize {
         self.path.capacity() + self.message.capacity()
+    }
+}
+
+/// Ends a conversion. Whoever has set its allowance learns the reason from that.
+impl From<Stop> for SchemaMismatch {
+    fn from(_: Stop) -> Self {
+        Self::too_costly()
     }
 }
 

@@ -12,8 +12,8 @@ mod wire;
 
 use std::borrow::Cow;
 use std::fmt::Debug;
-use std::time::Duration;
 
+use sluice_runtime::work::{self, Stop};
 use sluice_types::{Format, ProtobufJson};
 
 pub(crate) use cost::{Cost, parsed_json_bytes, value_bytes};
@@ -36,22 +36,20 @@ pub(crate) const MAX_DEPTH: usize = 120;
 /// Why bytes are returned as base64. It completes the sentence "The value …".
 pub(crate) type Reason = Cow<'static, str>;
 
+/// Ends a decoder whose allowance is used up. No client sees it.
+pub(crate) const STOPPED: Reason = Reason::Borrowed("was not decoded");
+
 /// Converts between JSON and the data of one type. The data is what follows the schema id.
 ///
-/// Clients choose the input and the schema, so an implementation must limit its recursion, its
-/// memory and its time. It may panic. After an error, the caller drops what was appended.
+/// Clients choose the input and the schema, so an implementation must limit its recursion and its
+/// output, and report its steps and its memory to [`work`]. It may panic. After an error, the caller
+/// drops what was appended.
 pub(crate) trait Codec: Debug + Send + Sync {
     /// Appends the data as JSON that the parsers of clients accept.
     fn decode(&self, out: &mut Vec<u8>, data: &[u8], options: ProtobufJson) -> Result<(), Reason>;
 
-    /// Appends a JSON text as data. If the time that this takes does not follow from the length of
-    /// the text, it must end after `time_left`.
-    fn encode(
-        &self,
-        out: &mut Vec<u8>,
-        json: &[u8],
-        time_left: Duration,
-    ) -> Result<(), SchemaMismatch>;
+    /// Appends a JSON text as data. It may fail as soon as `out` has more than `max_len` bytes.
+    fn encode(&self, out: &mut Vec<u8>, json: &[u8], max_len: usize) -> Result<(), SchemaMismatch>;
 
     /// Like [`decode`](Self::decode), in the JSON encoding of the format's specification, if that
     /// is not the usual one here.
@@ -69,9 +67,9 @@ pub(crate) trait Codec: Debug + Send + Sync {
         &self,
         out: &mut Vec<u8>,
         json: &[u8],
-        time_left: Duration,
+        max_len: usize,
     ) -> Result<(), SchemaMismatch> {
-        self.encode(out, json, time_left)
+        self.encode(out, json, max_len)
     }
 
     /// Returns the name of the type, if its schema can have several.
@@ -123,8 +121,6 @@ pub(crate) struct SchemaType {
     pub(crate) title: &'static str,
     /// The `schemaType` in the API of the schema registry.
     pub(crate) registry_name: &'static str,
-    /// Whether encoding a short value can take long.
-    pub(crate) may_block: bool,
     pub(crate) parse: ParseSchema,
 }
 
@@ -148,5 +144,37 @@ pub fn needs_schema(format: Format) -> bool {
 pub(crate) fn max_json_len(data: &[u8]) -> usize {
     const MAX_GROWTH: usize = 128;
     const EXTRA_BYTES: usize = 64 * 1024;
-    data.len().saturating_mul(MAX_GROWTH) + EXTRA_BYTES
+    /// A control character takes so many bytes in a string.
+    const MAX_ESCAPE_LEN: usize = 6;
+    const MAX_ADDED_BYTES: usize = 16 << 20;
+    let grown = data.len().saturating_mul(MAX_GROWTH) + EXTRA_BYTES;
+    grown.min(data.len() * MAX_ESCAPE_LEN + MAX_ADDED_BYTES)
+}
+
+/// Reports the steps and the memory that a JSON text needs as a tree, before it is parsed. A
+/// Protobuf message that replaces the tree needs about as much.
+pub(crate) fn reserve_tree(json: &[u8]) -> Result<(), Stop> {
+    /// A node of a `BTreeMap`, which an empty object does not have.
+    const OBJECT_BYTES: usize = 672;
+    const VALUE_BYTES: usize = 64;
+    const STRING_BYTES: usize = 32;
+    work::spend(json.len())?;
+    let (mut bytes, mut is_in_string, mut size) = (json.iter(), false, json.len());
+    while let Some(byte) = bytes.next() {
+        size += match byte {
+            b'\\' => bytes.next().map_or(0, |_| 0),
+            b'"' => {
+                is_in_string = !is_in_string;
+                STRING_BYTES / 2
+            }
+            _ if is_in_string => 0,
+            b'{' if bytes.as_slice().first() != Some(&b'}') => OBJECT_BYTES,
+            // A vector begins with room for four items.
+            b'[' if bytes.as_slice().first() != Some(&b']') => 4 * VALUE_BYTES,
+            b',' | b':' => VALUE_BYTES,
+            _ => 0,
+        };
+    }
+    work::allocate(size)?;
+    work::spend(size / 2)
 }

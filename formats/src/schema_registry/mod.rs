@@ -3,7 +3,7 @@
 //! ```text
 //!   producers, sessions ──▶ schemas.rs   finds, compiles and registers schemas
 //!                              ├─ cache.rs     compiled schemas, within a number of bytes
-//!                              ├─ sharing.rs   one task for all callers; principals take turns
+//!                              ├─ sharing.rs   one task for all callers
 //!                           client.rs    HTTP: addresses in turn, credentials, timeouts
 //! ```
 //!

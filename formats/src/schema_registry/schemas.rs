@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use moka::future::{Cache, CacheBuilder};
 use parking_lot::Mutex;
-use sluice_runtime::Deadline;
+use sluice_runtime::{Deadline, Permit, Permits};
 use sluice_types::{Format, PrincipalName};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
@@ -19,7 +19,7 @@ use super::client::SchemaRegistryClient;
 use super::config::SchemaRegistryConfig;
 use super::documents::{SchemaDefinition, SchemaDocument, SchemaQuery, SchemaReference};
 use super::metrics::SchemaRegistryMetrics;
-use super::sharing::{Callers, Permit, Permits, SharedTasks};
+use super::sharing::{Callers, SharedTasks};
 use crate::Error;
 use crate::schema::{
     Cost, Reference, Schema, SchemaId, SchemaRef, SchemaType, parse_guarded, shorten,

@@ -1,58 +1,12 @@
-//! Shares the work of loading schemas: fairly between principals, and once for all its callers.
+//! Loads a schema once for all its callers.
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-use sluice_types::PrincipalName;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-
-/// Limits how many tasks run at once, in total and for each principal. A principal waits for its
-/// own tasks first, so the number of its waiting tasks does not matter to others.
-pub(super) struct Permits {
-    total: Arc<Semaphore>,
-    per_principal: usize,
-    principals: Mutex<HashMap<PrincipalName, Weak<Semaphore>>>,
-}
-
-pub(super) struct Permit {
-    _own: Option<OwnedSemaphorePermit>,
-    _total: Option<OwnedSemaphorePermit>,
-}
-
-impl Permits {
-    pub(super) fn new(total: usize, per_principal: usize) -> Self {
-        Self {
-            total: Arc::new(Semaphore::new(total)),
-            per_principal,
-            principals: Mutex::default(),
-        }
-    }
-
-    pub(super) async fn acquire(&self, principal: Option<&PrincipalName>) -> Permit {
-        // The semaphores are never closed.
-        Permit {
-            _own: match principal {
-                Some(principal) => self.of(principal).acquire_owned().await.ok(),
-                None => None,
-            },
-            _total: Arc::clone(&self.total).acquire_owned().await.ok(),
-        }
-    }
-
-    fn of(&self, principal: &PrincipalName) -> Arc<Semaphore> {
-        let mut principals = self.principals.lock();
-        let known = principals.get(principal).and_then(Weak::upgrade);
-        known.unwrap_or_else(|| {
-            principals.retain(|_, it| it.strong_count() > 0);
-            let own = Arc::new(Semaphore::new(self.per_principal));
-            principals.insert(principal.clone(), Arc::downgrade(&own));
-            own
-        })
-    }
-}
+use tokio::sync::watch;
 
 /// Runs at most one task for each key.
 pub(super) struct SharedTasks<K, V>(Arc<Mutex<HashMap<K, Callers<V>>>>);

@@ -176,6 +176,11 @@ impl From<SessionError> for Problem {
             )
             .with("limit", limit),
             SessionError::QueueFull => queue_full(),
+            SessionError::RequestTooLarge { limit } => Self::new(
+                Code::BodyTooLarge,
+                format!("To convert its records, the request needs more than the {limit} bytes of memory that one request can have. None of them was sent; send fewer at a time."),
+            )
+            .with("limit", limit),
             SessionError::TooManyWaiting => Self::new(
                 Code::QueueFull,
                 "Too many calls already wait for messages of this topic and group: send fewer at the same time, or use a session for each client.",

@@ -7,6 +7,7 @@ use actix_web::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EX
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use serde_json::Value;
+use sluice_runtime::{BufferedBytes, work};
 
 use super::json::parse;
 use crate::api_definition::Dialect;
@@ -18,9 +19,6 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The smallest reservation for a body whose length is declared, unless the body is shorter.
 const MIN_RESERVED_BYTES: usize = 64 << 10;
-
-/// Bodies over this size are parsed on a thread for blocking work.
-const MAX_INLINE_BYTES: usize = 256 * 1024;
 
 /// Parses a body as JSON. Returns `None` if it is empty.
 ///
@@ -39,15 +37,13 @@ pub(crate) fn parse_json_body(
     parse(body).map(Some)
 }
 
-/// Parses a body. A large one is parsed on a thread for blocking work.
+/// Parses a body. A large one is parsed on the pool, as the principal for whom it is `counted`.
 pub async fn parse_body<T: Send + 'static>(
     body: Bytes,
+    counted: &BufferedBytes,
     parse: impl FnOnce(&Bytes) -> Result<T, Problem> + Send + 'static,
 ) -> Result<T, Problem> {
-    if body.len() <= MAX_INLINE_BYTES {
-        return parse(&body);
-    }
-    actix_web::web::block(move || parse(&body))
+    work::by_size(counted.principal(), body.len(), move || parse(&body))
         .await
         .unwrap_or_else(|error| Err(Problem::internal(error.to_string())))
 }

@@ -6,17 +6,23 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
+use sluice_runtime::work;
+use sluice_types::PrincipalName;
 
 use super::content_negotiation::ContentEncoding;
 
 /// Sets the size up to which answers are not compressed.
 pub(crate) const MAX_UNCOMPRESSED_BYTES: usize = 1024;
 
-/// Bodies over this size are compressed on a thread for blocking work.
+/// Bodies over this size are compressed on the pool.
 const MAX_INLINE_BYTES: usize = 32 * 1024;
 
 /// Compresses a body. Returns `None` if the body is to be sent uncompressed.
-pub(crate) async fn compress(body: &Bytes, encoding: ContentEncoding) -> Option<Bytes> {
+pub(crate) async fn compress(
+    body: &Bytes,
+    encoding: ContentEncoding,
+    principal: Option<&PrincipalName>,
+) -> Option<Bytes> {
     if encoding == ContentEncoding::Identity || body.len() <= MAX_UNCOMPRESSED_BYTES {
         return None;
     }
@@ -24,7 +30,7 @@ pub(crate) async fn compress(body: &Bytes, encoding: ContentEncoding) -> Option<
         encode(body, encoding)
     } else {
         let body = body.clone();
-        actix_web::web::block(move || encode(&body, encoding))
+        work::on_pool(principal, move || encode(&body, encoding))
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error.to_string())))
     };

@@ -23,7 +23,7 @@ use sluice_actors::{DeliveryAck, PollAnswer};
 use sluice_cluster::ownership;
 use sluice_kafka::TailRecords;
 use sluice_runtime::HeldBytes;
-use sluice_types::Epoch;
+use sluice_types::{Epoch, PrincipalName};
 use tokio::sync::mpsc::Receiver;
 use uuid::Uuid;
 
@@ -439,6 +439,7 @@ impl Reply {
         mut self,
         dialect: &Dialect,
         encoding: ContentEncoding,
+        principal: Option<&PrincipalName>,
         sending: Option<SendState>,
     ) -> HttpResponse<BoxBody> {
         for (name, value) in &mut self.headers {
@@ -451,7 +452,7 @@ impl Reply {
             }
         }
         self.add_line_break();
-        self.compress(encoding).await;
+        self.compress(encoding, principal).await;
         if !self.check_before_sending().await {
             // The session has moved to another node in the meantime.
             self = Self::problem(&ownership::Error::OwnerUnavailable.into(), dialect);
@@ -497,7 +498,7 @@ impl Reply {
         }
     }
 
-    async fn compress(&mut self, encoding: ContentEncoding) {
+    async fn compress(&mut self, encoding: ContentEncoding, principal: Option<&PrincipalName>) {
         if self.body.len() <= MAX_UNCOMPRESSED_BYTES || self.is_encoded {
             return;
         }
@@ -505,7 +506,7 @@ impl Reply {
             .push((VARY, HeaderValue::from_static("accept-encoding")));
         let Some(name) = encoding.name() else { return };
         let whole = mem::take(&mut self.body).into_bytes();
-        self.body = match compress(&whole, encoding).await {
+        self.body = match compress(&whole, encoding, principal).await {
             Some(compressed) => {
                 self.headers
                     .push((CONTENT_ENCODING, HeaderValue::from_static(name)));

@@ -1,14 +1,12 @@
 //! Puts the records of a request into a producer's queue, in order.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
-use sluice_formats::Serializer;
 use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceSpan};
-use sluice_types::RecordHeaders;
 
+use super::convert::RefusedRecords;
 use super::delivery::{DeliveryTracker, PendingRecord};
 use super::delivery_error::{self, WriteStatus};
 use super::kafka_producer::{KafkaProducer, SerializedRecord};
@@ -28,7 +26,9 @@ pub(super) enum EnqueueProgress {
 
 /// Puts the records of one request into the producer's queue.
 pub(super) struct Enqueuer {
+    /// Its records are converted already, except the refused ones.
     pub(super) request: ProduceRequest,
+    pub(super) refused: RefusedRecords,
     pub(super) serializer: RecordSerializer,
     pub(super) tracker: Arc<DeliveryTracker>,
     pub(super) producer: Arc<KafkaProducer>,
@@ -45,28 +45,29 @@ impl Enqueuer {
     /// Puts as many records as possible into the producer's queue. Does not wait.
     pub(super) fn enqueue_all(&mut self) -> EnqueueProgress {
         while let Some(record) = self.request.records.get(self.next) {
-            let refused = match self.enqueue_record(record) {
-                Ok(()) => {
-                    self.sent += 1;
-                    self.next += 1;
-                    continue;
+            let enqueued = match self.refused.remove(&self.next) {
+                Some(error) => Err(error.into()),
+                None => self.enqueue_record(record),
+            };
+            match enqueued {
+                Ok(()) => self.sent += 1,
+                Err(EnqueueError::Refused(error)) => {
+                    self.metrics.count_error(&error);
+                    self.tracker.complete(self.next, Err(error));
                 }
-                Err(EnqueueError::Refused(error)) => error,
                 Err(EnqueueError::UnknownPartition) => return EnqueueProgress::UnknownPartition,
                 Err(EnqueueError::FatalError) => return EnqueueProgress::FatalError,
-            };
-            self.metrics.count_error(&refused);
-            self.tracker.complete(self.next, Err(refused));
+            }
+            // The budget counts one copy, and that is now librdkafka's.
+            self.request.records[self.next] = ProducerRecord::default();
             self.next += 1;
         }
         EnqueueProgress::Done
     }
 }
 
-/// Checks records for one topic, and converts them to the bytes that Kafka gets.
+/// Checks converted records for one topic, and gives them their headers.
 pub(super) struct RecordSerializer {
-    pub(super) key_serializer: Serializer,
-    pub(super) value_serializer: Serializer,
     pub(super) partition_count: i32,
     pub(super) max_record_bytes: usize,
     /// The header `traceparent` for records that have none.
@@ -80,8 +81,8 @@ pub(super) fn traceparent(span: &TraceSpan) -> Option<String> {
 
 /// Holds the serialized parts of a record, and their number of bytes.
 pub(super) struct RecordParts<'r> {
-    pub(super) key: Option<Cow<'r, [u8]>>,
-    pub(super) value: Option<Cow<'r, [u8]>>,
+    pub(super) key: Option<&'r [u8]>,
+    pub(super) value: Option<&'r [u8]>,
     pub(super) headers: Option<OwnedHeaders>,
     pub(super) bytes: usize,
 }
@@ -104,23 +105,7 @@ impl RecordSerializer {
                 "a record needs a key or a value".into(),
             ));
         }
-        let sent_headers = match &record.headers {
-            ProducerHeaders::Sent(headers) => headers,
-            ProducerHeaders::None | ProducerHeaders::Copied(_) => RecordHeaders::empty(),
-        };
-        let [key, value] = [
-            (&self.key_serializer, &record.key, record.is_key_base64),
-            (
-                &self.value_serializer,
-                &record.value,
-                record.is_value_base64,
-            ),
-        ]
-        .map(|(serializer, text, is_base64)| {
-            let text = text.as_deref()?;
-            Some(serializer.serialize(text, is_base64, sent_headers, self.max_record_bytes))
-        });
-        let (key, value) = (key.transpose()?, value.transpose()?);
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
         let (mut headers, header_bytes) = match &record.headers {
             ProducerHeaders::None => (None, 0),
             ProducerHeaders::Sent(headers) => {
@@ -132,14 +117,14 @@ impl RecordSerializer {
                     .map(|(name, value)| (&**name, value.as_deref())),
             ),
         };
-        let lengths = [&key, &value].map(|part| part.as_ref().map_or(0, |bytes| bytes.len()));
+        let lengths = [key, value].map(|part| part.map_or(0, <[u8]>::len));
         let mut bytes = lengths.iter().sum::<usize>() + header_bytes;
         if bytes > self.max_record_bytes {
             let limit = Some(self.max_record_bytes);
             return Err(RecordError::TooLarge { limit });
         }
         if let Some(traceparent) = &self.traceparent {
-            let has_own = sent_headers
+            let has_own = (record.headers.sent())
                 .iter()
                 .any(|it| it.name == TRACEPARENT.as_bytes());
             let with_header = bytes + TRACEPARENT.len() + traceparent.len();
@@ -167,8 +152,8 @@ impl Enqueuer {
             bytes,
         } = self.serializer.serialize(record)?;
         let encoded = SerializedRecord {
-            key: key.as_deref(),
-            value: value.as_deref(),
+            key,
+            value,
             partition: record.partition,
             timestamp: record.timestamp,
             headers,

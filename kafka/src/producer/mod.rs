@@ -5,8 +5,8 @@
 //!   request -- ProduceRequest --> producers.rs     does the topic exist? (topic_cache.rs)
 //!                                      |           is there room? (BufferBudget)
 //!                                      |           which schemas? (sluice_formats)
-//!                                 enqueue.rs       each record in order: text -> bytes
-//!                                      |           (sluice_formats), with a PendingRecord
+//!                                 convert.rs       all records: text -> bytes (sluice_formats)
+//!                                 enqueue.rs       each record in order, with a PendingRecord
 //!                                 kafka_producer.rs    librdkafka's queue
 //!                                      |           if refused with its batch: once more, alone
 //!                                      |           (single_retry.rs)
@@ -21,6 +21,7 @@
 
 mod account_producers;
 mod config;
+mod convert;
 mod delivery;
 mod delivery_error;
 mod enqueue;
@@ -36,6 +37,7 @@ pub mod transaction;
 
 pub(crate) use account_producers::AccountProducers;
 pub use config::ProducerConfig;
+pub use convert::{Converter, RefusedRecords};
 pub use delivery::Delivery;
 pub use producers::Producers;
 pub use record::{

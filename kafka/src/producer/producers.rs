@@ -10,6 +10,7 @@ use sluice_types::{KafkaIdentity, PrincipalName, TopicName};
 use tokio::time::Instant;
 
 use super::config::{Linger, ProducerConfig};
+use super::convert::Converter;
 use super::delivery::{Delivery, DeliveryTracker};
 use super::enqueue::{EnqueueProgress, Enqueuer, RecordSerializer, traceparent};
 use super::kafka_producer::{KafkaProducer, ProducerResources};
@@ -145,13 +146,14 @@ impl Producers {
     /// If the future is dropped, it is not known how many records are in the queue.
     ///
     /// # Errors
-    /// [`Error::TopicNotFound`]; [`Error::QueueFull`], at once; [`Error::AccessDenied`],
+    /// [`Error::TopicNotFound`]; [`Error::QueueFull`]; [`Error::RequestTooLarge`];
+    /// [`Error::AccessDenied`],
     /// [`Error::KafkaUnavailable`] and [`Error::KafkaTimeout`] if it is not known whether the topic
     /// exists; [`Error::KafkaUserUnavailable`], [`Error::TooManyKafkaClients`]. With schemas also
     /// [`Error::SchemaRegistryNotConfigured`] and [`Error::SchemaRegistryUnavailable`].
     pub async fn enqueue(
         &self,
-        request: ProduceRequest,
+        mut request: ProduceRequest,
         body: BufferedBytes,
         identity: &KafkaIdentity,
         principal: Option<&PrincipalName>,
@@ -174,6 +176,12 @@ impl Producers {
         let topics = &account.producers.topics;
         let partitions = partition_count(topics, &request, deadline).await?;
         let (key, value) = request.serializers(schemas, principal, deadline).await?;
+        let (used_bytes, max_record_bytes) = (body.bytes() + cost, inner.config.max_record_bytes);
+        let mut converter = Converter::new(&body, used_bytes, max_record_bytes, deadline);
+        let refused = converter
+            .convert([key, value], &mut request.records)
+            .await?;
+        converter.finish(&mut charge);
         let codec = account.producers.codec(request.compression);
         // Asynchronous requests always use the same producer, because that keeps their order.
         let shares_batches = !inner.has_own_linger && (request.is_async || codec.is_busy());
@@ -186,18 +194,14 @@ impl Producers {
             .producer(&account, request.compression, linger, &request.topic)
             .await?;
         let began = Instant::now();
-        let is_large = cost > LARGE_BYTES
-            || request.records.len() > LARGE_RECORDS
-            || key.may_block()
-            || value.may_block();
+        let is_large = charge.bytes() > LARGE_BYTES || request.records.len() > LARGE_RECORDS;
         let mut enqueuer = Enqueuer {
             tracker: DeliveryTracker::new(request.records.len(), partitions, charge, open_request),
             request,
+            refused,
             serializer: RecordSerializer {
-                key_serializer: key,
-                value_serializer: value,
                 partition_count: partitions,
-                max_record_bytes: inner.config.max_record_bytes,
+                max_record_bytes,
                 traceparent: traceparent(&span),
             },
             producer,

@@ -63,6 +63,14 @@ impl ProducerHeaders {
         }
     }
 
+    /// Returns the headers that the client has sent.
+    pub fn sent(&self) -> &RecordHeaders {
+        match self {
+            Self::Sent(headers) => headers,
+            Self::None | Self::Copied(_) => RecordHeaders::empty(),
+        }
+    }
+
     fn count(&self) -> usize {
         match self {
             Self::None => 0,
@@ -102,9 +110,8 @@ pub struct ProducerRecord {
 }
 
 impl ProducerRecord {
-    /// Returns how many bytes of the budget the record uses until Kafka has acknowledged it. Only
-    /// a schema can make the record longer than its text, by numbers of fixed size and by defaults.
-    /// For that, librdkafka's queue has its own limit.
+    /// Returns how many bytes of the budget the record uses until Kafka has acknowledged it. A
+    /// schema can make the record longer than its text: the converter counts that.
     pub(super) fn buffer_cost(&self) -> u64 {
         let texts = [&self.key, &self.value].into_iter().flatten();
         let bytes = texts.map(Bytes::len).sum::<usize>() + self.headers.bytes();

@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sluice_formats::{CachedSchemaRegistry, KnownSchemas, MessageFormat, PayloadWriter, SchemaId};
-use sluice_runtime::{AnswerBudget, BlockingPool, Deadline, HeldBytes};
+use sluice_formats::{
+    CachedSchemaRegistry, DetachedRecord, KnownSchemas, MessageFormat, PayloadWriter, SchemaId,
+};
+use sluice_runtime::work::{Allowance, Stop};
+use sluice_runtime::{AnswerBudget, BlockingPool, Deadline, HeldBytes, WaitingShare};
 use sluice_types::{
     KafkaIdentity, Offset, Partition, Partitions, PrincipalName, ReadFilter, RecordHeaders,
     RecordRef, TopicName, TopicPartition,
@@ -75,7 +78,7 @@ pub trait TailWriter: Send + 'static {
     }
 
     /// Returns a body with the last of these records: as many as fit into `max_bytes`, and at least
-    /// one. It runs on the blocking pool.
+    /// one. It runs on the pool, and can be called again if that needs more memory.
     fn write(
         &self,
         records: &[RecordRef<'_>],
@@ -155,6 +158,11 @@ impl TopicTail {
         }))
     }
 
+    /// Returns the budget for all responses of the node.
+    pub fn answer_budget(&self) -> &AnswerBudget {
+        &self.0.answer_budgets[0]
+    }
+
     /// Returns the newest `limit` records of all partitions together, the oldest first. There are
     /// fewer if they have more than 16 MiB. Records of open or aborted transactions are left out.
     /// The topic is read as `identity`, within the share that `principal` has of the node's limits.
@@ -211,6 +219,7 @@ impl TopicTail {
         };
         let reading_holds = [all.hold(max_bytes), own_hold];
         let wanted = CancelOnDrop(Arc::new(AtomicBool::new(true)));
+        let memory = all.waiting_share(principal);
         let reading = TailRead {
             inner: Arc::clone(&self.0),
             account: Arc::clone(&account),
@@ -220,6 +229,7 @@ impl TopicTail {
             format,
             registry: registry.cloned(),
             runtime: Handle::current(),
+            memory: memory.clone(),
             max_bytes,
             deadline,
             is_wanted: Arc::clone(&wanted.0),
@@ -232,11 +242,13 @@ impl TopicTail {
         }
         let schemas = newest.fetch_schemas(registry, format, deadline).await?;
         let is_partial = newest.is_partial;
-        let encoding = self.0.blocking.run(move || {
+        let encoding = memory.convert(Stop::Steps, move |allowance| {
             let (records, schemas): (Vec<_>, _) = (newest.iter().collect(), &schemas);
-            writer.write(&records, PayloadWriter { format, schemas }, max_bytes)
+            let payloads = PayloadWriter { format, schemas };
+            allowance.run(|| writer.write(&records, payloads, max_bytes))
         });
-        let body = encoding.await?;
+        let encoded = timeout_at(deadline.instant(), encoding).await;
+        let (body, _reserved) = encoded.map_err(|_| Error::TooManyReads)??;
         let bytes = body.len() as u64;
         let held = budgets.each_ref().map(|budget| budget.hold(bytes));
         drop(reading_holds);
@@ -298,6 +310,8 @@ struct TailRead {
     registry: Option<CachedSchemaRegistry>,
     /// Fetches the schemas that the filter needs.
     runtime: Handle,
+    /// For large records that the filter must decode.
+    memory: WaitingShare,
     max_bytes: u64,
     deadline: Deadline,
     is_wanted: Arc<AtomicBool>,
@@ -463,15 +477,36 @@ impl TailRead {
         }
         let (registry, format) = (self.registry.as_ref(), self.format);
         loop {
-            let selected = PayloadWriter { format, schemas }.select(record, &self.filter);
+            let selected = self.select(record, PayloadWriter { format, schemas });
             schemas.release();
-            let id = match selected {
+            let id = match selected? {
                 Ok(matches) => return Ok(matches),
                 Err(missing) => missing,
             };
             self.runtime
                 .block_on(fetch(schemas, id, registry, self.deadline))?;
         }
+    }
+
+    fn select(
+        &self,
+        record: &RecordRef<'_>,
+        payloads: PayloadWriter<'_>,
+    ) -> Result<Result<bool, SchemaId>, Error> {
+        let mut inline = Allowance::INLINE;
+        inline
+            .run(|| payloads.select(record, &self.filter))
+            .or_else(|stop| {
+                let (it, filter) = (DetachedRecord::new(record, payloads), self.filter.clone());
+                let selecting = self.memory.convert(stop, move |allowance| {
+                    allowance.run(|| it.payloads().select(&it.record(), &filter))
+                });
+                let until = Instant::now() + WAIT_TIMEOUT.min(self.deadline.remaining());
+                let selected = self
+                    .runtime
+                    .block_on(async { timeout_at(until, selecting).await });
+                Ok(selected.map_err(|_| Error::TooManyReads)??.0)
+            })
     }
 }
 

@@ -4,8 +4,10 @@
 //! records.rs  formats, nulls, headers, transactions and compression in answers
 //! avro/       Avro with a real schema registry
 //! schemas.rs  Protobuf, JSON Schema and `auto` in all APIs; registering and looking up
+//! limits.rs   conversions that need much memory
 //! ```
 
 mod avro;
+mod limits;
 mod records;
 mod schemas;

@@ -8,7 +8,7 @@ use prometheus::{Histogram, IntCounter, IntCounterVec};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
-use sluice_runtime::{BufferedBytes, Deadline};
+use sluice_runtime::{BufferedBytes, Deadline, work};
 use sluice_types::{KafkaIdentity, KafkaUserName, NodeId, PrincipalName};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -18,9 +18,10 @@ use super::pool::{KeyedLimit, POOL_SIZE, ProducerPool, ProducerSettings, Transac
 use super::producer::{Failure, GroupOffsets, TransactionRecord, TransactionalProducer};
 use crate::accounts::KafkaAccount;
 use crate::client::{AccountLogin, Closer};
+use crate::producer::convert::{Converter, RefusedRecords};
 use crate::producer::enqueue::{RecordSerializer, traceparent};
-use crate::producer::producers::{LARGE_BYTES, LARGE_RECORDS, ProducersInner, partition_count};
-use crate::producer::record::trace_cost;
+use crate::producer::producers::{ProducersInner, partition_count};
+use crate::producer::record::{ProducerRecord, trace_cost};
 use crate::{Compression, Error, Kafka, ProduceRequest, Producers, RecordError, RecordMetadata};
 
 /// Holds the records of a transaction as their client sent them.
@@ -143,29 +144,29 @@ impl Transactions {
         let cost = request.topics.iter().map(ProduceRequest::buffer_cost).sum();
         charge.grow(cost).map_err(|_| Error::QueueFull)?;
         charge.grow_beyond_limit(trace_cost(&span, request.order.len()));
-        let mut serializers = Vec::new();
+        let (used_bytes, max_record_bytes) = (body.bytes() + cost, shared.config.max_record_bytes);
+        let mut converter = Converter::new(body, used_bytes, max_record_bytes, deadline);
+        let mut converted = Vec::new();
         for topic in &request.topics {
             let partition_count = partition_count(&account.producers.topics, topic, deadline);
             let partition_count = partition_count.await?;
             let (key, value) = topic
                 .serializers(shared.schemas.as_ref(), principal, deadline)
                 .await?;
-            serializers.push(RecordSerializer {
-                key_serializer: key,
-                value_serializer: value,
+            let mut records = topic.records.clone();
+            let refused = converter.convert([key, value], &mut records).await?;
+            let serializer = RecordSerializer {
                 partition_count,
-                max_record_bytes: shared.config.max_record_bytes,
+                max_record_bytes,
                 traceparent: traceparent(&span),
-            });
+            };
+            converted.push((serializer, records, refused));
         }
-        let is_large = cost > LARGE_BYTES || request.order.len() > LARGE_RECORDS;
+        converter.finish(&mut charge);
         let compression = request.topics.first().map(|topic| topic.compression);
-        let request = Arc::clone(request);
-        let serialize = move || serialize(&request, &serializers, charge);
-        let records = match is_large {
-            true => shared.blocking.run(serialize).await??,
-            false => serialize()?,
-        };
+        let (request, size) = (Arc::clone(request), charge.bytes() as usize);
+        let serialize = move || serialize(&request, converted, charge);
+        let records = work::by_size(body.principal(), size, serialize).await??;
         Ok(PreparedTransaction {
             transactions: self.clone(),
             records: Arc::new(records),
@@ -242,22 +243,21 @@ pub(super) struct SerializedRecords {
 
 fn serialize(
     request: &TransactionRequest,
-    serializers: &[RecordSerializer],
-    mut charge: BufferedBytes,
+    mut converted: Vec<(RecordSerializer, Vec<ProducerRecord>, RefusedRecords)>,
+    charge: BufferedBytes,
 ) -> Result<SerializedRecords, Error> {
     let (mut all, mut bytes) = (Vec::with_capacity(request.order.len()), 0);
     for (index, &(of_topic, in_topic)) in request.order.iter().enumerate() {
-        let ProduceRequest { topic, records, .. } = &request.topics[of_topic];
-        let record = &records[in_topic];
-        let parts = serializers[of_topic].serialize(record);
+        let topic = &request.topics[of_topic].topic;
+        let (serializer, records, refused) = &mut converted[of_topic];
+        let record = std::mem::take(&mut records[in_topic]);
+        let refused = refused.remove(&in_topic);
+        let parts = refused.map_or_else(|| serializer.serialize(&record), Err);
         let parts = parts.map_err(|error| Error::RecordRefused {
             index,
             topic: topic.clone(),
             error: Box::new(error),
         })?;
-        // A schema can make a record much longer than its text.
-        let added = (parts.bytes as u64).saturating_sub(record.buffer_cost());
-        charge.grow(added).map_err(|_| Error::QueueFull)?;
         bytes += parts.bytes as u64;
         all.push(TransactionRecord {
             topic: topic.clone(),

@@ -1,0 +1,207 @@
+//! Converts the keys and values of a request from their JSON texts to the bytes for Kafka, before
+//! any record is sent. So a request that finds no memory is refused as a whole.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use sluice_formats::{SchemaMismatch, Serializer};
+use sluice_runtime::work::{self, Allowance, Stop};
+use sluice_runtime::{BufferedBytes, Deadline};
+use tokio::time::{Instant, timeout_at};
+
+use super::record::{ProducerRecord, RecordError};
+use crate::Error;
+
+/// How long the keys and values of one request may be converted with schemas.
+const MAX_TIME: Duration = Duration::from_secs(10);
+/// After this time, a request gives its thread to the next one, behind the current record.
+const TURN_TIME: Duration = Duration::from_millis(20);
+
+/// Converts the records of one request. It counts the bytes by which they grow until it is dropped.
+pub struct Converter {
+    memory: RequestMemory,
+    max_record_bytes: usize,
+    inline: Allowance,
+    pooled: Allowance,
+    deadline: Deadline,
+}
+
+/// The records that cannot be converted, by their index.
+pub type RefusedRecords = BTreeMap<usize, RecordError>;
+
+struct RequestMemory {
+    added: BufferedBytes,
+    /// What the request already uses in the same budget.
+    other_bytes: u64,
+}
+
+impl RequestMemory {
+    fn begin_more(&self) -> Self {
+        Self {
+            added: self.added.begin_more(),
+            other_bytes: self.other_bytes + self.added.bytes(),
+        }
+    }
+
+    fn grow(&mut self, bytes: u64) -> Result<(), Error> {
+        let limit = self.added.max_request_bytes();
+        if self.other_bytes + self.added.bytes() + bytes > limit {
+            return Err(Error::RequestTooLarge { limit });
+        }
+        self.added.grow(bytes).map_err(|_| Error::QueueFull)
+    }
+}
+
+impl Converter {
+    /// `budget` names the budget and the principal, and the request already has `used_bytes` there.
+    pub fn new(
+        budget: &BufferedBytes,
+        used_bytes: u64,
+        max_record_bytes: usize,
+        deadline: Deadline,
+    ) -> Self {
+        Self {
+            memory: RequestMemory {
+                added: budget.begin_more(),
+                other_bytes: used_bytes,
+            },
+            max_record_bytes,
+            inline: Allowance::INLINE,
+            pooled: Allowance::pooled(Some(MAX_TIME)),
+            deadline,
+        }
+    }
+
+    /// Replaces the texts in the records by their bytes, with the serializers of keys and values.
+    ///
+    /// # Errors
+    /// [`Error::QueueFull`], [`Error::RequestTooLarge`]. The records are lost then.
+    pub async fn convert(
+        &mut self,
+        serializers: [Serializer; 2],
+        records: &mut Vec<ProducerRecord>,
+    ) -> Result<RefusedRecords, Error> {
+        let has_base64 = |it: &ProducerRecord| it.is_key_base64 || it.is_value_base64;
+        if serializers.iter().all(Serializer::is_json) && !records.iter().any(has_base64) {
+            return Ok(RefusedRecords::new());
+        }
+        let mut job = Job {
+            serializers,
+            records: std::mem::take(records),
+            next: 0,
+            refused: RefusedRecords::new(),
+            memory: self.memory.begin_more(),
+            max_record_bytes: self.max_record_bytes,
+            allowance: self.inline,
+        };
+        while job.convert_next()? {}
+        self.inline = std::mem::replace(&mut job.allowance, self.pooled);
+        while job.next < job.records.len() {
+            let turn = work::on_pool(self.memory.added.principal(), move || {
+                let started_at = Instant::now();
+                while job.convert_next()? && started_at.elapsed() < TURN_TIME {}
+                Ok::<_, Error>(job)
+            });
+            let ended = Box::pin(timeout_at(self.deadline.instant(), turn)).await;
+            job = ended.map_err(|_| Error::QueueFull)???;
+        }
+        self.pooled = job.allowance;
+        self.memory.added.merge(&mut job.memory.added);
+        *records = job.records;
+        Ok(job.refused)
+    }
+
+    /// Passes the count of the added bytes on.
+    pub(super) fn finish(mut self, charge: &mut BufferedBytes) {
+        charge.merge(&mut self.memory.added);
+    }
+}
+
+/// Holds what moves to the pool and back.
+struct Job {
+    serializers: [Serializer; 2],
+    records: Vec<ProducerRecord>,
+    next: usize,
+    refused: RefusedRecords,
+    memory: RequestMemory,
+    max_record_bytes: usize,
+    allowance: Allowance,
+}
+
+enum Failure {
+    NeedsPool,
+    Record(RecordError),
+    Request(Error),
+}
+
+impl Job {
+    /// Returns `false` if no record is left, or if the next one needs the pool.
+    fn convert_next(&mut self) -> Result<bool, Error> {
+        if self.next == self.records.len() {
+            return Ok(false);
+        }
+        let parts = (self.convert_part(0)).and_then(|key| Ok([key, self.convert_part(1)?]));
+        let record = &mut self.records[self.next];
+        let added = match parts {
+            Ok([key, value]) => {
+                let before = record.buffer_cost();
+                (record.key, record.value) = (key, value);
+                record.buffer_cost().saturating_sub(before)
+            }
+            Err(Failure::Record(error)) => {
+                let error = self.refused.entry(self.next).or_insert(error);
+                error.text_bytes() as u64
+            }
+            Err(Failure::NeedsPool) => return Ok(false),
+            Err(Failure::Request(error)) => return Err(error),
+        };
+        if added > 0 {
+            self.memory.grow(added)?;
+        }
+        self.next += 1;
+        Ok(true)
+    }
+
+    /// Converts the key (0) or the value (1) of the next record.
+    fn convert_part(&mut self, part: usize) -> Result<Option<Bytes>, Failure> {
+        let (record, serializer) = (&self.records[self.next], &self.serializers[part]);
+        let (what, text, is_base64) = match part {
+            0 => ("key", &record.key, record.is_key_base64),
+            _ => ("value", &record.value, record.is_value_base64),
+        };
+        let Some(text) = text else { return Ok(None) };
+        let refuse = |mismatch| Failure::Record(RecordError::SchemaMismatch { what, mismatch });
+        let (is_inline, max_bytes) = (self.allowance.is_inline(), self.max_record_bytes);
+        let mut reserved: Option<RequestMemory> = None;
+        self.allowance.set_reserved(0);
+        loop {
+            let converted = self.allowance.run(|| {
+                // Only schemas count towards the time limit.
+                if is_inline {
+                    work::spend(2 * text.len())?;
+                }
+                Ok(serializer.serialize(text, is_base64, record.headers.sent(), max_bytes))
+            });
+            let needed = match converted.and_then(|it| it) {
+                Ok(Ok(Cow::Borrowed(bytes))) => return Ok(Some(text.slice_ref(bytes))),
+                Ok(Ok(Cow::Owned(bytes))) => return Ok(Some(bytes.into_boxed_slice().into())),
+                Ok(Err(error)) => return Err(Failure::Record(error.into())),
+                Err(_) if is_inline => return Err(Failure::NeedsPool),
+                Err(Stop::Bytes(needed)) => needed,
+                Err(_) => return Err(refuse(SchemaMismatch::too_slow(MAX_TIME))),
+            };
+            let limit = self.memory.added.max_request_bytes();
+            if needed > limit {
+                return Err(refuse(SchemaMismatch::too_much_memory(needed, limit)));
+            }
+            // The first time, it is the tree. After that, it is output whose end is not known.
+            let wanted = needed + reserved.as_ref().map_or(0, |_| needed / 4);
+            let memory = reserved.get_or_insert_with(|| self.memory.begin_more());
+            let more = wanted - memory.added.bytes();
+            memory.grow(more).map_err(Failure::Request)?;
+            self.allowance.set_reserved(wanted);
+        }
+    }
+}

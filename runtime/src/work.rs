@@ -1,0 +1,359 @@
+//! Limits the time and the memory of work whose cost a client chooses: converting, filtering,
+//! parsing and compressing.
+//!
+//! ```text
+//!   Allowance::INLINE ── enough ──▶ done, on the HTTP worker or the session's thread
+//!          │ Stop
+//!          ▼
+//!   reserve the memory in the principal's share ◀──┐
+//!          ▼                                       │ Stop::Bytes
+//!   on_pool, Allowance::pooled ────────────────────┘
+//! ```
+//! The work reports what it does with [`spend`] and [`allocate`], and returns early if they fail.
+//! Its result is then discarded, so it must be safe to repeat. The allowance belongs to the thread,
+//! because callbacks of libraries report to it too.
+
+use std::cell::RefCell;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
+
+use sluice_types::PrincipalName;
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
+
+use crate::{BlockingError, Permits};
+
+/// A step is about the time to parse or write one byte of JSON. These take a few milliseconds.
+const INLINE_STEPS: u64 = 2 << 20;
+/// The memory that each thread may use without counting it in a budget.
+const UNCOUNTED_BYTES: u64 = 2 << 20;
+/// After so many steps, the work checks the clock, and whether its caller still waits.
+const CHECK_STEPS: u64 = 64 << 10;
+
+/// One principal can keep all cores busy, and as many threads are left for the others.
+static THREADS: LazyLock<Permits> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    Permits::new(2 * cores, cores)
+});
+
+thread_local! {
+    static METER: RefCell<Option<Meter>> = const { RefCell::new(None) };
+    /// Set on a thread of the pool. The caller holds the only strong reference.
+    static CALLER: RefCell<Option<Weak<()>>> = const { RefCell::new(None) };
+}
+
+/// Tells why work has ended early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// It takes too long for a thread that others share.
+    Steps,
+    /// It needs at least this much memory.
+    Bytes(u64),
+    /// Its time is over, or nobody waits for it.
+    Time,
+}
+
+/// Holds what work may still use.
+#[derive(Clone, Copy, Debug)]
+pub struct Allowance {
+    steps: u64,
+    spent: u64,
+    bytes: u64,
+    time: Option<Duration>,
+}
+
+struct Meter {
+    left: Allowance,
+    allocated: u64,
+    next_check: u64,
+    end: Option<Instant>,
+    stop: Option<Stop>,
+}
+
+/// Restores the meter of the outer work, also after a panic.
+struct OuterMeter(Option<Meter>);
+
+impl Drop for OuterMeter {
+    fn drop(&mut self) {
+        METER.set(self.0.take());
+    }
+}
+
+impl Allowance {
+    /// For work on a thread that others share.
+    pub const INLINE: Self = Self {
+        steps: INLINE_STEPS,
+        spent: 0,
+        bytes: UNCOUNTED_BYTES,
+        time: None,
+    };
+
+    /// For work on the pool. Reads have no time limit, because the content of a response must not
+    /// depend on the load.
+    pub const fn pooled(time: Option<Duration>) -> Self {
+        Self {
+            steps: u64::MAX,
+            time,
+            ..Self::INLINE
+        }
+    }
+
+    /// Sets how much memory the caller has reserved in a budget for the next runs.
+    pub fn set_reserved(&mut self, bytes: u64) {
+        self.bytes = UNCOUNTED_BYTES.saturating_add(bytes);
+    }
+
+    pub fn is_inline(&self) -> bool {
+        self.steps <= INLINE_STEPS
+    }
+
+    /// Returns the steps of all runs so far.
+    pub fn spent(&self) -> u64 {
+        self.spent
+    }
+
+    /// Runs `work`, and deducts its steps and its time. Its memory counts as free afterwards.
+    ///
+    /// # Errors
+    /// The work has exceeded the allowance.
+    pub fn run<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
+        let end = self.time.map(|time| Instant::now() + time);
+        let _outer = OuterMeter(METER.replace(Some(Meter {
+            left: *self,
+            allocated: 0,
+            next_check: if self.is_inline() { u64::MAX } else { 0 },
+            end,
+            stop: None,
+        })));
+        let result = work();
+        let Some(meter) = METER.take() else {
+            return Ok(result);
+        };
+        *self = meter.left;
+        self.time = end.map(|end| end.saturating_duration_since(Instant::now()));
+        meter.stop.map_or(Ok(result), Err)
+    }
+
+    /// Like [`run`](Self::run), for work that appends to `out`. That counts as its memory too.
+    ///
+    /// # Errors
+    /// The work has exceeded the allowance. Then `out` is unchanged.
+    pub fn append<T>(
+        &mut self,
+        out: &mut Vec<u8>,
+        work: impl FnOnce(&mut Vec<u8>) -> T,
+    ) -> Result<T, Stop> {
+        let (start, capacity) = (out.len(), out.capacity());
+        let result = self.run(|| {
+            let result = work(out);
+            let _ = allocate(out.len() - start);
+            result
+        });
+        result.inspect_err(|_| {
+            out.truncate(start);
+            out.shrink_to(capacity);
+        })
+    }
+}
+
+#[inline]
+fn report(change: impl FnOnce(&mut Meter) -> Option<Stop>) -> Result<(), Stop> {
+    METER.with_borrow_mut(|meter| {
+        let Some(meter) = meter else { return Ok(()) };
+        if meter.stop.is_none() {
+            meter.stop = change(meter);
+        }
+        meter.stop.map_or(Ok(()), Err)
+    })
+}
+
+/// Reports steps of the running work. Outside [`Allowance::run`], there is no limit.
+///
+/// # Errors
+/// The work must end. All further reports fail too.
+#[inline]
+pub fn spend(steps: usize) -> Result<(), Stop> {
+    report(|meter| {
+        let left = &mut meter.left;
+        let Some(rest) = left.steps.checked_sub(steps as u64) else {
+            return Some(Stop::Steps);
+        };
+        (left.steps, left.spent) = (rest, left.spent + steps as u64);
+        if left.spent < meter.next_check {
+            return None;
+        }
+        meter.next_check = left.spent + CHECK_STEPS;
+        let is_abandoned = |caller: &Weak<()>| caller.strong_count() == 0;
+        let is_over = meter.end.is_some_and(|end| end <= Instant::now())
+            || CALLER.with_borrow(|caller| caller.as_ref().is_some_and(is_abandoned));
+        is_over.then_some(Stop::Time)
+    })
+}
+
+/// Reports work whose single steps can take long, so that it never runs inline.
+///
+/// # Errors
+/// As [`spend`].
+pub fn require_pool() -> Result<(), Stop> {
+    spend(INLINE_STEPS as usize + 1)
+}
+
+/// Reports memory that the running work needs.
+///
+/// # Errors
+/// As [`spend`].
+#[inline]
+pub fn allocate(bytes: usize) -> Result<(), Stop> {
+    report(|meter| {
+        meter.allocated = meter.allocated.saturating_add(bytes as u64);
+        (meter.allocated > meter.left.bytes).then_some(Stop::Bytes(meter.allocated))
+    })
+}
+
+/// Runs a part of the work whose memory is free afterwards.
+#[inline]
+pub fn temporary<T>(part: impl FnOnce() -> T) -> T {
+    let before = METER.with_borrow(|meter| meter.as_ref().map_or(0, |meter| meter.allocated));
+    let result = part();
+    METER.with_borrow_mut(|meter| meter.iter_mut().for_each(|it| it.allocated = before));
+    result
+}
+
+/// Reports the steps and the memory of an output that grows. It holds the length at the last report.
+pub struct Output(pub usize);
+
+impl Output {
+    /// # Errors
+    /// As [`spend`].
+    #[inline]
+    pub fn grow_to(&mut self, length: usize) -> Result<(), Stop> {
+        const MIN_REPORTED_BYTES: usize = 1024;
+        let added = length - self.0;
+        if added < MIN_REPORTED_BYTES {
+            return Ok(());
+        }
+        self.0 = length;
+        spend(added).and_then(|()| allocate(added))
+    }
+}
+
+/// Runs `work` on one of a few threads, when it is the principal's turn. If the future is dropped,
+/// the work does not begin, or gets [`Stop::Time`].
+///
+/// # Errors
+/// The work has panicked, or the runtime is shutting down.
+pub async fn on_pool<T: Send + 'static>(
+    principal: Option<&PrincipalName>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BlockingError> {
+    /// The thread runs other blocking calls afterwards.
+    struct ForgetCaller;
+    impl Drop for ForgetCaller {
+        fn drop(&mut self) {
+            CALLER.set(None);
+        }
+    }
+    let permit = THREADS.acquire(principal).await;
+    let waiting = Arc::new(());
+    let caller = Arc::downgrade(&waiting);
+    let running = tokio::task::spawn_blocking(move || {
+        let _guards = (permit, ForgetCaller);
+        CALLER.set(Some(caller));
+        work()
+    });
+    let ended = running.await;
+    ended.map_err(|error| BlockingError::Internal(error.to_string()))
+}
+
+/// Runs work that is linear in its input: inline if that is small, and otherwise like [`on_pool`].
+///
+/// # Errors
+/// As [`on_pool`].
+pub async fn by_size<T: Send + 'static>(
+    principal: Option<&PrincipalName>,
+    input_bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BlockingError> {
+    const MAX_INLINE_BYTES: usize = 256 << 10;
+    match input_bytes <= MAX_INLINE_BYTES {
+        true => Ok(work()),
+        // Boxed, so that the futures of small requests stay small.
+        false => Box::pin(on_pool(principal, work)).await,
+    }
+}
+
+/// Accounts for steps that a task has taken inline, so that it yields after about one inline
+/// allowance. `yield_now` is not enough in a response body, which the HTTP server may poll again
+/// at once.
+pub async fn pause(steps: u64) {
+    /// Tokio's cooperative budget of a task.
+    const UNITS: u64 = 128;
+    for _ in 0..(steps / (INLINE_STEPS / UNITS)).min(UNITS) {
+        consume_budget().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::select;
+    use tokio::sync::mpsc;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    // INV-590
+    #[test]
+    fn work_beyond_its_allowance_has_no_result() {
+        let mut inline = Allowance::INLINE;
+        let half = || spend(INLINE_STEPS as usize / 2).is_ok();
+        assert_eq!([(); 2].map(|()| inline.run(half)), [Ok(true); 2]);
+        assert_eq!(inline.run(half), Err(Stop::Steps));
+        assert_eq!(spend(usize::MAX), Ok(()), "no work is running");
+
+        let (mut pooled, large) = (Allowance::pooled(None), UNCOUNTED_BYTES as usize + 1);
+        let mut out = b"before".to_vec();
+        let grow = |out: &mut Vec<u8>| out.resize(6 + large, 0);
+        assert_eq!(
+            pooled.append(&mut out, grow),
+            Err(Stop::Bytes(large as u64))
+        );
+        assert_eq!((&out[..], out.capacity()), (&b"before"[..], 6));
+        pooled.set_reserved(1);
+        assert_eq!(pooled.append(&mut out, grow), Ok(()));
+        let twice = || [(); 2].map(|()| temporary(|| allocate(large)));
+        assert_eq!(pooled.run(twice), Ok([Ok(()); 2]));
+
+        let mut timed = Allowance::pooled(Some(Duration::from_millis(1)));
+        assert_eq!(timed.run(|| while spend(1).is_ok() {}), Err(Stop::Time));
+        assert_eq!(timed.run(|| spend(1)), Err(Stop::Time), "none is left");
+    }
+
+    // INV-591
+    #[tokio::test]
+    async fn endless_work_leaves_threads_for_others_and_stops_when_nobody_waits() {
+        let [greedy, other] = ["greedy", "other"].map(|name| name.parse().unwrap());
+        let (running, mut ended) = mpsc::channel::<()>(1);
+        let endless = (0..1_000).map(|_| {
+            let running = running.clone();
+            on_pool(Some(&greedy), move || {
+                let _running = running;
+                Allowance::pooled(None).run(|| while spend(1).is_ok() {})
+            })
+        });
+        let endless = Box::pin(futures::future::join_all(endless));
+        drop(running);
+        let test = async {
+            // `join_all` yields before it has polled all futures.
+            let short = Box::pin(async {
+                tokio::task::yield_now().await;
+                on_pool(Some(&other), || 7).await
+            });
+            let first = select(endless, short).await;
+            assert!(matches!(first, futures::future::Either::Right((Ok(7), _))));
+            drop(first);
+            assert_eq!(ended.recv().await, None);
+        };
+        timeout(Duration::from_secs(60), test).await.unwrap();
+    }
+}

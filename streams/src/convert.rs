@@ -1,0 +1,204 @@
+//! Filters and encodes the next records of a stream, and counts large JSON while it is being sent.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId, write_record};
+use sluice_runtime::HeldBytes;
+use sluice_runtime::work::{Allowance, Stop};
+use sluice_types::PrincipalName;
+
+use crate::StreamSpec;
+use crate::feed::Feed;
+use crate::record::Record;
+
+/// How many bytes of records, or of their JSON, are looked at before the events are sent.
+pub(crate) const STEP_BYTES: u64 = 128 * 1024;
+/// After so much work, a stream gives its thread of the pool to the next one.
+const MAX_POOLED_WORK: u64 = 16 << 20;
+/// JSON of this size counts in the budget for responses. Less is a part of a connection's buffers.
+const MIN_COUNTED_BYTES: usize = 64 * 1024;
+
+/// Holds the results for the first records of a batch.
+#[derive(Default)]
+pub(crate) struct Step {
+    /// `None` for a record that does not match.
+    pub(crate) json: Vec<Option<Bytes>>,
+    /// The schema that the next record lacks.
+    pub(crate) missing: Option<SchemaId>,
+    pub(crate) bytes: u64,
+    /// The memory for the conversion, if the stream has waited for it.
+    pub(crate) reserved: Option<HeldBytes>,
+}
+
+impl Step {
+    /// # Errors
+    /// The allowance is not enough for the first record.
+    pub(crate) fn convert<'r>(
+        records: impl Iterator<Item = &'r Arc<Record>>,
+        feed: &Feed,
+        spec: &StreamSpec,
+        schemas: &KnownSchemas,
+        allowance: &mut Allowance,
+    ) -> Result<Self, Stop> {
+        let (format, mut step) = (spec.format, Self::default());
+        for record in records {
+            let payloads = PayloadWriter { format, schemas };
+            match convert(record, feed, spec, payloads, allowance) {
+                Ok(Ok(json)) => {
+                    step.bytes += (record.size).max(json.as_ref().map_or(0, Bytes::len) as u64);
+                    step.json.push(json);
+                }
+                Ok(Err(missing)) => {
+                    step.missing = Some(missing);
+                    break;
+                }
+                Err(stop) if step.json.is_empty() => return Err(stop),
+                Err(_) => break,
+            }
+            if step.bytes >= STEP_BYTES || allowance.spent() >= MAX_POOLED_WORK {
+                break;
+            }
+        }
+        Ok(step)
+    }
+}
+
+fn convert(
+    record: &Record,
+    feed: &Feed,
+    spec: &StreamSpec,
+    payloads: PayloadWriter<'_>,
+    allowance: &mut Allowance,
+) -> Result<Result<Option<Bytes>, SchemaId>, Stop> {
+    thread_local!(static SCRATCH: RefCell<Vec<u8>> = RefCell::default());
+    let borrowed = record.borrow(feed.topic.as_str());
+    match allowance.run(|| payloads.select(&borrowed, &spec.filter))? {
+        Ok(true) => {}
+        other => return Ok(other.map(|_| None)),
+    }
+    let encode = |allowance: &mut Allowance| {
+        // A worker has too many streams to try that for each.
+        if allowance.is_inline() && record.size >= MIN_COUNTED_BYTES as u64 {
+            return Err(Stop::Steps);
+        }
+        SCRATCH.with_borrow_mut(|json| {
+            json.clear();
+            allowance.append(json, |json| {
+                write_record(json, &borrowed, payloads, spec.headers);
+            })?;
+            feed.shared.metrics.encoded.inc();
+            // A value that is JSON is copied as it is. Its line breaks are only white space.
+            for byte in json.iter_mut() {
+                *byte = if matches!(byte, b'\n' | b'\r') {
+                    b' '
+                } else {
+                    *byte
+                };
+            }
+            Ok(match json.capacity() > STEP_BYTES as usize {
+                true => std::mem::take(json).into_boxed_slice().into(),
+                false => Bytes::copy_from_slice(json),
+            })
+        })
+    };
+    let json = match payloads.has_schemas(&borrowed) {
+        true => {
+            let max_bytes = feed.shared.max_buffer_bytes();
+            record.json((spec.format, spec.headers), allowance, max_bytes, encode)?
+        }
+        false => encode(allowance)?,
+    };
+    Ok(Ok(Some(json)))
+}
+
+/// Knows the large JSON that streams are sending. It stays in memory until the slowest client has
+/// it, even if the buffer drops the record. So it counts once for each principal that gets it.
+#[derive(Clone, Default)]
+pub(crate) struct JsonInFlight(Arc<Mutex<HashMap<Key, Weak<CountedJson>>>>);
+
+/// The address of the JSON.
+type Key = (usize, Option<PrincipalName>);
+
+struct CountedJson {
+    json: Bytes,
+    key: Key,
+    all: JsonInFlight,
+    _held: HeldBytes,
+}
+
+struct SharedJson(Arc<CountedJson>);
+
+impl JsonInFlight {
+    /// Returns the same JSON, which is counted until the last of its bytes is dropped. Returns `None`
+    /// if it is not counted yet, and `hold` finds no room.
+    pub(crate) fn count(
+        &self,
+        json: Bytes,
+        principal: Option<&PrincipalName>,
+        hold: impl FnOnce(u64) -> Option<HeldBytes>,
+    ) -> Option<Bytes> {
+        if json.len() < MIN_COUNTED_BYTES {
+            return Some(json);
+        }
+        let (key, mut all) = ((json.as_ptr().addr(), principal.cloned()), self.0.lock());
+        let counted = all.get(&key).and_then(Weak::upgrade).or_else(|| {
+            let held = hold(json.len() as u64)?;
+            let counted = Arc::new(CountedJson {
+                json,
+                key: key.clone(),
+                all: self.clone(),
+                _held: held,
+            });
+            all.insert(key, Arc::downgrade(&counted));
+            Some(counted)
+        });
+        counted.map(|counted| Bytes::from_owner(SharedJson(counted)))
+    }
+}
+
+impl Drop for CountedJson {
+    fn drop(&mut self) {
+        let mut all = self.all.0.lock();
+        if all.get(&self.key).is_some_and(|it| it.strong_count() == 0) {
+            all.remove(&self.key);
+        }
+    }
+}
+
+impl AsRef<[u8]> for SharedJson {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.json
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sluice_runtime::AnswerBudget;
+
+    use super::*;
+
+    // INV-593
+    #[test]
+    fn large_json_counts_once_for_each_principal_until_its_last_part_is_sent() {
+        const SIZE: usize = 2 * MIN_COUNTED_BYTES;
+        let (all, budget) = (JsonInFlight::default(), AnswerBudget::new(8 * SIZE as u64));
+        let count = |json: &Bytes, name: &str| {
+            let principal = name.parse().ok();
+            let share = budget.waiting_share(principal.as_ref());
+            all.count(json.clone(), principal.as_ref(), |it| share.try_hold(it))
+        };
+        let records = [(); 5].map(|()| Bytes::from(vec![b'x'; SIZE]));
+        let slow = (0..400).map(|n| count(&records[n % 4], "slow").unwrap().slice(..1));
+        let slow: Vec<_> = slow.collect();
+        assert_eq!(count(&records[4], "slow"), None, "it has half of all");
+        assert!(count(&records[4].slice(..100), "slow").is_some());
+        assert_eq!(count(&records[0], "other").as_ref(), Some(&records[0]));
+        drop(slow);
+        assert!(count(&records[4], "slow").is_some());
+        assert!(all.0.lock().is_empty());
+    }
+}

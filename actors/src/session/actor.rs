@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::ChunkPool;
+use super::conversion::Conversion;
 use super::delivery::{AnswerSizeLimit, LatestDelivery};
 use super::ending::EndGuard;
 use super::mailbox::SessionReply;
@@ -60,6 +61,8 @@ pub(crate) struct SessionActor {
     /// When the session last tried to serve a poll.
     pub(super) last_poll_served: Option<Instant>,
     pub(super) schemas: SessionSchemas,
+    /// The large record with which the next response begins.
+    pub(super) conversion: Option<Conversion>,
     pub(super) last_poll: PollOutcome,
     /// Whether a timer will continue to compare records with the filter.
     pub(super) has_next_turn: bool,
@@ -136,6 +139,7 @@ impl SessionActor {
             polls: PollQueue::default(),
             last_poll_served: None,
             schemas: SessionSchemas::default(),
+            conversion: None,
             last_poll: PollOutcome::Records,
             has_next_turn: false,
             answer_size: AnswerSizeLimit::default(),

@@ -49,7 +49,7 @@ use tokio::time::Instant;
 
 use super::actor::SessionActor;
 use super::answer::{AnswerBuilder, AnswerSummary};
-use super::conversion::{Conversion, write_selected};
+use super::conversion::{take_converted, write_selected};
 use super::delivery::{AckId, DeliveryAck};
 use super::mailbox::SessionReply;
 use super::phase::SessionPhase;
@@ -253,17 +253,12 @@ impl SessionActor {
         connection: &Arc<GroupConnection>,
         ctx: &mut Context<Self>,
     ) -> FetchSummary {
+        if self.is_converting(ctx) {
+            return self.read_ahead(connection);
+        }
         let spec = &self.open_request.spec;
         let Some(waiting) = self.polls.current_mut() else {
             return FetchSummary::default();
-        };
-        let mut converted = match waiting.conversion.take() {
-            Some(Conversion::Done(converted)) => Some(converted),
-            None => None,
-            running => {
-                waiting.conversion = running;
-                return self.read_ahead(connection);
-            }
         };
         let writer = &*waiting.request.writer;
         let payloads = PayloadWriter {
@@ -306,7 +301,8 @@ impl SessionActor {
                 }
                 let (index, mut inline) = (answer.count, Allowance::INLINE);
                 let body = answer.body_for(record, &self.env.chunk_pool);
-                let written = match converted.take_if(|it| index == 0 && it.is_of(record)) {
+                let converted = (index == 0).then(|| take_converted(&mut self.conversion, record));
+                let written = match converted.flatten() {
                     Some(converted) => {
                         body.extend_from_slice(&converted.json);
                         Ok(converted.selected)

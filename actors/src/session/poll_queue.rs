@@ -10,7 +10,6 @@ use sluice_runtime::Deadline;
 use tokio::time::Instant;
 
 use super::answer::AnswerBuilder;
-use super::conversion::Conversion;
 use super::mailbox::SessionReply;
 use crate::{ExplicitAck, PollAnswer, PollRequest};
 
@@ -139,8 +138,6 @@ pub(super) struct WaitingPoll {
     pub(super) awaits_schema_only: bool,
     /// The time is over, and the poll has waited only for its conversion.
     pub(super) awaits_conversion_only: bool,
-    /// The large record with which the response will begin.
-    pub(super) conversion: Option<Conversion>,
     /// The records that the poll has collected.
     pub(super) answer: Option<AnswerBuilder>,
     /// The cursor of the client, until there are partitions to which it can be applied.
@@ -171,7 +168,6 @@ impl WaitingPoll {
             times_out_at: None,
             awaits_schema_only: false,
             awaits_conversion_only: false,
-            conversion: None,
             answer: None,
             resume_cursor: None,
             reply,

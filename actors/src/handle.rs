@@ -55,6 +55,8 @@ pub enum EndReason {
     /// One of the session's topics was deleted and created again. Its Kafka consumer would continue
     /// in the new topic at the position of the old one, or read nothing.
     TopicRecreated,
+    /// A commit has got no response. If it arrived late, it would undo the next transaction's offsets.
+    CommitLost,
     /// Kafka refuses the session permanently, or its Kafka consumer has failed.
     Failed(Error),
 }
@@ -392,6 +394,7 @@ impl SessionHandle {
                 | EndReason::Fenced
                 | EndReason::LeaseLost
                 | EndReason::TopicRecreated
+                | EndReason::CommitLost
                 | EndReason::Failed(_),
             ) => Error::NotOnThisNode,
             None if !self.0.actor.connected() => Error::NotOnThisNode,

@@ -13,7 +13,7 @@ use sluice_types::{CreationStamp, Offset, PartitionMap, TopicPartition};
 use tokio::time::Instant;
 
 use super::consumer::ConsumerRecord;
-use super::ops::{CallerOp, OpOutcome, QueuedOp};
+use super::ops::{CallerOp, ConsumerOp, OpOutcome, QueuedOp};
 use super::worker::{ConsumerReply, Worker};
 
 /// Holds what a consumer with a transactional id needs.
@@ -116,7 +116,7 @@ impl Worker {
             TransactionalId::Fixed(state.id.clone()),
         );
         let (records, deadline) = (Arc::clone(&transaction.records), Deadline::at(until));
-        let write = move |offsets| pool.write(id, records, offsets, deadline);
+        let write = move |commit| pool.write(id, records, commit, deadline);
         let running = self.member.transact(input, write, deadline);
         let outcome = move |result| OpOutcome::Transacted {
             transaction,
@@ -136,6 +136,9 @@ impl Worker {
         let result = match (result, self.fatal_error()) {
             (Ok(result), _) => result,
             (Err(Error::Rebalancing), None) => {
+                if self.member.has_lost_commit() {
+                    self.member.ops.push_user_front(ConsumerOp::Reconnect);
+                }
                 let op = CallerOp::Transaction(transaction);
                 self.caller_ops.retry(QueuedOp { op, until });
                 return;

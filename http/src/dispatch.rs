@@ -63,6 +63,10 @@ pub trait RoutedInput: Input {
     /// session.
     type Target;
 
+    /// Whether the target's node is only preferred, so that the request does not wait for one that
+    /// is alive but cannot be reached from here.
+    const ANY_NODE_CAN_SERVE: bool = false;
+
     /// Finds the target, or returns the error [`OnOtherNode`](ownership::Error::OnOtherNode).
     async fn find_target(
         &self,
@@ -158,7 +162,7 @@ pub async fn serve_at_owner<I: RoutedInput>(
 ) -> Result<Reply, Problem> {
     let input: I = parse(&mut request).await?;
     let end = request.times().client_deadline;
-    let mut forwarding = Forwarding::default();
+    let mut forwarding = Forwarding::new(I::ANY_NODE_CAN_SERVE);
     // The last target is kept until the next one is found, so that a session does not expire while a
     // request waits for it.
     let mut last_target = None;

@@ -41,6 +41,7 @@ pub(crate) struct Forwarding {
     maybe_applied: Option<Result<Reply, Problem>>,
     /// Whether to ask for a single record, because there was no memory for more.
     wants_one_record: bool,
+    any_node_can_serve: bool,
 }
 
 /// Tells how one attempt to forward a request has ended.
@@ -53,6 +54,13 @@ pub(crate) enum Forwarded {
 }
 
 impl Forwarding {
+    pub(crate) fn new(any_node_can_serve: bool) -> Self {
+        Self {
+            any_node_can_serve,
+            ..Self::default()
+        }
+    }
+
     /// Sends the request to the owner of its session.
     ///
     /// # Errors
@@ -63,7 +71,13 @@ impl Forwarding {
         owner: Owner,
     ) -> Result<Forwarded, Problem> {
         let sent_at = Instant::now();
-        let answered = send_while_useful(request, &owner, self.wants_one_record).await;
+        let answered = tokio::select! {
+            biased;
+            error = request.state().peers.wait_until_silent(&owner), if self.any_node_can_serve => {
+                Err(error)
+            }
+            answered = send_while_useful(request, &owner, self.wants_one_record) => answered,
+        };
         let metrics = &request.state().http_metrics;
         metrics.record_forward(&answered, sent_at.elapsed());
         let effect = request.effect();

@@ -29,6 +29,7 @@ const POSITION_INTERVAL: Duration = Duration::from_secs(5);
 /// A stream may keep so many bytes of records from the buffer without counting them.
 const MAX_UNCOUNTED_BYTES: u64 = 2 * STEP_BYTES;
 const SCHEMA_TIMEOUT: Duration = Duration::from_secs(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a position that Kafka has refused is checked.
 const REFUSED_DELAY: Duration = Duration::from_millis(200);
 
@@ -164,7 +165,9 @@ impl TopicStream {
                 stops: spec.stops_at_end.then(|| ends(&description)),
                 empty_turns: 0,
             });
-            stream.check_position(index, description);
+            if stream.beyond_end(index, &description).is_empty() {
+                stream.check_position(index, description);
+            }
         }
         stream
     }
@@ -334,11 +337,29 @@ impl TopicStream {
     /// If that lasts, the feed ends its streams.
     async fn describe(&mut self) -> bool {
         self.topics[self.current].checked = None;
-        let Ok(description) = self.topics[self.current].feed.describe().await else {
-            return false;
-        };
-        self.check_position(self.current, description);
+        let (feed, mut confirmed) = (Arc::clone(&self.topics[self.current].feed), Vec::new());
+        while let Ok(description) = feed.describe().await {
+            let beyond = self.beyond_end(self.current, &description);
+            if beyond.iter().all(|partition| confirmed.contains(partition)) {
+                self.check_position(self.current, description);
+                break;
+            }
+            let deadline = Deadline::after(CONFIRM_TIMEOUT);
+            if !description.log.confirm_leaders(&beyond, deadline).await {
+                break;
+            }
+            confirmed.extend(beyond);
+        }
         self.topics[self.current].checked.is_some()
+    }
+
+    /// Returns the partitions whose position is after the end of the log. Either the log has lost its
+    /// end, or the description is from a broker that is no longer the leader.
+    fn beyond_end(&self, index: usize, description: &Description) -> Vec<usize> {
+        let offsets = self.cursor.position(index).offsets.iter();
+        let logs = offsets.zip(&description.log.offsets).enumerate();
+        let beyond = logs.filter(|(_, (offset, log))| **offset > log.end);
+        beyond.map(|(partition, _)| partition).collect()
     }
 
     /// Moves the position in a topic into its log, and tells the client what it has missed.

@@ -43,7 +43,7 @@ impl SessionActor {
             return None;
         }
         state.apply_client_commit(&state.valid_positions(&cursor));
-        let write = move |offsets| records.write(node, Some(offsets), deadline);
+        let write = move |commit| records.write_and_commit(node, commit, deadline);
         let running = self.member.transact(input, write, deadline);
         Some(Box::pin(async move {
             let result = running.await;
@@ -51,6 +51,10 @@ impl SessionActor {
                 Ok(result) => {
                     actor.member.note_transaction(&result);
                     let _ = transaction.reply.send(Ok(result.outcome));
+                }
+                Err(Error::Rebalancing) if actor.member.has_lost_commit() => {
+                    let _ = transaction.reply.send(Err(Error::NotOnThisNode));
+                    actor.stop(EndReason::CommitLost, ctx);
                 }
                 Err(Error::Rebalancing) => {
                     actor.retry_client_op(ClientOp::Transaction(transaction), ctx)

@@ -82,11 +82,11 @@ operation! {
     ///
     /// A writer that has crashed continues with the next number. The answer waits for a transaction of
     /// the writer that is being committed.
-    WRITER: GET "/api/writers/{writer}" => serve_here(describe_writer),
+    WRITER: GET "/api/writers/{writer}" => serve_at_owner(describe_writer),
     access: Principals,
     effect: Read,
     audit: View,
-    errors: &[KAFKA_ERRORS, &[UnsupportedByDevBroker]],
+    errors: &[KAFKA_ERRORS, OWNER_ERRORS, &[UnsupportedByDevBroker, TransactionsUnavailable]],
     openapi: {
         operation_id = "writer",
         params(("writer" = ApiWriterName, Path, description = "The writer")),
@@ -231,6 +231,7 @@ impl Input for Write {
 
 impl RoutedInput for Write {
     type Target = ();
+    const ANY_NODE_CAN_SERVE: bool = true;
 
     /// Only the requests of writers are forwarded, which are safe to repeat.
     async fn find_target(&self, request: &mut RequestContext) -> Result<(), Error> {
@@ -252,7 +253,7 @@ async fn write(request: &RequestContext, input: &Write, (): &()) -> Result<Reply
                 .await
         }
         (Ok(records), None) => {
-            let written = records.write(request.state().identity.node(), None, deadline);
+            let written = records.write(request.state().identity.node(), deadline);
             written.await.map(TransactionOutcome::Written)
         }
         (Err(error), _) => Err(error),
@@ -387,14 +388,25 @@ impl Input for WriterInput {
     }
 }
 
-async fn describe_writer(request: &RequestContext, input: WriterInput) -> Result<Reply, Problem> {
-    let (identity, deadline) = (
-        request.caller().kafka_identity(),
-        request.times().work_deadline,
-    );
-    let reading = request
-        .transactions(&[])?
-        .last_sequence(&input.0, &identity, deadline);
-    let sequence = reading.await?;
-    Reply::json(&WriterAnswer { sequence })
+impl RoutedInput for WriterInput {
+    type Target = ();
+    const ANY_NODE_CAN_SERVE: bool = true;
+
+    async fn find_target(&self, request: &mut RequestContext) -> Result<(), Error> {
+        let ownership = &request.state().ownership;
+        ownership.find_preferred_node(&self.0.routing_key(), request.routed())
+    }
+}
+
+async fn describe_writer(
+    request: &RequestContext,
+    input: &WriterInput,
+    (): &(),
+) -> Result<Reply, HandlerError> {
+    let (caller, deadline) = (request.caller(), request.times().work_deadline);
+    let (identity, principal) = (caller.kafka_identity(), caller.sharing_principal());
+    let transactions = request.transactions(&[])?;
+    let reading = transactions.last_sequence(&input.0, &identity, principal, deadline);
+    let sequence = reading.await.map_err(Problem::from)?;
+    Ok(Reply::json(&WriterAnswer { sequence })?)
 }

@@ -1,30 +1,39 @@
 //! Forwards requests to other nodes.
 
+use std::collections::HashMap;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_http::RequestHead;
 use actix_web::http::header::{CONTENT_LENGTH, HOST, HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sluice_cluster::ownership::Owner;
-use sluice_raft::Node;
+use sluice_raft::{Node, NodeAddress};
 use sluice_runtime::{AnswerBudget, HeldBytes, StreamedAnswer};
-use sluice_types::{Epoch, PrincipalName};
-use tokio::time::{Instant, timeout, timeout_at};
+use sluice_types::{Epoch, NodeId, PrincipalName};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::acks::{AckSender, AnswersInProgress, RemoteDeliveryAck};
 use super::connection::IncomingBody;
 use super::pool::ConnectionPool;
 use super::shared_client::{new_http_client, with_headers};
 use super::{
-    ACKS, ANSWER_ID, Body, ERROR_CODE, MAX_ANSWER_BYTES, OWNER_EPOCH, PeerAuth, PeerError,
+    ACCESS_RULES_PATH, ACKS, ANSWER_ID, Body, ERROR_CODE, MAX_ANSWER_BYTES, OWNER_EPOCH, PeerAuth,
+    PeerError,
 };
 use crate::tls::PeerConnector;
 
 /// How long an answer waits at its owner if this node has no memory for it. It must be shorter than
 /// [`ACK_TIMEOUT`](super::ACK_TIMEOUT), after which the owner treats the answer as lost.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a node is probed while a response is awaited, and how long it has for each probe.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node counts as silent after a probe has failed.
+const SILENT_DURATION: Duration = Duration::from_secs(30);
 
 /// Forwards requests to other nodes. Use it on the worker threads of the HTTP server: each of them
 /// has its own connections.
@@ -36,6 +45,7 @@ pub struct PeerClient {
     answer_budget: AnswerBudget,
     acks: AckSender,
     answers_in_progress: AnswersInProgress,
+    silent_since: Arc<Mutex<HashMap<NodeId, Instant>>>,
 }
 
 /// Describes a request that is forwarded to another node.
@@ -93,6 +103,7 @@ impl PeerClient {
             answer_budget,
             answers_in_progress: AnswersInProgress::new(&acks),
             acks,
+            silent_since: Arc::default(),
         })
     }
 
@@ -112,8 +123,43 @@ impl PeerClient {
     /// Gets a small document from another node. Returns `None` if that node does not answer in
     /// time. Any thread can call it.
     pub async fn get(&self, node: &Node, path: &str, deadline: Instant) -> Option<Bytes> {
-        let url = self.connector.url(node.address.as_str(), path);
-        let request = with_headers(self.http.get(url), &self.peer_auth.headers_for(&node.id));
+        self.get_from(&node.id, &node.address, path, deadline).await
+    }
+
+    /// Waits until a node does not respond to a probe, and returns the error for a request that waits
+    /// for it. If that has happened recently, it returns at once. The registry cannot tell, because
+    /// only the link between two nodes may be broken.
+    pub(crate) async fn wait_until_silent(&self, owner: &Owner) -> PeerError {
+        let (Owner { node, address, .. }, reason) = (owner, "it does not respond to probes");
+        {
+            let mut silent = self.silent_since.lock();
+            silent.retain(|_, since| since.elapsed() < SILENT_DURATION);
+            if silent.contains_key(node) {
+                return PeerError::Unreachable(reason.to_owned());
+            }
+        }
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let until = Instant::now() + PROBE_TIMEOUT;
+            let probing = self.get_from(node, address, ACCESS_RULES_PATH, until);
+            if Box::pin(probing).await.is_none() {
+                self.silent_since
+                    .lock()
+                    .insert(node.clone(), Instant::now());
+                return PeerError::ConnectionLost(reason.to_owned());
+            }
+        }
+    }
+
+    async fn get_from(
+        &self,
+        node: &NodeId,
+        address: &NodeAddress,
+        path: &str,
+        deadline: Instant,
+    ) -> Option<Bytes> {
+        let url = self.connector.url(address.as_str(), path);
+        let request = with_headers(self.http.get(url), &self.peer_auth.headers_for(node));
         let answering = async {
             let answer = request.send().await?;
             answer.error_for_status()?.bytes().await

@@ -39,6 +39,8 @@ const DEFAULT_PROPERTIES: &[(&str, &str)] = &[
     // When a member leaves, the others notice it at their next heartbeat.
     ("heartbeat.interval.ms", "1000"),
     ("session.timeout.ms", "30000"),
+    // A coordinator that is cut off from the controller goes on accepting heartbeats.
+    ("coordinator.query.interval.ms", "10000"),
     // A rebalance also waits this long for a member. The consumer is polled once per second.
     ("max.poll.interval.ms", "60000"),
     // New partitions are noticed only at the next refresh.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rdkafka::TopicPartitionList;
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -172,33 +171,6 @@ impl KafkaCluster {
             Some((name, count_as_i32(count)))
         });
         Ok(topics.collect())
-    }
-
-    /// Returns the metadata that a group has committed for the first partition of a topic. It fails
-    /// while a transaction with such an offset is open.
-    pub(crate) fn offset_metadata(
-        &self,
-        group: &str,
-        topic: &str,
-        wait: Duration,
-    ) -> Result<Option<String>, Error> {
-        let mut partitions = TopicPartitionList::new();
-        partitions.add_partition(topic, 0);
-        let listed = match ffi::group_offsets(
-            self.client().client(),
-            group,
-            Some(&partitions),
-            true,
-            wait,
-        ) {
-            Err(Code::GroupIdNotFound) => return Ok(None),
-            listed => listed.map_err(code_to_error)?.pop(),
-        };
-        let listed = listed.ok_or_else(no_answer_error)?;
-        match listed.error {
-            None => Ok((listed.offset >= 0).then_some(listed.metadata)),
-            Some(code) => Err(code_to_error(code)),
-        }
     }
 
     /// Creates a topic with one partition, unless it exists.

@@ -13,10 +13,12 @@ use rdkafka::types::RDKafkaRespErr;
 use sluice_types::Partitions;
 
 use super::ffi;
-use super::ffi::NativeRecord;
+use super::ffi::{NativeRecord, ResponseObserver};
 use super::librdkafka_client::RefusedLogins;
 use super::librdkafka_log::forward_log;
 use super::offset_lookup::to_topic_partition;
+
+const OFFSET_COMMIT: i16 = 8;
 
 /// Reports a rebalance or an error that was posted while librdkafka was polled.
 #[derive(Debug)]
@@ -45,6 +47,7 @@ pub(crate) struct CallbackContext {
     events: Mutex<VecDeque<KafkaEvent>>,
     pending_rebalance: Mutex<Option<PendingRebalance>>,
     is_auto_answering: AtomicBool,
+    pub(super) has_lost_commit: AtomicBool,
     refused_logins: RefusedLogins,
 }
 
@@ -92,6 +95,14 @@ impl CallbackContext {
 
     fn post_event(&self, event: KafkaEvent) {
         self.events.lock().push_back(event);
+    }
+}
+
+impl ResponseObserver for CallbackContext {
+    fn observe(&self, api_key: i16, broker: Option<i32>) {
+        if (api_key, broker) == (OFFSET_COMMIT, None) {
+            self.has_lost_commit.store(true, Ordering::Release);
+        }
     }
 }
 

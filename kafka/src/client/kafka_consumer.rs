@@ -4,6 +4,7 @@
 //! others return at once.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rdkafka::client::ClientContext;
@@ -22,7 +23,7 @@ use super::offset_lookup::{OffsetLookup, native_list, to_topic_partition};
 use super::topic_ids::topic_ids;
 use super::{
     CallbackContext, Closer, CommitEvent, KafkaCredentials, KafkaEvent, LibrdkafkaClient,
-    Rebootstrap, forward_log, to_error,
+    RawTopicPartition, Rebootstrap, forward_log, to_error,
 };
 use crate::Error;
 
@@ -48,6 +49,7 @@ pub enum PollOutcome<'a> {
 /// threads close it, without leaving the group.
 pub struct KafkaConsumer {
     parts: Option<ConsumerParts>,
+    pub(crate) group_id: String,
     closer: Closer,
     rebootstrap: Rebootstrap,
 }
@@ -88,7 +90,7 @@ impl KafkaConsumer {
         let set_wake = |consumer: &mut BaseConsumer<CallbackContext>| {
             consumer.set_nonempty_callback(wake.clone());
         };
-        let consumer = LibrdkafkaClient::create_with(config, CallbackContext::new, set_wake)?;
+        let consumer = ffi::create_observed(config, CallbackContext::new, set_wake)?;
         let records = RecordQueue::new(consumer.shared())
             .ok_or_else(|| Error::Internal("kafka settings: no group.id".to_owned()))?;
         let commits = CommitQueue::new(consumer.shared(), Box::new(wake));
@@ -98,6 +100,7 @@ impl KafkaConsumer {
                 commits,
                 consumer,
             }),
+            group_id: config.get("group.id").unwrap_or_default().to_owned(),
             closer,
             rebootstrap: Rebootstrap::new(config),
         })
@@ -272,25 +275,7 @@ impl KafkaConsumer {
             .consumer()
             .committed_offsets(list, wait)
             .map_err(|error| to_error(&error))?;
-        let mut committed = PartitionMap::new();
-        for listed in ffi::read_list(&list) {
-            // An error here means "not known", never "nothing committed".
-            if let Some(code) = listed.error {
-                return Err(code_to_error(code));
-            }
-            if let (Some(topic_partition), Ok(offset)) =
-                (to_topic_partition(&listed), Offset::new(listed.offset))
-            {
-                committed.insert(
-                    &topic_partition,
-                    OffsetAndMetadata {
-                        offset,
-                        metadata: listed.metadata,
-                    },
-                );
-            }
-        }
-        Ok(committed)
+        to_commits(ffi::read_list(&list)).map_err(code_to_error)
     }
 
     /// Looks up offsets in the logs through this consumer. While it fetches records, an answer may
@@ -358,19 +343,23 @@ impl KafkaConsumer {
             .is_ok()
     }
 
-    /// Sends a commit of these offsets, each with the `metadata` for its topic.
-    /// `next_commit` returns the result.
+    /// Sends a commit of these offsets. `next_commit` returns the result.
     pub fn commit(
         &self,
-        offsets: &Offsets,
-        metadata: impl Fn(&TopicName) -> String,
+        commits: &PartitionMap<CommittedOffset>,
         number: u64,
     ) -> Result<(), Error> {
-        let list = commit_list(offsets, metadata)?;
+        let list = commit_list(commits)?;
         self.parts()
             .commits
             .commit(&list, number)
             .map_err(code_to_error)
+    }
+
+    /// Returns whether a commit has got no response, so that it may still reach the coordinator.
+    pub(crate) fn has_lost_commit(&self) -> bool {
+        let context = self.consumer().context();
+        context.has_lost_commit.load(Ordering::Acquire)
     }
 
     /// Takes the next result of a commit.
@@ -537,21 +526,35 @@ impl KafkaConsumer {
     }
 }
 
-/// Converts offsets for a commit, each with the `metadata` for its topic.
-pub(crate) fn commit_list(
-    offsets: &Offsets,
-    metadata: impl Fn(&TopicName) -> String,
-) -> Result<TopicPartitionList, Error> {
-    let mut list = TopicPartitionList::with_capacity(offsets.len());
-    for (topic, partitions) in offsets.topics() {
-        let metadata = metadata(topic);
-        for (partition, offset) in partitions {
-            let mut element = list.add_partition(topic.as_str(), partition.get());
-            element
-                .set_offset(RawOffset::Offset(offset.get()))
-                .map_err(|error| Error::Internal(error.to_string()))?;
-            element.set_metadata(&metadata);
+/// Converts the committed offsets in Kafka's response. Partitions without a commit are left out.
+pub(crate) fn to_commits(
+    list: Vec<RawTopicPartition>,
+) -> Result<PartitionMap<CommittedOffset>, Code> {
+    let mut commits = PartitionMap::new();
+    for listed in list {
+        // An error here means "not known", never "nothing committed".
+        if let Some(code) = listed.error {
+            return Err(code);
         }
+        if let (Some(at), Ok(offset)) = (to_topic_partition(&listed), Offset::new(listed.offset)) {
+            let metadata = listed.metadata;
+            commits.insert(&at, OffsetAndMetadata { offset, metadata });
+        }
+    }
+    Ok(commits)
+}
+
+/// Converts offsets for a commit.
+pub(crate) fn commit_list(
+    commits: &PartitionMap<CommittedOffset>,
+) -> Result<TopicPartitionList, Error> {
+    let mut list = TopicPartitionList::with_capacity(commits.len());
+    for (at, commit) in commits.iter() {
+        let mut element = list.add_partition(at.topic.as_str(), at.partition.get());
+        element
+            .set_offset(RawOffset::Offset(commit.offset.get()))
+            .map_err(|error| Error::Internal(error.to_string()))?;
+        element.set_metadata(&commit.metadata);
     }
     Ok(list)
 }

@@ -38,7 +38,9 @@ pub use ffi::exit_without_cleanup;
 pub(crate) use ffi::raise_fatal_error;
 pub(crate) use ffi::{NativeRecord, may_be_written, send_offsets, set_initial_rebalance_delay};
 pub use kafka_consumer::KafkaConsumer;
-pub(crate) use kafka_consumer::{CommittedOffset, NONEXISTENT_TOPIC, PollOutcome, commit_list};
+pub(crate) use kafka_consumer::{
+    CommittedOffset, NONEXISTENT_TOPIC, PollOutcome, commit_list, to_commits,
+};
 pub(crate) use librdkafka_client::{LibrdkafkaClient, RefusedLogins};
 pub(crate) use librdkafka_log::forward_log;
 pub(crate) use login::KafkaLogin;

@@ -1,6 +1,6 @@
 //! Looks up the first and last offsets of logs, and offsets by timestamp.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
@@ -89,6 +89,62 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
                 Some((topic_partition, LogBounds { first, end }))
             })
             .collect())
+    }
+
+    /// Returns bounds like [`bounds`](Self::bounds), for deciding whether these positions are outside
+    /// their logs. If one seems to be, but its leader is not confirmed, it is left out.
+    pub(crate) fn bounds_for_positions(
+        &self,
+        positions: &Offsets,
+        wait: Duration,
+    ) -> Result<PartitionMap<LogBounds>, Error> {
+        let mut bounds = self.bounds(&positions.partitions(), wait)?;
+        let is_outside = |(at, position): &(TopicPartition, &Offset)| {
+            (bounds.get(at)).is_some_and(|log| !(log.first..=log.end).contains(*position))
+        };
+        let outside = positions.iter().filter(is_outside).map(|(at, _)| at);
+        let outside: Partitions = outside.collect();
+        bounds.retain(|at, _| !outside.contains(at));
+        bounds.append(self.bounds(&self.confirm_leaders(&outside, wait)?, wait)?);
+        Ok(bounds)
+    }
+
+    /// Returns those partitions whose in-sync replicas all name the same leader. Later lookups
+    /// through this client find all their records that were acknowledged before this call.
+    ///
+    /// A broker that is cut off from the controller goes on responding as a leader, from an outdated
+    /// log. But its successor was one of its in-sync replicas, and knows of the change.
+    pub(crate) fn confirm_leaders(
+        &self,
+        partitions: &Partitions,
+        wait: Duration,
+    ) -> Result<Partitions, Error> {
+        let mut confirmed = Partitions::new();
+        for topic in partitions.topics().keys() {
+            // The client keeps these leaders, unless it knows some with a higher epoch.
+            let metadata = self.0.fetch_metadata(Some(topic.as_str()), wait);
+            let metadata = metadata.map_err(|error| to_error(&error))?;
+            let mut leaders_by_broker = BTreeMap::new();
+            for listed in metadata.topics().iter().flat_map(|it| it.partitions()) {
+                let Ok(partition) = Partition::new(listed.id()) else {
+                    continue;
+                };
+                let (topic, leader) = (topic.clone(), listed.leader());
+                let at = TopicPartition { topic, partition };
+                let agrees = |broker: &i32| {
+                    let leaders = leaders_by_broker.entry(*broker).or_insert_with(|| {
+                        ffi::leaders_known_to(self.0.client(), *broker, at.topic.as_str(), wait)
+                            .unwrap_or_default()
+                    });
+                    leaders.get(&listed.id()) == Some(&leader)
+                };
+                let mut followers = listed.isr().iter().filter(|broker| **broker != leader);
+                if partitions.contains(&at) && leader >= 0 && followers.all(agrees) {
+                    confirmed.insert(at);
+                }
+            }
+        }
+        Ok(confirmed)
     }
 
     /// Sends ListOffsets requests through librdkafka's lookup by timestamp. In this protocol, the

@@ -375,9 +375,20 @@ impl GroupConnection {
         timeout: Duration,
     ) -> Result<GroupCommits, Error> {
         let mut valid = self.consumer.committed(partitions, timeout)?;
+        let outdated = self.remove_outdated(&mut valid, timeout)?;
+        Ok(GroupCommits { valid, outdated })
+    }
+
+    /// Removes the commits that belong to deleted topics, and returns their partitions. It blocks
+    /// only if the consumer has never had metadata.
+    pub(super) fn remove_outdated(
+        &self,
+        commits: &mut PartitionMap<CommittedOffset>,
+        timeout: Duration,
+    ) -> Result<Partitions, Error> {
         let topic_ids = self.topic_ids().clone();
         let mut outdated = Partitions::new();
-        for (topic_partition, commit) in valid.iter() {
+        for (topic_partition, commit) in commits.iter() {
             let metadata = commit.metadata.parse::<CommitMetadata>().ok();
             if let Some(origin) = metadata.and_then(|metadata| metadata.origin)
                 && let Some(topic_id) = topic_ids.get(&topic_partition.topic)
@@ -390,8 +401,8 @@ impl GroupConnection {
                 }
             }
         }
-        valid.retain(|topic_partition, _| !outdated.contains(topic_partition));
-        Ok(GroupCommits { valid, outdated })
+        commits.retain(|topic_partition, _| !outdated.contains(topic_partition));
+        Ok(outdated)
     }
 }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::{
-    CreationStamp, Offsets, Partition, PartitionMap, Partitions, SeekSeq, TopicId, TopicName,
-    TopicPartition,
+    CreationStamp, Offset, OffsetAndMetadata, Offsets, Partition, PartitionMap, Partitions,
+    SeekSeq, TopicId, TopicName, TopicPartition,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -104,6 +104,19 @@ impl GroupConnection {
         }
     }
 
+    /// Looks up bounds like [`bounds`](Self::bounds), but those that exclude a position only from a
+    /// confirmed leader.
+    pub(super) fn bounds_for_positions(
+        &self,
+        positions: &Offsets,
+        timeout: Duration,
+    ) -> Result<PartitionMap<LogBounds>, Error> {
+        match &self.cluster {
+            Some(cluster) => (cluster.offset_lookup()).bounds_for_positions(positions, timeout),
+            None => (self.consumer.offset_lookup()).bounds_for_positions(positions, timeout),
+        }
+    }
+
     /// Returns whether the group assigns the partitions of this Kafka consumer.
     fn is_subscribed(&self) -> bool {
         self.manual_permit.is_none()
@@ -145,30 +158,34 @@ impl GroupConnection {
             commits.pending.insert(number, Some(sender));
             number
         };
-        let metadata = |topic: &TopicName| self.commit_metadata(topic, seek_seq, number);
-        if let Err(error) = self.consumer.commit(&offsets, metadata, number) {
+        let commits = self.with_metadata(&offsets, seek_seq, number);
+        if let Err(error) = self.consumer.commit(&commits, number) {
             self.pending_commits().pending.remove(&number);
             return Err(error);
         }
         Ok(SentCommit { offsets, outcome })
     }
 
-    /// Returns the [`CommitMetadata`] for an offset of this topic.
-    pub(super) fn commit_metadata(
+    /// Adds the [`CommitMetadata`] to each offset.
+    pub(super) fn with_metadata(
         &self,
-        topic: &TopicName,
+        offsets: &Offsets,
         seek_seq: SeekSeq,
         number: u64,
-    ) -> String {
-        let cluster_id = self.consumer.cluster_id(Duration::ZERO);
-        let ids = cluster_id.zip(self.topic_ids().get(topic).copied());
-        let metadata = CommitMetadata {
-            creation_stamp: self.creation_stamp,
-            seek_seq,
-            number,
-            origin: ids.map(|(cluster_id, topic_id)| OffsetOrigin::new(&cluster_id, topic_id)),
+    ) -> PartitionMap<OffsetAndMetadata> {
+        let (cluster_id, topic_ids) = (self.consumer.cluster_id(Duration::ZERO), self.topic_ids());
+        let commit = |(at, &offset): (TopicPartition, &Offset)| {
+            let ids = cluster_id.as_ref().zip(topic_ids.get(&at.topic));
+            let metadata = CommitMetadata {
+                creation_stamp: self.creation_stamp,
+                seek_seq,
+                number,
+                origin: ids.map(|(cluster_id, topic_id)| OffsetOrigin::new(cluster_id, *topic_id)),
+            };
+            let metadata = metadata.to_string();
+            (at, OffsetAndMetadata { offset, metadata })
         };
-        metadata.to_string()
+        offsets.iter().map(commit).collect()
     }
 
     pub(super) fn last_commit_number(&self) -> u64 {

@@ -88,9 +88,10 @@ impl<U> GroupMember<U> {
                     return MemberOpResult::TopicsRecreated(changes);
                 }
                 Ok(_) => {
-                    let requested = suspects.clone();
-                    let asking =
-                        blocking.run(move || connection.bounds(&requested, REQUEST_TIMEOUT));
+                    let mut requested = positions.clone();
+                    requested.retain(|topic_partition, _| suspects.contains(topic_partition));
+                    let asking = blocking
+                        .run(move || connection.bounds_for_positions(&requested, REQUEST_TIMEOUT));
                     asking.await.unwrap_or_else(|error| Err(error.into()))
                 }
                 Err(error) => Err(error),

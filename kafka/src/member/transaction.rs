@@ -4,28 +4,29 @@
 //! a later owner of the partitions joins first and reads the committed offsets after that. With
 //! `read_committed`, this read waits for a transaction whose offsets Kafka has accepted.
 
+use std::sync::Arc;
+
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use sluice_runtime::Deadline;
-use sluice_types::{OffsetAndMetadata, Offsets, PartitionMap, Partitions, TopicName};
-use tokio::time::{sleep, timeout_at};
+use sluice_types::{Offsets, Partitions};
+use tokio::time::timeout_at;
 use tracing::Instrument;
 
 use super::group_member::GroupMember;
-use super::start_finder::RETRY_DELAY;
+use super::start_finder::REQUEST_TIMEOUT;
 use super::state::{Decision, TransactionInput};
-use crate::client::commit_list;
-use crate::transaction::{GroupOffsets, OffsetGroup, TransactionOutcome};
-use crate::{Error, RecordMetadata};
+use crate::Error;
+use crate::transaction::{Commits, ConditionalCommit, ConditionalResult, TransactionOutcome};
 
-/// Holds the commits that a member's last transaction has left. Kafka needs some milliseconds to
-/// complete a transaction, and a read in that time would be delayed by 100 ms.
+/// Holds the commits that a member's last transaction has left, so that the next one need not read
+/// them.
 pub(super) struct KnownCommits {
     /// The generation, and the number of the last plain commit. If one of them has changed, so may
     /// the commits.
     valid_for: (i32, u64),
     partitions: Partitions,
-    commits: PartitionMap<OffsetAndMetadata>,
+    commits: Commits,
 }
 
 /// Holds the result of [`GroupMember::transact`].
@@ -44,26 +45,34 @@ impl<U> GroupMember<U> {
         }
     }
 
+    /// Returns whether the member needs a new Kafka consumer before it can run a transaction. A plain
+    /// commit that has got no response could arrive later and undo the transaction's offsets. Kafka
+    /// refuses it once the member has a new id.
+    pub fn has_lost_commit(&self) -> bool {
+        (self.connection.as_ref()).is_some_and(|connection| connection.consumer.has_lost_commit())
+    }
+
     /// Commits the input in the transaction that `write` runs, unless the group has committed it
     /// before. Once it is polled, the future continues even if it is dropped.
     ///
     /// # Errors
-    /// [`Error::Rebalancing`]: nothing was written, and another attempt may succeed.
+    /// [`Error::Rebalancing`]: nothing was written, and another attempt may succeed. See
+    /// [`has_lost_commit`](Self::has_lost_commit).
     /// [`Error::NotOnThisNode`]: the member is fenced. Those of `write`.
     pub fn transact<F>(
         &self,
         input: TransactionInput,
-        write: impl FnOnce(GroupOffsets) -> F + Send + 'static,
+        write: impl FnOnce(ConditionalCommit) -> F + Send + 'static,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<TransactionResult, Error>>
     where
-        F: Future<Output = Result<Vec<RecordMetadata>, Error>> + Send,
+        F: Future<Output = Result<ConditionalResult, Error>> + Send,
     {
         let connection = self.connection.clone();
         let member = connection
             .as_ref()
             .and_then(|connection| connection.consumer.group_metadata());
-        let (finder, seek_seq) = (self.finder(), self.state.seek_seq());
+        let (input, seek_seq) = (Arc::new(input), self.state.seek_seq());
         let (generation, held) = (self.state.generation(), self.state.partitions());
         let running = async move {
             let (connection, member) = connection.zip(member).ok_or(Error::Rebalancing)?;
@@ -73,67 +82,58 @@ impl<U> GroupMember<U> {
             if !connection.await_pending_commits(deadline.instant()).await {
                 return Err(Error::KafkaTimeout);
             }
+            if connection.consumer.has_lost_commit() {
+                return Err(Error::Rebalancing);
+            }
             let valid_for = (generation, connection.last_commit_number());
             let partitions = input.partitions();
             let is_usable = |known: &KnownCommits| {
                 known.valid_for == valid_for
                     && partitions.iter().all(|at| known.partitions.contains(&at))
             };
-            let mut current = match known.take().filter(is_usable) {
-                Some(current) => current,
-                None => loop {
-                    let all: Partitions = held.iter().chain(partitions.iter()).collect();
-                    match timeout_at(deadline.instant(), finder.committed(&connection, &all)).await
-                    {
-                        Ok(Ok(read)) => {
-                            break KnownCommits {
-                                valid_for,
-                                partitions: all,
-                                commits: read.valid,
-                            };
-                        }
-                        Ok(Err(Error::KafkaUnavailable(_) | Error::KafkaTimeout)) => {
-                            sleep(RETRY_DELAY).await
-                        }
-                        Ok(Err(error)) => return Err(error),
-                        Err(_) => return Err(Error::KafkaTimeout),
-                    }
-                },
+            let (reader, to_commit) = (Arc::clone(&connection), Arc::clone(&input));
+            let decide = move |commits: &mut Commits| -> Result<Commits, Error> {
+                reader.remove_outdated(commits, REQUEST_TIMEOUT)?;
+                Ok(match to_commit.decide(commits) {
+                    Decision::Commit(ends) => reader.with_metadata(&ends, seek_seq, to_commit.key),
+                    Decision::Repeated | Decision::Superseded => Commits::new(),
+                })
             };
-            let outcome = match input.decide(&current.commits) {
-                Decision::Repeated => TransactionOutcome::Repeated,
-                Decision::Superseded => TransactionOutcome::Superseded,
-                Decision::Commit(offsets) if offsets.is_empty() && !input.has_records() => {
+            let mut last = known.take().filter(is_usable).map(|known| known.commits);
+            let needs_kafka = match &mut last {
+                Some(commits) => !decide(commits)?.is_empty(),
+                None => true,
+            };
+            let all: Partitions = held.iter().chain(partitions.iter()).collect();
+            let (commits, written) = if needs_kafka && !all.is_empty() {
+                let result = write(ConditionalCommit {
+                    group: connection.consumer.group_id.clone(),
+                    member: Some(member),
+                    partitions: all,
+                    known: last,
+                    decide: Box::new(decide),
+                })
+                .await?;
+                (result.commits, result.written)
+            } else {
+                (last.unwrap_or_default(), None)
+            };
+            let outcome = match (written, input.decide(&commits)) {
+                (Some(written), _) => TransactionOutcome::Written(written),
+                (None, Decision::Repeated) => TransactionOutcome::Repeated,
+                (None, Decision::Commit(_)) if !input.has_records() => {
                     TransactionOutcome::Written(Vec::new())
                 }
-                Decision::Commit(offsets) if offsets.is_empty() => TransactionOutcome::Superseded,
-                Decision::Commit(offsets) => {
-                    let metadata =
-                        |topic: &TopicName| connection.commit_metadata(topic, seek_seq, input.key);
-                    let list = commit_list(&offsets, metadata)?;
-                    let group = OffsetGroup::Member(member);
-                    let written = write(GroupOffsets {
-                        group,
-                        offsets: list,
-                    })
-                    .await?;
-                    for (at, &offset) in offsets.iter() {
-                        let metadata = metadata(&at.topic);
-                        current
-                            .commits
-                            .insert(&at, OffsetAndMetadata { offset, metadata });
-                    }
-                    TransactionOutcome::Written(written)
-                }
+                (None, _) => TransactionOutcome::Superseded,
             };
-            let commits = current
-                .commits
-                .iter()
-                .filter(|(at, _)| partitions.contains(at));
-            let committed = commits.map(|(at, commit)| (at, commit.offset)).collect();
-            // Other members commit to the partitions that this one does not hold.
-            current.partitions = held;
-            *known = Some(current);
+            let of_input = commits.iter().filter(|(at, _)| partitions.contains(at));
+            let committed = of_input.map(|(at, commit)| (at, commit.offset)).collect();
+            *known = Some(KnownCommits {
+                valid_for,
+                // Other members commit to the partitions that this one does not hold.
+                partitions: held,
+                commits,
+            });
             Ok(TransactionResult { outcome, committed })
         };
         let running = running.instrument(self.span.clone());

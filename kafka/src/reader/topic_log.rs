@@ -71,6 +71,20 @@ impl TopicLog {
         })
     }
 
+    /// Returns whether the in-sync replicas of these partitions agree on their leaders. Only then is
+    /// the next description sure to be current: a broker may not know that it was replaced.
+    pub async fn confirm_leaders(&self, numbers: &[usize], deadline: Deadline) -> bool {
+        let is_asked = |at: &TopicPartition| numbers.contains(&(at.partition.get() as usize));
+        let all = all_of(&self.topic, self.offsets.len() as i32);
+        let asked: Partitions = all.iter().filter(is_asked).collect();
+        let cluster = Arc::clone(&self.account.cluster);
+        let confirming = self.account.blocking.run(move || {
+            let confirmed = (cluster.offset_lookup()).confirm_leaders(&asked, deadline.remaining());
+            confirmed.is_ok_and(|confirmed| confirmed == asked)
+        });
+        confirming.await.unwrap_or(false)
+    }
+
     /// Returns whether both were described with the same credentials.
     pub fn has_same_login(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.account, &other.account)

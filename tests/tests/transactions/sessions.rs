@@ -1,12 +1,15 @@
 //! Tests that a session writes the output of each input once.
 
 use serde_json::{Value, json};
-use sluice_tests::kafka::TestRecord;
-use sluice_tests::{ApiAnswer, ApiResult, TestSession, TestTopic, eventually};
+use sluice_tests::kafka::{ApiKey, TestRecord};
+use sluice_tests::{ApiAnswer, ApiResult, TestNode, TestSession, TestTopic, eventually};
 
-use super::{DEADLINE, expect_values, write_and_commit};
+use super::{
+    DEADLINE, LATE_REQUESTS, expect_values, insist, node_behind_proxy, with_late_request,
+    write_and_commit,
+};
 
-/// A session that reads the values 0 to 9, and a topic for their copies.
+/// A session that reads the values 0 to 19, and a topic for their copies.
 struct Copying {
     input: TestTopic,
     output: TestTopic,
@@ -14,11 +17,16 @@ struct Copying {
 }
 
 impl Copying {
-    async fn start(mut options: Value) -> Self {
+    async fn start(options: Value) -> Self {
+        Self::start_on(TestNode::shared().await, options).await
+    }
+
+    async fn start_on(node: &TestNode, mut options: Value) -> Self {
         options["value_format"] = json!("json");
-        let (input, output) = (TestTopic::create(1).await, TestTopic::create(1).await);
+        let input = TestTopic::create_for_node(node, 1, &[]).await;
+        let output = TestTopic::create(1).await;
         input
-            .produce((0..10).map(|n| TestRecord::value(n.to_string())))
+            .produce((0..20).map(|n| TestRecord::value(n.to_string())))
             .await;
         let session = input.subscribe(options).await;
         Self {
@@ -52,6 +60,15 @@ impl Copying {
         let answer = self.send(polled).await.expect(200);
         assert_eq!(answer["outcome"], outcome);
         answer
+    }
+
+    /// Copies the next record, whatever fails meanwhile.
+    async fn copy_next(&self) {
+        eventually(DEADLINE, "the record is copied", async || {
+            let polled = self.poll(None, 1).await;
+            insist(async || self.send(&polled).await).await["outcome"] != "superseded"
+        })
+        .await;
     }
 
     async fn expect(&self, values: &[&str], committed: i64) {
@@ -198,4 +215,37 @@ async fn what_could_break_the_promise_is_refused_with_the_setting() {
             refused.text
         );
     }
+}
+
+// INV-560
+#[tokio::test]
+async fn a_late_request_does_not_touch_the_next_transaction() {
+    let (node, proxy) = node_behind_proxy().await;
+    let copying = Copying::start_on(&node, json!({})).await;
+    let mut copied = Vec::new();
+    // Without a failure, and with these pauses, the node needs only one producer.
+    for requests in &LATE_REQUESTS[1..] {
+        with_late_request(&proxy, *requests, async || {
+            copying.copy_next().await;
+            copied.push(copied.len().to_string());
+            let expected: Vec<&str> = copied.iter().map(String::as_str).collect();
+            copying.expect(&expected, copied.len() as i64).await;
+        })
+        .await;
+    }
+}
+
+// INV-560
+#[tokio::test]
+async fn a_late_plain_commit_does_not_undo_a_transaction() {
+    let (node, proxy) = node_behind_proxy().await;
+    let copying = Copying::start_on(&node, json!({})).await;
+    let skipped = json!({"cursor": copying.poll(None, 1).await["cursor"]});
+    let late = proxy.hold_request(ApiKey::OffsetCommit, "");
+    late.reset_client();
+    insist(async || copying.session.commit(&skipped).await).await;
+    copying.copy_next().await;
+    copying.expect(&["1"], 2).await;
+    late.deliver().await;
+    copying.expect(&["1"], 2).await;
 }

@@ -1,4 +1,4 @@
-//! Moves money between accounts while nodes and brokers fail, and answers are lost.
+//! Moves money between accounts while nodes, brokers and the network fail.
 //!
 //! ```text
 //!   writers ──▶ transfers, journal        sessions: transfers ──▶ debits, credits
@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
+use sluice_tests::kafka::{ApiKey, OFFSETS_TOPIC};
 use sluice_tests::{ApiAnswer, ApiClient, SeededRng, TestCluster, TestKafka, eventually};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,6 +26,14 @@ const WRITERS: usize = 4;
 const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 /// The pause between two transfers of a writer, and before a retry.
 const PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy)]
+enum Faults {
+    /// Nodes and brokers are killed and frozen.
+    Processes,
+    /// Requests reach Kafka late, and brokers are cut off from the controller.
+    Network,
+}
 
 struct Bank<'a> {
     cluster: &'a TestCluster,
@@ -108,6 +117,11 @@ impl Bank<'_> {
                 "writer",
                 &self.insist(Method::POST, "/api/transactions", &body).await,
             );
+            if self.random(10) == 0 {
+                let path = format!("/api/writers/w{writer}");
+                let described = self.insist(Method::GET, &path, &Value::Null).await;
+                assert_eq!(described["sequence"], number, "{path}");
+            }
             sleep(PAUSE).await;
         }
         number
@@ -164,9 +178,47 @@ impl Bank<'_> {
         .await;
     }
 
+    async fn inject(&self, faults: Faults, kafka: &TestKafka) {
+        match faults {
+            Faults::Processes => self.stop_processes(kafka).await,
+            Faults::Network => self.break_network(kafka).await,
+        }
+    }
+
+    /// Delivers requests of writers and sessions after their repetitions, at random moments. Then
+    /// cuts the coordinator of all groups off from the controller.
+    async fn break_network(&self, kafka: &TestKafka) {
+        self.wait_for_progress().await;
+        let commits = [ApiKey::EndTxn, ApiKey::TxnOffsetCommit].repeat(10);
+        for key in super::LATE_REQUESTS.map(|it| it.0)[1..]
+            .iter()
+            .chain(&commits)
+        {
+            for transactional_id in [":writers:", ":node:"] {
+                let late = kafka.hold_request(*key, transactional_id);
+                late.reset_client();
+                late.wait_until_held().await;
+                sleep(Duration::from_millis(100 + self.random(400))).await;
+                late.deliver().await;
+            }
+        }
+
+        let stale = &kafka.brokers()[1 + self.random(2) as usize];
+        (kafka.move_leaders(stale, |topic| topic == OFFSETS_TOPIC)).await;
+        self.wait_for_progress().await;
+        kafka.cut_off(stale).await;
+        self.wait_for_progress().await;
+        // New Kafka clients ask any broker, also the stale one.
+        let node = self.random(3) as usize;
+        self.cluster.kill(node).await;
+        self.cluster.restart(node).await;
+        self.wait_for_progress().await;
+        kafka.reconnect(stale).await;
+    }
+
     /// Kills and freezes the owner of the shared session and the coordinator of the group, which
     /// also coordinates some of the transactions.
-    async fn inject_faults(&self, kafka: &TestKafka) {
+    async fn stop_processes(&self, kafka: &TestKafka) {
         let cluster = self.cluster;
         let owner = async || {
             eventually(STALL_TIMEOUT, "the session has an owner", async || {
@@ -225,12 +277,20 @@ async fn is_complete(kafka: &TestKafka, topic: &str, ordered: &[u64]) -> bool {
     found == ordered
 }
 
-async fn run_bank(faults: Duration) {
-    let kafka = TestKafka::start_cluster(3).await;
+async fn run_bank(faults: Faults, duration: Duration) {
+    let kafka = TestKafka::builder().brokers(3);
+    let kafka = match faults {
+        Faults::Processes => kafka.start().await,
+        Faults::Network => kafka.single_controller().through_proxy().start().await,
+    };
+    let bootstrap = match faults {
+        Faults::Processes => kafka.bootstrap().to_owned(),
+        Faults::Network => kafka.proxied_bootstrap(),
+    };
     for topic in TOPICS {
         kafka.create_topic(topic, 3).await.unwrap();
     }
-    let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
+    let cluster = TestCluster::builder(&bootstrap).start().await;
     let bank = Bank {
         cluster: &cluster,
         clients: [0, 1, 2].map(|node| cluster.client(node)),
@@ -246,10 +306,10 @@ async fn run_bank(faults: Duration) {
     ];
     let booking = join_all(sessions.map(|(id, polls)| bank.book_transfers(id, polls)));
     let breaking = async {
-        let end = Instant::now() + faults;
-        bank.inject_faults(&kafka).await;
+        let end = Instant::now() + duration;
+        bank.inject(faults, &kafka).await;
         while Instant::now() < end {
-            bank.inject_faults(&kafka).await;
+            bank.inject(faults, &kafka).await;
         }
         bank.is_closing.set(true);
     };
@@ -280,11 +340,18 @@ async fn run_bank(faults: Duration) {
 // INV-471, INV-472
 #[tokio::test]
 async fn each_transfer_is_booked_once_and_in_order() {
-    run_bank(fault_duration(0.0)).await;
+    run_bank(Faults::Processes, fault_duration(0.0)).await;
 }
 
 #[tokio::test]
 #[ignore = "takes ten minutes: make soak"]
 async fn soak_each_transfer_is_booked_once_and_in_order() {
-    run_bank(fault_duration(10.0)).await;
+    run_bank(Faults::Processes, fault_duration(10.0)).await;
+}
+
+// INV-560, INV-561
+#[tokio::test]
+#[ignore = "takes ten minutes: make soak"]
+async fn soak_each_transfer_is_booked_once_while_the_network_around_kafka_fails() {
+    run_bank(Faults::Network, fault_duration(10.0)).await;
 }

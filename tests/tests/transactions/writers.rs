@@ -3,9 +3,14 @@
 use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{AccessFile, ApiClient, TestKafka, TestNode, TestTopic, unique};
+use sluice_tests::{
+    AccessFile, ApiClient, TestCluster, TestKafka, TestNode, TestTopic, eventually, unique,
+};
 
-use super::{expect_values, transaction};
+use super::{
+    DEADLINE, LATE_REQUESTS, expect_values, insist, node_behind_proxy, transaction,
+    with_late_request,
+};
 
 fn numbered(topic: &TestTopic, writer: &str, sequence: u64) -> Value {
     let records = json!([{"topic": topic.name(), "value": sequence}]);
@@ -95,6 +100,62 @@ async fn kafka_alone_recognises_a_repetition() {
     expect_values(kafka, topic.name(), &["1", "2", "3", "4"]).await;
 }
 
+// INV-560
+#[tokio::test]
+async fn a_late_request_does_not_touch_the_next_transaction() {
+    let (node, proxy) = node_behind_proxy().await;
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let (client, mut sequence) = (topic.client(), 0);
+    for requests in LATE_REQUESTS {
+        with_late_request(&proxy, requests, async || {
+            sequence += 1;
+            insist(async || transaction(client, numbered(&topic, "w", sequence)).await).await;
+        })
+        .await;
+        assert_eq!(last_sequence(client, "w").await, sequence, "{requests:?}");
+        let expected: Vec<String> = (1..=sequence).map(|it| it.to_string()).collect();
+        let expected: Vec<&str> = expected.iter().map(String::as_str).collect();
+        expect_values(topic.kafka(), topic.name(), &expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_write_does_not_wait_for_a_node_that_cannot_be_reached() {
+    let topic = TestTopic::create(1).await;
+    let cluster = TestCluster::builder(topic.kafka().bootstrap());
+    let cluster = cluster.env("SLUICE_KAFKA__TRANSACTION_PREFIX", unique("sluice"));
+    let cluster = cluster.start().await;
+    // Both still reach the leader, so neither is declared dead.
+    let leader = cluster.leader().await;
+    let (entry, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.network().split(&[entry], &[other]);
+    let client = cluster.client(entry);
+    // Each node is preferred by some of these writers.
+    for writer in 0..8 {
+        outcome(&client, numbered(&topic, &format!("w{writer}"), 1)).await;
+    }
+    expect_values(topic.kafka(), topic.name(), &["1"; 8]).await;
+}
+
+#[tokio::test]
+async fn a_writer_begins_again_when_the_topic_of_the_writers_is_deleted() {
+    let (kafka, topic) = (TestKafka::start().await, unique("orders"));
+    kafka.create_topic(&topic, 1).await.unwrap();
+    let node = TestNode::builder().kafka(&kafka).start().await;
+    let (client, writer) = (node.client(), unique("writer"));
+    let body = |value| json!({"writer": writer, "sequence": 1, "records": [{"topic": topic, "value": value}]});
+    insist(async || transaction(&client, body(1)).await).await;
+    kafka.delete_topic("__sluice-writers").await.unwrap();
+    // The coordinator deletes the offsets a moment later.
+    eventually(DEADLINE, "the writer is forgotten", async || {
+        last_sequence(&client, &writer).await == 0
+    })
+    .await;
+    assert_eq!(outcome(&client, body(2)).await, "written");
+    assert_eq!(outcome(&client, body(2)).await, "repeated");
+    expect_values(&kafka, &topic, &["1", "2"]).await;
+}
+
 // INV-474
 #[tokio::test]
 async fn each_principal_has_its_own_writers_and_is_audited() {
@@ -112,7 +173,7 @@ async fn each_principal_has_its_own_writers_and_is_audited() {
         );
     }
     node.sigterm();
-    node.wait_exit(super::DEADLINE).await.unwrap();
+    node.wait_exit(DEADLINE).await.unwrap();
     let text = std::fs::read_to_string(node.folder().join("audit.log")).unwrap();
     let mut lines: Vec<Value> = text
         .lines()

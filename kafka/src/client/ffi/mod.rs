@@ -6,7 +6,8 @@
 //! commit_queue.rs  commits whose results come for each partition and on their own queue, so that
 //!                  they never wait behind unread records
 //! client.rs        brokers, token, membership, positions, and the write status of a record
-//! topic_ids.rs     the ids of topics
+//! responses.rs     which broker has responded to a client, and which responses were lost
+//! topic_ids.rs     the ids of topics, and their leaders as one broker knows them
 //! writer_offsets.rs  offsets of groups without members
 //! admin.rs         creates and deletes topics; returns their settings, and consumer groups
 //! poll_wrapper.rs  replaces `poll` of the C library, so that librdkafka does not busy-wait
@@ -22,6 +23,7 @@ mod conversion;
 mod poll_wrapper;
 mod process;
 mod record_queue;
+mod responses;
 mod topic_ids;
 mod writer_offsets;
 
@@ -38,5 +40,6 @@ pub(crate) use conversion::read_list;
 pub use process::exit_without_cleanup;
 pub(crate) use process::trim_memory;
 pub(crate) use record_queue::{NativeRecord, RecordQueue};
-pub(crate) use topic_ids::topic_ids;
+pub(crate) use responses::{ResponseObserver, create_observed};
+pub(crate) use topic_ids::{leaders_known_to, topic_ids};
 pub(crate) use writer_offsets::{group_offsets, send_offsets};

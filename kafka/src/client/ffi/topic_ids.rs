@@ -1,6 +1,8 @@
-//! Asks Kafka for the ids of topics.
+//! Asks Kafka for the ids of topics, and for their leaders.
 
+use std::collections::BTreeMap;
 use std::ffi::{CString, c_char};
+use std::ptr;
 use std::time::Duration;
 
 use rdkafka::bindings as sys;
@@ -8,7 +10,7 @@ use rdkafka::error::RDKafkaErrorCode;
 use sluice_types::TopicId;
 
 use super::conversion::{copy_text, error_code};
-use super::writer_offsets::admin_request;
+use super::writer_offsets::{admin_request, c_string};
 
 /// *Blocking.* Returns the ids of those topics that exist; `None` if Kafka reports no id.
 ///
@@ -19,56 +21,78 @@ pub(crate) fn topic_ids<C: rdkafka::ClientContext>(
     topics: &[CString],
     wait: Duration,
 ) -> Result<Vec<(String, Option<TopicId>)>, RDKafkaErrorCode> {
+    // SAFETY: a description has a name and an id.
+    describe(client, topics, None, wait, |topic| unsafe {
+        let id = sys::rd_kafka_TopicDescription_topic_id(topic);
+        let high = sys::rd_kafka_Uuid_most_significant_bits(id);
+        let low = sys::rd_kafka_Uuid_least_significant_bits(id);
+        let [high, low] = [high, low].map(|half| u128::from(half.cast_unsigned()));
+        let name = copy_text(sys::rd_kafka_TopicDescription_name(topic));
+        (name, TopicId::new(high << 64 | low))
+    })
+}
+
+/// *Blocking.* Asks one broker for the leader of each partition of a topic.
+///
+/// # Errors
+/// It did not respond in time.
+pub(crate) fn leaders_known_to<C: rdkafka::ClientContext>(
+    client: &rdkafka::client::Client<C>,
+    broker: i32,
+    topic: &str,
+    wait: Duration,
+) -> Result<BTreeMap<i32, i32>, RDKafkaErrorCode> {
+    // SAFETY: a description has as many partitions as it says, each with a leader or null.
+    let leaders = |topic| unsafe {
+        let mut count = 0;
+        let partitions = sys::rd_kafka_TopicDescription_partitions(topic, &mut count);
+        let partitions = (0..count).map(|index| *partitions.add(index));
+        let leaders = partitions.filter_map(|partition| {
+            let leader = sys::rd_kafka_TopicPartitionInfo_leader(partition);
+            let number = sys::rd_kafka_TopicPartitionInfo_partition(partition);
+            (!leader.is_null()).then(|| (number, sys::rd_kafka_Node_id(leader)))
+        });
+        leaders.collect()
+    };
+    let mut topics = describe(client, &[c_string(topic)?], Some(broker), wait, leaders)?;
+    Ok(topics.pop().unwrap_or_default())
+}
+
+/// Asks this broker or any, and passes the valid description of each topic that exists to `copy`.
+fn describe<C: rdkafka::ClientContext, T>(
+    client: &rdkafka::client::Client<C>,
+    topics: &[CString],
+    broker: Option<i32>,
+    wait: Duration,
+    copy: impl Fn(*const sys::rd_kafka_TopicDescription_t) -> T,
+) -> Result<Vec<T>, RDKafkaErrorCode> {
     let mut names: Vec<*const c_char> = topics.iter().map(|topic| topic.as_ptr()).collect();
     let op = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
     // SAFETY: the client and the names live through the calls. The collection belongs to this
-    // function and is destroyed once. The request keeps no reference to it.
+    // function and is destroyed once. The request keeps no reference to it. A result has as many
+    // descriptions as it says.
     unsafe {
         let asked = sys::rd_kafka_TopicCollection_of_topic_names(names.as_mut_ptr(), names.len());
         let send = |options: *mut _, queue| {
+            if let Some(broker) = broker {
+                sys::rd_kafka_AdminOptions_set_broker(options, broker, ptr::null_mut(), 0);
+            }
             sys::rd_kafka_DescribeTopics(client.native_ptr(), asked, options, queue);
         };
         let result = admin_request(client, op, wait, send, |event| {
-            Ok(copy_topic_ids(sys::rd_kafka_event_DescribeTopics_result(
-                event,
-            )))
+            let result = sys::rd_kafka_event_DescribeTopics_result(event);
+            if result.is_null() {
+                return Ok(Vec::new());
+            }
+            let mut count = 0;
+            let topics = sys::rd_kafka_DescribeTopics_result_topics(result, &mut count);
+            let found = (0..count).map(|index| *topics.add(index)).filter(|topic| {
+                let error = sys::rd_kafka_TopicDescription_error(*topic);
+                error_code(sys::rd_kafka_error_code(error)).is_none()
+            });
+            Ok(found.map(copy).collect())
         });
         sys::rd_kafka_TopicCollection_destroy(asked);
         result
-    }
-}
-
-/// Copies the names and ids of the topics that exist.
-///
-/// # Safety
-/// `result` is null or a valid result.
-unsafe fn copy_topic_ids(
-    result: *const sys::rd_kafka_DescribeTopics_result_t,
-) -> Vec<(String, Option<TopicId>)> {
-    if result.is_null() {
-        return Vec::new();
-    }
-    // SAFETY: a valid result has as many descriptions as it says, with names and ids.
-    unsafe {
-        let mut count = 0;
-        let topics = sys::rd_kafka_DescribeTopics_result_topics(result, &mut count);
-        let topics = match count {
-            0 => &[],
-            _ => std::slice::from_raw_parts(topics, count),
-        };
-        let found = topics.iter().filter(|topic| {
-            let error = sys::rd_kafka_TopicDescription_error(**topic);
-            error_code(sys::rd_kafka_error_code(error)).is_none()
-        });
-        found
-            .map(|topic| {
-                let id = sys::rd_kafka_TopicDescription_topic_id(*topic);
-                let high = sys::rd_kafka_Uuid_most_significant_bits(id);
-                let low = sys::rd_kafka_Uuid_least_significant_bits(id);
-                let [high, low] = [high, low].map(|half| u128::from(half.cast_unsigned()));
-                let name = copy_text(sys::rd_kafka_TopicDescription_name(*topic));
-                (name, TopicId::new(high << 64 | low))
-            })
-            .collect()
     }
 }

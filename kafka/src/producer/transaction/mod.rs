@@ -4,6 +4,7 @@
 //!   transactions.rs  checks and serializes all records first; has a pool for each Kafka user
 //!   writer.rs        stores the sequence number of a writer together with its records
 //!   pool.rs          lends a producer to each transaction, repeats it, replaces failed producers
+//!   conditional.rs   runs a transaction only if the committed offsets of a group allow it
 //!   producer.rs      runs one transaction with librdkafka
 //! ```
 //! `member/transaction.rs` decides whether a group member may commit its offsets in a transaction.
@@ -11,14 +12,16 @@
 //! The transactional ids of a node are `<prefix>:node:<Kafka user>:<node>:<number>`. Those of
 //! writers are `<prefix>:writers:<principal>:<number>`, and belong to no node.
 
+mod conditional;
 mod pool;
 mod producer;
 mod transactions;
 mod writer;
 
+pub(crate) use conditional::Commits;
+pub use conditional::{ConditionalCommit, ConditionalResult};
 pub use pool::{ProducerPool, TransactionalId};
-pub(crate) use producer::OffsetGroup;
-pub use producer::{GroupOffsets, TransactionRecord};
+pub use producer::TransactionRecord;
 pub use transactions::{PreparedTransaction, TransactionRequest, Transactions, UsedId};
 pub use writer::Writer;
 

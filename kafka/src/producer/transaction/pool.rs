@@ -14,11 +14,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
-use super::producer::{
-    Failure, GroupOffsets, STEP_TIMEOUT, TransactionRecord, TransactionalProducer,
-};
+use super::producer::{Failure, STEP_TIMEOUT, TransactionRecord, TransactionalProducer};
+use super::{ConditionalCommit, ConditionalResult};
 use crate::client::{AccountLogin, Closer};
-use crate::{Compression, Error, ProducerConfig, RecordMetadata};
+use crate::{Compression, Error, ProducerConfig};
 
 /// The most transactions that a pool runs at the same time.
 pub(super) const POOL_SIZE: usize = 32;
@@ -136,18 +135,17 @@ impl ProducerPool {
         self: Arc<Self>,
         id: TransactionalId,
         records: Arc<Vec<TransactionRecord>>,
-        offsets: GroupOffsets,
+        commit: ConditionalCommit,
         deadline: Deadline,
-    ) -> Result<Vec<RecordMetadata>, Error> {
+    ) -> Result<ConditionalResult, Error> {
         let settings = ProducerSettings {
             id,
             login: AccountLogin::default(),
             compression: Compression::None,
             is_unbatched: false,
         };
-        let offsets = Mutex::new(offsets);
         self.run(settings, deadline, move |producer| {
-            producer.run(&records, Some(&offsets.lock()), deadline)
+            producer.run_conditional(&records, &commit, deadline)
         })
         .await
     }
@@ -259,8 +257,9 @@ impl ProducerPool {
 }
 
 impl Lease {
-    /// Runs `work` once, and replies with its result. After a failure it keeps the slot until a new
-    /// producer has aborted the transaction, because `read_committed` consumers wait for that.
+    /// Runs `work` once, and replies with its result. After a failure or a lost response, it keeps
+    /// the slot until a new producer has fenced this one. That also aborts the transaction, for which
+    /// `read_committed` consumers wait.
     async fn attempt<T: Send + 'static>(
         mut self,
         mut settings: ProducerSettings,
@@ -281,16 +280,16 @@ impl Lease {
         };
         let running = move || work(&mut producer).map(|value| (value, producer));
         let running = self.pool.blocking.run(running);
-        let failure = match timeout_at(deadline.instant() + CALL_GRACE, running).await {
-            Ok(Ok(Ok((value, producer)))) => {
+        let result = match timeout_at(deadline.instant() + CALL_GRACE, running).await {
+            Ok(Ok(Ok((value, producer)))) if !producer.has_lost_response() => {
                 self.slot.producer = Some((settings, producer));
                 drop(self);
                 return drop(reply.send(Ok(value)));
             }
-            Ok(Ok(Err(failure))) => failure,
-            Ok(Err(_)) | Err(_) => interrupted(),
+            Ok(Ok(result)) => result.map(|(value, _)| value),
+            Ok(Err(_)) | Err(_) => Err(interrupted()),
         };
-        drop(reply.send(Err(failure)));
+        drop(reply.send(result));
         settings.is_unbatched = false;
         if let Ok(producer) = self.open(&settings, Deadline::after(STEP_TIMEOUT)).await {
             self.slot.producer = Some((settings, producer));

@@ -1,4 +1,9 @@
 //! Runs transactions with one producer of librdkafka. All functions *block*.
+//!
+//! All transactions of a producer have the same epoch, so Kafka cannot tell to which of them a request
+//! belongs. librdkafka repeats a request whose response is lost, and the first copy may arrive later:
+//! an EndTxn would commit half of the next transaction, and a TxnOffsetCommit would replace its
+//! offsets. So a producer that has lost such a response runs no further transaction.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,6 +19,8 @@ use rdkafka::{ClientConfig, TopicPartitionList};
 use sluice_runtime::Deadline;
 use sluice_types::{Offset, Partition, Timestamp, TopicName};
 
+use super::Commits;
+use crate::client::ffi::{ResponseObserver, create_observed};
 use crate::client::{self, Closer, LibrdkafkaClient, RefusedLogins};
 use crate::producer::delivery_error::{WriteStatus, may_concern_other_record, record_error};
 use crate::{Error, RecordMetadata};
@@ -21,6 +28,12 @@ use crate::{Error, RecordMetadata};
 /// How long Kafka may take to initialize a producer, or to acknowledge the records and offsets of a
 /// transaction.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+const OFFSET_FETCH: i16 = 9;
+const ADD_PARTITIONS_TO_TXN: i16 = 24;
+const ADD_OFFSETS_TO_TXN: i16 = 25;
+const END_TXN: i16 = 26;
+const TXN_OFFSET_COMMIT: i16 = 28;
 
 /// The properties in which these producers differ from the others, whatever the operator has set.
 const PROPERTIES: &[(&str, &str)] = &[
@@ -80,16 +93,10 @@ impl TransactionRecord {
 }
 
 /// Holds the offsets that a transaction commits to a consumer group.
-pub struct GroupOffsets {
-    pub(crate) group: OffsetGroup,
-    pub(crate) offsets: TopicPartitionList,
-}
-
-/// Names the group to which a transaction commits.
-pub(crate) enum OffsetGroup {
-    /// Kafka refuses the offsets if this is no longer a member in this generation (KIP-447).
-    Member(ConsumerGroupMetadata),
-    WithoutMembers(String),
+pub(super) struct GroupOffsets<'a> {
+    pub(super) group: &'a str,
+    pub(super) member: Option<&'a ConsumerGroupMetadata>,
+    pub(super) offsets: TopicPartitionList,
 }
 
 /// Tells why a transaction has failed, and whether another attempt can succeed.
@@ -120,8 +127,8 @@ pub(super) struct TransactionalProducer {
     client: Option<LibrdkafkaClient<ThreadedProducer<ReportContext>>>,
     id: String,
     closer: Closer,
-    /// The last sequence number that this producer has committed for each writer, by its group.
-    pub(super) sequences: HashMap<String, u64>,
+    /// The last commit that this producer has seen for each writer, by its group.
+    pub(super) writers: HashMap<String, Commits>,
 }
 
 impl Drop for TransactionalProducer {
@@ -150,12 +157,13 @@ impl TransactionalProducer {
             refused_logins,
             reports: Mutex::default(),
             completed: Condvar::new(),
+            responses: Mutex::default(),
         };
         let producer = Self {
-            client: Some(LibrdkafkaClient::create(&config, context)?),
+            client: Some(create_observed(&config, context, |_| {})?),
             id,
             closer,
-            sequences: HashMap::new(),
+            writers: HashMap::new(),
         };
         let wait = deadline.remaining().min(STEP_TIMEOUT);
         match producer.client().init_transactions(wait).map_err(cause) {
@@ -173,20 +181,39 @@ impl TransactionalProducer {
         }
     }
 
-    fn client(&self) -> &LibrdkafkaClient<ThreadedProducer<ReportContext>> {
+    pub(super) fn client(&self) -> &LibrdkafkaClient<ThreadedProducer<ReportContext>> {
         self.client.as_ref().expect("taken only by drop")
     }
 
-    /// Writes the records and commits the offsets, all or nothing. No commit begins after the
-    /// deadline.
+    /// Returns whether a request of this producer may still reach Kafka.
+    pub(super) fn has_lost_response(&self) -> bool {
+        self.client().context().responses.lock().is_one_lost
+    }
+
+    /// Returns whether one broker has responded to the last OffsetFetch and TxnOffsetCommit.
+    pub(super) fn has_read_and_written_at_one_broker(&self) -> bool {
+        let responses = self.client().context().responses.lock();
+        responses.read_at.is_some() && responses.read_at == responses.written_at
+    }
+
+    /// Writes the records, all or none.
     pub(super) fn run(
         &self,
         records: &[TransactionRecord],
-        offsets: Option<&GroupOffsets>,
         deadline: Deadline,
     ) -> Result<Vec<RecordMetadata>, Failure> {
+        let written = self.begin_and_send(records, None, step_deadline(deadline))?;
+        self.commit(deadline).map(|()| written)
+    }
+
+    /// Begins a transaction, and waits until Kafka has acknowledged its records and offsets.
+    pub(super) fn begin_and_send(
+        &self,
+        records: &[TransactionRecord],
+        offsets: Option<&GroupOffsets<'_>>,
+        step: Deadline,
+    ) -> Result<Vec<RecordMetadata>, Failure> {
         let client = self.client();
-        let step = Deadline::after(deadline.remaining().min(STEP_TIMEOUT));
         let began = client.begin_transaction().map_err(cause);
         began.map_err(|cause| self.classify(cause))?;
         self.send_records(records);
@@ -205,6 +232,23 @@ impl TransactionalProducer {
                 Err(cause) => self.classify(cause),
             });
         };
+        // An abort by a new producer tells the new epoch to all partitions, which then refuse the
+        // first copy. Before Kafka 3.7, it could open a transaction there that never ends.
+        if self.has_lost_response() {
+            let why = "a response was lost".to_owned();
+            return Err(Failure::Temporary(Error::KafkaUnavailable(why)));
+        }
+        Ok(written)
+    }
+
+    pub(super) fn abort(&self, step: Deadline) -> Result<(), Failure> {
+        let aborted = self.client().abort_transaction(step.remaining());
+        aborted.map_err(|error| self.classify(cause(error)))
+    }
+
+    /// Commits the open transaction. No commit begins after the deadline.
+    pub(super) fn commit(&self, deadline: Deadline) -> Result<(), Failure> {
+        let client = self.client();
         // The polling thread is about to release the last report. If rdkafka's commit finds one, it
         // waits for 100 ms.
         while client.flush(Duration::ZERO).is_err() && !deadline.remaining().is_zero() {
@@ -214,7 +258,7 @@ impl TransactionalProducer {
             return Err(Failure::Temporary(Error::KafkaTimeout));
         }
         match client.commit_transaction(deadline.remaining()) {
-            Ok(()) => Ok(written),
+            Ok(()) => Ok(()),
             // Even a producer that is fenced now may have committed.
             Err(error) => Err(Failure::Unknown(Error::OutcomeUnknown(format!(
                 "Kafka did not confirm the transaction, which is either complete or has no effect: {}",
@@ -244,15 +288,17 @@ impl TransactionalProducer {
         }
     }
 
-    fn send_offsets(&self, offsets: &GroupOffsets, step: Deadline) -> Result<(), (Code, String)> {
+    fn send_offsets(
+        &self,
+        offsets: &GroupOffsets<'_>,
+        step: Deadline,
+    ) -> Result<(), (Code, String)> {
         let (producer, wait) = (self.client(), step.remaining());
-        match &offsets.group {
-            OffsetGroup::Member(member) => producer
+        match offsets.member {
+            Some(member) => producer
                 .send_offsets_to_transaction(&offsets.offsets, member, wait)
                 .map_err(cause),
-            OffsetGroup::WithoutMembers(group) => {
-                client::send_offsets(producer.client(), group, &offsets.offsets, wait)
-            }
+            None => client::send_offsets(producer.client(), offsets.group, &offsets.offsets, wait),
         }
     }
 
@@ -286,6 +332,10 @@ impl TransactionalProducer {
             _ => return Failure::Temporary(Error::KafkaUnavailable(format!("{code}: {reason}"))),
         })
     }
+}
+
+pub(super) fn step_deadline(deadline: Deadline) -> Deadline {
+    Deadline::after(deadline.remaining().min(STEP_TIMEOUT))
 }
 
 fn cause(error: KafkaError) -> (Code, String) {
@@ -340,11 +390,21 @@ struct Reports {
     pending: usize,
 }
 
+/// Holds what librdkafka does not report about its requests.
+#[derive(Default)]
+struct Responses {
+    is_one_lost: bool,
+    /// The brokers that have responded to the last OffsetFetch and the last TxnOffsetCommit.
+    read_at: Option<i32>,
+    written_at: Option<i32>,
+}
+
 /// Handles the callbacks of librdkafka.
-struct ReportContext {
+pub(super) struct ReportContext {
     refused_logins: RefusedLogins,
     reports: Mutex<Reports>,
     completed: Condvar,
+    responses: Mutex<Responses>,
 }
 
 impl ReportContext {
@@ -365,6 +425,22 @@ impl ReportContext {
         self.completed
             .wait_while_for(&mut reports, is_pending, deadline.remaining());
         std::mem::take(&mut reports.all)
+    }
+}
+
+impl ResponseObserver for ReportContext {
+    fn observe(&self, api_key: i16, broker: Option<i32>) {
+        let mut responses = self.responses.lock();
+        match (api_key, broker) {
+            // Kafka recognises a late Produce by its sequence numbers, and a late InitProducerId
+            // only fences the producer.
+            (ADD_PARTITIONS_TO_TXN | ADD_OFFSETS_TO_TXN | END_TXN | TXN_OFFSET_COMMIT, None) => {
+                responses.is_one_lost = true;
+            }
+            (OFFSET_FETCH, _) => responses.read_at = broker,
+            (TXN_OFFSET_COMMIT, _) => responses.written_at = broker,
+            _ => {}
+        }
     }
 }
 

@@ -13,9 +13,9 @@ use sluice_types::{KafkaIdentity, KafkaUserName, NodeId, PrincipalName};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::TransactionOutcome;
 use super::pool::{KeyedLimit, POOL_SIZE, ProducerPool, ProducerSettings, TransactionalId};
-use super::producer::{Failure, GroupOffsets, TransactionRecord, TransactionalProducer};
+use super::producer::{Failure, TransactionRecord, TransactionalProducer};
+use super::{ConditionalCommit, ConditionalResult, TransactionOutcome};
 use crate::accounts::KafkaAccount;
 use crate::client::{AccountLogin, Closer};
 use crate::producer::convert::{Converter, RefusedRecords};
@@ -178,6 +178,26 @@ impl Transactions {
         })
     }
 
+    /// Runs `work` in the pool of the Kafka user, within the share of the principal.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        user: Option<&KafkaUserName>,
+        principal: Option<&PrincipalName>,
+        settings: ProducerSettings,
+        deadline: Deadline,
+        work: impl Fn(&mut TransactionalProducer) -> Result<T, Failure> + Send + Sync + 'static,
+    ) -> Result<T, Error> {
+        let _share = match principal {
+            Some(principal) => {
+                let waiting = self.0.shares.acquire(principal.as_str());
+                let share = timeout_at(deadline.instant(), waiting).await;
+                Some(share.map_err(|_| Error::KafkaTimeout)??)
+            }
+            None => None,
+        };
+        self.pool(user)?.run(settings, deadline, work).await
+    }
+
     fn pool(&self, user: Option<&KafkaUserName>) -> Result<Arc<ProducerPool>, Error> {
         let (mut pools, user) = (self.0.pools.lock(), user.cloned());
         if let Some(pool) = pools.get(&user) {
@@ -292,54 +312,65 @@ impl PreparedTransaction {
         !self.records.all.is_empty()
     }
 
-    /// Writes the records with an id of `node`, and commits the offsets, all or nothing. Returns
-    /// where the records are.
+    /// Writes the records with an id of `node`, all or none. Returns where they are.
     ///
     /// # Errors
     /// As [`ProducerPool::write`].
     pub async fn write(
         self,
         node: NodeId,
-        offsets: Option<GroupOffsets>,
         deadline: Deadline,
     ) -> Result<Vec<RecordMetadata>, Error> {
-        let user = self.user.as_ref().map_or("", KafkaUserName::as_str);
-        let id = format!("{}:node:{user}:{node}:", self.transactions.prefix());
-        let (records, offsets) = (Arc::clone(&self.records), Mutex::new(offsets));
-        let work = move |producer: &mut TransactionalProducer| {
-            producer.run(&records.all, offsets.lock().as_ref(), deadline)
-        };
-        let started_at = Instant::now();
-        let written = self
-            .run(TransactionalId::Numbered(id), deadline, work)
-            .await?;
+        let (records, started_at) = (Arc::clone(&self.records), Instant::now());
+        let work = move |producer: &mut TransactionalProducer| producer.run(&records.all, deadline);
+        let written = self.run(self.id_of(&node), deadline, work).await?;
         self.count_written(started_at);
         Ok(written)
     }
 
-    /// Runs `work` in the pool of the Kafka user, within the share of the principal.
+    /// Writes the records with an id of `node`, and commits offsets, all or nothing.
+    ///
+    /// # Errors
+    /// As [`ProducerPool::write`].
+    pub async fn write_and_commit(
+        self,
+        node: NodeId,
+        commit: ConditionalCommit,
+        deadline: Deadline,
+    ) -> Result<ConditionalResult, Error> {
+        let (records, started_at) = (Arc::clone(&self.records), Instant::now());
+        let work = move |producer: &mut TransactionalProducer| {
+            producer.run_conditional(&records.all, &commit, deadline)
+        };
+        let result = self.run(self.id_of(&node), deadline, work).await?;
+        if result.written.is_some() {
+            self.count_written(started_at);
+        }
+        Ok(result)
+    }
+
+    fn id_of(&self, node: &NodeId) -> TransactionalId {
+        let user = self.user.as_ref().map_or("", KafkaUserName::as_str);
+        let prefix = self.transactions.prefix();
+        TransactionalId::Numbered(format!("{prefix}:node:{user}:{node}:"))
+    }
+
+    /// Runs `work` with a producer for these records.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         id: TransactionalId,
         deadline: Deadline,
         work: impl Fn(&mut TransactionalProducer) -> Result<T, Failure> + Send + Sync + 'static,
     ) -> Result<T, Error> {
-        let _share = match &self.principal {
-            Some(principal) => {
-                let waiting = self.transactions.0.shares.acquire(principal.as_str());
-                let share = timeout_at(deadline.instant(), waiting).await;
-                Some(share.map_err(|_| Error::KafkaTimeout)??)
-            }
-            None => None,
-        };
         let settings = ProducerSettings {
             id,
             login: self.account.login.clone(),
             compression: self.compression,
             is_unbatched: false,
         };
-        let pool = self.transactions.pool(self.user.as_ref())?;
-        let result = pool.run(settings, deadline, work).await;
+        let (user, principal) = (self.user.as_ref(), self.principal.as_ref());
+        let running = (self.transactions).run(user, principal, settings, deadline, work);
+        let result = running.await;
         if let Err(Error::RecordRefused { topic, error, .. }) = &result
             && **error == RecordError::TopicNotFound
         {

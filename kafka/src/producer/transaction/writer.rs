@@ -10,18 +10,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rdkafka::{Offset as RawOffset, TopicPartitionList};
 use sluice_runtime::Deadline;
-use sluice_types::{KafkaIdentity, PrincipalName, TopicName, WriterName};
+use sluice_types::{
+    KafkaIdentity, Offset, OffsetAndMetadata, Partition, PrincipalName, TopicPartition, WriterName,
+};
 use tokio::time::{Instant, sleep};
 
-use super::TransactionOutcome;
-use super::pool::TransactionalId;
-use super::producer::{Failure, GroupOffsets, OffsetGroup, STEP_TIMEOUT, TransactionalProducer};
+use super::pool::{ProducerSettings, TransactionalId};
+use super::producer::{Failure, TransactionRecord, TransactionalProducer};
 use super::transactions::{PreparedTransaction, TransactionRequest, Transactions};
-use crate::Error;
+use super::{Commits, ConditionalCommit, ConditionalResult, TransactionOutcome};
 use crate::accounts::KafkaAccount;
-use crate::client::KafkaCluster;
+use crate::{Compression, Error};
 
 /// The topic of the writers' offsets. It has no records, but Kafka stores offsets only for a topic.
 const WRITERS_TOPIC: &str = "__sluice-writers";
@@ -31,6 +31,8 @@ const IDS_PER_PRINCIPAL: u32 = 16;
 const MAX_CACHED_WRITERS: usize = 1000;
 const METADATA_PREFIX: &str = "sluice-writer/1 ";
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often a request that waits for Kafka checks that the topic still exists.
+const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Identifies a writer. Each principal has its own names.
 #[derive(Clone, Debug)]
@@ -51,6 +53,10 @@ impl Writer {
         format!("{}:{number}", self.principal())
     }
 
+    fn transactional_id(&self, prefix: &str) -> TransactionalId {
+        TransactionalId::Fixed(format!("{prefix}:writers:{}", self.routing_key()))
+    }
+
     fn group(&self, prefix: &str) -> String {
         format!("{prefix}:writer:{}:{}", self.principal(), self.name)
     }
@@ -64,11 +70,8 @@ struct LastWrite {
 }
 
 impl LastWrite {
-    /// *Blocking.* Reads it from Kafka, and waits while a transaction of the writer is open.
-    fn read(cluster: &KafkaCluster, group: &str, deadline: Deadline) -> Result<Self, Error> {
-        let wait = deadline.remaining().min(STEP_TIMEOUT);
-        let metadata = cluster.offset_metadata(group, WRITERS_TOPIC, wait);
-        let Some(metadata) = metadata.map_err(explain_denial)? else {
+    fn parse(commits: &Commits, group: &str) -> Result<Self, Error> {
+        let Some(OffsetAndMetadata { metadata, .. }) = commits.get(&writers_partition()) else {
             return Ok(Self::default());
         };
         let parse = || {
@@ -81,17 +84,51 @@ impl LastWrite {
         parse().ok_or_else(|| Error::Internal(format!("another client has committed to {group}")))
     }
 
-    fn to_offsets(self, group: &str) -> Result<GroupOffsets, Error> {
-        let mut offsets = TopicPartitionList::new();
-        let mut offset = offsets.add_partition(WRITERS_TOPIC, 0);
-        offset.set_metadata(format!(
-            "{METADATA_PREFIX}{} {}",
-            self.sequence, self.checksum
-        ));
-        let set = offset.set_offset(RawOffset::Offset(0));
-        set.map_err(|error| Error::Internal(error.to_string()))?;
-        let group = OffsetGroup::WithoutMembers(group.to_owned());
-        Ok(GroupOffsets { group, offsets })
+    fn to_commits(self) -> Commits {
+        let commit = OffsetAndMetadata {
+            offset: Offset::ZERO,
+            metadata: format!("{METADATA_PREFIX}{} {}", self.sequence, self.checksum),
+        };
+        Commits::from_iter([(writers_partition(), commit)])
+    }
+}
+
+fn writers_partition() -> TopicPartition {
+    TopicPartition {
+        topic: WRITERS_TOPIC.parse().expect("the name is valid"),
+        partition: Partition::new(0).expect("the number is valid"),
+    }
+}
+
+impl TransactionalProducer {
+    /// *Blocking.* Writes the records if `next` follows the last transaction of the writer with this
+    /// group. Otherwise, it only reads that one.
+    fn run_for_writer(
+        &mut self,
+        group: &str,
+        next: Option<LastWrite>,
+        records: &[TransactionRecord],
+        deadline: Deadline,
+    ) -> Result<ConditionalResult, Failure> {
+        let name = group.to_owned();
+        let decide = move |commits: &mut Commits| -> Result<Commits, Error> {
+            let last = LastWrite::parse(commits, &name)?;
+            let next = next.filter(|next| next.sequence == last.sequence + 1);
+            Ok(next.map(LastWrite::to_commits).unwrap_or_default())
+        };
+        let commit = ConditionalCommit {
+            group: group.to_owned(),
+            member: None,
+            partitions: [writers_partition()].into_iter().collect(),
+            known: self.writers.remove(group),
+            decide: Box::new(decide),
+        };
+        let result = self.run_conditional(records, &commit, deadline)?;
+        if self.writers.len() >= MAX_CACHED_WRITERS {
+            self.writers.clear();
+        }
+        self.writers.insert(commit.group, result.commits.clone());
+        Ok(result)
     }
 }
 
@@ -123,27 +160,64 @@ impl TransactionRequest {
 }
 
 impl Transactions {
-    /// Returns the sequence number of the writer's last transaction, or 0 if Kafka knows none.
+    /// Returns the sequence number of the writer's last transaction, or 0 if Kafka knows none. Only
+    /// the writer's producer can confirm it, so this waits for its turn like a transaction.
     ///
     /// # Errors
     /// [`Error::AccessDenied`], [`Error::KafkaUnavailable`], [`Error::KafkaTimeout`],
-    /// [`Error::Unsupported`].
+    /// [`Error::TransactionsUnavailable`], [`Error::Unsupported`].
     pub async fn last_sequence(
         &self,
         writer: &Writer,
         identity: &KafkaIdentity,
+        principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<u64, Error> {
         let account = self.account(identity).await?;
-        loop {
-            let (cluster, group) = (Arc::clone(&account.cluster), writer.group(self.prefix()));
-            let read = move || LastWrite::read(&cluster, &group, deadline);
-            match account.blocking.run(read).await? {
-                Err(Error::KafkaUnavailable(_) | Error::KafkaTimeout)
-                    if deadline.remaining() > 2 * RETRY_DELAY => {}
-                last => return last.map(|last| last.sequence),
+        let settings = ProducerSettings {
+            id: writer.transactional_id(self.prefix()),
+            login: account.login.clone(),
+            compression: Compression::default(),
+            is_unbatched: false,
+        };
+        let group = writer.group(self.prefix());
+        let work = move |producer: &mut TransactionalProducer| -> Result<_, Failure> {
+            let result = producer.run_for_writer(&group, None, &[], deadline)?;
+            Ok(LastWrite::parse(&result.commits, &group)?.sequence)
+        };
+        let reading = self.run(identity.user.as_ref(), principal, settings, deadline, work);
+        match self.with_writers_topic(&account, deadline, reading).await {
+            Err(Error::OutcomeUnknown(_)) => Err(Error::KafkaTimeout),
+            result => result,
+        }
+    }
+
+    /// Creates the topic of the writers if necessary, before `running` begins and while it waits:
+    /// if the topic is deleted, librdkafka retries the offsets without an error.
+    async fn with_writers_topic<T>(
+        &self,
+        account: &KafkaAccount,
+        deadline: Deadline,
+        running: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let creating = self.create_writers_topic(account, deadline);
+        creating.await.map_err(explain_denial)?;
+        let recreating = async {
+            loop {
+                sleep(TOPIC_CHECK_INTERVAL).await;
+                let (topics, topic) = (&account.producers.topics, writers_partition().topic);
+                let found = topics.refreshed_partition_count(&topic, deadline).await;
+                // The transaction may still be committed, so an error here must not end the request.
+                if matches!(found, Err(Error::TopicNotFound(_)))
+                    && let Err(error) = self.create_writers_topic(account, deadline).await
+                {
+                    tracing::warn!(%error, topic = WRITERS_TOPIC, "cannot create a deleted topic");
+                }
             }
-            sleep(RETRY_DELAY).await;
+        };
+        tokio::select! {
+            result = running => result.map_err(explain_denial),
+            never = recreating => never,
         }
     }
 
@@ -152,7 +226,7 @@ impl Transactions {
         account: &KafkaAccount,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let topic: TopicName = WRITERS_TOPIC.parse().expect("the name is valid");
+        let topic = writers_partition().topic;
         loop {
             let topics = &account.producers.topics;
             match topics.partition_count(&topic, deadline).await {
@@ -183,43 +257,25 @@ impl PreparedTransaction {
         checksum: u32,
         deadline: Deadline,
     ) -> Result<TransactionOutcome, Error> {
-        let creating = self
-            .transactions
-            .create_writers_topic(&self.account, deadline);
-        creating.await.map_err(explain_denial)?;
         let prefix = self.transactions.prefix();
-        let id = format!("{prefix}:writers:{}", writer.routing_key());
-        let (cluster, records) = (Arc::clone(&self.account.cluster), Arc::clone(&self.records));
-        let group = writer.group(prefix);
-        // The inner error leaves the producer intact.
+        let (group, records) = (writer.group(prefix), Arc::clone(&self.records));
         let work = move |producer: &mut TransactionalProducer| -> Result<_, Failure> {
-            if producer.sequences.get(&group).map(|last| last + 1) != Some(sequence) {
-                let last = LastWrite::read(&cluster, &group, deadline)?;
-                if sequence < last.sequence
-                    || (sequence, checksum) == (last.sequence, last.checksum)
-                {
-                    return Ok(Ok(TransactionOutcome::Repeated));
-                }
-                if sequence != last.sequence + 1 {
-                    let last = last.sequence;
-                    return Ok(Err(Error::OutOfSequence { sequence, last }));
-                }
-            }
-            let offsets = LastWrite { sequence, checksum }.to_offsets(&group)?;
-            let written = producer.run(&records.all, Some(&offsets), deadline)?;
-            if producer.sequences.len() >= MAX_CACHED_WRITERS {
-                producer.sequences.clear();
-            }
-            producer.sequences.insert(group.clone(), sequence);
-            Ok(Ok(TransactionOutcome::Written(written)))
+            let next = Some(LastWrite { sequence, checksum });
+            let result = producer.run_for_writer(&group, next, &records.all, deadline)?;
+            Ok((result.written, LastWrite::parse(&result.commits, &group)?))
         };
         let started_at = Instant::now();
-        let outcome = self
-            .run(TransactionalId::Fixed(id), deadline, work)
-            .await??;
-        if matches!(outcome, TransactionOutcome::Written(_)) {
+        let running = self.run(writer.transactional_id(prefix), deadline, work);
+        let running = (self.transactions).with_writers_topic(&self.account, deadline, running);
+        let (written, last) = running.await?;
+        if let Some(written) = written {
             self.count_written(started_at);
+            return Ok(TransactionOutcome::Written(written));
         }
-        Ok(outcome)
+        if sequence < last.sequence || (sequence, checksum) == (last.sequence, last.checksum) {
+            return Ok(TransactionOutcome::Repeated);
+        }
+        let last = last.sequence;
+        Err(Error::OutOfSequence { sequence, last })
     }
 }

@@ -1,0 +1,62 @@
+//! Shows a client's context each response, and each request that gets none. librdkafka retries
+//! requests and changes coordinators without reporting it.
+
+use std::ffi::{c_char, c_int, c_void};
+
+use rdkafka::config::FromClientConfigAndContext;
+use rdkafka::{ClientConfig, ClientContext, bindings as sys};
+
+use super::conversion::error_code;
+use crate::Error;
+use crate::client::librdkafka_client::{LibrdkafkaClient, RdkafkaClient, RefusedLogins};
+
+unsafe extern "C" {
+    /// Is added by `librdkafka.patch`.
+    fn sluice_intercept_responses(on_response: sys::rd_kafka_interceptor_f_on_response_received_t);
+}
+
+/// Is called on librdkafka's threads, before the call that has caused the request returns.
+pub(crate) trait ResponseObserver: ClientContext + 'static {
+    /// `broker` has responded to a request with this API key, maybe with an error code. It is `None`
+    /// if the connection has failed, or the request has timed out. Must neither block nor panic.
+    fn observe(&self, api_key: i16, broker: Option<i32>);
+}
+
+/// Creates a client like [`LibrdkafkaClient::create_with`], whose context observes its responses.
+pub(crate) fn create_observed<C, T>(
+    config: &ClientConfig,
+    context: impl FnOnce(RefusedLogins) -> C,
+    prepare: impl FnOnce(&mut T),
+) -> Result<LibrdkafkaClient<T>, Error>
+where
+    C: ResponseObserver,
+    T: FromClientConfigAndContext<C> + RdkafkaClient<C>,
+{
+    // SAFETY: the setting belongs to this thread, which creates only a client with the context `C`
+    // until it is removed.
+    unsafe {
+        sluice_intercept_responses(Some(on_response::<C>));
+        let created = LibrdkafkaClient::create_with(config, context, prepare);
+        sluice_intercept_responses(None);
+        created
+    }
+}
+
+unsafe extern "C" fn on_response<C: ResponseObserver>(
+    client: *mut sys::rd_kafka_t,
+    _socket: c_int,
+    _broker_name: *const c_char,
+    broker: i32,
+    api_key: i16,
+    _api_version: i16,
+    _correlation_id: i32,
+    _size: usize,
+    _round_trip_time: i64,
+    error: sys::rd_kafka_resp_err_t,
+    _opaque: *mut c_void,
+) -> sys::rd_kafka_resp_err_t {
+    // SAFETY: rdkafka stores the context as the opaque pointer, and drops it after the client.
+    let context = unsafe { &*sys::rd_kafka_opaque(client).cast::<C>() };
+    context.observe(api_key, error_code(error).is_none().then_some(broker));
+    sys::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR
+}

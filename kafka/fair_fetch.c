@@ -15,6 +15,9 @@
  *
  * The *load* of a queue is its size in bytes, or its number of records scaled to the same limit if
  * that is more.
+ *
+ * All consumers of the process also share one limit for the memory of their records. A consumer
+ * reads ahead only a part of what is free, but can always have one batch.
  */
 
 #include "rdkafka_int.h"
@@ -24,11 +27,16 @@
  * poll over more partitions than the cursor of a transaction can hold. */
 #define MAX_SHARES 128
 
+/* A consumer reads ahead at most this part of the free memory. */
+#define FREE_MEMORY_DIVISOR 32
+
 /* For fields that another thread changes, where a stale value only delays or resizes a fetch. */
 #define PEEK(field) __atomic_load_n(&(field), __ATOMIC_RELAXED)
 
 /* The reader is woken only after a whole response, so that it finds all partitions of it. */
 static RD_TLS rd_bool_t is_in_response, is_wake_deferred;
+
+static int64_t memory_limit = INT64_MAX, memory_used;
 
 static struct sluice_consumer *consumer_of(rd_kafka_toppar_t *rktp) {
         return &rktp->rktp_rkt->rkt_rk->rk_sluice;
@@ -309,6 +317,53 @@ void sluice_stop_partition(rd_kafka_toppar_t *rktp) {
                 rd_kafka_toppar_destroy(rktp);
 }
 
+/* Memory */
+
+void sluice_limit_memory(int64_t bytes) {
+        __atomic_store_n(&memory_limit, bytes, __ATOMIC_RELAXED);
+}
+
+int64_t sluice_allowed_memory(void) {
+        return RD_MAX((PEEK(memory_limit) - PEEK(memory_used)) / FREE_MEMORY_DIVISOR, 1);
+}
+
+/* What a response or a decompressed batch counts until its last record is destroyed. */
+struct buffer_use {
+        rd_kafka_buf_t *buffer;
+        int64_t response_bytes;
+        int64_t memory;
+};
+
+static void release_buffer(void *opaque) {
+        struct buffer_use *use = opaque;
+
+        if (use->response_bytes)
+                rd_atomic64_sub(&use->buffer->rkbuf_rkb->rkb_rk->rk_sluice.response_bytes,
+                                use->response_bytes);
+        __atomic_sub_fetch(&memory_used, use->memory, __ATOMIC_RELAXED);
+        rd_free(use);
+}
+
+/* Only requests use these fields otherwise. The callback runs when the buffer is freed. */
+static struct buffer_use *use_of(rd_kafka_buf_t *buffer) {
+        if (!buffer->rkbuf_make_opaque) {
+                struct buffer_use *use = rd_calloc(1, sizeof(*use));
+
+                use->buffer                       = buffer;
+                buffer->rkbuf_make_opaque         = use;
+                buffer->rkbuf_free_make_opaque_cb = release_buffer;
+        }
+        return buffer->rkbuf_make_opaque;
+}
+
+void sluice_count_records(rd_kafka_buf_t *buffer, int count) {
+        struct buffer_use *use = use_of(buffer);
+        int64_t more           = memory(count, use->memory ? 0 : buffer->rkbuf_totlen);
+
+        use->memory += more;
+        __atomic_add_fetch(&memory_used, more, __ATOMIC_RELAXED);
+}
+
 /* Fetching */
 
 static int compare_ranks(const void *a, const void *b) {
@@ -337,7 +392,8 @@ static int32_t bytes_to_request(rd_kafka_toppar_t *rktp, int64_t first_bytes) {
 int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
         struct sluice_consumer *consumer = &rkb->rkb_rk->rk_sluice;
         const rd_kafka_conf_t *conf      = &rkb->rkb_rk->rk_conf;
-        const int64_t limit              = conf->queued_max_msg_bytes;
+        const int64_t allowed            = sluice_allowed_memory();
+        const int64_t limit              = RD_MIN(conf->queued_max_msg_bytes, allowed);
         int64_t total, share, first_bytes;
         int i, with_backlog = 0, wait_ms = conf->fetch_wait_max_ms;
         rd_bool_t is_open, has_left_out = rd_false, has_due = rd_false;
@@ -350,7 +406,7 @@ int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
         totals  = add_up(consumer, rkb, now);
         mtx_unlock(&consumer->lock);
         total = load(conf, totals.records, totals.bytes);
-        if (!is_open || total >= limit ||
+        if (!is_open || total >= limit || memory(totals.records, totals.bytes) >= allowed ||
             (total > 0 && rd_atomic64_get(&consumer->response_bytes) >= limit + conf->fetch_max_bytes))
                 return -1;
         share = limit / RD_MAX(RD_MIN(totals.busy, MAX_SHARES), 1);
@@ -392,23 +448,14 @@ int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
         return wait_ms;
 }
 
-static void release_response(void *opaque) {
-        rd_kafka_buf_t *response = opaque;
-
-        rd_atomic64_sub(&response->rkbuf_rkb->rkb_rk->rk_sluice.response_bytes,
-                        response->rkbuf_totlen);
-}
-
 void sluice_begin_response(rd_kafka_buf_t *response) {
         struct sluice_consumer *consumer = &response->rkbuf_rkb->rkb_rk->rk_sluice;
         struct totals totals;
 
         if (!consumer->is_enabled)
                 return;
-        is_in_response = rd_true;
-        /* Only requests use these fields otherwise. The callback runs when the buffer is freed. */
-        response->rkbuf_make_opaque         = response;
-        response->rkbuf_free_make_opaque_cb = release_response;
+        is_in_response                   = rd_true;
+        use_of(response)->response_bytes = response->rkbuf_totlen;
         rd_atomic64_add(&consumer->response_bytes, response->rkbuf_totlen);
 
         mtx_lock(&consumer->lock);

@@ -63,6 +63,11 @@ struct sluice_partition {
 rd_bool_t sluice_start_partition(struct rd_kafka_toppar_s *rktp);
 void sluice_stop_partition(struct rd_kafka_toppar_s *rktp);
 
+/* Returns how much memory the records of one consumer may take now; at least 1. */
+int64_t sluice_allowed_memory(void);
+/* Counts the memory of records that were read from this buffer, and that of the buffer. */
+void sluice_count_records(struct rd_kafka_buf_s *buffer, int count);
+
 /* Leaves the partitions of the next fetch in the broker's active list, in order and with their
  * `max_bytes`. Returns how long the broker may wait, in milliseconds, or -1 to fetch nothing now. */
 int sluice_plan_fetch(struct rd_kafka_broker_s *rkb, rd_ts_t now);

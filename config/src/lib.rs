@@ -188,6 +188,7 @@ impl Config {
             cluster: cluster_tls,
             cluster_migration,
         };
+        let limits = parser.parse(LimitSettings::SECTION, limits::parse);
         let config = Self {
             http: parser.parse(HttpSettings::SECTION, HttpSettings::read),
             cors: parser.parse(CorsSettings::SECTION, CorsSettings::read),
@@ -199,9 +200,11 @@ impl Config {
             }),
             tls,
             kafka: parser.parse(KafkaSettings::SECTION, kafka::parse),
-            schema_registry: parser.parse(SchemaRegistryKeys::SECTION, schema_registry::parse),
+            schema_registry: parser.parse(SchemaRegistryKeys::SECTION, |section| {
+                schema_registry::parse(section, limits.schema_cache_bytes())
+            }),
             rest_proxy: parser.parse(RestProxySettings::SECTION, RestProxySettings::read),
-            limits: parser.parse(LimitSettings::SECTION, limits::parse),
+            limits,
             drain: parser.parse(DrainSettings::SECTION, DrainSettings::read),
             metrics: parser.parse(MetricsSettings::SECTION, MetricsSettings::read),
         };

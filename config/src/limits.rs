@@ -96,8 +96,9 @@ impl LimitSettings {
         self.memory_bytes / 32 / READ_BUFFER_BYTES
     }
 
+    /// With less than the minimum, ordinary schemas would be refused.
     pub(crate) fn schema_cache_bytes(&self) -> u64 {
-        self.memory_bytes / 64
+        (self.memory_bytes / 64).max(32 << 20)
     }
 
     /// Returns the most connections from clients, and from other nodes. It is also the default for
@@ -113,7 +114,7 @@ impl LimitSettings {
         let others = [
             PROGRAM_BYTES,
             // What the allocator has not returned to the system.
-            self.memory_bytes / 16 * 3,
+            self.memory_bytes / 8,
             self.produce_buffer_bytes,
             self.async_result_bytes,
             self.inflight_answer_bytes,
@@ -121,7 +122,8 @@ impl LimitSettings {
             2 * self.queue_open_bytes,
             2 * self.other_body_bytes(),
             self.large_read_buffers() * READ_BUFFER_BYTES,
-            self.schema_cache_bytes(),
+            // Compiling needs as much as the cache.
+            2 * self.schema_cache_bytes(),
             connections * CONNECTION_BYTES,
         ];
         self.memory_bytes.saturating_sub(others.iter().sum())

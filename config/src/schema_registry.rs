@@ -76,7 +76,10 @@ fn secret() -> Kind<Secret> {
 }
 
 /// Returns `None` if the section has no URL: then schemas cannot be used.
-pub(crate) fn parse(section: &mut SectionParser<'_>) -> Option<SchemaRegistryConfig> {
+pub(crate) fn parse(
+    section: &mut SectionParser<'_>,
+    cache_bytes: u64,
+) -> Option<SchemaRegistryConfig> {
     let keys = SchemaRegistryKeys::read(section);
     let password = read_secret(section, "password", keys.password, keys.password_file);
     let token = read_secret(section, "token", keys.token, keys.token_file);
@@ -99,7 +102,7 @@ pub(crate) fn parse(section: &mut SectionParser<'_>) -> Option<SchemaRegistryCon
         certificates,
         timeout: keys.timeout,
         latest_ttl: keys.latest_ttl,
-        cache_bytes: SchemaRegistryConfig::DEFAULT_CACHE_BYTES,
+        cache_bytes,
     })
 }
 

@@ -24,8 +24,9 @@ pub struct SchemaRegistryConfig {
     pub cache_bytes: u64,
 }
 
+#[cfg(test)]
 impl SchemaRegistryConfig {
-    pub const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
+    pub(crate) const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
 }
 
 /// Holds the password or the bearer token for the schema registry.

@@ -127,8 +127,8 @@ explanation. All errors are reported together, one sentence each.
 {{- end -}}
 {{- end -}}
 {{- with dig "limits" "memory" "" (default dict $values.resources) -}}
-{{- if lt (include "sluice.bytes" . | int64) (include "sluice.bytes" "512Mi" | int64) -}}
-{{- $wrong = append $wrong (printf "resources.limits.memory is %v and must be at least 512Mi" .) -}}
+{{- if and (lt (include "sluice.bytes" . | int64) (include "sluice.bytes" "512Mi" | int64)) (not (dig "limits" "memory_bytes" "" $values.config)) -}}
+{{- $wrong = append $wrong (printf "resources.limits.memory is %v and must be at least 512Mi, unless config.limits.memory_bytes is set" .) -}}
 {{- end -}}
 {{- end -}}
 

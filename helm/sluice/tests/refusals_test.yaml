@@ -279,6 +279,11 @@ tests:
     set: {config.drain.timeout: foo, config.cluster.death_after: bar, terminationGracePeriodSeconds: 1}
     asserts:
       - failedTemplate: {errorPattern: 'cannot be used:\n- config.cluster.death_after is "bar" and must be a duration[^\n]*\n- config.drain.timeout is "foo" and must be a duration[^\n]*\n$'}
+  - it: refuses less memory than a node needs
+    set: {resources.limits.memory: 256Mi}
+    asserts:
+      - failedTemplate: {errorPattern: 'resources.limits.memory is 256Mi and must be at least 512Mi'}
+
   - it: accepts the limits of the allowed ranges
     set:
       nameOverride: 2x

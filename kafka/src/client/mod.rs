@@ -33,10 +33,10 @@ pub use context::KafkaEvent;
 pub(crate) use context::{CallbackContext, CommitEvent, QueueEvent, RawTopicPartition};
 pub(crate) use errors::{code_to_error, to_error};
 pub(crate) use fetch_failures::FetchFailures;
-pub use ffi::exit_without_cleanup;
 #[cfg(test)]
 pub(crate) use ffi::raise_fatal_error;
 pub(crate) use ffi::{NativeRecord, may_be_written, send_offsets, set_initial_rebalance_delay};
+pub use ffi::{exit_without_cleanup, limit_fetched_bytes};
 pub use kafka_consumer::KafkaConsumer;
 pub(crate) use kafka_consumer::{
     CommittedOffset, NONEXISTENT_TOPIC, PollOutcome, commit_list, to_commits,

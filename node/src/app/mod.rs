@@ -138,6 +138,7 @@ impl App {
             _ => None,
         };
         let capacity = Capacity::detect(&config, core_count());
+        sluice_kafka::limit_fetched_bytes(capacity.fetched_bytes);
         let node_info = NodeInfo {
             name: config.cluster.name.clone(),
             address: advertised_address(&config, internal_address)?,

@@ -9,6 +9,7 @@ mod dev;
 mod kafka_versions;
 mod limits;
 mod logs;
+mod memory;
 mod metrics;
 mod openapi;
 mod probes;

@@ -39,6 +39,7 @@ pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
 pub use process::exit_without_cleanup;
 pub(crate) use process::trim_memory;
+pub use record_queue::limit_fetched_bytes;
 pub(crate) use record_queue::{NativeRecord, RecordQueue};
 pub(crate) use responses::{ResponseObserver, create_observed};
 pub(crate) use topic_ids::{leaders_known_to, topic_ids};

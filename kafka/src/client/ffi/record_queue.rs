@@ -133,8 +133,16 @@ impl<C: ConsumerContext> Drop for RecordQueue<C> {
     }
 }
 
+/// Limits the memory for the records that all consumers of this process have fetched. Each can
+/// exceed it by one batch.
+pub fn limit_fetched_bytes(bytes: usize) {
+    // SAFETY: any thread may call it at any time.
+    unsafe { sluice_limit_memory(bytes.try_into().unwrap_or(i64::MAX)) }
+}
+
 unsafe extern "C" {
     // Defined in `kafka/fair_fetch.c`.
+    fn sluice_limit_memory(bytes: i64);
     fn sluice_open(queue: *mut sys::rd_kafka_queue_t);
     fn sluice_close(queue: *mut sys::rd_kafka_queue_t);
     fn sluice_set_turn_length(queue: *mut sys::rd_kafka_queue_t, records: c_int);

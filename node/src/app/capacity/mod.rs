@@ -73,8 +73,8 @@ const OWN_MEMORY: usize = 2 << 30;
 /// The maximum number of connections to the admin port, for probes, Prometheus and operators.
 const MAX_ADMIN_CONNECTIONS: usize = 1_024;
 
-/// The memory of a session without its records, with three brokers.
-const SESSION_BYTES: usize = 512 << 10;
+/// The memory of a session with three brokers, and with the 1 MiB of records that it can always have.
+const SESSION_BYTES: usize = 1536 << 10;
 
 /// The minimum number of connections that a port accepts.
 const MIN_CONNECTIONS: usize = 16;
@@ -189,8 +189,8 @@ impl Capacity {
         let reserved_streams = asked_streams.map(|asked| asked.min(descriptors / 4 * 3));
         let descriptors = descriptors - reserved_streams.unwrap_or(0);
         let fitting_sessions = [
-            // The remaining quarter is for their records.
-            max_sessions_within(session_bytes / 4 * 3, SESSION_BYTES),
+            // At least an eighth remains for reading ahead.
+            max_sessions_within(session_bytes / 8 * 7, SESSION_BYTES),
             // The remaining third is for connections.
             max_sessions_within(descriptors / 3 * 2, descriptors_per_handle),
             max_sessions_within(
@@ -363,10 +363,10 @@ mod tests {
             let capacity = Capacity::compute(&UNLIMITED, 3, 2, &settings(keys), false);
             (capacity.max_sessions.get(), capacity.fetched_bytes >> 20)
         };
-        assert_eq!(capacity(""), (500, 777));
-        assert_eq!(capacity("queue_open_bytes = '256MiB'"), (500, 521));
-        assert_eq!(capacity("sessions_per_node = 5000"), (1152, 288));
-        assert_eq!(capacity("memory_bytes = '1GiB'"), (240, 60));
+        assert_eq!(capacity(""), (500, 219));
+        assert_eq!(capacity("queue_open_bytes = '64MiB'"), (500, 347));
+        assert_eq!(capacity("sessions_per_node = 5000"), (522, 169));
+        assert_eq!(capacity("memory_bytes = '1GiB'"), (99, 34));
     }
 
     #[test]

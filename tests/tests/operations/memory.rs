@@ -1,0 +1,203 @@
+//! Sends the load that needs the most memory to all routes of a node at once.
+
+use std::io::Write;
+
+use bytes::Bytes;
+use flate2::write::GzEncoder;
+use futures::future::join_all;
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::raw_http::RawConnection;
+use sluice_tests::{
+    ApiClient, TestKafka, TestNode, TestQueue, TestSchemaRegistry, eventually, unique,
+};
+
+use super::{DEADLINE, subscribe};
+
+/// The least that can be configured.
+const MEMORY_BYTES: u64 = 512 << 20;
+const RECORD_BYTES: usize = 900_000;
+/// How many clients use each route.
+const CLIENTS: usize = 6;
+const SESSIONS: usize = 18;
+const STREAMS: usize = 100;
+const ITEMS: usize = 40_000;
+
+/// Sends a body from all clients at once. The node may refuse it, but not as invalid.
+async fn flood(client: &ApiClient, path: &str, headers: &[(&str, &str)], body: impl Into<Bytes>) {
+    let body = body.into();
+    let requests = (0..CLIENTS).map(|_| {
+        let request = client.request(Method::POST, path).body(body.clone());
+        let add = |request: reqwest::RequestBuilder, (name, value): &(&str, &str)| {
+            request.header(*name, *value)
+        };
+        client.send(headers.iter().fold(request, add))
+    });
+    for response in join_all(requests).await {
+        // The node can close the connection of a refused request before all of it is sent.
+        let Ok(response) = response.into_result() else {
+            continue;
+        };
+        let is_served = matches!(response.status, 200 | 202 | 408 | 413 | 429 | 500.. if response.json["code"] != "internal");
+        assert!(is_served, "{path}: {} {}", response.status, response.text);
+    }
+}
+
+async fn flood_with_json(client: &ApiClient, path: &str, body: Value) {
+    let headers = [("content-type", "application/json")];
+    flood(client, path, &headers, body.to_string()).await;
+}
+
+/// Writes large bodies, and small ones that grow when they are decompressed.
+async fn write_large_bodies(client: &ApiClient, topic: &str) {
+    let value = "x".repeat(RECORD_BYTES);
+    let records = |record: Value| json!({"records": vec![record; 16]});
+    let mut lines = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    (0..16).for_each(|_| writeln!(lines, "\"{value}\"").unwrap());
+    let (gzip, v2, v3) = (
+        [
+            ("content-type", "application/x-ndjson"),
+            ("content-encoding", "gzip"),
+        ],
+        [("content-type", "application/vnd.kafka.json.v2+json")],
+        [("content-type", "application/json")],
+    );
+    let paths = [
+        format!("/api/topics/{topic}/produce?compression=lz4"),
+        format!("/api/topics/{topic}/produce?compression=lz4&async=true"),
+        format!("/api/topics/{topic}/ingest?compression=lz4"),
+        format!("/topics/{topic}"),
+        format!("/v3/clusters/c/topics/{topic}/records"),
+    ];
+    let record = json!({"topic": topic, "value": value});
+    tokio::join!(
+        flood_with_json(client, &paths[0], records(json!({"value": value}))),
+        flood_with_json(client, &paths[1], records(json!({"value": value}))),
+        flood(client, &paths[2], &gzip, lines.finish().unwrap()),
+        flood(
+            client,
+            &paths[3],
+            &v2,
+            records(json!({"value": value})).to_string()
+        ),
+        flood(
+            client,
+            &paths[4],
+            &v3,
+            json!({"value": {"data": value, "type": "STRING"}})
+                .to_string()
+                .repeat(16)
+        ),
+        flood_with_json(client, "/api/transactions", records(record.clone())),
+        flood_with_json(client, "/produce", record),
+    );
+}
+
+/// Registers a schema of each format. Returns the path that writes with it, and a body with many
+/// small items, which take much more memory while they are converted.
+async fn prepare_schemas(client: &ApiClient, topic: &str) -> Vec<(String, Value)> {
+    let field = json!({"name": "text", "type": "string", "default": "x".repeat(1_000)});
+    let item = json!({"type": "record", "name": "Item", "fields": [field]});
+    let avro = json!({"type": "array", "items": item}).to_string();
+    let protobuf = "syntax = \"proto3\"; message All { repeated Item items = 1; } message Item { int32 n = 1; }";
+    let json_schema = json!({"properties": {}, "items": {"required": ["n"]}}).to_string();
+    let items = vec![json!({"n": 1}); ITEMS];
+    let mut writes = Vec::new();
+    for (format, schema, value) in [
+        ("avro", &*avro, json!(vec![json!({}); ITEMS])),
+        ("protobuf", protobuf, json!({"items": items})),
+        ("json_schema", &json_schema, json!(items)),
+    ] {
+        let query = format!("value_format={format}&value_schema={}", unique(format));
+        let path = format!("/api/topics/{topic}/produce?{query}");
+        let body = json!({"register_value_schema": {"schema": schema}, "records": [{"key": 1, "value": null}]});
+        write_until_served(client, &path, &body).await;
+        writes.push((path, json!({"records": [{"value": value}]})));
+    }
+    writes
+}
+
+async fn write_until_served(client: &ApiClient, path: &str, body: &Value) {
+    eventually(3 * DEADLINE, "the node has room", async || {
+        let response = client.call(Method::POST, path, body).await.into_result();
+        match response.map_err(|error| error.to_string())? {
+            response if response.status == 200 => Ok(()),
+            response => Err(response.text),
+        }
+    })
+    .await;
+}
+
+/// Begins to read through every route, and takes only the first bytes of each response.
+async fn read_slowly(client: &ApiClient, topic: &str, sessions: &[String]) -> Vec<RawConnection> {
+    let queue = TestQueue::new(client, &[topic]);
+    queue.configure(json!({})).await.expect(200);
+    let stream = (format!("/api/topics/{topic}/stream?from=beginning"), None);
+    let mut requests = vec![stream; STREAMS];
+    for id in sessions {
+        requests.push((format!("/api/consumers/{id}/consume"), Some(json!({}))));
+    }
+    for _ in 0..CLIENTS {
+        let call = json!({"topic": topic, "max_records": 1000});
+        let receive = queue.receive_body(&json!({"max_messages": 100}));
+        requests.extend([
+            (format!("/messages/{topic}?max_records=100"), None),
+            ("/consume".to_owned(), Some(call)),
+            (format!("{}/receive", queue.path()), Some(receive)),
+        ]);
+    }
+    let read = async |(path, body): (String, Option<Value>)| {
+        let mut connection = RawConnection::open_with_small_buffer(client).await;
+        match body {
+            Some(body) => connection.post(&path, &body).await,
+            None => connection.get(&path).await,
+        }
+        connection.read_at_least(100).await;
+        connection
+    };
+    join_all(requests.into_iter().map(read)).await
+}
+
+// INV-613
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_worst_load_on_all_routes_at_once_fits_into_the_memory_of_the_node() {
+    let (kafka, registry) = tokio::join!(TestKafka::start(), TestSchemaRegistry::shared());
+    let (written, read) = (unique("written"), unique("read"));
+    for topic in [&written, &read] {
+        kafka.create_topic(topic, 1).await.unwrap();
+    }
+    // These are tiny in Kafka, and as JSON each byte becomes six.
+    let records = (0..60).map(|_| TestRecord::value(vec![1; RECORD_BYTES]));
+    kafka.produce_compressed(&read, records).await.unwrap();
+    let node = TestNode::builder()
+        .kafka(&kafka)
+        .env("SLUICE_SCHEMA_REGISTRY__URL", registry.url())
+        .env("SLUICE_LIMITS__MEMORY_BYTES", MEMORY_BYTES)
+        .env("SLUICE_HTTP__HEADER_TIMEOUT", "60s")
+        .start()
+        .await;
+    let client = node.client();
+    let groups = [(); SESSIONS].map(|()| unique("group"));
+    let sessions = join_all(groups.iter().map(|group| subscribe(&client, group, &read))).await;
+    let with_schemas = prepare_schemas(&client, &written).await;
+    let conversions = with_schemas.iter().cycle().take(3 * CLIENTS);
+
+    let (slow_readers, (), _) = tokio::join!(
+        read_slowly(&client, &read, &sessions),
+        write_large_bodies(&client, &written),
+        join_all(conversions.map(|(path, body)| write_until_served(&client, path, body))),
+    );
+    drop(slow_readers);
+
+    for id in &sessions {
+        let first = eventually(DEADLINE, "the session reads again", async || {
+            let polled = client.consume(id, json!({"max_records": 1})).await.answer();
+            polled["records"][0]["offset"].as_u64().ok_or(polled.text)
+        });
+        assert_eq!(first.await, 0);
+    }
+    let peak = node.peak_rss_bytes();
+    println!("the node needed {} MiB", peak >> 20);
+    assert!(peak < MEMORY_BYTES, "{} MiB", peak >> 20);
+}

@@ -31,7 +31,7 @@ mod reader;
 
 pub use client::{
     InvalidProperty, KafkaCredentials, KafkaUsers, NoKafkaUsers, SeekTarget, TokenSource,
-    check_login, check_property, exit_without_cleanup, limit_fetched_bytes,
+    check_login, check_property, exit_without_cleanup, limit_fetched_bytes, limit_retained_memory,
 };
 pub use config::Config;
 pub use embedded::EmbeddedBroker;

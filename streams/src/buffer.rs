@@ -16,9 +16,6 @@ use tokio::sync::Notify;
 
 use crate::record::{Record, hash_key};
 
-/// How many bytes of records a client takes from the buffer at once, and at least one record.
-const PULL_BYTES: u64 = 128 * 1024;
-
 /// Holds records that follow a client's position, in order within each partition.
 #[derive(Default)]
 pub(crate) struct Batch {
@@ -233,15 +230,16 @@ impl Buffer {
     }
 
     /// Returns what follows these offsets of these partitions; `None` if the buffer begins later.
-    /// The subscriber must use up the batch before it pulls again.
+    /// It stops after `room` bytes. The subscriber must use up the batch before it pulls again.
     pub(crate) fn pull(
         &mut self,
         subscriber: &Subscriber,
         positions: impl Iterator<Item = (usize, i64)>,
+        mut room: u64,
     ) -> Option<Batch> {
         let keys = subscriber.keys.as_deref();
         let idle = keys.and_then(|_| self.idle.remove(&subscriber.id));
-        let (mut batch, mut room) = (Batch::default(), PULL_BYTES);
+        let mut batch = Batch::default();
         let (mut is_behind, mut is_complete) = (false, true);
         for (number, position) in positions {
             let partition = self.partitions.get(number)?;
@@ -311,7 +309,7 @@ mod tests {
 
     /// Returns the offsets of the records, and the position after them.
     fn pull(buffer: &mut Buffer, subscriber: &Subscriber, from: i64) -> Option<(Vec<i64>, i64)> {
-        let batch = buffer.pull(subscriber, [(0, from)].into_iter())?;
+        let batch = buffer.pull(subscriber, [(0, from)].into_iter(), u64::MAX)?;
         let offsets = batch.records.iter().map(|record| record.offset());
         Some((
             offsets.collect(),

@@ -15,12 +15,21 @@ use crate::StreamSpec;
 use crate::feed::Feed;
 use crate::record::Record;
 
-/// How many bytes of records, or of their JSON, are looked at before the events are sent.
+/// How many bytes of records, or of their events, are looked at before the events are sent: at most,
+/// and if slow clients hold the memory.
 pub(crate) const STEP_BYTES: u64 = 128 * 1024;
+pub(crate) const MIN_STEP_BYTES: u64 = 8 * 1024;
 /// After so much work, a stream gives its thread of the pool to the next one.
 const MAX_POOLED_WORK: u64 = 16 << 20;
 /// JSON of this size counts in the budget for responses. Less is a part of a connection's buffers.
 const MIN_COUNTED_BYTES: usize = 64 * 1024;
+
+/// Limits a step. Each event has a cursor, which can be much longer than its record.
+#[derive(Clone, Copy)]
+pub(crate) struct StepSize {
+    pub(crate) max_bytes: u64,
+    pub(crate) cursor_bytes: u64,
+}
 
 /// Holds the results for the first records of a batch.
 #[derive(Default)]
@@ -42,6 +51,7 @@ impl Step {
         feed: &Feed,
         spec: &StreamSpec,
         schemas: &KnownSchemas,
+        size: StepSize,
         allowance: &mut Allowance,
     ) -> Result<Self, Stop> {
         let (format, mut step) = (spec.format, Self::default());
@@ -49,7 +59,8 @@ impl Step {
             let payloads = PayloadWriter { format, schemas };
             match convert(record, feed, spec, payloads, allowance) {
                 Ok(Ok(json)) => {
-                    step.bytes += (record.size).max(json.as_ref().map_or(0, Bytes::len) as u64);
+                    let event = json.as_ref().map(|it| it.len() as u64 + size.cursor_bytes);
+                    step.bytes += record.size.max(event.unwrap_or(0));
                     step.json.push(json);
                 }
                 Ok(Err(missing)) => {
@@ -59,7 +70,7 @@ impl Step {
                 Err(stop) if step.json.is_empty() => return Err(stop),
                 Err(_) => break,
             }
-            if step.bytes >= STEP_BYTES || allowance.spent() >= MAX_POOLED_WORK {
+            if step.bytes >= size.max_bytes || allowance.spent() >= MAX_POOLED_WORK {
                 break;
             }
         }

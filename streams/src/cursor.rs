@@ -105,6 +105,10 @@ impl Cursor {
         &self.text
     }
 
+    pub(crate) fn text_len(&self) -> usize {
+        self.text.len()
+    }
+
     pub(crate) fn position(&self, topic: usize) -> &Position {
         &self.topics[topic]
     }

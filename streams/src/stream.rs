@@ -10,14 +10,14 @@ use prometheus::IntGauge;
 use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId, needs_schema};
 use sluice_kafka::Error as KafkaError;
 use sluice_runtime::work::{self, Allowance, Stop};
-use sluice_runtime::{Deadline, WaitingShare};
+use sluice_runtime::{AnswerBudget, Deadline, HeldBytes, WaitingShare};
 use sluice_types::TopicName;
 use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::buffer::{Batch, Subscriber};
-use crate::convert::{STEP_BYTES, Step};
+use crate::convert::{MIN_STEP_BYTES, STEP_BYTES, Step, StepSize};
 use crate::cursor::Cursor;
 use crate::feed::{Description, Feed};
 use crate::record::hash_text;
@@ -85,6 +85,10 @@ pub struct TopicStream {
     inline: Allowance,
     /// The size of the next record's JSON, if there was no room for it.
     awaited_bytes: Option<u64>,
+    /// The principal's share of the memory for clients that are behind.
+    budget: AnswerBudget,
+    /// Counts the last step until the connection has taken its events.
+    unsent: Option<HeldBytes>,
     wake: Arc<Notify>,
     /// Whether the cursor has moved since the last event, and when that was.
     has_moved: bool,
@@ -125,6 +129,12 @@ impl TopicStream {
         cursor: Cursor,
         feeds: Vec<(Arc<Feed>, Description)>,
     ) -> Self {
+        let budget = feeds[0]
+            .0
+            .shared
+            .catch_up
+            .budget
+            .of(spec.principal.as_ref());
         let mut stream = Self {
             spec: Arc::new(spec),
             cursor,
@@ -137,6 +147,8 @@ impl TopicStream {
             schemas: KnownSchemas::default(),
             inline: Allowance::INLINE,
             awaited_bytes: None,
+            budget,
+            unsent: None,
             wake: Arc::default(),
             has_moved: false,
             sent_at: Instant::now(),
@@ -178,6 +190,7 @@ impl TopicStream {
     /// # Errors
     /// Kafka or the schema registry has failed. No record was skipped.
     pub async fn next(&mut self, writer: &mut impl EventWriter) -> Result<bool, Error> {
+        self.unsent = None;
         let mut idle_topics = 0;
         loop {
             if !self.notices.is_empty() {
@@ -230,6 +243,15 @@ impl TopicStream {
         Ok(true)
     }
 
+    /// Steps get smaller as slow clients use up the memory, so that no stream has to wait for it.
+    fn step_size(&self) -> StepSize {
+        let part = self.budget.max_answer_bytes().get() / 8;
+        StepSize {
+            max_bytes: part.clamp(MIN_STEP_BYTES, STEP_BYTES),
+            cursor_bytes: self.cursor.text_len() as u64,
+        }
+    }
+
     fn notify(&mut self, notice: Notice) {
         self.has_moved = false;
         self.notices
@@ -275,14 +297,18 @@ impl TopicStream {
             });
         }
         let positions = self.positions(self.first_partition);
-        Ok(match state.buffer.pull(&topic.subscriber, positions) {
-            None => Available::InKafka(checked.clone(), state.buffer.ends().collect()),
-            Some(batch) if batch.ends.is_empty() => Available::Nothing,
-            Some(batch) => {
-                self.first_partition = batch.records.back().map_or(0, |last| last.partition + 1);
-                Available::Batch(batch)
-            }
-        })
+        let room = self.step_size().max_bytes;
+        Ok(
+            match state.buffer.pull(&topic.subscriber, positions, room) {
+                None => Available::InKafka(checked.clone(), state.buffer.ends().collect()),
+                Some(batch) if batch.ends.is_empty() => Available::Nothing,
+                Some(batch) => {
+                    self.first_partition =
+                        batch.records.back().map_or(0, |last| last.partition + 1);
+                    Available::Batch(batch)
+                }
+            },
+        )
     }
 
     /// Reads the next batch of the current topic from Kafka.
@@ -415,10 +441,11 @@ impl TopicStream {
     /// Filters and encodes the first records of the batch. Returns `None` if it has dropped the batch.
     async fn convert(&mut self) -> Result<Option<Step>, KafkaError> {
         let (feed, spent) = (&self.topics[self.current].feed, self.inline.spent());
+        let size = self.step_size();
         let (records, inline) = (self.batch.records.iter(), &mut self.inline);
         let converted = match self.awaited_bytes.take() {
             Some(bytes) => Err(Stop::Bytes(bytes)),
-            None => Step::convert(records, feed, &self.spec, &self.schemas, inline),
+            None => Step::convert(records, feed, &self.spec, &self.schemas, size, inline),
         };
         self.schemas.release();
         match converted {
@@ -436,17 +463,18 @@ impl TopicStream {
             return Ok(None);
         }
         let (feed, spec) = (&self.topics[self.current].feed, Arc::clone(&self.spec));
-        let (feed, mut bytes) = (Arc::clone(feed), 0);
+        let (feed, size, mut bytes) = (Arc::clone(feed), self.step_size(), 0);
         let records = self.batch.records.iter().take_while(|record| {
             bytes += record.size;
-            bytes - record.size < STEP_BYTES
+            bytes - record.size < size.max_bytes
         });
         let records: Vec<_> = records.cloned().collect();
         let (format, schemas) = (spec.format, &self.schemas);
         let borrowed = records.iter().map(|it| it.borrow(feed.topic.as_str()));
         let schemas = PayloadWriter { format, schemas }.schemas_of(borrowed);
-        let convert =
-            move |it: &mut Allowance| Step::convert(records.iter(), &feed, &spec, &schemas, it);
+        let convert = move |it: &mut Allowance| {
+            Step::convert(records.iter(), &feed, &spec, &schemas, size, it)
+        };
         let (mut step, held) = self.response_share().convert(stop, convert).await?;
         step.reserved = Some(held).filter(|held| held.bytes() > 0);
         Ok(Some(step))
@@ -515,6 +543,9 @@ impl TopicStream {
         if has_written {
             // The client may take long to read the events.
             let _ = self.count_batch();
+            let bytes = step.bytes.min(self.step_size().max_bytes);
+            // As much again may remain of the batch.
+            self.unsent = (bytes > MIN_STEP_BYTES).then(|| self.budget.hold(2 * bytes));
         }
         (has_written, missing)
     }

@@ -10,7 +10,7 @@ use crate::error::Problem;
 use crate::reply::content_negotiation::media_type_weight;
 
 /// The most bytes that the HTTP server gets at once. It copies them into the connection's buffer.
-const MAX_CHUNK_BYTES: usize = 128 * 1024;
+const MAX_CHUNK_BYTES: usize = 32 * 1024;
 /// Objects of this size are not copied for each client.
 const MIN_SHARED_BYTES: usize = 16 * 1024;
 

@@ -36,7 +36,7 @@ pub(crate) use fetch_failures::FetchFailures;
 #[cfg(test)]
 pub(crate) use ffi::raise_fatal_error;
 pub(crate) use ffi::{NativeRecord, may_be_written, send_offsets, set_initial_rebalance_delay};
-pub use ffi::{exit_without_cleanup, limit_fetched_bytes};
+pub use ffi::{exit_without_cleanup, limit_fetched_bytes, limit_retained_memory};
 pub use kafka_consumer::KafkaConsumer;
 pub(crate) use kafka_consumer::{
     CommittedOffset, NONEXISTENT_TOPIC, PollOutcome, commit_list, to_commits,

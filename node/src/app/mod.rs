@@ -139,6 +139,7 @@ impl App {
         };
         let capacity = Capacity::detect(&config, core_count());
         sluice_kafka::limit_fetched_bytes(capacity.fetched_bytes);
+        sluice_kafka::limit_retained_memory();
         let node_info = NodeInfo {
             name: config.cluster.name.clone(),
             address: advertised_address(&config, internal_address)?,

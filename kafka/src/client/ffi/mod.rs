@@ -37,8 +37,8 @@ pub(crate) use client::{
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
-pub use process::exit_without_cleanup;
 pub(crate) use process::trim_memory;
+pub use process::{exit_without_cleanup, limit_retained_memory};
 pub use record_queue::limit_fetched_bytes;
 pub(crate) use record_queue::{NativeRecord, RecordQueue};
 pub(crate) use responses::{ResponseObserver, create_observed};

@@ -12,6 +12,19 @@ pub(crate) fn trim_memory() {
     }
 }
 
+/// Makes the C library return large blocks to the system when they are freed. By default, glibc keeps
+/// up to 64 MiB in each of its heaps once such a block has been freed (mallopt(3)).
+pub fn limit_retained_memory() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    for (parameter, bytes) in [
+        (libc::M_MMAP_THRESHOLD, 4 << 20),
+        (libc::M_TRIM_THRESHOLD, 8 << 20),
+    ] {
+        // SAFETY: it takes the lock of the heap, and changes no memory that is in use.
+        unsafe { libc::mallopt(parameter, bytes) };
+    }
+}
+
 /// Ends the node's process at once, without the cleanup functions of its libraries. These free
 /// memory that threads of librdkafka still use, if Kafka is unavailable and its clients could not
 /// be closed.

@@ -31,7 +31,7 @@ use crate::tls::PeerConnector;
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node is probed while a response is awaited, and how long it has for each probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node counts as silent after a probe has failed.
 const SILENT_DURATION: Duration = Duration::from_secs(30);
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::kafka::{ApiKey, OFFSETS_TOPIC};
+use sluice_tests::kafka::OFFSETS_TOPIC;
 use sluice_tests::{ApiAnswer, ApiClient, SeededRng, TestCluster, TestKafka, eventually};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -185,21 +185,21 @@ impl Bank<'_> {
         }
     }
 
-    /// Delivers requests of writers and sessions after their repetitions, at random moments. Then
+    /// Delivers requests of writers and sessions in the middle of a later transaction. Then
     /// cuts the coordinator of all groups off from the controller.
     async fn break_network(&self, kafka: &TestKafka) {
         self.wait_for_progress().await;
-        let commits = [ApiKey::EndTxn, ApiKey::TxnOffsetCommit].repeat(10);
-        for key in super::LATE_REQUESTS.map(|it| it.0)[1..]
-            .iter()
-            .chain(&commits)
-        {
-            for transactional_id in [":writers:", ":node:"] {
-                let late = kafka.hold_request(*key, transactional_id);
+        for (late, later) in super::LATE_REQUESTS[1..].repeat(3) {
+            // The first one is that of the writer `w0`.
+            for transactional_id in [":writers::2", ":node:"] {
+                let late = kafka.hold_request(late, transactional_id);
                 late.reset_client();
                 late.wait_until_held().await;
-                sleep(Duration::from_millis(100 + self.random(400))).await;
+                let later = kafka.hold_request(later, transactional_id);
+                later.wait_until_held().await;
+                sleep(Duration::from_millis(self.random(100))).await;
                 late.deliver().await;
+                later.deliver().await;
             }
         }
 

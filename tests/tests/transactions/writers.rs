@@ -130,9 +130,10 @@ async fn a_write_does_not_wait_for_a_node_that_cannot_be_reached() {
     let (entry, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.network().split(&[entry], &[other]);
     let client = cluster.client(entry);
-    // Each node is preferred by some of these writers.
+    // Each node is preferred by some of these writers. Its repetitions would go there too.
     for writer in 0..8 {
-        outcome(&client, numbered(&topic, &format!("w{writer}"), 1)).await;
+        let body = numbered(&topic, &format!("w{writer}"), 1);
+        insist(async || transaction(&client, body.clone()).await).await;
     }
     expect_values(topic.kafka(), topic.name(), &["1"; 8]).await;
 }

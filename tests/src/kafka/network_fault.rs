@@ -3,6 +3,7 @@
 use kacrab_protocol::generated::ApiKey;
 
 use super::kafka::TestKafka;
+use crate::{TestCluster, TestClusterBuilder};
 
 #[derive(Clone, Copy, Debug)]
 pub enum NetworkFault {
@@ -26,14 +27,23 @@ impl NetworkFault {
 }
 
 impl TestKafka {
-    /// Starts the smallest Kafka that can have each [`NetworkFault`]. Clients must use its
-    /// [`proxied_bootstrap`](Self::proxied_bootstrap).
+    /// Starts the smallest Kafka that can have each [`NetworkFault`]. Its nodes come from
+    /// [`cluster_for_network_faults`](Self::cluster_for_network_faults).
     ///
     /// # Panics
     /// If it cannot be started.
     pub async fn start_for_network_faults() -> Self {
         let builder = Self::builder().brokers(2).single_controller();
         builder.through_proxy().start().await
+    }
+
+    /// Returns a cluster whose first node connects directly, and begins at the first broker. The
+    /// others use the proxies, and begin at the broker that can be cut off.
+    pub fn cluster_for_network_faults(&self) -> TestClusterBuilder {
+        let proxied = self.proxied_bootstrap();
+        let last = proxied.rsplit(',').next().unwrap_or_default();
+        let per_node = [self.first_address(), last].map(str::to_owned);
+        TestCluster::builder(&proxied).bootstrap_per_node(per_node.into())
     }
 
     /// Injects a fault, which lasts until `let_clients_work` returns. Before a cut, it is called

@@ -7,7 +7,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde_json::json;
 use sluice_tests::kafka::{ApiKey, NetworkFault, TestRecord};
-use sluice_tests::{ApiClient, SeededRng, TestCluster, TestKafka, TestServer, eventually, unique};
+use sluice_tests::{
+    ApiClient, SeededRng, TestCluster, TestClusterBuilder, TestKafka, TestServer, eventually,
+    unique,
+};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -245,8 +248,7 @@ async fn check_oracle(
     println!("{CLIENTS} clients have exactly their share of {total} records");
 }
 
-async fn start_cluster(bootstrap: &str) -> TestCluster {
-    let cluster = TestCluster::builder(bootstrap);
+async fn start_cluster(cluster: TestClusterBuilder) -> TestCluster {
     let cluster = cluster.env("SLUICE_LIMITS__STREAM_BUFFER_BYTES", "1MiB");
     cluster.env("SLUICE_DRAIN__LINGER", "2s").start().await
 }
@@ -255,7 +257,7 @@ async fn start_cluster(bootstrap: &str) -> TestCluster {
 #[tokio::test]
 async fn each_client_gets_exactly_its_records() {
     let kafka = TestKafka::shared().await;
-    let cluster = start_cluster(kafka.bootstrap()).await;
+    let cluster = start_cluster(TestCluster::builder(kafka.bootstrap())).await;
     let entries = [0, 1, 2].map(|node| cluster.client(node));
     check_oracle(kafka, &cluster, &entries, break_nodes).await;
 }
@@ -265,7 +267,7 @@ async fn each_client_gets_exactly_its_records() {
 #[ignore = "takes minutes: make soak"]
 async fn each_client_gets_exactly_its_records_despite_late_requests_and_outdated_brokers() {
     let kafka = TestKafka::start_for_network_faults().await;
-    let cluster = start_cluster(&kafka.proxied_bootstrap()).await;
+    let cluster = start_cluster(kafka.cluster_for_network_faults()).await;
     let entries = [0, 1, 2].map(|node| cluster.client(node));
     check_oracle(&kafka, &cluster, &entries, async |cluster, written| {
         for fault in [NetworkFault::Hold, NetworkFault::HoldAndReset] {
@@ -275,16 +277,19 @@ async fn each_client_gets_exactly_its_records_despite_late_requests_and_outdated
         let stale = &kafka.brokers()[1];
         kafka.move_leaders(stale, |_| true).await;
         written.wait_for_more().await;
+        // Only node 0 finds the new leader. Its clients take their cursors to the other nodes.
+        let path_to_new_leader = kafka.brokers()[0].proxy().unwrap();
+        path_to_new_leader.refuse_connections().await;
         // The writer must know whether each record was written.
         let pause = written.pause.lock().await;
         kafka.cut_off(stale).await;
         drop(pause);
-        // This node finds the new leader, and its clients take their cursors to the other nodes.
         cluster.kill(0).await;
         cluster.restart(0).await;
-        for _ in 0..5 {
+        for _ in 0..10 {
             written.wait_for_more().await;
         }
+        path_to_new_leader.heal().await;
         kafka.reconnect(stale).await;
     })
     .await;
@@ -294,7 +299,7 @@ async fn each_client_gets_exactly_its_records_despite_late_requests_and_outdated
 #[ignore = "needs haproxy: make soak"]
 async fn each_client_gets_exactly_its_records_behind_haproxy() {
     let kafka = TestKafka::shared().await;
-    let cluster = start_cluster(kafka.bootstrap()).await;
+    let cluster = start_cluster(TestCluster::builder(kafka.bootstrap())).await;
     let config = include_str!("../../../deploy/haproxy.cfg");
     let mut config = config.replace("bind :8080", "bind {address}");
     for (number, node) in cluster.nodes().iter().enumerate() {

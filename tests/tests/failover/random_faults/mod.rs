@@ -96,7 +96,7 @@ async fn run_random_faults<F>(
         .iter()
         .any(|broker| broker.proxy().is_some())
     {
-        true => TestCluster::builder(&kafka.proxied_bootstrap()),
+        true => kafka.cluster_for_network_faults(),
         false => TestCluster::builder(kafka.bootstrap()),
     };
     let cluster = cluster.env("SLUICE_DRAIN__LINGER", LINGER).start().await;

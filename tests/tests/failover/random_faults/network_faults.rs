@@ -1,11 +1,37 @@
 //! Tests sessions while their requests reach Kafka late, and while a broker is cut off from the
 //! controller.
 
-use sluice_tests::TestKafka;
 use sluice_tests::kafka::{ApiKey, NetworkFault};
+use sluice_tests::{TestCluster, TestKafka, Traffic};
 
 use super::node_faults::{self, NodeFault};
-use super::{SHORT_FAULT, errors_of_any_fault, log_fault, run_random_faults, run_traffic_for};
+use super::{
+    LONG_FAULT, SHORT_FAULT, errors_of_any_fault, log_fault, post_node_action, run_random_faults,
+    run_traffic_for,
+};
+
+/// Cuts off the leader of the topics, but not the coordinators. Sessions read from the new leader,
+/// and then move to nodes that ask the old one first.
+async fn move_to_outdated_leader(kafka: &TestKafka, cluster: &TestCluster, traffic: &Traffic) {
+    let (current, stale) = (&kafka.brokers()[0], &kafka.brokers()[1]);
+    let is_internal = |topic: &str| topic.starts_with("__");
+    kafka.move_leaders(current, is_internal).await;
+    kafka.move_leaders(stale, |topic| !is_internal(topic)).await;
+    kafka.cut_off(stale).await;
+    node_faults::inject_fault(NodeFault::Stop, 0, cluster, traffic).await;
+    for node in [1, 2] {
+        post_node_action(cluster, node, 0, "drain").await;
+    }
+    run_traffic_for(traffic, LONG_FAULT).await;
+    for node in [1, 2] {
+        node_faults::inject_fault(NodeFault::Stop, node, cluster, traffic).await;
+        post_node_action(cluster, node, 0, "undrain").await;
+    }
+    post_node_action(cluster, 0, 1, "drain").await;
+    run_traffic_for(traffic, LONG_FAULT).await;
+    post_node_action(cluster, 0, 1, "undrain").await;
+    kafka.reconnect(stale).await;
+}
 
 // INV-59
 #[tokio::test]
@@ -31,6 +57,11 @@ async fn late_requests_and_outdated_brokers_lose_no_record() {
                 }
             };
             kafka.inject(fault, work).await;
+            if let NetworkFault::CutOff = fault {
+                traffic.wait_for_new_records().await;
+                log_fault(traffic, "sessions move to an outdated leader");
+                move_to_outdated_leader(&kafka, cluster, traffic).await;
+            }
         },
     )
     .await;

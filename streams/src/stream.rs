@@ -102,7 +102,7 @@ struct Follower {
     subscriber: Subscriber,
     /// Against which the position was checked. `None` if it must be checked again.
     checked: Option<Description>,
-    /// Where each partition stops; `None` if the stream goes on.
+    /// Where each partition stops; `None` if the stream goes on. Empty until the position is checked.
     stops: Option<Vec<i64>>,
     empty_turns: u8,
 }
@@ -174,7 +174,7 @@ impl TopicStream {
                 feed,
                 subscriber,
                 checked: None,
-                stops: spec.stops_at_end.then(|| ends(&description)),
+                stops: spec.stops_at_end.then(Vec::new),
                 empty_turns: 0,
             });
             if stream.beyond_end(index, &description).is_empty() {
@@ -412,7 +412,7 @@ impl TopicStream {
         });
         let known = self.cursor.position(index).offsets.len();
         if let Some(stops) = &mut self.topics[index].stops {
-            if is_recreated {
+            if is_recreated || stops.is_empty() {
                 *stops = ends(&description);
             }
             stops.resize(known, 0);

@@ -324,10 +324,12 @@ impl<W, S> QueueState<W, S> {
     }
 
     /// Returns whether the member holds no messages, and no broker has a queued or running request.
-    /// A fetch that is under way can still return messages.
+    /// A fetch that is under way can still return messages. A member that closes also waits for the
+    /// acknowledgements that went to the delivery log.
     pub(crate) fn is_drained(&self) -> bool {
         let mut brokers = self.brokers.values();
         self.held.len() == 0
+            && (self.phase == QueuePhase::Draining || self.unconfirmed.is_empty())
             && brokers.all(|broker| {
                 broker.outbox.is_empty()
                     && matches!(broker.activity, Activity::Offline | Activity::Idle)

@@ -47,3 +47,17 @@ fn a_queue_that_ends_delivers_what_is_on_its_way() {
     assert_eq!(queue.answers(), [(1, vec![])]);
     assert!(queue.state.is_drained());
 }
+
+// INV-571
+#[test]
+fn a_queue_that_ends_waits_for_acknowledgements_in_the_log() {
+    let mut queue = QueueFixture::new(1);
+    let receipt = queue.deliver(&[3])[0];
+    queue.finish(receipt, Action::Acknowledge);
+    queue.state.broker_lost(BrokerId(0), queue.now);
+    queue.state.close(queue.now);
+    assert!(!queue.state.is_drained());
+    queue.write_log();
+    assert!(queue.state.is_drained());
+    assert_eq!(queue.outcomes(), [Outcome::Confirmed]);
+}

@@ -275,6 +275,10 @@ impl SharedPartition {
         for _ in 0..1_000 {
             self.apply(QueueOp::AnswerRequest);
             self.apply(write.clone());
+            self.apply(QueueOp::AcknowledgeInLog {
+                is_applied: true,
+                is_known: true,
+            });
             self.apply(QueueOp::Wait(Duration::ZERO));
         }
         assert!(self.queue.state.is_drained());

@@ -17,7 +17,7 @@
  * that is more.
  *
  * All consumers of the process also share one limit for the memory of their records. A consumer
- * reads ahead only a part of what is free, but can always have one batch.
+ * reads ahead only a part of what is free, but can always have MIN_MEMORY or one batch.
  */
 
 #include "rdkafka_int.h"
@@ -29,6 +29,10 @@
 
 /* A consumer reads ahead at most this part of the free memory. */
 #define FREE_MEMORY_DIVISOR 32
+
+/* Without this, a few consumers with large batches would limit all others to one batch at a time,
+ * which may be one record. The node reserves it for each session, outside the shared limit. */
+#define MIN_MEMORY (256 * 1024)
 
 /* For fields that another thread changes, where a stale value only delays or resizes a fetch. */
 #define PEEK(field) __atomic_load_n(&(field), __ATOMIC_RELAXED)
@@ -324,7 +328,9 @@ void sluice_limit_memory(int64_t bytes) {
 }
 
 int64_t sluice_allowed_memory(void) {
-        return RD_MAX((PEEK(memory_limit) - PEEK(memory_used)) / FREE_MEMORY_DIVISOR, 1);
+        int64_t part = (PEEK(memory_limit) - PEEK(memory_used)) / FREE_MEMORY_DIVISOR;
+
+        return RD_MAX(part, MIN_MEMORY);
 }
 
 /* What a response or a decompressed batch counts until its last record is destroyed. */

@@ -63,7 +63,7 @@ struct sluice_partition {
 rd_bool_t sluice_start_partition(struct rd_kafka_toppar_s *rktp);
 void sluice_stop_partition(struct rd_kafka_toppar_s *rktp);
 
-/* Returns how much memory the records of one consumer may take now; at least 1. */
+/* Returns how much memory the records of one consumer may take now. */
 int64_t sluice_allowed_memory(void);
 /* Counts the memory of records that were read from this buffer, and that of the buffer. */
 void sluice_count_records(struct rd_kafka_buf_s *buffer, int count);

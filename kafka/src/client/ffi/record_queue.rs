@@ -134,7 +134,7 @@ impl<C: ConsumerContext> Drop for RecordQueue<C> {
 }
 
 /// Limits the memory for the records that all consumers of this process have fetched. Each can
-/// exceed it by one batch.
+/// exceed it by 256 KiB and one batch.
 pub fn limit_fetched_bytes(bytes: usize) {
     // SAFETY: any thread may call it at any time.
     unsafe { sluice_limit_memory(bytes.try_into().unwrap_or(i64::MAX)) }

@@ -9,10 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use jsonschema::{FancyRegex, PatternOptions};
 use percent_encoding::percent_decode_str;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use super::limit::KEYWORD;
+use super::pattern::{Pattern, Patterns};
 use super::{COMPILING, MAX_BACKTRACKING, MAX_PATTERN_BYTES};
 use crate::schema::{Cost, value_bytes};
 
@@ -53,6 +54,8 @@ pub(super) fn too_slow() -> String {
 #[derive(Default)]
 pub(super) struct Contents<'s> {
     patterns: HashSet<&'s str>,
+    /// Those of `patternProperties`.
+    pub(super) name_patterns: HashSet<&'s str>,
     /// The different references of each document.
     targets: HashSet<(usize, &'s str)>,
     documents: usize,
@@ -82,7 +85,7 @@ impl<'s> Contents<'s> {
                 ("pattern", Value::String(pattern)) => self.patterns.extend([pattern.as_str()]),
                 ("patternProperties", Value::Object(by_pattern)) => {
                     let patterns = by_pattern.keys().map(String::as_str);
-                    self.patterns.extend(patterns);
+                    self.name_patterns.extend(patterns);
                 }
                 ("properties", Value::Object(by_name)) => {
                     self.property_bytes += by_name.keys().map(|it| 64 + it.len()).sum::<usize>();
@@ -106,17 +109,19 @@ impl<'s> Contents<'s> {
         members.values().for_each(|it| self.add(it, id_len));
     }
 
-    /// Counts what the library compiles only once: regular expressions and meta-schemas.
-    pub(super) fn count(&self, cost: &Cost) -> Result<(), String> {
+    /// Counts what is compiled only once: meta-schemas, and the regular expressions, which it returns.
+    pub(super) fn count(&self, cost: &Cost) -> Result<Patterns, String> {
         cost.keep(usize::from(self.may_reach_meta_schema) * 2 * META_SCHEMA_BYTES)?;
         let started = Instant::now();
-        for pattern in &self.patterns {
-            count_pattern(pattern, cost)?;
+        let mut compiled = Patterns::default();
+        for &text in self.patterns.union(&self.name_patterns) {
+            let pattern = count_pattern(text, cost)?;
+            compiled.0.extend(pattern.map(|it| (text.to_owned(), it)));
             if started.elapsed() > COMPILING.time {
                 return Err(too_slow());
             }
         }
-        Ok(())
+        Ok(compiled)
     }
 }
 
@@ -127,9 +132,9 @@ fn is_of_meta_schemas(uri: &str) -> bool {
 
 /// The library does not report the size of a regular expression, but it refuses one that is above a
 /// limit. So the limit is raised until it is enough.
-fn count_pattern(pattern: &str, cost: &Cost) -> Result<(), String> {
+fn count_pattern(pattern: &str, cost: &Cost) -> Result<Option<Pattern>, String> {
     if pattern == KEYWORD {
-        return Ok(());
+        return Ok(None);
     }
     // These call a group, which is then compiled once more. ECMA 262 has no such calls.
     let unescaped = pattern.replace(r"\\", "");
@@ -161,19 +166,17 @@ fn count_pattern(pattern: &str, cost: &Cost) -> Result<(), String> {
     // Alternatives get a table for the search of their beginnings.
     let table = pattern.len() * if pattern.contains('|') { 600 } else { 64 };
     let bytes = |size: usize| parts * (PATTERN_CACHE_BYTES + 5 * size) + table;
-    let schema = json!({"pattern": pattern});
     let mut size = 4 << 10;
     while size <= MAX_PATTERN_BYTES {
         cost.spend(attempt)?;
         cost.check(bytes(size))?;
-        let options = jsonschema::options().with_pattern_options(pattern_options(size));
-        if options.build(&schema).is_ok() {
-            return cost.keep(bytes(size));
+        if let Ok(compiled) = Pattern::compile(&pattern.into(), size) {
+            return cost.keep(bytes(size)).map(|()| Some(compiled));
         }
         size *= 4;
     }
     // It is not valid, or too large. That is an error only if it is in a subschema that is used.
-    cost.spend(bytes(MAX_PATTERN_BYTES) / 4)
+    cost.spend(bytes(MAX_PATTERN_BYTES) / 4).map(|()| None)
 }
 
 /// Counts the subschemas that the library compiles.

@@ -60,7 +60,12 @@ fn stack_address() -> usize {
     std::ptr::from_ref(std::hint::black_box(&local)).addr()
 }
 
-fn take_step() {
+/// Ends the work. After an error, the validator would try the next alternative. This logs no panic.
+pub(super) fn give_up() -> ! {
+    resume_unwind(Box::new(()))
+}
+
+pub(super) fn take_step() {
     let Some((mut left, started, stack)) = RUNNING.get() else {
         return;
     };
@@ -69,8 +74,7 @@ fn take_step() {
         || started.elapsed() >= left.time
         || stack.abs_diff(stack_address()) > left.stack_bytes
     {
-        // After an error, the validator would try the next alternative. This logs no panic.
-        resume_unwind(Box::new(()));
+        give_up();
     }
     left.steps -= 1;
     RUNNING.set(Some((left, started, stack)));

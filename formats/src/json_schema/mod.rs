@@ -5,6 +5,7 @@
 
 mod cost;
 mod limit;
+mod pattern;
 #[cfg(test)]
 mod tests;
 
@@ -54,7 +55,14 @@ struct JsonSchema(JsonCodec);
 
 /// Records can be read even if their schema cannot be compiled.
 #[derive(Debug)]
-struct JsonCodec(Result<Validator, String>);
+struct JsonCodec(Result<Compiled, String>);
+
+#[derive(Debug)]
+struct Compiled {
+    validator: Validator,
+    /// Limits the work of `patternProperties`.
+    max_name_bytes: usize,
+}
 
 impl Schema for JsonSchema {
     fn read_type(&self, _: &mut &[u8]) -> Result<&dyn Codec, Reason> {
@@ -77,8 +85,14 @@ impl Codec for JsonCodec {
     fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: usize) -> Result<(), SchemaMismatch> {
         // One step can match a regular expression.
         work::require_pool()?;
-        let validator = self.0.as_ref().map_err(SchemaMismatch::new)?;
+        let Compiled {
+            validator,
+            max_name_bytes,
+        } = self.0.as_ref().map_err(SchemaMismatch::new)?;
         let value = SchemaMismatch::parse_json(json)?;
+        if json.len() > *max_name_bytes && pattern::name_bytes(&value) > *max_name_bytes {
+            return Err(SchemaMismatch::too_costly());
+        }
         let limits = |steps| Limits {
             time: Duration::MAX,
             steps,
@@ -139,7 +153,7 @@ fn explain(error: &ValidationError<'_>) -> SchemaMismatch {
 }
 
 /// Without `$schema`, the draft is 2020-12 as in Python, or else 7 as in Java.
-fn compile(text: &str, references: &[Reference], cost: &Cost) -> Result<Validator, String> {
+fn compile(text: &str, references: &[Reference], cost: &Cost) -> Result<Compiled, String> {
     let mut marker = limit::Marker::default();
     let mut parse = |text: &str| {
         // The marker adds two objects for a reference or a constant.
@@ -155,10 +169,12 @@ fn compile(text: &str, references: &[Reference], cost: &Cost) -> Result<Validato
     let mut contents = Contents::default();
     contents.add_document(&root);
     (references.iter()).for_each(|(_, it)| contents.add_document(it));
-    contents.count(cost)?;
+    let patterns = Arc::new(contents.count(cost)?);
+    let max_name_bytes = patterns.max_name_bytes(contents.name_patterns.iter().copied());
     let build = |draft: Option<Draft>| {
         let meter = Arc::new(Meter::new(&contents, cost));
         meter.count_document("", &root)?;
+        let patterns = Arc::clone(&patterns);
         let mut options = jsonschema::options()
             .with_retriever(References(Arc::clone(&references), Arc::clone(&meter)))
             .with_pattern_options(cost::pattern_options(MAX_PATTERN_BYTES))
@@ -166,6 +182,10 @@ fn compile(text: &str, references: &[Reference], cost: &Cost) -> Result<Validato
                 let counted = meter.count(schema, path.as_str());
                 counted.map_err(ValidationError::custom)?;
                 limit::compile_keyword(schema, value, path)
+            })
+            .with_keyword("pattern", move |_, pattern, _| {
+                let keyword = patterns.keyword(pattern).map_err(ValidationError::custom)?;
+                Ok(Box::new(keyword))
             })
             // The marker has replaced it. With a `const` of ours, the library does not search the
             // branches of `oneOf` for constants, which it does without a limit.
@@ -184,9 +204,13 @@ fn compile(text: &str, references: &[Reference], cost: &Cost) -> Result<Validato
         let built = built.ok_or_else(cost::too_slow)?;
         built.map_err(|error| limit::unmarked(&error.to_string()))
     };
-    build(None).or_else(|error| match root.get("$schema") {
+    let validator = build(None).or_else(|error| match root.get("$schema") {
         None => build(Some(Draft::Draft7)).map_err(|_| error),
         Some(_) => Err(error),
+    })?;
+    Ok(Compiled {
+        validator,
+        max_name_bytes,
     })
 }
 

@@ -105,7 +105,7 @@ fn no_url_and_no_file_is_fetched_and_records_are_read_all_the_same() {
 fn every_limit_ends_a_validation() {
     let validator = compile(r##"{"items": {"$ref": "#"}}"##, &[], &Cost::default()).unwrap();
     let value = (0..50).fold(json!([]), |inner, _| json!([inner]));
-    let run = |limits: Limits| limits.run(|| validator.is_valid(&value));
+    let run = |limits: Limits| limits.run(|| validator.validator.is_valid(&value));
     assert_eq!(run(COMPILING), Some(true));
     let (time, steps, stack_bytes) = (Duration::ZERO, 20, 200);
     assert_eq!(run(Limits { time, ..COMPILING }), None);
@@ -117,4 +117,23 @@ fn every_limit_ends_a_validation() {
         }),
         None
     );
+}
+
+// INV-591
+#[test]
+fn a_large_pattern_is_not_applied_to_a_long_text() {
+    let (large, long) = ("^.{0,300}$", "x".repeat(200_000));
+    let rules = json!({
+        "properties": {"code": {"not": {"pattern": large}}, "text": {"pattern": "^x"}},
+        "patternProperties": {large: {}},
+    });
+    let rules = schema(&rules, &[]);
+    let write = |value: Value| encode(&*rules, None, &value.to_string());
+    assert!(write(json!({"text": long, "code": long[..301]})).is_ok());
+    let refused = write(json!({"text": "y"})).unwrap_err().to_string();
+    assert!(refused.ends_with("it does not match \"^x\""), "{refused}");
+    for value in [json!({"code": long}), json!({&long: 1})] {
+        let refused = write(value).unwrap_err().to_string();
+        assert!(refused.contains("within the limits"), "{refused}");
+    }
 }

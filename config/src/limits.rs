@@ -109,6 +109,10 @@ impl LimitSettings {
 
     /// Returns the memory that all other uses leave for sessions and their fetched records.
     pub fn session_bytes(&self) -> u64 {
+        self.memory_bytes.saturating_sub(self.other_bytes())
+    }
+
+    fn other_bytes(&self) -> u64 {
         let streams = self.streams_per_node.map(|streams| streams as u64);
         let connections = 2 * self.connections() + streams.unwrap_or(self.connections());
         let others = [
@@ -126,7 +130,7 @@ impl LimitSettings {
             2 * self.schema_cache_bytes(),
             connections * CONNECTION_BYTES,
         ];
-        self.memory_bytes.saturating_sub(others.iter().sum())
+        others.iter().sum()
     }
 }
 
@@ -161,8 +165,11 @@ pub(crate) fn parse(section: &mut SectionParser<'_>) -> LimitSettings {
         section.add_error(
             "memory_bytes",
             format!(
-                "is {memory}, and the other limits leave less than 1/16 of it for sessions: raise \
-                 it, or lower limits.body_bytes, limits.streams_per_node or the budgets that are set"
+                "is {} MiB, of which the other limits take {} MiB, and sessions need at least 1/16: \
+                 raise it, or lower limits.body_bytes, limits.streams_per_node or the budgets that \
+                 are set",
+                memory >> 20,
+                limits.other_bytes() >> 20,
             ),
         );
     }

@@ -12,6 +12,7 @@ use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{
     ApiClient, TestKafka, TestNode, TestQueue, TestSchemaRegistry, eventually, unique,
 };
+use tokio::time::timeout;
 
 use super::DEADLINE;
 
@@ -155,7 +156,8 @@ async fn read_slowly(client: &ApiClient, topic: &str, sessions: &[String]) -> Ve
             Some(body) => connection.post(&path, &body).await,
             None => connection.get(&path).await,
         }
-        connection.read_at_least(100).await;
+        let begun = timeout(3 * DEADLINE, connection.read_at_least(100)).await;
+        assert_eq!(begun, Ok(true), "{path}");
         connection
     };
     join_all(requests.into_iter().map(read)).await

@@ -140,7 +140,7 @@ impl Capacity {
                 memory_bytes,
                 asked,
                 allowed = capacity.max_sessions,
-                "the system allows fewer sessions than limits.sessions_per_node"
+                "the system or limits.memory_bytes allows fewer sessions than limits.sessions_per_node"
             );
         }
         let connections = capacity.client_connections;

@@ -122,7 +122,7 @@ fn every_limit_ends_a_validation() {
 // INV-591
 #[test]
 fn a_large_pattern_is_not_applied_to_a_long_text() {
-    let (large, long) = ("^.{0,300}$", "x".repeat(200_000));
+    let (large, long) = ("^x.{0,300}y$", "x".repeat(200_000));
     let rules = json!({
         "properties": {"code": {"not": {"pattern": large}}, "text": {"pattern": "^x"}},
         "patternProperties": {large: {}},

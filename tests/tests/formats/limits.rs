@@ -4,28 +4,25 @@ use futures::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{
-    SharedFixture, TestKafka, TestNode, TestQueue, TestSchemaRegistry, TestTopic, unique,
-};
+use sluice_tests::{TestKafka, TestNode, TestQueue, TestSchemaRegistry, TestTopic, unique};
 
 use super::avro::URL_VARIABLE;
 use crate::streams::{open, values};
 
-async fn create_topic() -> TestTopic {
-    static NODE: SharedFixture<TestNode> = SharedFixture::empty();
-    let start = async || {
-        TestNode::builder()
-            .kafka(TestKafka::shared().await)
-            .env(URL_VARIABLE, TestSchemaRegistry::shared().await.url())
-            .env("SLUICE_LIMITS__BODY_BYTES", "1MiB")
-            .env("SLUICE_LIMITS__PRODUCE_RECORDS", 30)
-            .env("SLUICE_LIMITS__PRODUCE_BUFFER_BYTES", "13MiB")
-            .env("SLUICE_LIMITS__INFLIGHT_ANSWER_BYTES", "1MiB")
-            .env("SLUICE_LIMITS__STREAM_BUFFER_BYTES", "1MiB")
-            .start()
-            .await
-    };
-    TestTopic::create_for_node(NODE.get_or_init(start).await, 1, &[]).await
+/// Each test has its own node, because one test can use up a budget.
+async fn start_node() -> (TestNode, TestTopic) {
+    let node = TestNode::builder()
+        .kafka(TestKafka::shared().await)
+        .env(URL_VARIABLE, TestSchemaRegistry::shared().await.url())
+        .env("SLUICE_LIMITS__BODY_BYTES", "1MiB")
+        .env("SLUICE_LIMITS__PRODUCE_RECORDS", 30)
+        .env("SLUICE_LIMITS__PRODUCE_BUFFER_BYTES", "13MiB")
+        .env("SLUICE_LIMITS__INFLIGHT_ANSWER_BYTES", "1MiB")
+        .env("SLUICE_LIMITS__STREAM_BUFFER_BYTES", "1MiB")
+        .start()
+        .await;
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    (node, topic)
 }
 
 /// Registers an array of records with this field for the values of a topic.
@@ -40,7 +37,7 @@ async fn register_items(topic: &TestTopic, field: Value) -> u32 {
 // INV-594
 #[tokio::test]
 async fn a_write_that_can_never_fit_is_refused_with_its_limit() {
-    let topic = create_topic().await;
+    let (_node, topic) = start_node().await;
     let (client, name) = (topic.client(), topic.name());
     let field = json!({"name": "a", "type": "string", "default": "x".repeat(1_000)});
     let id = register_items(&topic, field).await;
@@ -86,7 +83,7 @@ async fn a_write_that_can_never_fit_is_refused_with_its_limit() {
 #[tokio::test]
 async fn every_api_filters_and_returns_records_whose_json_exceeds_the_budget() {
     const ITEMS: usize = 24_576;
-    let topic = create_topic().await;
+    let (_node, topic) = start_node().await;
     let (client, name, field) = (topic.client(), topic.name(), "n".repeat(100));
     let id = register_items(&topic, json!({"name": field, "type": "int"})).await;
     // The JSON of a large one has 2.6 MB.
@@ -121,6 +118,8 @@ async fn every_api_filters_and_returns_records_whose_json_exceeds_the_budget() {
     let query = format!("value_format=avro&value={pointer}=1");
     let (mut stream, _) = open(client, name, &format!("from=beginning&{query}")).await;
     check(&values(&mut stream, 3).await.0, "stream", &[1, ITEMS, 1]);
+    // It would hold the memory for the next record, which nobody reads from it.
+    drop(stream);
 
     topic.produce([large(1)]).await;
     let path = format!("/messages/{name}?max_records=1&{query}");
@@ -145,7 +144,7 @@ async fn every_api_filters_and_returns_records_whose_json_exceeds_the_budget() {
 // INV-593
 #[tokio::test]
 async fn streams_that_wait_for_memory_miss_no_record() {
-    let topic = create_topic().await;
+    let (_node, topic) = start_node().await;
     let sizes = [1, 140_000, 1, 300_000];
     let records = || sizes.map(|size| TestRecord::value(vec![b'x'; size]).key("a"));
     topic.produce(records()).await;

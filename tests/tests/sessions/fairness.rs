@@ -43,7 +43,11 @@ async fn read_backlog(topic: &TestTopic, max_records: usize, max_lead: usize) {
 // INV-581
 #[tokio::test]
 async fn partitions_take_turns_in_polls_of_one_record() {
-    let topic = TestTopic::create(3).await;
+    // A partition that starts later than the others waits for the fetch in flight.
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.env("SLUICE_KAFKA__CONSUMER__FETCH_WAIT_MAX_MS", 1);
+    let node = node.start().await;
+    let topic = TestTopic::create_for_node(&node, 3, &[]).await;
     for partition in 0..3 {
         topic.write(partition, 150).await;
     }

@@ -22,7 +22,7 @@ help: ## list the targets
 verify: fmt lint links logs deny clippy doc ## run all checks that do not start Sluice
 
 fix: $(LINTERS) ## format the code, and apply the fixes that the linters suggest
-	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	$(CARGO) clippy --profile test --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	$(RUFF) check --no-cache --fix-only
 	$(RUFF) format --no-cache
@@ -199,11 +199,12 @@ lint: $(LINTERS) ## lint all code but Rust: console, clients, examples, scripts 
 	go vet -C examples/go ./...
 	go vet -C .ci/stream-clients ./...
 
+# With the profile of the tests, these two reuse their macros and librdkafka.
 clippy:
-	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+	$(CARGO) clippy --profile test --workspace --all-targets --locked -- -D warnings
 
 doc:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps --locked
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --profile test --workspace --no-deps --locked
 
 deny: $(TOOLS)/python ## check licences, dependency rules and sources (Python 3)
 	$(TOOLS)/python/bin/cargo-deny --locked check bans licenses sources

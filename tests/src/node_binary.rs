@@ -39,12 +39,13 @@ pub fn build_node(source: &Path, target_dir: &Path) -> Result<PathBuf, Error> {
         }
     }
     // Tests reuse what they have compiled. Benchmarks measure the program that users build.
-    let is_release = workspace::profile() == "release";
+    match workspace::profile().as_str() {
+        "test" => build.arg("build-tested"),
+        profile => build.args(["build", "--profile", profile]),
+    };
     let output = build
-        .arg(if is_release { "build" } else { "build-tested" })
         .args(["--locked", "--bin", "sluice"])
-        .args(["--message-format=json-render-diagnostics", "--profile"])
-        .arg(workspace::profile())
+        .arg("--message-format=json-render-diagnostics")
         .arg("--manifest-path")
         .arg(source.join("Cargo.toml"))
         .arg("--target-dir")

@@ -20,8 +20,8 @@ const ONE_CALL_HEADING: &str = "## Without a session";
 const KEY_HEADING: &str = "## A key for one topic";
 const QUEUE_HEADING: &str = "## A queue";
 
-/// The program after a release build.
-const SLUICE: &str = "target/release/sluice";
+/// The program after `cargo run`.
+const SLUICE: &str = "target/debug/sluice";
 
 fn page_with(heading: &str) -> String {
     let pages = PAGES.map(|page| std::fs::read_to_string(format!("{ROOT}/{page}")).unwrap());

@@ -27,7 +27,7 @@ fix: $(LINTERS) ## format the code, and apply the fixes that the linters suggest
 	$(RUFF) check --no-cache --fix-only
 	$(RUFF) format --no-cache
 	$(SHFMT) --write $(SHELL_SCRIPTS)
-	gofmt -w .ci examples
+	gofmt -w .ci examples tests
 	$(BIOME) check --write
 
 reference: ## generate the pages on requests, error codes, commands and configuration in docs/reference
@@ -189,7 +189,7 @@ fmt: $(LINTERS) ## check the format of all code (Python, Node, Go)
 	$(RUFF) format --no-cache --check
 	$(BIOME) check --linter-enabled=false
 	$(SHFMT) --diff $(SHELL_SCRIPTS)
-	gofmt -d .ci examples | (! grep .)
+	gofmt -d .ci examples tests | (! grep .)
 
 lint: $(LINTERS) ## lint all code but Rust: console, clients, examples, scripts (Python, Node, Go; Debian: shellcheck)
 	$(call needs,shellcheck,the Debian package shellcheck)

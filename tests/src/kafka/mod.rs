@@ -9,6 +9,7 @@
 //! builder.rs        configures and starts Kafka
 //! kafka.rs          all brokers of a Kafka, shared or for one test
 //! pool.rs           keeps brokers for the next test
+//! fake.rs           many imitated brokers in one process, for benchmarks
 //! topics.rs         topics, partitions and their offsets
 //! leaders.rs        moves leaders and coordinators; cuts a broker off from the controller
 //! records.rs        writes and reads records
@@ -30,6 +31,7 @@ mod acl;
 mod broker;
 mod builder;
 mod class_archive;
+mod fake;
 mod groups;
 mod held_request;
 mod jars;
@@ -57,6 +59,7 @@ mod users;
 pub use acl::{AclOperation, Resource};
 pub use broker::Broker;
 pub use builder::TestKafkaBuilder;
+pub use fake::{FakeKafka, FakeKafkaOptions};
 pub use groups::{Group, MemberDescription, PartitionLag};
 pub use held_request::HeldRequest;
 pub use java::JavaProgram;

@@ -9,12 +9,10 @@ section! {
     /// Access control: see [security](../operate/security.md).
     ["access"]
     pub struct AccessSettings {
-        /// The access file: who may read and write which topics. Its changes take effect within 10
-        /// s, without a restart. Without it, anyone who can connect can do everything that this
-        /// node can, except create and delete topics.
+        /// The access file, which says who may do what. Changes apply within 10 s. Without it,
+        /// anyone who can connect can read and write everything that this node can.
         pub file: Option<PathBuf> = file().optional("/etc/sluice/access.toml"),
-        /// Whether clients can create and delete topics while no access rules are enforced. With
-        /// enforced rules, only the right `manage_topics` counts.
+        /// Whether clients can create and delete topics while no access rules are enforced.
         pub anyone_manages_topics: bool = boolean().default(false),
     }
 }

@@ -14,15 +14,12 @@ section! {
     /// The [audit log](../operate/audit.md): who did what, from where, and whether it was allowed.
     ["audit"]
     pub struct AuditSettings {
-        /// Where the audit log is written. Without it, there is none. `stdout` keeps it apart from
-        /// the node's own log, which goes to standard error. If the file is moved or removed, the
-        /// next line goes into a new one.
+        /// Where the audit log is written. Without it, there is none.
         pub file: Option<AuditTarget> =
             Kind::new(r#"the path of a file or of a named pipe, or "stdout""#, target)
                 .optional("/var/log/sluice/audit.log"),
-        /// Requests that read or write records are joined for this time, and then written as one
-        /// line for each principal, action, topic and group. A longer time makes the log smaller, a
-        /// shorter one makes it more exact.
+        /// Reads and writes are summed up over this time, in one line for each principal, action,
+        /// topic and group.
         pub interval: Duration = duration("1s"..="1h").default("1min"),
     }
 }

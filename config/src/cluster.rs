@@ -17,74 +17,51 @@ section! {
     /// The identity of this node, and the cluster that it belongs to.
     ["cluster"]
     pub struct ClusterSettings {
-        /// The name of the node. Responses about a session show it as `owner`, and so does the log.
-        /// It must stay the same across restarts, and each node needs a different one.
+        /// The name of the node. It must be unique, and stay the same across restarts.
         pub node_name: NodeName = name()
             .computed("the host's name", "sluice-0")
             .map(|name, env| name.unwrap_or_else(|| default_name(env))),
         /// The name of the cluster. Nodes of different clusters reject each other.
         pub id: String = name().default("sluice").map(|id, _| id.into()),
-        /// The directory of the registry, the list of all sessions, queues and nodes. It is created
-        /// if it does not exist, and locked, because two processes cannot share it. Without it, all
-        /// sessions are lost when the process ends. If the disk is full or fails, or if the data
-        /// cannot be read at start, the process exits at once with status 74.
+        /// Where the node stores the registry of sessions, queues and nodes. Without it, the
+        /// registry is lost when the process ends.
         pub data_dir: Option<PathBuf> = path("the path of a directory").optional("/var/lib/sluice"),
-        /// The internal address, where other nodes connect. Only nodes need to reach it.
+        /// The address to listen on for other nodes.
         pub bind: Option<SocketAddr> = address().optional("0.0.0.0:7070"),
-        /// The address at which other nodes reach this one. The host name is resolved at each
-        /// connect.
+        /// The address at which other nodes reach this one.
         pub advertise: Option<HostPort> = Kind::new("a host with its port", trimmed)
             .with_example()
             .computed(
                 "`bind`, or `node_name` with the port of `bind` if that is `0.0.0.0`",
                 "sluice-0.sluice:7070",
             ),
-        /// The internal addresses of the nodes that form the cluster, including this node. The list
-        /// must be the same on all of them. The cluster is formed when all of them run. Later, the
-        /// list is used to find the cluster: a node that has not joined yet reads it again when the
-        /// file changes. With an empty list, or with this node alone, the node is a cluster of its
-        /// own. With more nodes, `bind`, `data_dir` and a secret are required.
+        /// The addresses of the nodes that form the cluster, including this one. The list must be
+        /// the same on all of them, and all must run for the cluster to form. Several peers require
+        /// `bind`, `data_dir` and a secret.
         pub peers: Vec<HostPort> = list("hosts with their ports", trimmed)
             .such_as("sluice-0:7070,sluice-1:7070")
             .optional(vec!["sluice-0.sluice:7070", "sluice-1.sluice:7070", "sluice-2.sluice:7070"])
             .or_empty(),
-        /// The secret with which nodes authenticate to each other. To replace it, configure two:
-        /// the node uses the first and accepts both. The secret itself is never sent. It is
-        /// required with several `peers`, and also if `bind` is not a loopback address, because
-        /// anyone who reaches that address could join the cluster. With `[cluster.tls]` it is
-        /// optional. Tickets for streams need a secret of at least 16 bytes.
+        /// The secret with which nodes authenticate to each other. Of two, the node uses the first
+        /// and accepts both. With `[cluster.tls]` it is optional. Tickets need at least 16 bytes.
         pub secret: Vec<Secret> = secrets().alternative().or_empty(),
-        /// A file that contains the secret, as an alternative to `secret`. Two secrets are on two
-        /// lines.
+        /// A file with one secret per line, instead of `secret`.
         secret_file: Option<PathBuf> = file().optional("/etc/sluice/secret"),
-        /// The free space that the volume of `data_dir` must have. If the registry may soon need
-        /// more than this, that amount counts instead. With less free space the node is not ready
-        /// (`/readyz` returns 503 `volume_nearly_full`), and when nothing can be written any
-        /// more, the process ends. A larger value warns you earlier.
+        /// The node is not ready while the volume of `data_dir` has less free space than this.
         pub min_free_bytes: u64 = size("1MiB"..="1PiB").default("64MiB"),
-        /// How long a node may serve manually assigned sessions without contact with the leader.
-        /// Other nodes wait as long before they take these sessions over. A longer lease tolerates
-        /// longer interruptions, a shorter one makes takeovers faster. More than 2.88 s, which is
-        /// four times the longest election timeout, and the same on all nodes. Lower it only while
-        /// all nodes are stopped, because a leader with a shorter lease does not wait for the end
-        /// of the leases that another leader granted.
+        /// How long a node may serve manually assigned sessions without contact with the leader. It
+        /// must be more than 2.88 s, and the same on all nodes. Lower it only while all nodes are
+        /// stopped, or two nodes could serve the same session.
         pub lease: Duration = long_duration().default("3s"),
-        /// A node counts as dead after this time without a heartbeat. It must be longer than
-        /// `lease`, and the same on all nodes. A shorter time makes takeovers faster, a longer one
-        /// tolerates longer interruptions. If the process has ended and its port refuses
-        /// connections, its sessions are taken over without this wait.
+        /// A node counts as dead after this time without a heartbeat, or earlier if its port
+        /// refuses connections. It must be longer than `lease`, and the same on all nodes.
         pub death_after: Duration = long_duration().default("5s"),
-        /// A node that is no longer a voter and is absent for this time is removed from the
-        /// cluster. Until then it remains in the list of nodes.
+        /// A node that is no longer a voter is removed after being absent for this time.
         pub forget_after: Duration = long_duration().default("10min"),
-        /// The number of log entries after which the registry is written as a snapshot, and older
-        /// entries are dropped. A node that missed more entries than that receives the snapshot. A
-        /// larger value makes the log longer and a start slower, a smaller one writes snapshots
-        /// more often.
+        /// The number of Raft log entries between two snapshots.
         pub snapshot_every: u64 = number(50..=1_000_000).default(5000),
-        /// The highest protocol version that this node offers to its cluster. The cluster activates
-        /// a version when all nodes offer it, and cannot go back. Set it before an upgrade to keep a
-        /// rollback possible. The features of later versions return 503 `upgrade_in_progress`.
+        /// The highest protocol version that the node offers. Set it before an
+        /// [upgrade](../operate/upgrade.md) to keep a rollback possible.
         pub max_protocol_version: Option<u32> = number(1..=1_000).optional(1),
     }
 }

@@ -7,12 +7,10 @@ use crate::section::section;
 use crate::value::list;
 
 section! {
-    /// The web pages that can use the client port, besides its own page at `/docs`. Requests of all
-    /// other pages are refused: 403 `origin_not_allowed`.
+    /// The web pages that may use the client port.
     ["http.cors"]
     pub struct CorsSettings {
-        /// The origins of the pages. They can use the whole API, also with cookies and other
-        /// credentials. So `*` is not possible.
+        /// Pages of these origins can use the whole API, with credentials. `*` is not allowed.
         pub allowed_origins: Vec<HeaderValue> = list(ORIGINS, parse_origin).default_empty(),
     }
 }

@@ -15,27 +15,19 @@ section! {
     /// The port for clients.
     ["http"]
     pub struct HttpSettings {
-        /// The addresses to listen on. By default, other machines can connect too. Port 0 selects a
-        /// free port.
+        /// Port 0 selects a free port.
         pub bind: Vec<SocketAddr> = addresses().default(vec!["0.0.0.0:8080"]),
-        /// The host names by which clients reach this port. If there are any, requests with other
-        /// names are refused, except `localhost` and IP addresses: 403 `host_not_allowed`. This
-        /// protects the port from web pages whose author lets a name point to it. `sluice dev`
-        /// always refuses other names.
+        /// If set, the port accepts only these names, `localhost` and IP addresses. This prevents
+        /// DNS rebinding.
         pub allowed_hosts: Vec<String> = host_names().default_empty(),
-        /// How long an idle connection stays open. A longer time saves clients from reconnecting, a
-        /// shorter one frees file descriptors earlier. It should be longer than the idle timeout of
-        /// a load balancer in front of the node.
+        /// How long an idle connection stays open. Keep it above the idle timeout of your load
+        /// balancer.
         pub keep_alive: Duration = duration("1s"..="1h").default("75s"),
-        /// How long a client may take to send the headers of a request. A longer time lets slow
-        /// clients hold more connections open.
+        /// How long a client may take to send the headers of a request.
         pub header_timeout: Duration = duration("1s"..="5min").default("10s"),
-        /// Whether the node's log has a line for each request of a client or an operator, with its
-        /// path, status, duration, size, principal and address.
+        /// Whether each request is logged.
         pub access_log: bool = boolean().default(false),
-        /// The load balancers in front of the node. Only if a request comes from one of them, the
-        /// logs show the client's address from `X-Forwarded-For`. Otherwise they show the address
-        /// that has opened the connection.
+        /// The load balancers whose `X-Forwarded-For` header is trusted.
         pub trusted_proxies: Vec<IpNet> =
             list("IP addresses or ranges of them", network).such_as("10.0.0.0/8").default_empty(),
     }

@@ -18,26 +18,21 @@ section! {
     /// The connection to Kafka.
     ["kafka"]
     pub struct KafkaSettings {
-        /// The brokers that are contacted first. If this is not set, the variable
-        /// `KAFKA_BOOTSTRAP_SERVERS` is used.
+        /// The brokers to contact first. The variable `KAFKA_BOOTSTRAP_SERVERS` works too.
         pub bootstrap_servers: Vec<HostPort> = list("one or more hosts with their ports", trimmed)
             .such_as("kafka-0:9092,kafka-1:9092")
             .filter(|servers| !servers.is_empty())
             .computed("required", vec!["kafka-0:9092", "kafka-1:9092"])
             .or_empty(),
-        /// The assignment strategy of sessions that do not choose one. All members of a group must
-        /// use the same. With `cooperative-sticky`, the other members continue to read when one
-        /// joins or leaves. Choose another strategy if native members of the same groups use it
-        /// (Java's default is `range` together with `cooperative-sticky`, librdkafka's is `range`
-        /// together with `roundrobin`).
+        /// The strategy of sessions that do not choose one. All members of a group must use the
+        /// same, including native ones.
         pub assignment_strategy: AssignmentStrategy = strategy().default("cooperative-sticky"),
-        /// The beginning of all transactional ids, and of the consumer groups that store the
-        /// sequence numbers of writers. Kafka's ACLs refer to it. It must be the same on all nodes,
-        /// and a change makes Sluice forget all writers.
+        /// The prefix of transactional ids, and of the groups that store the sequence numbers of
+        /// writers. It must be the same on all nodes. If you change it, Sluice forgets all writers.
         pub transaction_prefix: String = name().default("sluice").map(|prefix, _| prefix.into()),
-        /// The beginning of the names of Sluice's own topics. For clients, no topic with this
-        /// prefix exists. It must be the same on all nodes. Set it before the first queue or writer:
-        /// after a change, delayed and open messages are lost, and Sluice forgets all writers.
+        /// The prefix of Sluice's own topics, which clients cannot see. It must be the same on all
+        /// nodes. If you change it, delayed and open messages are lost, and Sluice forgets all
+        /// writers.
         pub internal_topic_prefix: TopicName =
             topic_prefix().default(TopicName::DEFAULT_RESERVED_PREFIX),
         /// For all Kafka clients.

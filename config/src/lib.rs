@@ -154,7 +154,7 @@ impl Config {
     /// Returns a configuration file with every key at its default, with descriptions and allowed
     /// values.
     pub fn reference() -> String {
-        reference::file_text(true)
+        reference::file_text()
     }
 
     /// Reads the configuration like [`load`](Self::load), but takes the text of the file.

@@ -13,65 +13,40 @@ use crate::value::{number, size};
 const PROGRAM_BYTES: u64 = 64 << 20;
 
 section! {
-    /// The limits of one node.
+    /// The limits of one node. With access control, [principals share them](../operate/roles.md).
     ["limits"]
     pub struct LimitSettings {
-        /// The memory that the node may use. Set it to the limit of its container. All budgets
-        /// follow from it, as [sizing](../operate/sizing.md#memory) shows. If you raise one of
-        /// them, sessions get less.
+        /// The memory that the node may use. Set it to the limit of its container. The other
+        /// budgets are [derived from it](../operate/sizing.md).
         pub memory_bytes: u64 = size("512MiB"..="1TiB").default("4GiB"),
-        /// The maximum number of sessions. Each session has a Kafka consumer, which needs one
-        /// thread for each broker and three more, some sockets and some memory. If the system does
-        /// not allow the process that many threads or open files, or `memory_bytes` is too small,
-        /// the limit is lowered at start, and the log says so. When all nodes are full, new sessions get 429 `too_many_sessions`.
+        /// The maximum number of sessions. The node lowers it at start, and logs that, if it lacks
+        /// the memory, threads or open files.
         pub sessions_per_node: NonZeroUsize = number(1..=100_000).default(500),
-        /// The maximum number of open streams. Each needs one open file. By default 4,096 for each
-        /// GiB of `memory_bytes`, or a quarter of the open files that sessions leave, if that is less. A number that is set
-        /// here can take up to three quarters of all open files, and leaves less room for sessions.
-        /// Further streams get 429 `too_many_streams`. With access control, a principal can have
-        /// only as many as are still free, which leaves room for others.
+        /// The maximum number of open streams. By default 4,096 per GiB of `memory_bytes`, or a
+        /// quarter of the open files that sessions leave, whichever is less.
         pub streams_per_node: Option<usize> = number(1..=10_000_000).optional(20_000),
-        /// The maximum number of topics that streams read. A topic counts once for each Kafka user,
-        /// and needs one Kafka consumer, however many clients follow it. Further ones get 429
-        /// `too_many_streams`. With access control, a principal can be the first to read only as
-        /// many as are still free.
+        /// The maximum number of topics that streams read. A topic counts once for each Kafka user.
         pub stream_topics: usize = number(1..=10_000).default(100),
-        /// The memory for the records of streams. One half holds the newest records of all topics
-        /// that clients follow, the other half the records of clients that are behind.
+        /// The memory for the records of streams.
         pub stream_buffer_bytes: u64 = budget("1MiB", "1/32 of memory_bytes"),
-        /// The maximum size of the body of a produce request. Other requests may have at most 1
-        /// MiB. A larger body gets 413 `body_too_large`.
+        /// The maximum size of a request that writes records.
         pub body_bytes: usize = size("1KiB"..="1GiB").default("16MiB"),
         /// The maximum number of records in a produce request.
         pub produce_records: usize = number(1..=1_000_000).default(10_000),
-        /// The maximum size of a record that is produced: key, value and headers together. A larger
-        /// record gets the error `record_too_large`. Kafka has its own limit (`message.max.bytes`,
-        /// about 1 MiB).
+        /// The maximum size of a produced record: key, value and headers. Kafka has its own limit.
         pub record_bytes: usize = size("1KiB"..="512MiB").default("1MiB"),
-        /// The memory that produce requests may use: for their bodies while they are read, and for
-        /// their records until Kafka has acknowledged them. It must be enough for the largest
-        /// request, so the default grows with `body_bytes` and `produce_records`. When it is used
-        /// up, requests get 429 `overloaded`. With access control, a principal can use only as much
-        /// as is still free, which leaves room for others.
+        /// The memory for records that Kafka has not acknowledged yet. The default grows if the
+        /// largest request would not fit.
         pub produce_buffer_bytes: u64 = budget("1MiB", "1/16 of memory_bytes"),
-        /// The memory that the results of asynchronous produce requests may use. No result is
-        /// removed early to make room. When it is used up, further asynchronous requests get 429
-        /// `overloaded`. With access control, a principal can use only as much as is still free,
-        /// which leaves room for others.
+        /// The memory for the results of asynchronous produce requests.
         pub async_result_bytes: u64 = budget("64KiB", "1/32 of memory_bytes"),
-        /// The memory that responses may use while they are sent to clients, including responses from
-        /// other nodes. One response may use an eighth of the free part, but always has room for
-        /// one record. With a smaller value, polls return fewer records when many clients read at
-        /// once.
+        /// The memory for responses that are being sent. When it runs short, polls return fewer
+        /// records.
         pub inflight_response_bytes: u64 = budget("1MiB", "1/16 of memory_bytes"),
-        /// The maximum number of requests that wait for messages, for all queues together. Further
-        /// ones get 429 `overloaded`. With access control, a principal can use only as many as are
-        /// still free, which leaves room for others.
+        /// The maximum number of waiting receive requests, for all queues together.
         pub queue_receives: usize = number(1..=1_000_000).default(10_000),
-        /// The memory for messages of queues that clients have received and not finished yet. When
-        /// it is used up, further requests for messages get 429 `too_many_unacknowledged`. With
-        /// access control, a principal can use only as much as is still free, which leaves room for
-        /// others. The delivery logs of queues have a second budget of this size.
+        /// The memory for messages that workers have received and not finished. The delivery logs
+        /// have a second budget of this size.
         pub queue_open_bytes: u64 = budget("1MiB", "1/32 of memory_bytes"),
     }
 }

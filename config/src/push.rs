@@ -14,19 +14,17 @@ section! {
     /// Where queues may [push](../guides/push.md) their messages. All nodes need the same values.
     ["push"]
     pub struct PushSettings {
-        /// The beginnings of the URLs that may be called. Scheme, host and port must be the same,
-        /// and the path must continue after a `/`. A host can begin with `*.`. While the list is
+        /// The URL prefixes that may be called. A host can begin with `*.`. While the list is
         /// empty, push is off.
         pub allowed_urls: Vec<UrlPrefix> = list("http or https URLs without a user or a query", trimmed)
             .such_as("https://hooks.example.com/orders/")
             .default_empty(),
-        /// The networks to which the host names of these URLs may resolve, besides public
-        /// addresses. Each connection is checked. An IP address or `localhost` in `allowed_urls`
-        /// needs no entry.
+        /// The private networks to which the host names of these URLs may resolve. An IP address or
+        /// `localhost` in `allowed_urls` needs no entry.
         pub allowed_networks: Vec<IpNet> = list("networks", trimmed)
             .such_as("10.0.0.0/8")
             .default_empty(),
-        /// The folder with a file `NAME.toml` for each [secret](../guides/push.md#secrets).
+        /// The folder with a file `NAME.toml` for each secret.
         pub secrets_dir: Option<PathBuf> = path("the path of a folder").optional("/etc/sluice/push"),
     }
 }

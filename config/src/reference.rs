@@ -9,16 +9,13 @@ use super::section::KeyDefinition;
 /// The maximum length of a comment line, in characters.
 const MAX_LINE_CHARS: usize = 96;
 
-/// Returns the file with each key at its default. A key without a fixed default is commented out
-/// and has an example value. With `is_explained`, each key also has its description and the allowed
-/// values.
-pub(crate) fn file_text(is_explained: bool) -> String {
+/// Returns the file with each key at its default, after its description and the allowed values. A
+/// key without a fixed default is commented out and has an example value.
+pub(crate) fn file_text() -> String {
     let sections = SECTIONS.iter().map(|definition| {
         let keys = (definition.keys)().into_iter();
-        let keys = keys.flat_map(|key| key_lines(definition.name, &key, is_explained));
-        let description = comment(definition.description)
-            .into_iter()
-            .filter(|_| is_explained);
+        let keys = keys.flat_map(|key| key_lines(definition.name, &key));
+        let description = comment(definition.description).into_iter();
         let name = iter::once(format!("[{}]", definition.name));
         let lines = description.chain(name).chain(keys);
         lines.map(|line| line + "\n").collect::<String>()
@@ -26,28 +23,21 @@ pub(crate) fn file_text(is_explained: bool) -> String {
     sections.collect::<Vec<_>>().join("\n")
 }
 
-fn key_lines(section: &str, key: &KeyDefinition, is_explained: bool) -> Vec<String> {
-    let line = match &key.default {
+fn key_lines(section: &str, key: &KeyDefinition) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    lines.extend(comment(key.description));
+    lines.extend(comment(&format!("Allowed: {}.", key.allowed)));
+    if let KeyDefault::Computed(default, _) = key.default {
+        lines.extend(comment(&format!("Default: {default}.")));
+    }
+    lines.push(match &key.default {
         KeyDefault::Literal(value) => format!("{} = {value}", key.name),
         KeyDefault::Unset(example) | KeyDefault::Computed(_, example) => {
             format!("# {} = {example}", key.name)
         }
-        KeyDefault::Alternative if is_explained => format!("# {} = \"…\"", key.name),
-        KeyDefault::Alternative => return Vec::new(),
+        KeyDefault::Alternative => format!("# {} = \"…\"", key.name),
         KeyDefault::Subsection => format!("[{section}.{}]", key.name),
-    };
-    let mut lines = Vec::new();
-    if is_explained || key.default == KeyDefault::Subsection {
-        lines.push(String::new());
-    }
-    if is_explained {
-        lines.extend(comment(key.description));
-        lines.extend(comment(&format!("Allowed: {}.", key.allowed)));
-        if let KeyDefault::Computed(default, _) = key.default {
-            lines.extend(comment(&format!("Default: {default}.")));
-        }
-    }
-    lines.push(line);
+    });
     lines
 }
 

@@ -13,29 +13,25 @@ section! {
     /// [migrating](../guides/migrate.md).
     ["rest_proxy"]
     pub struct RestProxySettings {
-        /// The server that the clients were written for. It decides whether a commit adds 1 to its
-        /// offsets, for consumer instances whose settings do not show it. With `karapace`, the
-        /// partition of a key follows from CRC32 instead of murmur2.
+        /// The server that your clients were written for. It decides whether a commit adds 1 to its
+        /// offsets. With `karapace`, keys are partitioned by CRC32 instead of murmur2.
         pub replaces: RestServer = one_of([
             ("confluent", RestServer::Confluent),
             ("strimzi", RestServer::Strimzi),
             ("karapace", RestServer::Karapace),
         ])
         .default("confluent"),
-        /// Whether `GET /` and `GET /topics` also respond in this API if the `Accept` header names
-        /// none of its media types.
+        /// Whether `GET /` and `GET /topics` respond in this API even if `Accept` names none of its
+        /// media types.
         pub default_api: bool = boolean().default(false),
-        /// How long a consumer instance lives without a request. A longer time lets clients work
-        /// longer between two polls, and leaves the partitions of a lost client unread for longer.
+        /// How long a consumer instance lives without a request.
         pub instance_timeout: Duration = duration("1s"..="1h").default("5min"),
-        /// Whether a chunked produce request of version 3 is a stream, whose response comes while
-        /// it is sent. Otherwise its whole body is read first. Turn this on only if every proxy in
-        /// front of the nodes supports full-duplex HTTP/1.1: Traefik, and Caddy without
-        /// `enable_full_duplex`, drop records from the middle of the request.
+        /// Whether the response to a chunked produce request of version 3 is streamed while the
+        /// request arrives. Turn it on only if every proxy in front supports full-duplex HTTP/1.1:
+        /// Traefik, and Caddy without `enable_full_duplex`, drop records.
         pub full_duplex: bool = boolean().default(false),
-        /// The beginning of the `base_uri` of consumer instances. By default it follows from the
-        /// `Host` header, and from `Forwarded` or `X-Forwarded-*` of `http.trusted_proxies`. Set it
-        /// if a load balancer removes a prefix from the path and sends no `X-Forwarded-Prefix`.
+        /// The prefix of each instance's `base_uri`. By default it is derived from `Host` and from
+        /// the forwarding headers of `http.trusted_proxies`.
         pub base_url: Option<String> = base_url().optional("https://gateway.example/kafka"),
     }
 }

@@ -13,35 +13,28 @@ use crate::section::{SectionParser, section};
 use crate::value::{TRAILING_LINE_BREAK, duration, ends_with_line_break, file, list, text};
 
 section! {
-    /// The schema registry for Avro, Protobuf and JSON Schema. It must offer the API of Confluent
-    /// Schema Registry. The settings must be the same on all nodes.
+    /// A registry with the API of Confluent Schema Registry. The settings must be the same on all
+    /// nodes.
     ["schema_registry"]
     pub(crate) struct SchemaRegistryKeys {
-        /// The URL of the registry, or several, with the path that contains `subjects` and
-        /// `schemas` (for Apicurio `/apis/ccompat/v7`). The URL that responded last is tried first.
-        /// Without a URL, schemas cannot be used: 422 `schema_registry_not_configured`.
+        /// Where the registry is. For Apicurio, include the path `/apis/ccompat/v7`.
         url: Vec<Url> = urls().optional("https://registry:8081").or_empty(),
-        /// The user name for basic authentication. It requires a password.
+        /// The user name for basic authentication.
         username: Option<String> = username().optional("sluice"),
-        /// The password of the user. Secrets are read at start, sent only to the registry, and
-        /// never logged.
+        /// The password for basic authentication.
         password: Option<Secret> = secret().alternative(),
-        /// A file that contains the password, as an alternative to `password`.
+        /// A file with the password, instead of `password`.
         password_file: Option<PathBuf> = file().optional("/etc/sluice/registry-password"),
-        /// A bearer token, as an alternative to user name and password.
+        /// A bearer token, instead of user name and password.
         token: Option<Secret> = secret().alternative(),
-        /// A file that contains the token, as an alternative to `token`.
+        /// A file with the token, instead of `token`.
         token_file: Option<PathBuf> = file().optional("/etc/sluice/registry-token"),
-        /// A PEM file with the CA certificates that may sign the certificate of the registry. Other
-        /// CAs are not trusted then.
+        /// The CA certificates to trust for the registry, in PEM format.
         ca_file: Option<PathBuf> =
             file().computed("the CAs that the system trusts", "/etc/sluice/registry-ca.pem"),
-        /// How long one URL may take to respond. A shorter time tries the next URL earlier, a
-        /// longer one tolerates a slow registry.
+        /// How long one URL may take to respond before the next is tried.
         timeout: Duration = duration("100ms"..="25s").without_example().default("5s"),
-        /// How long the latest version of a subject is cached. A longer time causes fewer requests
-        /// to the registry, but a new version is noticed later. Schemas that are found by id never
-        /// change, and have no such limit.
+        /// How long the latest version of a subject is cached.
         latest_ttl: Duration = duration("1s"..="1h").without_example().default("10s"),
     }
 }

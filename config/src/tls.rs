@@ -6,19 +6,16 @@ use crate::section::{SectionDefinition, SectionParser, section};
 use crate::value::{file, one_of};
 
 section! {
-    /// TLS on the port for clients: see [TLS](../operate/tls.md). Without a certificate, the port
-    /// speaks plain HTTP. The node reads changed files again within 10 s, without a restart.
+    /// [TLS](../operate/tls.md) on the port for clients. Changed files are reloaded within 10 s.
     ["http.tls"]
     pub(crate) struct PortKeys {
-        /// The certificate of this port in PEM format, followed by the intermediate certificates.
+        /// The certificate chain, in PEM format.
         cert_file: Option<PathBuf> = file().optional("/etc/sluice/tls/tls.crt"),
-        /// The private key of the certificate in PEM format.
+        /// The private key, in PEM format.
         key_file: Option<PathBuf> = file().optional("/etc/sluice/tls/tls.key"),
-        /// The CA certificates in PEM format that issue the certificates of clients. Without it,
-        /// clients are not asked for a certificate.
+        /// The CAs of client certificates. Without it, clients are not asked for one.
         client_ca_file: Option<PathBuf> = file().optional("/etc/sluice/tls/ca.crt"),
-        /// Whether a client without a certificate can connect. An invalid certificate is always
-        /// refused.
+        /// Whether clients must present a certificate.
         client_certificates: Option<bool> = one_of([("required", true), ("optional", false)])
             .computed("`required` if there is a `client_ca_file`", "optional"),
     }
@@ -31,22 +28,18 @@ pub(crate) const ADMIN_TLS: SectionDefinition = SectionDefinition {
 };
 
 section! {
-    /// TLS between the nodes: see [TLS](../operate/tls.md#between-nodes). Every node shows its
-    /// certificate, also when it connects to another one.
+    /// Mutual [TLS](../operate/tls.md) between the nodes.
     ["cluster.tls"]
     pub(crate) struct ClusterKeys {
-        /// The certificate of this port in PEM format, followed by the intermediate certificates.
+        /// The certificate chain, in PEM format.
         cert_file: Option<PathBuf> = file().optional("/etc/sluice/tls/tls.crt"),
-        /// The private key of the certificate in PEM format.
+        /// The private key, in PEM format.
         key_file: Option<PathBuf> = file().optional("/etc/sluice/tls/tls.key"),
-        /// The CA certificates in PEM format that issue the certificates of the nodes. Each
-        /// certificate that they issue is accepted as a node, so use a CA for this cluster alone,
-        /// or keep `cluster.secret`.
+        /// The CAs of the nodes. Every certificate that they issue is accepted as a node, so use a
+        /// CA for this cluster alone, or keep `cluster.secret`.
         client_ca_file: Option<PathBuf> = file().optional("/etc/sluice/tls/ca.crt"),
-        /// Set it while a running cluster changes to TLS. With `accept`, the node accepts
-        /// connections with and without TLS, and connects to other nodes without it. With
-        /// `connect`, it accepts both and connects with TLS. Without this key, there are only
-        /// connections with TLS.
+        /// For moving a running cluster to TLS. In both steps, the node accepts connections with
+        /// and without TLS. With `connect`, it also uses TLS for its own.
         migration: Option<TlsMigration> =
             one_of([("accept", TlsMigration::Accept), ("connect", TlsMigration::Connect)])
                 .optional("accept"),

@@ -1,5 +1,5 @@
-//! Keeps docs/reference/configuration.md up to date: its example file and its tables are generated from the
-//! code, between markers. After a change of the code, run `make reference`.
+//! Generates the parts of docs/reference/configuration.md that stand between markers. After a change,
+//! run `make reference`.
 
 use std::fmt::Write as _;
 
@@ -15,11 +15,6 @@ const PAGE: &str = include_str!("../../../docs/reference/configuration.md");
 /// Returns the page with the parts between its markers generated again.
 fn page() -> String {
     let mut page = PAGE.to_owned();
-    replace(
-        &mut page,
-        "file",
-        &format!("```toml\n{}```\n", reference::file_text(false)),
-    );
     for definition in SECTIONS {
         replace(&mut page, definition.name, &section(&definition));
     }
@@ -42,7 +37,7 @@ fn section(definition: &SectionDefinition) -> String {
     if !definition.description.is_empty() {
         writeln!(made, "{}\n", definition.description).unwrap();
     }
-    made.push_str("| key | default | allowed | |\n|---|---|---|---|\n");
+    made.push_str("| key | default | allowed | meaning |\n|---|---|---|---|\n");
     for key in &(definition.keys)() {
         made.push_str(&row(definition, key));
     }
@@ -59,7 +54,12 @@ fn row(definition: &SectionDefinition, key: &KeyDefinition) -> String {
         KeyDefault::Subsection => format!("`[{}.{}]`", definition.name, key.name),
         _ => format!("`{}`", key.name),
     };
-    let (allowed, description) = (key.allowed.as_str(), key.description);
+    let allowed = match key.allowed.split_once(", such as") {
+        // The default is an example already.
+        Some((allowed, _)) if default.starts_with('`') && default != "`[]`" => allowed,
+        _ => key.allowed.as_str(),
+    };
+    let description = key.description;
     for cell in [&name, &default, allowed, description] {
         assert!(!cell.contains(['|', '\n']), "{cell} breaks the table");
     }
@@ -68,16 +68,11 @@ fn row(definition: &SectionDefinition, key: &KeyDefinition) -> String {
 
 /// Lists the librdkafka properties that Sluice sets itself.
 fn reserved_properties() -> String {
-    let mut made = String::from("| property | of | |\n|---|---|---|\n");
-    for (whose, reserved) in [
-        ("sessions", RESERVED_CONSUMER_PROPERTIES),
-        ("producers", RESERVED_PRODUCER_PROPERTIES),
-    ] {
-        for (name, reason) in reserved {
-            writeln!(made, "| `{name}` | {whose} | {reason} |").unwrap();
-        }
-    }
-    made
+    let reserved = [RESERVED_CONSUMER_PROPERTIES, RESERVED_PRODUCER_PROPERTIES].concat();
+    let mut names: Vec<_> = reserved.iter().map(|(name, _)| *name).collect();
+    names.sort_unstable();
+    names.dedup();
+    format!("`{}`.\n", names.join("`, `"))
 }
 
 #[test]
@@ -88,17 +83,23 @@ fn the_docs_page_is_up_to_date() {
 #[test]
 fn the_reference_file_equals_the_defaults() {
     let by_code = parse("", &[KAFKA]).unwrap();
-    for is_explained in [false, true] {
-        let by_file = parse(&reference::file_text(is_explained), &[KAFKA]).unwrap();
-        assert_eq!(format!("{by_file:#?}"), format!("{by_code:#?}"));
-    }
+    let by_file = parse(&reference::file_text(), &[KAFKA]).unwrap();
+    assert_eq!(format!("{by_file:#?}"), format!("{by_code:#?}"));
 }
 
 /// All example values are valid, and all keys of the file are known.
 #[test]
 fn every_example_is_accepted() {
-    let uncommented = reference::file_text(false).replace("# ", "");
-    let errors = parse_errors(&uncommented, &[KAFKA]);
+    let is_example = |comment: &&str| {
+        let pair = comment.split_once(" = ");
+        pair.is_some_and(|(key, value)| !key.contains(' ') && !value.contains('…'))
+    };
+    let file = reference::file_text();
+    let lines: Vec<_> = file
+        .lines()
+        .map(|line| line.strip_prefix("# ").filter(is_example).unwrap_or(line))
+        .collect();
+    let errors = parse_errors(&lines.join("\n"), &[KAFKA]);
     // The example files do not exist, so the values that they would contain are missing.
     let is_expected = |line: &str| {
         let misses = [

@@ -79,23 +79,21 @@ pub(super) type Entry = (Code, [&'static str; 3]);
 
 fn describe(page: &mut String, (code, [cause, retry, action]): Entry) {
     let (name, status) = (code.info().code, code.info().status.as_u16());
-    writeln!(
-        page,
-        "\n### `{name}`\n- **Status**: {status}\n- **Cause**: {cause}"
-    )
-    .unwrap();
+    write!(page, "\n### `{name}`\n\n**{status}.** {cause} {action}").unwrap();
+    if retry.is_empty() {
+        let may_be_applied = matches!(code.applied(), Applied::Unknown | Applied::Failed);
+        assert!(!may_be_applied, "{name} needs a text for `retry`");
+    } else {
+        write!(page, " **Retry:** {retry}").unwrap();
+    }
+    page.push('\n');
+    let mut separator = "\n";
     for limit in Limit::ALL {
         if Problem::from(*limit).code == code {
-            writeln!(page, "  - `{}`: {limit}.", limit.name()).unwrap();
+            writeln!(page, "{separator}- `{}`: {limit}.", limit.name()).unwrap();
+            separator = "";
         }
     }
-    let retry = match (retry, code.applied()) {
-        ("", Applied::Refused) => "No.",
-        ("", applied) if applied.is_temporary_refusal() => "Yes.",
-        ("", _) => panic!("{name} may have been applied, so it needs a text for `retry`"),
-        (retry, _) => retry,
-    };
-    writeln!(page, "- **Retry**: {retry}\n- **Action**: {action}").unwrap();
 }
 
 // INV-30

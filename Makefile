@@ -14,7 +14,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help push senders verify fix reference test soak clients bench-compare bench-drain bench-protobuf bench-latency bench-idle bench-produce bench-transaction bench-rest-proxy bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-console bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
+.PHONY: help push senders verify fix reference test soak clients bench bench-compare bench-drain bench-protobuf bench-latency bench-idle bench-produce bench-transaction bench-rest-proxy bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-console bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
@@ -49,6 +49,9 @@ soak: ## run the long tests, one after another: 500 sessions, and faults for ten
 
 clients: $(TOOLS)/clients ## test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go; Debian: chromium)
 	$(TOOLS)/clients/bin/python .ci/check-clients $(ARGS)
+
+bench: ## run the main benchmarks, and write their results into docs/internals/benchmarks.md (Debian: nginx-light libnginx-mod-nchan)
+	bench/run $(ARGS)
 
 bench-compare: ## measure whether this tree is faster or slower than the commit BASE; options in ARGS
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)

@@ -53,7 +53,7 @@ def plain_consumer(stage):
     """Its work is slow because nobody reads what it prints, until it has renewed its session."""
     topic, proxy = stage.write(ORDERS), stage.proxy({"consume": ["lose"]})
     if stage.library == "quick-start":
-        [source] = re.findall(r"```python\n(.*?)```", (ROOT / "docs/start/quick-start.md").read_text(), re.DOTALL)
+        source = re.search(r"```python\n(.*?)```", (ROOT / "docs/start/quick-start.md").read_text(), re.DOTALL)[1]
         source = source.replace("http://localhost:8080", proxy.url).replace('"orders"', f'"{topic}"')
         command = [sys.executable, "-c", source.replace('"billing"', f'"{topic}"')]
     elif stage.library == "go":

@@ -1,4 +1,4 @@
-//! Checks that the commands and HTTP requests in the README and in docs/start work as printed.
+//! Checks that the commands and HTTP requests in the README, the quick start and the guides work as printed.
 
 use reqwest::Method;
 use serde_json::json;
@@ -7,26 +7,13 @@ use sluice_tests::{ApiClient, ApiResponse, TestNode, TestTopic, unique};
 use crate::operations::{DEADLINE, dev};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const PAGES: [&str; 4] = [
-    "README.md",
-    "docs/start/quick-start.md",
-    "docs/start/api-tour.md",
-    "docs/start/real-kafka.md",
-];
-const WRITE_HEADING: &str = "## Write and read";
-const FIRST_HEADING: &str = "## The first records";
-const WALK_HEADING: &str = "## With a session";
-const ONE_CALL_HEADING: &str = "## Without a session";
-const KEY_HEADING: &str = "## A key for one topic";
-const QUEUE_HEADING: &str = "## A queue";
 
 /// The program after `cargo run`.
 const SLUICE: &str = "target/debug/sluice";
 
-fn page_with(heading: &str) -> String {
-    let pages = PAGES.map(|page| std::fs::read_to_string(format!("{ROOT}/{page}")).unwrap());
-    let page = pages.into_iter().find(|page| page.contains(heading));
-    page.expect("a page has the heading")
+fn commands_in(page: &str, heading: &str) -> Vec<String> {
+    let page = std::fs::read_to_string(format!("{ROOT}/{page}"));
+    commands(&page.expect("the page exists"), heading)
 }
 
 /// Returns the commands of the shell blocks under a heading, one per line.
@@ -72,7 +59,12 @@ async fn run_curl(client: &ApiClient, command: &str) -> ApiResponse {
             "-X" => method = Some(value()),
             "-H" => headers.push(value()),
             "-d" => body = Some(value()),
-            "-i" | "-N" => {}
+            "--json" => {
+                method.get_or_insert_with(|| "POST".to_owned());
+                headers.push("Content-Type: application/json".to_owned());
+                body = Some(value());
+            }
+            "-N" => {}
             url => {
                 let local = url.strip_prefix("http://localhost:8080");
                 path = Some(local.expect("an address of the node").to_owned());
@@ -93,19 +85,22 @@ async fn run_curl(client: &ApiClient, command: &str) -> ApiResponse {
     client.send(request).await.response()
 }
 
-async fn run_readme_commands(heading: &str) -> (Vec<String>, Vec<ApiResponse>) {
-    let page = page_with(heading);
-    let commands = commands(&page, heading);
+/// Runs the commands of a section on a new node. `CURSOR` in them stands for the latest cursor.
+async fn run_section(page: &str, heading: &str) -> (Vec<String>, Vec<ApiResponse>) {
+    let commands = commands_in(page, heading);
     let node = dev::start().await;
     let client = node.client();
-    let mut responses = Vec::new();
+    let (mut responses, mut cursor) = (Vec::new(), String::new());
     for command in &commands {
-        let response = run_curl(&client, command).await;
+        let response = run_curl(&client, &command.replace("CURSOR", &cursor)).await;
         assert!(
             matches!(response.status, 200 | 204),
             "{command}\n{}",
             response.text
         );
+        if let Some(latest) = response.json["cursor"].as_str() {
+            latest.clone_into(&mut cursor);
+        }
         responses.push(response);
     }
     (commands, responses)
@@ -113,9 +108,9 @@ async fn run_readme_commands(heading: &str) -> (Vec<String>, Vec<ApiResponse>) {
 
 #[tokio::test]
 async fn the_readme_reads_the_record_that_it_writes() {
-    let commands = commands(&page_with(WRITE_HEADING), WRITE_HEADING);
+    let commands = commands_in("README.md", "## Write and read");
     let [write, subscribe, read, commit, follow] = &commands[..] else {
-        panic!("the README has other steps than this test: {commands:#?}");
+        panic!("the page has other steps than this test: {commands:#?}");
     };
     let node = TestNode::builder().subcommand("dev");
     let node = node.arg("--topic").arg("payments:1").start().await;
@@ -131,17 +126,17 @@ async fn the_readme_reads_the_record_that_it_writes() {
 }
 
 #[tokio::test]
-async fn the_first_command_of_the_readme_shows_records() {
-    let (_, responses) = run_readme_commands(FIRST_HEADING).await;
+async fn the_first_command_of_the_quick_start_shows_records() {
+    let (_, responses) = run_section("docs/start/quick-start.md", "## The first records").await;
     let newest = responses[0].json.as_array().expect("a bare array");
     assert_eq!(newest.len(), 3);
 }
 
 #[tokio::test]
-async fn what_the_readme_does_without_a_session_works_as_it_is_printed() {
-    let (commands, responses) = run_readme_commands(ONE_CALL_HEADING).await;
-    let [topics, written, read, newest, health] = &responses[..] else {
-        panic!("the README has other steps than this test: {commands:#?}");
+async fn the_one_call_guide_works_as_it_is_printed() {
+    let (commands, responses) = run_section("docs/guides/one-call.md", "## The four calls").await;
+    let [topics, written, read, newest] = &responses[..] else {
+        panic!("the page has other steps than this test: {commands:#?}");
     };
     assert_eq!(topics.json[1]["topic"], "orders");
     assert_eq!(written["success"], true);
@@ -151,62 +146,29 @@ async fn what_the_readme_does_without_a_session_works_as_it_is_printed() {
     assert_eq!(newest.len(), 5);
     let times = newest.iter().map(|message| message["timestamp"].as_str());
     assert!(times.is_sorted(), "oldest first");
-    assert_eq!(health["status"], "healthy");
 }
 
 #[tokio::test]
-async fn the_walk_of_the_readme_works_as_it_is_printed() {
-    let (commands, responses) = run_readme_commands(WALK_HEADING).await;
-    let [
-        subscribed,
-        read,
-        committed,
-        position,
-        sought,
-        again,
-        session,
-        deleted,
-        written,
-    ] = &responses[..]
-    else {
-        panic!("the README has other steps than this test: {commands:#?}");
+async fn the_loop_of_the_consumer_guide_commits_what_it_reads() {
+    let (commands, responses) = run_section("docs/guides/consume.md", "## The loop").await;
+    let [subscribed, read, committed, deleted] = &responses[..] else {
+        panic!("the page has other steps than this test: {commands:#?}");
     };
     assert_eq!(subscribed["assignment"], json!({"orders": [0, 1, 2]}));
-    assert!((1..=5).contains(&read.records().len()));
-    for record in read.records() {
-        assert!(record["value"].is_object(), "{record}");
-    }
-    assert!(
-        committed["offsets"]
-            .as_object()
-            .is_some_and(|topics| !topics.is_empty())
-    );
-    let stands = &position["offsets"];
-    for (topic, offsets) in committed["offsets"].as_object().expect("an object") {
-        for (partition, offset) in offsets.as_object().expect("an object") {
-            assert_eq!(stands[topic][partition], *offset);
-        }
-    }
-    assert_eq!(
-        sought["offsets"],
-        json!({"orders": {"0": 0, "1": 0, "2": 0}})
-    );
-    assert_eq!(again.records()[0]["offset"], 0);
-    assert_eq!(session["group_id"], "readme");
-    assert_eq!(session["state"], "running");
+    let last = read.records().last().expect("the poll returns records");
+    assert!(last["value"].is_object(), "{last}");
+    let next = last["offset"].as_i64().expect("an offset is a number") + 1;
+    let partition = last["partition"].to_string();
+    assert_eq!(committed["offsets"]["orders"][&partition], next);
     assert_eq!(deleted.status, 204);
-    let offsets = written["offsets"].as_array().expect("a list");
-    assert_eq!(offsets.len(), 2);
-    assert!(offsets.iter().all(|entry| entry["offset"].is_i64()));
 }
 
 /// Runs the commands with a real Kafka, because the embedded broker has no queues.
 #[tokio::test]
-async fn the_queue_of_the_readme_delivers_a_message() {
-    let page = page_with(QUEUE_HEADING);
-    let commands = commands(&page, QUEUE_HEADING);
+async fn the_queue_of_the_guide_delivers_a_message() {
+    let commands = commands_in("docs/guides/queues.md", "## A worker over HTTP");
     let [receive, acknowledge, describe] = &commands[..] else {
-        panic!("the README has other steps than this test: {commands:#?}");
+        panic!("the page has other steps than this test: {commands:#?}");
     };
     let (topic, queue) = (TestTopic::create(1).await, unique("queue"));
     topic.write(0, 2).await;
@@ -224,11 +186,10 @@ async fn the_queue_of_the_readme_delivers_a_message() {
     assert!(run(describe).await["depth"].is_number());
 }
 
-/// Creates the key and the access file of the README, starts the nodes with them, and reads.
+/// Creates the key and the access file of the quick start, starts the nodes with them, and reads.
 #[tokio::test]
-async fn the_key_of_the_readme_reads_one_topic() {
-    let page = page_with(KEY_HEADING);
-    let commands = commands(&page, KEY_HEADING);
+async fn the_key_of_the_quick_start_reads_one_topic() {
+    let commands = commands_in("docs/start/quick-start.md", "## A key for one topic");
     let create = split_words(&commands[0]);
     let [program, arguments @ .., append, file] = &create[..] else {
         panic!("{commands:#?}");

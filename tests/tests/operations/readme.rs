@@ -8,9 +8,6 @@ use crate::operations::{DEADLINE, dev};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// The program after `cargo run`.
-const SLUICE: &str = "target/debug/sluice";
-
 fn commands_in(page: &str, heading: &str) -> Vec<String> {
     let page = std::fs::read_to_string(format!("{ROOT}/{page}"));
     commands(&page.expect("the page exists"), heading)
@@ -186,15 +183,15 @@ async fn the_queue_of_the_guide_delivers_a_message() {
     assert!(run(describe).await["depth"].is_number());
 }
 
-/// Creates the key and the access file of the quick start, starts the nodes with them, and reads.
+/// Creates the key and the access file of the page on security, starts the nodes with them, and reads.
 #[tokio::test]
-async fn the_key_of_the_quick_start_reads_one_topic() {
-    let commands = commands_in("docs/start/quick-start.md", "## A key for one topic");
-    let create = split_words(&commands[0]);
+async fn the_key_of_the_page_on_security_reads_one_topic() {
+    let commands = commands_in("docs/operate/security.md", "## A key in two minutes");
+    let create = split_words(commands[0].split(" #").next().unwrap());
     let [program, arguments @ .., append, file] = &create[..] else {
         panic!("{commands:#?}");
     };
-    assert_eq!((program.as_str(), append.as_str()), (SLUICE, ">>"));
+    assert_eq!((program.as_str(), append.as_str()), ("sluice", ">>"));
     let creating = arguments.iter().skip(1).fold(
         TestNode::builder().subcommand(&arguments[0]),
         |command, argument| command.arg(argument),
@@ -220,7 +217,7 @@ async fn the_key_of_the_quick_start_reads_one_topic() {
     let path = folder.path().join(file);
     std::fs::write(&path, format!("{lines}{}", role.join("\n"))).unwrap();
     let dev = written.next().expect("the nodes are started");
-    assert_eq!(*dev, format!("{SLUICE} dev --access {file}"));
+    assert_eq!(*dev, format!("sluice dev --access {file}"));
     let node = TestNode::builder()
         .subcommand("dev")
         .arg("--access")

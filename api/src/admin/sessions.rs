@@ -210,7 +210,7 @@ async fn list(request: &RequestContext, Query(query): Query<ListQuery>) -> Resul
 }
 
 operation! {
-    /// Returns all that is known about a session of any principal, also after it has ended.
+    /// Returns all that is known about a session of any principal, even after it has ended.
     ///
     /// This does not renew the session.
     INSPECT: GET "/api/consumers/{id}" => serve_here(inspect),

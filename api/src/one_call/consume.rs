@@ -26,7 +26,7 @@ use crate::prelude::*;
 operation! {
     /// Reads messages of a topic. The next call continues after them.
     ///
-    /// The call waits for messages. It returns when it has `max_records`, when no further message
+    /// The call waits for messages. It returns when it has `max_records`, when no new message
     /// has come for 100 ms, when its messages have 16 MiB, or when `timeout_ms` has passed.
     ///
     /// All calls of a group and topic share the messages, on all nodes. They are served one after

@@ -30,7 +30,7 @@ operation! {
 struct RedriveRequest {
     /// Its partition in the topic for dead letters. Needs `offset`.
     partition: Option<ApiPartition>,
-    /// Its offset there. Needs `partition`.
+    /// Its offset in the topic for dead letters. Needs `partition`.
     offset: Option<ApiOffset>,
 }
 
@@ -103,7 +103,9 @@ operation! {
 #[deserr(error = FieldErrors)]
 #[schema(example = json!({"partition": 0, "offset": 17}))]
 struct DiscardRequest {
+    /// Its partition in the topic for dead letters.
     partition: ApiPartition,
+    /// Its offset in the topic for dead letters.
     offset: ApiOffset,
 }
 

@@ -93,7 +93,7 @@ impl From<ReleaseRequest> for Action {
 }
 
 operation! {
-    /// Gives messages up. They are written to the topic for dead letters, and are not delivered again.
+    /// Rejects messages. They become dead letters, and are not delivered again.
     REJECT: POST "/api/queues/{queue}/reject" => serve_here(finish::<RejectRequest>),
     effect: WriteOnce,
     audit: Reject,

@@ -235,7 +235,7 @@ const PAUSE_ERRORS: &[Code] = &[
 operation! {
     /// Pauses the push of the queue.
     ///
-    /// Within about a second no further request is sent. Those that were sent are completed.
+    /// New requests stop within about a second. Those in progress are completed.
     PAUSE: POST "/api/queues/{queue}/pause" => serve_here(set_paused::<true>),
     effect: Write,
     audit: ConfigureQueue,

@@ -57,7 +57,7 @@ struct ReceiveRequest {
     /// How long to wait for the first message, in milliseconds: {min} to {max}, by default {default}.
     #[schema(default = 30_000)]
     timeout_ms: Integer<0, 300_000>,
-    /// How long you have the messages for yourself, in milliseconds: {min} to {max} (12 hours), by default
+    /// How long no other worker gets the messages, in milliseconds: {min} to {max} (12 hours), by default
     /// {default}.
     #[schema(default = json!(DEFAULT_VISIBILITY_MS))]
     visibility_ms: Visibility,
@@ -100,7 +100,8 @@ struct ReceiveResponse {
 struct QueueMessage {
     /// Send it to finish the message.
     receipt: ApiReceipt,
-    /// How often workers have received the message, this time included.
+    /// How often workers have received the message, this time included. A delivery just before
+    /// its node is killed may not count, so 1 does not prove a first delivery.
     #[schema(minimum = 1)]
     delivery_count: i32,
     /// Present if the record is too large or damaged. Then the message has no content: reject it.

@@ -25,6 +25,7 @@ operation! {
     /// records that the client has processed, and returns the next ones.
     ///
     /// A session has one poll at a time: a newer poll ends the older one with 409 `superseded`.
+    /// If a client stops reading a response, its connection is closed after 5 to 20 s.
     CONSUME: POST "/api/consumers/{id}/consume" => serve_here(consume),
     effect: Poll,
     audit: Consume,

@@ -17,7 +17,7 @@ operation! {
     /// session. If its specification differs, the response is 409 `consumer_exists`.
     ///
     /// The response comes when the group has assigned partitions to the session, or after 10 s with
-    /// those assigned so far. Reading starts at the committed offsets, also in an existing session.
+    /// those assigned so far. Reading starts at the committed offsets, even in an existing session.
     /// With `after`, an existing session continues after that cursor.
     SUBSCRIBE: POST "/api/consumers/subscribe" => serve_at_owner(subscribe),
     effect: Read,

@@ -11,8 +11,11 @@ operation! {
     /// Sends the records of topics as they are written, until the client closes the stream.
     ///
     /// It needs no group and no session. `Accept` selects Server-Sent Events (the default) or NDJSON.
-    /// Each record is one event, and its id is a cursor: with it, any node continues exactly behind
-    /// that record. Records of open or aborted transactions are left out.
+    /// Each record is one event, and its id is a cursor: with it, any node continues exactly after
+    /// that record. A cursor is valid for the same topics and `partitions`, with any filter. Records
+    /// of open or aborted transactions are left out.
+    ///
+    /// Every 15 s, a stream sends a comment, or in NDJSON a space. Reconnect if it is silent for longer.
     ///
     /// Other events have a name: `position` (only the cursor is new), `gap` (Kafka no longer has
     /// some records), `recreated` (the topic was created again), `end` and `problem`. With

@@ -119,7 +119,7 @@ fn example_problem(code: Code) -> Problem {
     }
 }
 
-/// An error. Some codes have further members.
+/// An error. Some codes have additional members.
 #[allow(
     dead_code,
     reason = "errors are written from a map, because their members depend on the code"

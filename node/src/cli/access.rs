@@ -29,7 +29,7 @@ pub(crate) enum KeyCommand {
 /// The arguments of `sluice key new`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The key goes to standard error, the lines for the access file go to standard output. So this command \
+The key goes to standard error, the lines for the access file go to standard output. This command \
 shows the key and adds the lines: sluice key new billing --role billing >> access.toml")]
 pub(crate) struct NewKeyArgs {
     /// The name of a new principal. Without it, the output is an entry for the keys of an existing one

@@ -55,7 +55,8 @@ REFUSED_FIELDS = {
     "push.secret": "these nodes have no secrets",
     "push.url": "the operator lists the allowed URLs",
     "queue": "only a queue with push can be paused",
-    "from": "a time cannot be described by a pattern",
+    "from": "a time cannot be described by a pattern, and partitions must be in offsets",
+    "to": "a time cannot be described by a pattern",
     "register_key_schema": "it depends on the format in the query",
     "register_value_schema": "it depends on the format in the query",
     "topics": "either it or topic_pattern is required",
@@ -110,6 +111,15 @@ def before_call(context, case, kwargs):
         case.path_parameters = {"queue": "pushed"}
     if phase == "examples" and case.path.endswith(("/redrive", "/discard")):
         case.path_parameters, case.body = {"queue": "rejecting"}, dead_letter(base, "rejecting")
+    if phase == "examples" and case.path.endswith("/dead-letters"):
+        dead_letter(base, "rejecting")
+        case.path_parameters = {"queue": "rejecting"}
+    if phase == "examples" and case.path == "/api/groups/{group}/seek":
+        case.path_parameters = {"group": "moved"}
+        if case.method.upper() == "GET":
+            case.query = {"topic": "orders", "to": "latest"}
+        else:
+            case.body = {"offsets": {"orders": {"0": 0}}}
     # Stateful cases delete the session and check that it no longer exists.
     if (case.path_parameters or {}).get("id") == SESSION["consumer_id"] and phase != "stateful":
         session = f"{base}/api/consumers/{SESSION['consumer_id']}"

@@ -10,8 +10,8 @@ use sluice_kafka::transaction::PreparedTransaction;
 use sluice_kafka::{Cursor, SeekTarget};
 use sluice_runtime::telemetry::traces::TraceSpan;
 use sluice_types::{
-    AssignmentMode, Claim, NodeId, Offsets, Partitions, PrincipalName, SessionSpec, Timestamp,
-    TopicName, TopicPartition,
+    AssignmentMode, Claim, NodeId, Offset, Offsets, PartitionMap, Partitions, PrincipalName,
+    SessionSpec, Timestamp, TopicName, TopicPartition,
 };
 use tokio::sync::mpsc::{Permit, Receiver, Sender, channel};
 
@@ -121,6 +121,9 @@ pub enum Commit {
     Offsets(Offsets),
     /// The positions of the response with this cursor, as far as they are still valid.
     Cursor(String),
+    /// The targets of an [operator's seek](Seek::Operator), where the client has not committed
+    /// since.
+    Operator(Offsets),
 }
 
 /// Asks to write records, and to commit a cursor in the same transaction.
@@ -138,7 +141,8 @@ pub struct WriteAndCommit {
 pub struct Committed {
     /// The offsets that the broker has acknowledged.
     pub offsets: Offsets,
-    /// Requested partitions that are not assigned to the session. They were not committed.
+    /// Requested partitions that are not assigned to the session, or whose offset is from before an
+    /// operator's seek. They were not committed.
     #[serde(skip_serializing_if = "Partitions::is_empty")]
     pub not_assigned: Partitions,
     pub generation: i32,
@@ -151,6 +155,12 @@ pub enum Seek {
     Partitions(Vec<(TopicPartition, SeekTarget)>),
     /// All assigned partitions of the topic.
     Topic(TopicName, SeekTarget),
+    /// Those of these partitions that are assigned, and in which the group's commit is the expected
+    /// one, if one is given. The others are left out.
+    Operator {
+        targets: Offsets,
+        expected: PartitionMap<Option<Offset>>,
+    },
 }
 
 /// Holds the offsets to which a seek has moved the partitions.
@@ -227,7 +237,7 @@ pub struct SessionSnapshot {
     pub committed: Offsets,
     /// The number of records between the position and the end of each partition's log, as last
     /// known.
-    pub lag: sluice_types::PartitionMap<i64>,
+    pub lag: PartitionMap<i64>,
     /// The time since the last request that renewed the session.
     pub idle_time: Duration,
     /// When the session was created.

@@ -8,7 +8,7 @@
 //! streams/     follows topics without a session
 //! one_call/    reads and writes with single requests, without a session
 //! rest_proxy/  the API of Confluent's REST Proxy and of Strimzi's bridge
-//! admin/       for operators: metrics, sessions, groups, queues, events, nodes
+//! admin/       for operators: metrics, sessions, groups and their offsets, queues, streams, events, nodes
 //! console/     the web page that shows these
 //! topics.rs    describes and creates topics
 //! schemas.rs   looks schemas up

@@ -14,8 +14,8 @@ section! {
         pub bind: SocketAddr = address().default("127.0.0.1:9091"),
         /// Like `http.allowed_hosts`. On a loopback address, other names are always refused.
         pub allowed_hosts: Vec<String> = host_names().default_empty(),
-        /// Whether records can be read and written on this port while no access rules are enforced.
-        /// On a loopback address, they always can.
+        /// Whether records can be read, written and skipped on this port while no access rules are
+        /// enforced. On a loopback address, they always can.
         pub anyone_uses_records: bool = boolean().default(false),
     }
 }

@@ -1,4 +1,5 @@
-//! Describes brokers, topics and consumer groups, and creates and deletes topics.
+//! Describes brokers, topics and consumer groups, creates and deletes topics, and sets the offsets
+//! of groups without members.
 //!
 //! All requests can fail like [`Kafka::describe_topics`].
 
@@ -8,13 +9,14 @@ use std::time::Duration;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::Deadline;
 use sluice_types::{
-    GroupId, KafkaIdentity, Offset, Partition, PartitionMap, Partitions, TopicName,
+    GroupId, KafkaIdentity, Offset, Offsets, Partition, PartitionMap, Partitions, Timestamp,
+    TopicName,
 };
 
 use crate::client::{
-    KafkaCluster, LogBounds, code_to_error, ffi, partition_list, to_topic_partition,
+    KafkaCluster, LogBounds, code_to_error, ffi, offset_list, partition_list, to_topic_partition,
 };
-use crate::{Error, Kafka};
+use crate::{Error, Kafka, SeekTarget};
 
 /// How long to wait until the brokers know of a new topic, between two requests.
 const METADATA_DELAY: Duration = Duration::from_millis(20);
@@ -169,6 +171,19 @@ impl Admin<'_> {
             cluster
                 .offset_lookup()
                 .bounds(&partitions, deadline.remaining())
+        })
+        .await
+    }
+
+    /// Returns the first offsets at or after a time, or else the ends of the logs. Partitions
+    /// without a leader are left out.
+    pub async fn offsets_at(&self, of: Partitions, time: Timestamp) -> Result<Offsets, Error> {
+        self.require_real_broker("seek to a timestamp")?;
+        let targets = of.iter().map(|at| (at, SeekTarget::Timestamp(time)));
+        let targets = targets.collect();
+        self.run(move |cluster, deadline| {
+            let lookup = cluster.offset_lookup();
+            lookup.resolve(&targets, deadline.remaining())
         })
         .await
     }
@@ -332,6 +347,34 @@ impl Admin<'_> {
                 ))
             });
             Ok(commits.collect())
+        })
+        .await
+    }
+
+    /// Commits offsets for a group from outside.
+    ///
+    /// # Errors
+    /// [`Error::GroupHasMembers`], [`Error::OutcomeUnknown`].
+    pub async fn commit(&self, group: GroupId, offsets: Offsets) -> Result<(), Error> {
+        self.run(move |cluster, deadline| {
+            let (list, wait) = (offset_list(&offsets)?, deadline.remaining());
+            let altered = ffi::alter_group_offsets(cluster.native(), group.as_str(), &list, wait);
+            let (code, is_partial) = match altered {
+                Ok(all) => match all.iter().find_map(|it| it.error) {
+                    Some(code) => (code, all.iter().any(|it| it.error.is_none())),
+                    None => return Ok(()),
+                },
+                Err(code) => (code, false),
+            };
+            Err(match (code, code_to_error(code)) {
+                (Code::UnknownMemberId, _) | (_, Error::Rebalancing) => Error::GroupHasMembers,
+                (_, error @ (Error::AccessDenied(_) | Error::InconsistentProtocol))
+                    if !is_partial =>
+                {
+                    error
+                }
+                _ => Error::OutcomeUnknown(format!("kafka did not confirm the commit: {code}")),
+            })
         })
         .await
     }

@@ -25,6 +25,7 @@ pub enum EventKind {
     Fenced,
     Failed,
     Reopened,
+    OffsetsChanged,
     Expired,
     Ended,
     NodeAlive,

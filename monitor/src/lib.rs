@@ -6,6 +6,7 @@
 //!   sessions.rs   the state of this node's sessions
 //!   diagnosis.rs  why a session lags
 //!   clients.rs    who has sent which requests to a session
+//!   workers.rs    who has worked on a queue
 //!   events.rs     what has happened to sessions and nodes
 //!   recorder.rs   turns changes into events
 //!   rates.rs      records and errors per second
@@ -28,6 +29,7 @@ mod monitor;
 mod rates;
 mod recorder;
 mod sessions;
+mod workers;
 
 pub use clients::{ClientRequests, SessionClients};
 pub use diagnosis::{Cause, Diagnosis};
@@ -38,6 +40,7 @@ pub use measured::Measurement;
 pub use monitor::{Monitor, MonitorParts};
 pub use rates::RateSample;
 pub use sessions::{LiveSession, SessionDetail, SessionPartition};
+pub use workers::{QueueWorkers, Worker, WorkerCounts, WorkerId};
 
 fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)

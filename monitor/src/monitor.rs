@@ -43,6 +43,7 @@ pub struct MonitorParts {
 
 /// Knows the sessions of this node, and the events, rates, groups and queues of the cluster.
 pub struct Monitor {
+    pub workers: crate::QueueWorkers,
     pub(crate) parts: MonitorParts,
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) tracked: Mutex<HashMap<ConsumerId, Tracked>>,
@@ -87,6 +88,7 @@ impl Monitor {
             next_number: 0.into(),
         };
         Ok(Arc::new(Self {
+            workers: crate::QueueWorkers::default(),
             parts,
             recorder: Arc::new(recorder),
             tracked: Mutex::default(),

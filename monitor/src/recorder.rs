@@ -7,7 +7,7 @@ use prometheus::IntCounter;
 use sluice_actors::EndReason;
 use sluice_cluster::ownership::{DeleteReason, SessionChange};
 use sluice_raft::{NodeState, RegistryHandle, Session};
-use sluice_types::{Clock, Partitions};
+use sluice_types::{Clock, Offsets, Partitions, PrincipalName};
 
 use crate::diagnosis::rounded;
 use crate::{Event, EventKind, EventLog, GroupReading, SessionClients};
@@ -37,6 +37,7 @@ impl Recorder {
             }
             SessionChange::Opened => self.opened(session),
             SessionChange::Stopped(reason) => stopped(reason),
+            SessionChange::Sought(operator, offsets) => sought(operator, offsets),
             SessionChange::Ended(reason) => ended(session, reason),
         };
         if what.0 == EventKind::Expired {
@@ -175,6 +176,19 @@ fn stopped(reason: &EndReason) -> What {
         ),
     };
     (kind, reason, detail.to_owned())
+}
+
+fn sought(operator: Option<&PrincipalName>, offsets: &Offsets) -> What {
+    let who = operator.map_or("An operator".to_owned(), |it| format!("The operator {it}"));
+    let moves = offsets
+        .iter()
+        .map(|(at, to)| format!("{at} to offset {to}"));
+    let what = match offsets.len() {
+        ..=MAX_NAMED => moves.collect::<Vec<_>>().join(", "),
+        count => format!("{count} partitions"),
+    };
+    let detail = format!("{who} has moved {what}.");
+    (EventKind::OffsetsChanged, "operator", detail)
 }
 
 fn ended(session: &Session, reason: &DeleteReason) -> What {

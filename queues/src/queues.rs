@@ -238,6 +238,18 @@ impl Queues {
         Box::pin(async move { within(deadline, || log.redrive(&queue.spec, deadline)).await })
     }
 
+    /// Returns the positions of the last `max` dead letters in each partition of their topic, without
+    /// those that are redriven or discarded.
+    pub fn last_letters<'a>(
+        &'a self,
+        queue: &'a Queue,
+        max: usize,
+        deadline: Instant,
+    ) -> Response<'a, Vec<(Partition, Offset)>> {
+        let (log, topic) = (self.0.log(queue), &queue.spec.dead_letter_topic);
+        Box::pin(async move { within(deadline, || log.last_letters(topic, max)).await })
+    }
+
     /// Redrives or discards the dead letter at this partition and offset of the topic for dead
     /// letters. Returns false if one of the two has happened before.
     pub fn take_letter<'a>(

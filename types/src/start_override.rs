@@ -26,7 +26,7 @@ pub struct StartOverride {
     pub source: OverrideSource,
 }
 
-/// Tells whether a seek, a manual assignment or a planned move wrote a start override.
+/// Tells what wrote a start override.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OverrideSource {
@@ -37,6 +37,9 @@ pub enum OverrideSource {
     /// A planned move. It applies only in the first assignment after the join. The number is that
     /// of the last seek.
     Handover(SeekSeq),
+    /// A seek of an operator, with its sequence number. The client does not know of it, so it may
+    /// still commit records from before.
+    Operator(SeekSeq),
 }
 
 impl OverrideSource {
@@ -44,7 +47,7 @@ impl OverrideSource {
     /// seek does not end the override, even if it reaches Kafka later.
     pub fn seek_seq(self) -> SeekSeq {
         match self {
-            Self::Seek(seq) | Self::Assign(seq) | Self::Handover(seq) => seq,
+            Self::Seek(seq) | Self::Assign(seq) | Self::Handover(seq) | Self::Operator(seq) => seq,
         }
     }
 }

@@ -16,7 +16,7 @@ use sluice_kafka::member::{
     CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult, split_assigned,
 };
 use sluice_kafka::{Cursor, Error};
-use sluice_types::{AssignmentMode, Offsets, Partitions};
+use sluice_types::{AssignmentMode, Offsets, OverrideSource, Partitions};
 use tokio::time::Instant;
 
 use super::actor::SessionActor;
@@ -118,12 +118,11 @@ impl SessionActor {
                 ))
             }
             Commit::Delivered => Ok((self.member.state.delivered_offsets(), Partitions::new())),
-            Commit::Offsets(offsets) => {
-                let (assigned, not_assigned) = split_assigned(&self.member.state, offsets);
-                Ok((
-                    self.member.state.offsets_after_gaps(&assigned),
-                    not_assigned,
-                ))
+            Commit::Offsets(offsets) => Ok(self.split_committable(offsets)),
+            Commit::Operator(targets) => {
+                let mut targets = targets.clone();
+                targets.retain(|at, _| !self.member.state.has_committed(at));
+                Ok(self.split_committable(&targets))
             }
             Commit::Cursor(text) => {
                 let cursor = Cursor::decode(text, &self.open_request.claim.id)
@@ -134,6 +133,22 @@ impl SessionActor {
                 ))
             }
         }
+    }
+
+    /// An offset from before an operator's seek would undo it. It is treated like one of a partition
+    /// that a rebalance has taken away.
+    fn split_committable(&self, offsets: &Offsets) -> (Offsets, Partitions) {
+        let (state, overrides) = (&self.member.state, &self.member.metadata.start_overrides);
+        let (mut assigned, mut refused) = split_assigned(state, offsets);
+        assigned.retain(|at, offset| {
+            let is_stale = overrides.get(at).is_some_and(|start| {
+                matches!(start.source, OverrideSource::Operator(_))
+                    && !state.has_reached(at, start.offset, *offset)
+            });
+            refused.extend(is_stale.then(|| at.clone()));
+            !is_stale
+        });
+        (state.offsets_after_gaps(&assigned), refused)
     }
 
     /// Commits the offsets that are acknowledged and not yet committed.

@@ -173,7 +173,9 @@ impl Handler<SessionRequest> for SessionActor {
                 self.start_poll(poll, reply, ctx);
             }
             SessionRequest::Op(op) => {
-                self.idle_timer.reset();
+                if op.renews_session() {
+                    self.idle_timer.reset();
+                }
                 // Positions must move past offsets without records (transaction markers).
                 self.poll_kafka(ctx);
                 self.enqueue_client_op(op, ctx);

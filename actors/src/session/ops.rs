@@ -113,6 +113,15 @@ impl ClientOp {
         )
     }
 
+    /// Returns whether the op shows that the client is alive. That of an operator does not.
+    pub(super) fn renews_session(&self) -> bool {
+        match self {
+            Self::Commit(commit) => !matches!(commit.what, Commit::Operator(_)),
+            Self::Seek(what, _) => !matches!(what, Seek::Operator { .. }),
+            _ => true,
+        }
+    }
+
     /// Answers the client's request with this error.
     pub(super) fn refuse(self, error: SessionError) {
         match self {

@@ -1,6 +1,11 @@
 //! A seek moves the session's positions. It is written to the registry before it is applied, so
 //! that a crash between the two steps cannot skip records.
 //!
+//! # A seek of an operator
+//! The client does not know of it, and may still commit what it has received before. Its cursors
+//! are invalid, as after any seek. Plain offsets count only if reading has reached them since. The
+//! start override says who has made the seek, so this also holds on the next owner.
+//!
 //! # Rewind
 //! When a client subscribes its session again, reading restarts where the partitions start. The
 //! client may be a new process, and what was delivered to the previous one may be lost. Every Kafka
@@ -23,7 +28,9 @@ use std::time::Duration;
 
 use actix::Context;
 use sluice_kafka::client::require_all;
-use sluice_kafka::member::{CommitKind, FoundStarts, GroupConnection, MemberOp, REQUEST_TIMEOUT};
+use sluice_kafka::member::{
+    CommitKind, FoundStarts, GroupConnection, MemberOp, REQUEST_TIMEOUT, split_assigned,
+};
 use sluice_kafka::{Cursor, Error, SeekTarget, SessionMetadata};
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -49,6 +56,11 @@ pub(super) struct Rewind {
 impl SessionActor {
     /// Moves the positions to where the client wants to read.
     pub(super) fn seek(&mut self, what: Seek, reply: SessionReply<SeekResult>) -> Option<OpFuture> {
+        let seq = self.member.state.seek_seq().next();
+        let (source, expected) = match &what {
+            Seek::Operator { expected, .. } => (OverrideSource::Operator(seq), expected.clone()),
+            _ => (OverrideSource::Seek(seq), PartitionMap::new()),
+        };
         let targets = match self.seek_targets(what) {
             Ok(targets) => targets,
             Err(error) => {
@@ -59,14 +71,21 @@ impl SessionActor {
         let connection = self.member.connection.clone()?;
         let env = self.env.clone();
         let claim = self.open_request.claim.clone();
-        let seq = self.member.state.seek_seq().next();
         let timeout_action = self.running_op.timeout_action_cell();
         Some(Box::pin(async move {
-            let start_overrides =
-                match prepare_seek(&env, &connection, targets, seq, reply.deadline).await {
+            let mut start_overrides =
+                match prepare_seek(&env, &connection, targets, source, reply.deadline).await {
                     Ok(start_overrides) => start_overrides,
                     Err(error) => return refuse(reply, error),
                 };
+            start_overrides.retain(|at, start| {
+                let committed = start.commit_at_write.as_ref().map(|it| it.offset);
+                expected.get(at).is_none_or(|it| *it == committed)
+            });
+            if start_overrides.is_empty() {
+                let offsets = PartitionMap::new();
+                return then(move |_, _| drop(reply.send(Ok(SeekResult { offsets }))));
+            }
             timeout_action.set(TimeoutAction::Reopen);
             let recording = env
                 .registry
@@ -119,6 +138,10 @@ impl SessionActor {
     fn seek_targets(&self, what: Seek) -> Result<PartitionMap<SeekTarget>, Error> {
         let targets: PartitionMap<SeekTarget> = match what {
             Seek::Partitions(list) => list.into_iter().collect(),
+            Seek::Operator { targets, .. } => {
+                let (assigned, _) = split_assigned(&self.member.state, &targets);
+                assigned.map(|_, offset| SeekTarget::Offset(*offset))
+            }
             Seek::Topic(topic, target) => {
                 let of_topic = self.member.state.partitions_of_topic(&topic);
                 if of_topic.is_empty() {
@@ -253,7 +276,7 @@ async fn prepare_seek(
     env: &Arc<Environment>,
     connection: &Arc<GroupConnection>,
     targets: PartitionMap<SeekTarget>,
-    seq: SeekSeq,
+    source: OverrideSource,
     deadline: Deadline,
 ) -> Result<PartitionMap<StartOverride>, Error> {
     let commits_deadline = deadline
@@ -272,17 +295,20 @@ async fn prepare_seek(
             let offsets = blocking_connection.resolve(&requested, timeout)?;
             let partitions = requested.partitions();
             let offsets = require_all(offsets, &partitions)?;
-            let mut committed = blocking_connection.committed(&partitions, timeout)?;
-            // The next owner would take a missed commit for a newer one, which ends the seek.
-            if blocking_connection.may_have_missed_commits() {
-                committed = blocking_connection.confirmed_commits(&partitions, timeout)?;
-            }
+            // The next owner would take a missed commit for a newer one, which ends the seek. The
+            // plain read can itself be the one that finds another coordinator.
+            let is_doubtful = || blocking_connection.may_have_missed_commits();
+            let read = || blocking_connection.committed(&partitions, timeout);
+            let committed = match (!is_doubtful()).then(read).transpose()? {
+                Some(committed) if !is_doubtful() => committed,
+                _ => blocking_connection.confirmed_commits(&partitions, timeout)?,
+            };
             Ok::<_, Error>((offsets, committed.valid))
         })
         .await??;
     Ok(offsets.map(|topic_partition, &offset| StartOverride {
         offset,
         commit_at_write: committed.get(topic_partition).cloned(),
-        source: OverrideSource::Seek(seq),
+        source,
     }))
 }

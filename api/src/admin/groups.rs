@@ -133,25 +133,28 @@ struct GroupMember {
     assignment: Partitions,
 }
 
+pub(super) fn group_in_path(request: &RequestContext) -> Result<GroupId, Problem> {
+    // These three are still encoded in a parameter.
+    let encoded = [
+        ("%2F", "/"),
+        ("%2f", "/"),
+        ("%2B", "+"),
+        ("%2b", "+"),
+        ("%25", "%"),
+    ];
+    let name = request.path_param("group").to_owned();
+    let name = encoded
+        .iter()
+        .fold(name, |name, (from, to)| name.replace(from, to));
+    parse_text(&name).map_err(|message| invalid_field("group", message))
+}
+
 struct GroupInPath(GroupId);
 
 impl Input for GroupInPath {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         request.check_no_query()?;
-        // These three are still encoded in a parameter.
-        let encoded = [
-            ("%2F", "/"),
-            ("%2f", "/"),
-            ("%2B", "+"),
-            ("%2b", "+"),
-            ("%25", "%"),
-        ];
-        let name = request.path_param("group").to_owned();
-        let name = encoded
-            .iter()
-            .fold(name, |name, (from, to)| name.replace(from, to));
-        let group = parse_text(&name).map_err(|message| invalid_field("group", message))?;
-        Ok(Self(group))
+        group_in_path(request).map(Self)
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {

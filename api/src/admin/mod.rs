@@ -1,13 +1,16 @@
-//! Serves operators: metrics, sessions, groups, queues, events, and the nodes of the cluster.
+//! Serves operators: metrics, sessions, groups, queues, streams, events, and the nodes of the cluster.
 
 pub mod cluster_response;
 mod events;
+mod group_move;
 mod groups;
 mod metrics;
 mod nodes;
 mod queues;
+mod seek;
 pub mod session_response;
 mod sessions;
+mod streams;
 
 use sluice_cluster::operations::PeerCall;
 use sluice_http::peer::AccessRulesQuery;
@@ -25,6 +28,9 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
         &sessions::INSPECT,
         &groups::LIST,
         &groups::DESCRIBE,
+        &seek::PREVIEW,
+        &seek::SEEK,
+        &streams::LIST,
         &queues::LIST,
         &events::LIST,
         &events::STREAM,
@@ -39,6 +45,8 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
 
 pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
     routes: &[
+        &sluice_http::routing::SEEK_ROUTE,
+        query_route!(streams::StreamsQuery, streams::node_streams),
         query_route!(sessions::SessionsQuery, sessions::live_sessions),
         query_route!(sessions::SessionQuery, sessions::session_detail),
         query_route!(queues::QueuesQuery, queues::node_queues),
@@ -50,7 +58,7 @@ pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
 };
 
 /// Sends a query to all nodes, also to this one. Returns their responses, and the silent nodes.
-async fn ask_all<Q: PeerCall>(
+pub(crate) async fn ask_all<Q: PeerCall>(
     request: &RequestContext,
     query: &Q,
     respond: fn(&AppState, &Q) -> Q::Response,

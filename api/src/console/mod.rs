@@ -37,10 +37,13 @@ const FILES: &[(&str, &str)] = files![
     "parts.js",
     "preact.js",
     "queues.js",
+    "repair.js",
     "runbook.js",
     "sessions.js",
+    "streams.js",
     "style.css",
-    "topics.js"
+    "topics.js",
+    "workers.js"
 ];
 
 operation! {

@@ -1,10 +1,52 @@
-//! Gives the dead letters of a queue back to the queue, or discards one.
+//! Lists the dead letters of a queue, gives them back to the queue, or discards one.
 
 use sluice_cluster::queues::QueueAccess;
 use sluice_queues::{LetterAction, Redriven};
 
-use super::{ApiQueueName, MANAGE_ERRORS, RequestedQueue};
+use super::{AnyQueue, ApiQueueName, MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
+
+const MAX_LISTED: usize = 20;
+
+operation! {
+    /// Lists the last 20 dead letters in each partition, without those that are redriven or discarded.
+    ///
+    /// It returns their positions. Their records are in the topic for dead letters.
+    LIST: GET "/api/queues/{queue}/dead-letters" => serve_here(list),
+    access: Admin(Read),
+    errors: &[KAFKA_ERRORS, &[QueueNotFound, QueuesUnsupported, UnsupportedByDevBroker, NoQuorum]],
+    openapi: {
+        operation_id = "listDeadLetters",
+        params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
+        responses((status = 200, description = "The positions", body = DeadLetterList)),
+    }
+}
+
+/// The last dead letters of a queue.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 17}]}))]
+struct DeadLetterList {
+    dead_letters: Vec<ListedLetter>,
+}
+
+/// The position of a dead letter in the topic for dead letters.
+#[derive(Serialize, ToSchema)]
+struct ListedLetter {
+    partition: ApiPartition,
+    offset: ApiOffset,
+}
+
+async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Reply, Problem> {
+    let (queues, deadline) = (&request.state().queues, request.times().work_deadline);
+    let letters = queues.last_letters(&name, MAX_LISTED, deadline).await?;
+    let letters = letters.into_iter().map(|(partition, offset)| ListedLetter {
+        partition: ApiPartition(partition),
+        offset: ApiOffset(offset),
+    });
+    Reply::json(&DeadLetterList {
+        dead_letters: letters.collect(),
+    })
+}
 
 operation! {
     /// Delivers the dead letters of the queue again, or one of them.

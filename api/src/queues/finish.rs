@@ -281,5 +281,6 @@ async fn finish<Body>(request: &RequestContext, input: Finish<Body>) -> Result<R
     let (queue, deadline) = (&input.queue.name, call.times.work_deadline);
     let finishing = operations.finish(&call, queue, &input.receipts, &input.action, deadline);
     let results = finishing.await?;
+    super::workers::note_finished(request, queue, &input.action, &results);
     Ok(Reply::json(&ReceiptResultsResponse { results })?.with_record_count(input.receipts.len()))
 }

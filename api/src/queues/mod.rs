@@ -6,7 +6,8 @@
 //! configuration.rs     creates, changes and deletes a queue
 //! description.rs       describes it
 //! purge.rs             empties it
-//! dead_letters.rs      gives its dead letters back to it, or discards one
+//! dead_letters.rs      lists its dead letters, gives them back to it, or discards one
+//! workers.rs           notes who works on it, and lists them
 //! push.rs              configures, describes and pauses its push
 //! list.rs              lists all queues
 //! ```
@@ -21,6 +22,7 @@ pub(crate) mod push;
 mod receive;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 use std::collections::BTreeSet;
 
@@ -57,15 +59,23 @@ pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
     routes: &[
         &FINISH_ROUTE,
         query_route!(QueueStatusQuery, description::node_status),
+        query_route!(workers::WorkersQuery, workers::node_workers),
         query_route!(sluice_push::PushQuery, push::node_pushers),
     ],
     ..ApiDefinition::FOR_PEERS
 };
 
-/// The part that operators also have on the admin port.
+/// The part that operators have on the admin port.
 pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
     ports: &[PortKind::Admin],
-    routes: &[&dead_letters::REDRIVE, &push::PAUSE, &push::RESUME],
+    routes: &[
+        &workers::LIST,
+        &dead_letters::LIST,
+        &dead_letters::REDRIVE,
+        &dead_letters::DISCARD,
+        &push::PAUSE,
+        &push::RESUME,
+    ],
     ..API
 };
 
@@ -103,6 +113,25 @@ const MANAGE_ERRORS: &[Code] = &[
 )]
 struct ApiQueueName(GroupId);
 
+/// The name in the path, for a request that needs only a right for the admin port.
+struct AnyQueue(GroupId);
+
+impl Input for AnyQueue {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        request.check_no_query()?;
+        queue_in_path(request).map(Self)
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights::default()
+    }
+}
+
+fn queue_in_path(request: &RequestContext) -> Result<GroupId, Problem> {
+    let name = parse_queue_name(request.path_param("queue"));
+    name.map_err(|message| invalid_field("queue", message))
+}
+
 /// The queue in the path of a request.
 struct RequestedQueue {
     name: GroupId,
@@ -122,8 +151,7 @@ impl RequestedQueue {
     /// The right for the name is checked before that. Otherwise the error for a missing right
     /// would show principals without it whether there is such a queue, and which topics it has.
     fn with_access(request: &RequestContext, access: QueueAccess) -> Result<Self, Problem> {
-        let name = parse_queue_name(request.path_param("queue"));
-        let name = name.map_err(|message| invalid_field("queue", message))?;
+        let name = queue_in_path(request)?;
         Span::current().record("group", name.as_str());
         request.check_rights(&access.rights(&name, []))?;
         let known = request.state().queues.lookup(&name);

@@ -16,6 +16,7 @@ use super::configuration::{INTERNAL_NAME, looks_internal, named_topics};
 use super::finish::{
     ApiReceipt, ApiReceiptResult, DEFAULT_VISIBILITY_MS, Receipts, Visibility, parse_receipts,
 };
+use super::workers::{Receiving, note_finished};
 use super::{ApiQueueName, CHANGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
@@ -196,6 +197,7 @@ impl Input for ReceiveInput {
 }
 
 async fn receive(request: &RequestContext, input: ReceiveInput) -> Result<Reply, Problem> {
+    let receiving = Receiving::begin(request, &input.queue.name);
     // The acknowledgements are sent first, but the request does not wait for them before it waits for
     // messages.
     let (ack_results, received) = futures::join!(
@@ -203,7 +205,9 @@ async fn receive(request: &RequestContext, input: ReceiveInput) -> Result<Reply,
         wait_for_messages(request, &input)
     );
     let replied = match received {
-        Ok(messages) => write_reply(request, &input, messages, ack_results.as_deref()).await,
+        Ok(messages) => {
+            write_reply(request, &input, receiving, messages, ack_results.as_deref()).await
+        }
         Err(problem) => Err(problem),
     };
     replied.map_err(|problem| match ack_results {
@@ -219,7 +223,9 @@ async fn acknowledge(request: &RequestContext, input: &ReceiveInput) -> Option<V
     let queue = &input.queue.name;
     let finishing = operations.finish(&call, queue, receipts, &Action::Acknowledge, deadline);
     // Receiving needs the same rights, and reports those that are missing.
-    finishing.await.ok()
+    let outcomes = finishing.await.ok()?;
+    note_finished(request, queue, &Action::Acknowledge, &outcomes);
+    Some(outcomes)
 }
 
 async fn wait_for_messages(
@@ -245,6 +251,7 @@ async fn wait_for_messages(
 async fn write_reply(
     request: &RequestContext,
     input: &ReceiveInput,
+    receiving: Receiving<'_>,
     mut messages: ReceivedMessages,
     ack_results: Option<&[Outcome]>,
 ) -> Result<Reply, Problem> {
@@ -306,6 +313,7 @@ async fn write_reply(
         count += 1;
     }
     messages.truncate(count);
+    receiving.end(count);
     body.push(b']');
     if let Some(results) = ack_results {
         let _ = write!(body, ",\"ack_results\":{}", json!(results));

@@ -10,7 +10,7 @@ const MAX_PARTITIONS: usize = 10_000;
 
 #[derive(Deserr)]
 #[deserr(error = FieldErrors, try_from(Value) = Self::parse -> Vec<FieldError>)]
-pub(super) struct ByPartition<T>(pub(super) PartitionMap<T>);
+pub(crate) struct ByPartition<T>(pub(crate) PartitionMap<T>);
 
 impl<T: Deserr<FieldErrors>> ByPartition<T> {
     fn parse(value: Value) -> Result<Self, Vec<FieldError>> {

@@ -60,7 +60,8 @@ struct CommitResponse {
     /// The committed offsets. They can be higher than in the request, because offsets without a
     /// record are skipped.
     offsets: ApiOffsets,
-    /// Partitions that the session no longer holds. Their offsets were not committed.
+    /// Partitions that the session no longer holds, or whose offset is from before an operator
+    /// moved the group. They were not committed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     not_assigned: Option<ApiPartitions>,

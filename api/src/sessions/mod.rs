@@ -14,7 +14,7 @@
 //! ```
 
 mod assignment;
-mod by_partition;
+pub(crate) mod by_partition;
 mod commit;
 mod consume;
 mod description;

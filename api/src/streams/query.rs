@@ -49,18 +49,10 @@ inline_schema!(StartPoint = json!({"type": "string", "examples": ["earliest"]}))
 impl StartPoint {
     fn parse(text: &str) -> Result<Self, String> {
         let millis = || {
-            let time = humantime::parse_rfc3339(text).ok()?;
-            time.duration_since(UNIX_EPOCH)
-                .ok()?
-                .as_millis()
-                .try_into()
-                .ok()
-        };
-        let millis = || {
             text.parse()
                 .ok()
                 .filter(|millis| *millis >= 0)
-                .or_else(millis)
+                .or_else(|| rfc3339_millis(text))
         };
         Ok(Self(match text {
             "latest" => Start::End,
@@ -111,6 +103,13 @@ impl PartitionList {
         let numbers = numbers.map(Self);
         numbers.ok_or_else(|| format!("must be numbers of partitions, such as 0,2, not {text:?}"))
     }
+}
+
+/// Parses a time in UTC, and returns the milliseconds since 1970.
+pub(crate) fn rfc3339_millis(text: &str) -> Option<i64> {
+    let time = humantime::parse_rfc3339(text).ok()?;
+    let since_1970 = time.duration_since(UNIX_EPOCH).ok()?;
+    since_1970.as_millis().try_into().ok()
 }
 
 fn parse_partition(text: &str) -> Option<usize> {

@@ -157,6 +157,9 @@ pub struct AuditedRequest<'a> {
     /// The position of the one dead letter that was redriven or discarded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<(Partition, Offset)>,
+    /// The partitions in which a group was moved, each with its offsets and its result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moves: Option<serde_json::Value>,
 }
 
 /// Names the action of a request in the audit log.
@@ -170,6 +173,8 @@ pub enum AuditedAction {
     Commit,
     /// Moves a session to other offsets.
     Seek,
+    /// Moves a group to other offsets.
+    SeekGroup,
     /// Assigns partitions to a session.
     Assign,
     /// Ends a session.
@@ -232,6 +237,7 @@ impl AuditedAction {
         match self {
             Self::Subscribe
             | Self::Seek
+            | Self::SeekGroup
             | Self::Assign
             | Self::Delete
             | Self::EndSession

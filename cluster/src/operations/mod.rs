@@ -5,6 +5,7 @@
 //!   a handler, or a task ── call.rs: who calls; times.rs: until when
 //!     ├─ receive.rs ─────────────────▶ this node's member of the queue
 //!     ├─ finish.rs ─┬─▶ routing.rs ──▶ this node
+//!     ├─ seek.rs ───┤       │
 //!     └─ poll.rs ───┘       └────────▶ peers.rs ──▶ the same operation on another node
 //! ```
 //! `sluice-http` implements [`Peers`], and uses `routing.rs` for all other requests to a session
@@ -21,6 +22,7 @@ mod peers;
 mod poll;
 mod receive;
 mod routing;
+mod seek;
 mod times;
 
 pub use call::{AckOnDelivery, Call, CallError, CodedError};
@@ -31,6 +33,7 @@ pub use peers::{
 pub use poll::{Poll, PollAck, PollOptions, PollSummary, Polled};
 pub use receive::Receive;
 pub use routing::{Applied, Effect, RoutedOperation, route};
+pub use seek::OperatorSeek;
 pub use times::{MAX_JOIN_TIME, RequestStep, RequestTimes, TimeLimit};
 
 use sluice_access::Caller;

@@ -148,6 +148,10 @@ impl<H: SessionHost> Ownership<H> {
         let _ = self.core.observer.set(observer);
     }
 
+    pub(crate) fn observe(&self, session: &LocalSession<H>, change: SessionChange<'_>) {
+        self.core.observe(&session.session, change);
+    }
+
     /// Returns the access rules that are in force; `None` without access control.
     pub(crate) fn rules(&self) -> &watch::Receiver<Option<Arc<Rules>>> {
         &self.core.rules

@@ -2,6 +2,7 @@
 
 use sluice_actors::EndReason;
 use sluice_raft::Session;
+use sluice_types::{Offsets, PrincipalName};
 
 use super::DeleteReason;
 
@@ -16,6 +17,8 @@ pub enum SessionChange<'a> {
     Opened,
     /// Its actor has ended unexpectedly. It will be opened again.
     Stopped(&'a EndReason),
+    /// An operator has moved it to these offsets. Without access control, the operator has no name.
+    Sought(Option<&'a PrincipalName>, &'a Offsets),
     /// It no longer exists for its client.
     Ended(&'a DeleteReason),
 }

@@ -313,6 +313,23 @@ impl ClusterQueues {
         taking.await.map_err(|error| Error::from(error).of_change())
     }
 
+    /// Returns the positions of a queue's last dead letters, for an operator. See
+    /// [`Queues::last_letters`].
+    ///
+    /// # Errors
+    /// Those of [`find`](Self::find) and of Kafka.
+    pub async fn last_letters(
+        &self,
+        name: &GroupId,
+        max: usize,
+        deadline: Deadline,
+    ) -> Result<Vec<(Partition, Offset)>, Error> {
+        let node = Caller::UNRESTRICTED;
+        let queue = self.find_to_manage(name, &node, deadline).await?;
+        let listing = self.queues.last_letters(&queue, max, deadline.instant());
+        Ok(listing.await?)
+    }
+
     /// Ends all messages that a queue has now.
     ///
     /// # Errors

@@ -224,8 +224,8 @@ codes! {
         }
         // Not `Refused`: the session may have lost its partitions since an earlier attempt.
         PartitionNotAssigned = "partition_not_assigned", 409, "Partition not assigned", Client, No {
-            cause: "The session does not hold the `partitions` of a seek or commit. Nothing changed.",
-            action: "After a rebalance, ignore this for a commit: another member continues at the last committed offset. For a seek, check the assignment.",
+            cause: "The session does not hold the `partitions` of a seek or commit, or an operator has moved the group since the client received these records. Nothing changed.",
+            action: "For a commit, ignore this: the group continues at the last committed offset. For a seek, check the assignment.",
         }
         OffsetOutOfRange = "offset_out_of_range", 409, "Offset out of range", Client, Refused {
             cause: "With `auto_offset_reset` set to `none`, a partition has no valid position, for example because of retention. The response has `topic`, `partition`, `position` and the valid `range`.",
@@ -327,8 +327,8 @@ codes! {
 
     "The consumer group" {
         GroupHasMembers = "group_has_members", 409, "The group has members", Client, Refused {
-            cause: "Kafka refuses the commits of a manually assigned session while its group has members.",
-            action: "Use a separate group.",
+            cause: "Kafka refuses the commits of a manually assigned session while its group has members. Or members prevent an operator from moving the group.",
+            action: "Use a separate group. Before a move, stop the members that `detail` names.",
         }
         InconsistentGroupProtocol = "inconsistent_group_protocol", 409, "The group uses another protocol", Client, Refused {
             cause: "The group's members use another assignment strategy, or the group is a queue, a streams group, or a KIP-848 group before Kafka 4.0.",

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tracing::Span;
 
 use super::events::{Events, Framing};
+use super::list::{Entry, ListedStream};
 use crate::connection::SendState;
 use crate::error::{Code, Problem};
 use crate::service::log_problem;
@@ -36,7 +38,7 @@ pub(super) struct OpenStream {
     /// For the audit log, if there is one.
     operation: Option<Box<Operation>>,
     span: Span,
-    records: u64,
+    listed: Arc<Entry>,
     bytes: u64,
     end_reason: &'static str,
 }
@@ -46,20 +48,21 @@ impl OpenStream {
         state: Arc<AppState>,
         place: Reservation,
         operation: Option<Box<Operation>>,
+        listed: ListedStream,
     ) -> Self {
         Self {
+            listed: state.streams.list.add(listed),
             state,
             _place: place,
             operation,
             span: Span::current(),
-            records: 0,
             bytes: 0,
             end_reason: CLOSED,
         }
     }
 
     fn count(&mut self, events: &Events) {
-        self.records += events.records;
+        self.listed.records.fetch_add(events.records, Relaxed);
         self.bytes += events.size() as u64;
         self.state.streams.metrics.records.inc_by(events.records);
     }
@@ -67,12 +70,13 @@ impl OpenStream {
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
+        self.state.streams.list.remove(&self.listed);
         let ended = &self.state.streams.metrics.ended;
         ended.with_label_values(&[self.end_reason]).inc();
         if let Some(operation) = self.operation.take() {
             let counts = Counts {
                 requests: 1,
-                records: Some(self.records),
+                records: Some(self.listed.records.load(Relaxed)),
                 bytes: Some(self.bytes),
             };
             self.state.access.audit.summarize(*operation, counts);

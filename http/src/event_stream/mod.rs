@@ -3,12 +3,14 @@
 //! ```text
 //!   events.rs  the bytes of events
 //!   body.rs    sends them, keeps an idle connection alive, and ends behind a whole event
+//!   list.rs    who has which streams open
 //! ```
 //! `EventSource` gives up for good on any status but 200. So an error that is worth a retry is sent
 //! as a stream with the one event `problem`.
 
 mod body;
 mod events;
+mod list;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,6 +29,8 @@ use tokio::time::{sleep, timeout_at};
 pub(crate) use body::EventBody;
 use body::OpenStream;
 pub use events::{Events, Framing};
+pub use list::ListedStream;
+use list::StreamList;
 
 use crate::error::{Code, Problem, shutting_down};
 use crate::reply::Reply;
@@ -63,6 +67,7 @@ struct Metrics {
 pub struct OpenStreams {
     limit: usize,
     places: Budget,
+    list: Arc<StreamList>,
     /// The time within which all streams must end.
     ending: watch::Sender<Option<Duration>>,
     metrics: Metrics,
@@ -76,6 +81,7 @@ impl OpenStreams {
         Ok(Self {
             limit,
             places: Budget::new(limit as u64, 1, metrics.open.clone()),
+            list: Arc::default(),
             ending: watch::Sender::new(None),
             metrics,
         })
@@ -85,6 +91,12 @@ impl OpenStreams {
     /// at once. A later call replaces the time.
     pub fn end_within(&self, time: Duration) {
         self.ending.send_replace(Some(time));
+    }
+
+    /// Returns the newest `limit` streams that have this text in one of their names, and the number
+    /// of all that do.
+    pub fn search(&self, text: &str, limit: usize) -> (Vec<ListedStream>, usize) {
+        self.list.search(text, limit)
     }
 
     fn take_place(&self, principal: Option<&PrincipalName>) -> Result<Reservation, Problem> {
@@ -200,13 +212,14 @@ where
             () = stopping => shutting_down(),
         }
     };
+    let listed = ListedStream::new(&request, &input.required_rights().read);
     let opening = pin!(open(request, input));
     let source = timeout_at(deadline, opening).await.map_err(|_| timeout)??;
     let reply = Reply::new(framing.content_type(), "");
     if is_head {
         return Ok(reply);
     }
-    let stream = OpenStream::new(state, place, operation);
+    let stream = OpenStream::new(state, place, operation, listed);
     let (source, end) = (source.boxed_local(), end.boxed_local());
     Ok(reply.with_events(EventBody::new(framing, first, source, end, stream)))
 }

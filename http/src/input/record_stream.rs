@@ -112,6 +112,7 @@ impl RecordStream {
             session: None,
             target: None,
             dead_letter: None,
+            moves: None,
         };
         let counts = Counts {
             requests: 1,

@@ -307,7 +307,7 @@ impl RequestContext {
     }
 
     /// Returns the IP address of the client, also if another node has forwarded the request.
-    pub(crate) fn client_address(&self) -> Option<IpAddr> {
+    pub fn client_address(&self) -> Option<IpAddr> {
         if self.routed.is_forwarded() {
             return self.peer_header(&CLIENT_ADDRESS);
         }

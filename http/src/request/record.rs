@@ -62,6 +62,7 @@ pub(crate) struct KnownDetails {
     pub session: Option<ConsumerId>,
     pub target: Option<NodeName>,
     pub dead_letter: Option<(Partition, Offset)>,
+    pub moves: Option<serde_json::Value>,
     /// The size of the request's body.
     pub body_bytes: u64,
     /// The node that served the request, if it is not the one that got it.
@@ -112,6 +113,11 @@ impl RequestContext {
     pub fn note_dead_letter(&self, letter: (Partition, Offset)) {
         self.details()
             .add(|details| details.dead_letter = Some(letter));
+    }
+
+    /// Notes for the audit log where the request moves a group. A later call replaces it.
+    pub fn note_moves(&self, moves: impl FnOnce() -> serde_json::Value) {
+        self.details().add(|details| details.moves = Some(moves()));
     }
 
     /// Describes the end of the stream that this request opens, for the audit log.
@@ -274,6 +280,7 @@ impl<'a> RequestRecord<'a> {
             session: details.session,
             target: details.target,
             dead_letter: details.dead_letter,
+            moves: details.moves,
         };
         self.state.access.audit.record(request, counts);
     }

@@ -93,7 +93,7 @@ impl Route {
         })?;
         let has_records = caller.has_enforced_rules() || state.browser_rules.has_admin_records;
         if is_for_console && !has_records && self.access != RouteAccess::OwnIdentity {
-            let detail = "Other machines can reach this admin port, so it serves topics and records only with enforced access rules, or with admin.anyone_uses_records.";
+            let detail = "Other machines can reach this admin port, so it serves topics, records and repairs only with enforced access rules, or with admin.anyone_uses_records.";
             return Err(Problem::new(Code::AccessDenied, detail));
         }
         Ok(())

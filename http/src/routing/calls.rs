@@ -7,8 +7,8 @@ use actix_web::http::Method;
 use sluice_auth::NotIdentified;
 use sluice_auth::audit::AuditedAction;
 use sluice_cluster::operations::{
-    Call, CallError, CodedError, Effect, FinishPart, Operations, PeerCall, Poll, PollOptions,
-    PollSummary, Polled, RequestStep, ask_living_nodes,
+    Call, CallError, CodedError, Effect, FinishPart, Operations, OperatorSeek, PeerCall, Poll,
+    PollOptions, PollSummary, Polled, RequestStep, ask_living_nodes,
 };
 use sluice_cluster::ownership;
 use sluice_raft::Node;
@@ -120,6 +120,22 @@ async fn serve_finish(mut request: RequestContext) -> Result<Reply, Problem> {
     let part: FinishPart = request.read_arguments().await?;
     let (operations, call) = (request.state().operations(), request.call());
     Reply::returning(&operations.finish_forwarded(&call, &part).await?)
+}
+
+/// Serves the seeks of operators that other nodes forward.
+pub static SEEK_ROUTE: Route = peer_route(OperatorSeek::PATH, RouteAccess::Principals, |request| {
+    Box::pin(serve_seek(request))
+});
+
+async fn serve_seek(mut request: RequestContext) -> Result<Reply, Problem> {
+    let seek: OperatorSeek = request.read_arguments().await?;
+    let (operations, call) = (request.state().operations(), request.call());
+    match operations.seek(&call, &seek).await {
+        Err(CallError::Session(ownership::Error::Misdirected { epoch })) => {
+            Ok(Reply::misdirected(epoch))
+        }
+        moved => Reply::returning(&moved?),
+    }
 }
 
 /// Returns the route that serves the polls with these options that other nodes forward.

@@ -258,7 +258,7 @@ pub(crate) fn partition_list(partitions: &Partitions) -> TopicPartitionList {
 }
 
 /// Makes a librdkafka list of these partitions with their offsets.
-pub(super) fn offset_list(offsets: &Offsets) -> Result<TopicPartitionList, Error> {
+pub(crate) fn offset_list(offsets: &Offsets) -> Result<TopicPartitionList, Error> {
     let mut list = TopicPartitionList::new();
     for (at, offset) in offsets.iter() {
         let offset = RawOffset::Offset(offset.get());

@@ -277,6 +277,23 @@ impl DeliveryLog {
         Ok(count.saturating_sub(self.count_single_letters(&ranges)))
     }
 
+    /// Returns the last `max` of the letters that are not redriven or discarded, in each partition.
+    pub(crate) async fn last_letters(
+        &self,
+        topic: &TopicName,
+        max: usize,
+    ) -> Result<Vec<(Partition, Offset)>, Error> {
+        let (ranges, mut letters) = (self.letter_ranges(topic).await?, Vec::new());
+        let view = self.view();
+        for range in ranges {
+            let partition = range.partition;
+            let is_left = |&offset: &i64| view.get(RecordKey { partition, offset }).is_none();
+            let left = (range.next..range.end).rev().filter(is_left).take(max);
+            letters.extend(left.filter_map(|it| Some((partition.partition, it.try_into().ok()?))));
+        }
+        Ok(letters)
+    }
+
     /// Counts the letters that are redriven or discarded although no redrive has passed them.
     fn count_single_letters(&self, ranges: &[LetterRange]) -> u64 {
         let next = ranges.iter().map(|range| (range.partition, range.next));

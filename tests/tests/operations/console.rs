@@ -344,6 +344,10 @@ async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configur
             .call(Method::POST, &write, &records)
             .await
             .expect(status);
+        let seek = format!("/api/groups/{}/seek", unique("g"));
+        let offsets = json!({"offsets": {&topic: {"0": 1}}});
+        let moved = admin.call(Method::POST, &seek, offsets).await;
+        moved.expect(status);
         admin.call(Method::GET, "/api/whoami", ()).await.expect(200);
     }
 }

@@ -15,6 +15,7 @@ mod openapi;
 mod other_kafkas;
 mod probes;
 mod readme;
+mod repair;
 mod traces;
 
 use std::time::Duration;

@@ -57,7 +57,10 @@ async fn ask(client: &ApiClient, method: &str, path: &str) -> ApiResponse {
     let method: Method = method.parse().expect("the method is valid");
     let path = path.replace("{id}", "nobody").replace("{name}", "nobody");
     // A stream that has begun would not end.
-    let path = path.replace("/stream", "/stream?no_such_field=1");
+    let path = match path.ends_with("/stream") {
+        true => path + "?no_such_field=1",
+        false => path,
+    };
     client
         .call(method, &path, json!({"no_such_field": 1}))
         .await

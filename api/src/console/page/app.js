@@ -6,17 +6,20 @@ import { Events, Overview } from './overview.js';
 import { icon, words } from './parts.js';
 import { html, render, useLayoutEffect, useRef, useState } from './preact.js';
 import { Queue, Queues } from './queues.js';
+import { NextRecords } from './repair.js';
 import { Runbook } from './runbook.js';
 import { Session, Sessions } from './sessions.js';
+import { Streams } from './streams.js';
 import { Topic, Topics } from './topics.js';
 
 /** The view of each path, and that of the path with a name behind it. */
 const VIEWS = new Map([
   ['overview', [Overview]],
   ['sessions', [Sessions, Session]],
-  ['groups', [Groups, Group]],
+  ['groups', [Groups, route => html`<${route.query.topic ? NextRecords : Group} ...${route} />`]],
   ['queues', [Queues, Queue]],
   ['topics', [Topics, Topic]],
+  ['streams', [Streams]],
   ['events', [Events]],
   ['runbook', [Runbook, Runbook]],
 ]);
@@ -49,7 +52,7 @@ function Console() {
   useLayoutEffect(() => {
     scrollTo(0, 0);
     main.current.focus({ preventScroll: true });
-  }, [route.view, route.name]);
+  }, [route.view, route.name, route.query.topic]);
   const [List, One] = VIEWS.get(route.view) ?? [Overview];
   const View = (route.name && One) || List;
   return html`

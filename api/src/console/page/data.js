@@ -107,5 +107,5 @@ export function currentRoute() {
 /** Changes the filter in the URL, and returns to the first page unless a page is given. */
 export function setQuery(changes) {
   const { view, name, query } = currentRoute();
-  location.replace(link(view, name, { ...query, page: null, ...changes }));
+  location.replace(link(view, name, { ...query, page: null, after: null, ...changes }));
 }

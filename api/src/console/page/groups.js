@@ -3,6 +3,7 @@
 import { link, useData, withQuery } from './data.js';
 import { ago, badge, Card, Facts, number, PAGE_SIZE, Page, Pager, pageOf, Search, Table, to, topicLinks } from './parts.js';
 import { html } from './preact.js';
+import { MoveGroup, nextRecordColumn } from './repair.js';
 import { behind, sessionColumns } from './sessions.js';
 
 export const measured = at => html`<span class="faint note">${at ? html`Kafka was asked ${ago(at)}` : 'Asking Kafka…'}</span>`;
@@ -34,7 +35,9 @@ export function Group({ name, query }) {
   const member = it => (it.consumer_id ? to('sessions', it.consumer_id) : it.client_id);
   const holder = ({ topic, partition }) => members?.filter(it => Object.hasOwn(it.assignment, topic) && it.assignment[topic].includes(partition)).map(member);
   const lag = partitions.reduce((sum, it) => sum + it.lag_records, 0);
-  return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]}>
+  const topics = [...new Set(partitions.map(it => it.topic))];
+  const move = topics.length > 0 && html`<${MoveGroup} group=${name} topics=${topics} />`;
+  return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]} actions=${move}>
     <${Facts} large facts=${{
       Lag: number(lag),
       Behind: behind({ lag_records: lag, lag_ms: Math.max(0, ...partitions.map(it => it.lag_ms)) }),
@@ -67,6 +70,7 @@ export function Group({ name, query }) {
         ['End', it => number(it.end), 'n wide'],
         ['Lag', it => number(it.lag_records), 'n'],
         ['Behind', behind, 'n wide'],
+        nextRecordColumn(name),
       ]} />
       <${Pager} total=${partitions.length} query=${query} />
     <//>

@@ -35,6 +35,7 @@ const ICONS = {
   groups: 'M9 11a3.5 3.5 0 1 0 0-7 3.5 3.5 0 0 0 0 7m-6 9a6 6 0 0 1 12 0m1-16a3.5 3.5 0 0 1 0 7m5 9a6 6 0 0 0-3-5',
   queues: 'M3 13h5l2 3h4l2-3h5M3 13l3-8h12l3 8v6H3z',
   topics: 'm12 3 9 5-9 5-9-5zM3 12.5l9 5 9-5M3 17l9 5 9-5',
+  streams: 'M3 7c3-3 6 3 9 0s6 3 9 0M3 12c3-3 6 3 9 0s6 3 9 0M3 17c3-3 6 3 9 0s6 3 9 0',
   events: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18m0-14v5l3 2',
   runbook: 'M5 19V5a2 2 0 0 1 2-2h12v14H7a2 2 0 0 0 0 4h12M9 8h6',
   terminal: 'm5 7 5 5-5 5m8 0h6',
@@ -168,9 +169,10 @@ export const Chip = ({ query, name, value, children }) => html`
 
 /**
  * A button that asks before it sends a request. `body` makes the request's body from the fields among the
- * children. `done` makes a text from the response; without it, the dialog closes.
+ * children. `done` makes a text from the response; without it, the dialog closes. While `isIncomplete`,
+ * the request cannot be sent.
  */
-export function Action({ label, question, path, body, done, danger, children }) {
+export function Action({ label, question, path, body, done, danger, isIncomplete, children }) {
   const dialog = useRef();
   const [state, setState] = useState(null);
   useEffect(() => void (state && !dialog.current.open && dialog.current.showModal()), [state]);
@@ -178,7 +180,7 @@ export function Action({ label, question, path, body, done, danger, children }) 
   const input = event => setState({ fields: Object.fromEntries(new FormData(event.currentTarget)) });
   const submit = async event => {
     event.preventDefault();
-    setState({ ...state, isBusy: true });
+    setState({ fields: state.fields, isBusy: true });
     try {
       const response = await send(path, request());
       const result = done?.(await response.json());
@@ -204,7 +206,7 @@ export function Action({ label, question, path, body, done, danger, children }) 
             <div class="actions">
               ${!state.result && html`<${Copy} value=${curl(path, request())} />`}
               <button type="button" autofocus=${!body} onClick=${() => dialog.current.close()}>${state.result ? 'Close' : 'Cancel'}</button>
-              ${!state.result && html`<button class="primary ${danger ? 'danger' : ''}" disabled=${state.isBusy}>${label}</button>`}
+              ${!state.result && html`<button class="primary ${danger ? 'danger' : ''}" disabled=${state.isBusy || isIncomplete}>${label}</button>`}
             </div>
           </form>
         </dialog>`

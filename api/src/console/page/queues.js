@@ -4,7 +4,7 @@ import { useData } from './data.js';
 import { measured } from './groups.js';
 import { Action, badge, Card, count, duration, Facts, Notice, number, Page, Pager, pageOf, Search, Table, to, topicLinks } from './parts.js';
 import { html } from './preact.js';
-import { Records } from './topics.js';
+import { DeadLetters, Workers } from './workers.js';
 
 const PUSH_STATES = {
   starting: ['plain', 'Push starts'],
@@ -63,12 +63,11 @@ export function Queues({ query }) {
 export function Queue({ name }) {
   const list = useData('api/queues');
   const queue = list.data?.queues.find(it => it.queue === name);
-  const letters = useData(queue?.dead_letters ? `messages/${queue.dead_letter_topic}?max_records=${Math.min(20, queue.dead_letters)}` : null, 5000);
   const done = ({ redriven, complete }) => `${count(redriven, 'dead letter')} sent back.${complete ? '' : ' More are left: do it again.'}`;
   const redrive =
     queue &&
     html`
-      <${Action} label="Send back" question="Send the dead letters of ${name} back?" path="api/queues/${name}/redrive" done=${done}>
+      <${Action} label="Send all back" question="Send the dead letters of ${name} back?" path="api/queues/${name}/redrive" done=${done}>
         <p>The workers of this queue get ${count(queue.dead_letters ?? 0, 'message')} again. Other readers of its topics do not.</p>
       <//>`;
   return html`<${Page} title=${name} parent="queues" sources=${[list]}>
@@ -90,10 +89,9 @@ export function Queue({ name }) {
               'Dead letters': number(queue.dead_letters),
             }} />
             <${Facts} facts=${{ State: state(queue), Topics: topicLinks(queue.topics), 'Dead letter topic': to('topics', queue.dead_letter_topic) }} />
-            ${queue.push && html`<${Push} name=${name} push=${queue.push} />`}
+            ${queue.push ? html`<${Push} name=${name} push=${queue.push} />` : html`<${Workers} name=${name} />`}
             <${Card} title="Newest dead letters" aside=${redrive}>
-              <${Records} records=${(letters.path && letters.data?.toReversed()) || []} note=${it => it.headers?.['sluice-detail'] ?? it.headers?.['sluice-reason']}
-                empty=${letters.path ? (letters.error?.message ?? 'Reading…') : 'There are no dead letters.'} />
+              <${DeadLetters} name=${name} topic=${queue.dead_letter_topic} />
             <//>`
         : html`<${Notice} tone="plain" title="There is no such queue." />`
     }

@@ -23,6 +23,7 @@ import {
   words,
 } from './parts.js';
 import { html } from './preact.js';
+import { MoveGroup, nextRecordColumn } from './repair.js';
 
 const LAGS = 'A consumer is stuck';
 
@@ -117,7 +118,7 @@ function Verdict({ consumer, last }) {
   return html`<${Notice} tone=${tone} title=${live.diagnosis.detail} runbook=${runbook} />`;
 }
 
-function Partitions({ partitions }) {
+function Partitions({ group, partitions }) {
   const most = Math.max(1, ...partitions.map(it => it.lag_records));
   const part = (records, classes) => html`<i class=${classes} style=${{ width: `${(100 * records) / most}%` }} />`;
   const bar = it => {
@@ -131,6 +132,7 @@ function Partitions({ partitions }) {
     ['End', it => number(it.end), 'n wide'],
     ['Lag', it => [bar(it), number(it.lag_records)], 'n'],
     ['Behind', behind, 'n wide'],
+    nextRecordColumn(group),
   ]} />`;
 }
 
@@ -142,6 +144,7 @@ export function Session({ name }) {
   const end =
     consumer &&
     html`
+      <${MoveGroup} group=${consumer.group_id} topics=${[...new Set([...partitions.map(it => it.topic), ...consumer.topics])]} />
       <${Action} danger label="End session" question="End the session ${name}?" path="${path}/end">
         <p>It leaves the group ${consumer.group_id}, and other members get its partitions. Its client gets 404, and can subscribe again.</p>
       <//>`;
@@ -160,7 +163,7 @@ export function Session({ name }) {
             }} />
             <div class="columns">
               <div class="view">
-                <${Card} title="Partitions" aside=${legend}><${Partitions} partitions=${partitions} /><//>
+                <${Card} title="Partitions" aside=${legend}><${Partitions} group=${consumer.group_id} partitions=${partitions} /><//>
                 <${Card} title="Requests" aside=${html`<span class="faint">Since it runs on ${consumer.owner}</span>`}>
                   <${Table} rows=${[...requests].sort((a, b) => `${a.request}${a.address}${a.error}`.localeCompare(`${b.request}${b.address}${b.error}`))}
                     empty="It has not responded to any request yet." columns=${[

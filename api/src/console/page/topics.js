@@ -5,6 +5,7 @@ import { Action, Card, clock, number, Page, Pager, pageOf, Search, Table, text, 
 import { html, useEffect, useState } from './preact.js';
 
 const MAX_RECORDS = 100;
+const RECORDS_PER_PAGE = 50;
 /** The most characters of a key or value in a row, and when the row is opened. */
 const [MAX_LINE, MAX_TEXT] = [300, 100000];
 /** The shortest time between two reads of a stream, in milliseconds. The node holds back what is not read. */
@@ -32,12 +33,12 @@ const show = (value, max, indent) => {
   return all.length > max ? `${all.slice(0, max)}…` : all;
 };
 
-function Record({ record, note }) {
-  const [isOpen, setOpen] = useState(false);
+function Record({ record, note, startsOpen }) {
+  const [isOpen, setOpen] = useState(startsOpen);
   const { topic, partition, offset, timestamp, key, value, headers, cursor, ...notes } = record;
   const pairs = Object.entries({ ...headers, ...notes });
   return html`
-    <details ontoggle=${event => setOpen(event.target.open)}>
+    <details open=${isOpen} ontoggle=${event => setOpen(event.target.open)}>
       <summary>
         <time>${text(timestamp && clock(timestamp))}</time>
         <span class="faint wide">${partition} / ${offset}</span>
@@ -60,16 +61,23 @@ function Record({ record, note }) {
     </details>`;
 }
 
-export const Records = ({ records, note, empty }) =>
+/** `note` and `actions` return a text and the buttons for a record. */
+export const Records = ({ records, note, actions, isFirstOpen, empty }) =>
   records.length
     ? html`
         <div class="records">
           <div class="heading"><span>Time</span><span class="wide">Partition / offset</span><span>Key</span><span>Value</span></div>
-          ${records.map(it => html`<${Record} key="${it.partition}/${it.offset}" record=${it} note=${note?.(it)} />`)}
+          ${records.map(
+            (it, index) => html`
+              <div class="row" key="${it.partition}/${it.offset}">
+                <${Record} record=${it} note=${note?.(it)} startsOpen=${isFirstOpen && index === 0} />
+                ${actions && html`<div class="row-actions">${actions(it)}</div>`}
+              </div>`,
+          )}
         </div>`
     : html`<p class="empty">${empty}</p>`;
 
-/** Calls `take` with the events of each part of an NDJSON stream, until it ends. */
+/** Calls `take` with the lines of each part of an NDJSON stream, until it ends or `take` returns true. */
 async function readStream(path, signal, take) {
   const response = await send(path, { signal, accept: 'application/x-ndjson' });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -77,7 +85,7 @@ async function readStream(path, signal, take) {
   for (let rest = '', part = await read(); !part.done; part = await read()) {
     const lines = (rest + part.value).split('\n');
     rest = lines.pop();
-    take(lines.slice(-MAX_RECORDS).map(parseRecords));
+    if (take(lines)) return reader.cancel();
     if (lines.length > 1) await new Promise(resolve => setTimeout(resolve, READ_INTERVAL));
   }
 }
@@ -90,8 +98,9 @@ function useTail(path, isPaused) {
     const abort = new AbortController();
     let after,
       records = [];
-    const take = events => {
+    const take = lines => {
       if (abort.signal.aborted) return;
+      const events = lines.slice(-MAX_RECORDS).map(parseRecords);
       after = events.findLast(it => it.cursor)?.cursor ?? after;
       records = [...events.filter(it => !it.event).reverse(), ...records].slice(0, MAX_RECORDS);
       // Partitions arrive one after the other.
@@ -113,6 +122,44 @@ function useTail(path, isPaused) {
   return { ...state, path, isPaused };
 }
 
+export const fromOffset = (topic, partition, offset) =>
+  withQuery(`api/topics/${encodeURIComponent(topic)}/stream`, { partitions: `${partition}`, offsets: `${partition}:${offset}`, until: 'end' });
+
+/**
+ * Reads streams that end, and reads them again if `version` changes. Each of `parts` is `{path, max, last, keep}`:
+ * the most records, the last offset, and which records are wanted. Returns `{data, error, isDone}`.
+ */
+export function useRecords(parts, version) {
+  const [state, setState] = useState({});
+  const key = `${parts.map(it => it.path)} ${version}`;
+  useEffect(() => {
+    const [abort, data] = [new AbortController(), []];
+    const report = more => abort.signal.aborted || setState({ key, data: [...data], ...more });
+    const read = ({ path, max = Infinity, last = Infinity, keep = () => true }) =>
+      readStream(path, abort.signal, lines => {
+        for (const line of lines) {
+          const event = parseRecords(line);
+          if (event.event === 'problem') throw new Error(event.detail);
+          if (!event.event && keep(event)) data.push(event);
+          if (data.length >= max || event.offset >= last) return true;
+        }
+        // A filter can take long to fill a page.
+        if (data.length && max < Infinity) report();
+      });
+    (async () => {
+      for (const part of parts) await read(part);
+    })().then(
+      () => report({ isDone: true }),
+      error => report({ error }),
+    );
+    return () => abort.abort();
+  }, [key]);
+  return state.key === key ? state : { data: state.data };
+}
+
+/** The value of a `datetime-local` field. */
+const localTime = ms => new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toJSON()?.slice(0, 19);
+
 function newRecord({ key, value = '', headers = '' }) {
   const pairs = headers
     .split('\n')
@@ -126,12 +173,23 @@ const FORMATS = ['auto', 'string', 'binary', 'avro', 'protobuf', 'json_schema'];
 
 export function Topic({ name, query }) {
   const [isPaused, setPaused] = useState(false);
-  const { key_prefix, header, value, value_format } = query;
+  const { key_prefix, header, value, value_format, from, partition, offset, after } = query;
+  const [filter, isBrowsing] = [{ key_prefix, header, value, value_format }, Boolean(from || partition || offset)];
   const path = `api/topics/${encodeURIComponent(name)}`;
-  const tail = useTail(withQuery(`${path}/stream`, { last: 50, key_prefix, header, value, value_format }), isPaused);
+  const tail = useTail(withQuery(`${path}/stream`, { last: 50, ...filter }), isPaused || isBrowsing);
+  const start = offset ? { partitions: partition ?? '0', offsets: `${partition ?? 0}:${offset}` } : { partitions: partition, from: from ?? 'earliest' };
+  const pagePath = withQuery(`${path}/stream`, { ...start, after, until: 'end', ...filter });
+  const page = useRecords(isBrowsing ? [{ path: pagePath, max: RECORDS_PER_PAGE }] : []);
+  const source = isBrowsing ? { ...page, path: pagePath, isPaused: true } : tail;
+  const none = isBrowsing ? page.isDone && 'There are no records from here on.' : tail.data && 'No record so far. New ones appear here.';
+  const setTime = event => setQuery({ from: new Date(event.target.value).getTime() || null, offset: null });
   const done = ({ offsets: [{ partition, offset }] }) => `Written to partition ${partition}, at offset ${offset}.`;
   const actions = html`
-    <button onClick=${() => setPaused(!isPaused)}>${isPaused ? 'Resume' : 'Pause'}</button>
+    ${
+      isBrowsing
+        ? html`<button onClick=${() => setQuery({ from: null, partition: null, offset: null })}>Show the newest</button>`
+        : html`<button onClick=${() => setPaused(!isPaused)}>${isPaused ? 'Resume' : 'Pause'}</button>`
+    }
     <${Action} label="Write a record" question="Write a record to ${name}?" body=${newRecord} done=${done}
       path="${path}/produce?key_format=string&value_format=string">
       <label>Key<input name="key" autofocus /></label>
@@ -139,16 +197,30 @@ export function Topic({ name, query }) {
       <label>Headers<textarea name="headers" rows="2" placeholder="name: value" /></label>
     <//>`;
   // The filter must stay on the page if it is what the node refuses.
-  return html`<${Page} title=${name} parent="topics" sources=${[{ data: [], ...tail }]} actions=${actions}>
+  return html`<${Page} title=${name} parent="topics" sources=${[{ ...source, data: [] }]} actions=${actions}>
     <div class="toolbar">
       <${Search} query=${query} name="key_prefix" label="Key begins with" />
       <${Search} query=${query} name="header" label="Header, as name=value" />
       <${Search} query=${query} name="value" label="JSON field, as /status=paid" />
       <select aria-label="Format of values" value=${value_format ?? ''} onChange=${event => setQuery({ value_format: event.target.value })}>
         <option value="">JSON or text</option>
-        ${FORMATS.map(format => html`<option>${format}</option>`)}
+        ${FORMATS.map(format => html`<option value=${format}>${format}</option>`)}
       </select>
     </div>
-    <${Card}><${Records} records=${tail.data ?? []} empty=${tail.data ? 'No record so far. New ones appear here.' : 'No records were read.'} /><//>
+    <div class="toolbar">
+      <input type="datetime-local" name="from" step="1" aria-label="From this local time" title="From this local time"
+        value=${from && !offset ? localTime(Number(from)) : ''} onChange=${setTime} />
+      <${Search} query=${query} name="partition" label="Partition" />
+      <${Search} query=${query} name="offset" label="From offset" />
+    </div>
+    <${Card}>
+      <${Records} records=${source.data ?? []} empty=${none || (source.error ? 'No records were read.' : 'Reading…')} />
+      ${
+        isBrowsing &&
+        page.isDone &&
+        page.data.length === RECORDS_PER_PAGE &&
+        html`<div class="pager"><span /><a class="button" href=${link('topics', name, { ...query, after: page.data.at(-1).cursor })}>Next</a></div>`
+      }
+    <//>
   <//>`;
 }

@@ -80,16 +80,51 @@ pub(crate) fn group_offsets<C: ClientContext>(
         };
         let result = admin_request(client, op, wait, send, |event| {
             let result = sys::rd_kafka_event_ListConsumerGroupOffsets_result(event);
-            let group = *sys::rd_kafka_ListConsumerGroupOffsets_result_groups(result, &mut 0);
-            match error_code(sys::rd_kafka_error_code(sys::rd_kafka_group_result_error(
-                group,
-            ))) {
-                Some(code) => Err(code),
-                None => Ok(copy_list(sys::rd_kafka_group_result_partitions(group))),
-            }
+            let groups = sys::rd_kafka_ListConsumerGroupOffsets_result_groups(result, &mut 0);
+            partitions_of(*groups)
         });
         sys::rd_kafka_ListConsumerGroupOffsets_destroy(asked);
         result
+    }
+}
+
+/// Commits offsets for a group without members. Returns the partitions, each with its error.
+pub(crate) fn alter_group_offsets<C: ClientContext>(
+    client: &Client<C>,
+    group: &str,
+    offsets: &TopicPartitionList,
+    wait: Duration,
+) -> Result<Vec<RawTopicPartition>, Code> {
+    let group = c_string(group)?;
+    let op = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ALTERCONSUMERGROUPOFFSETS;
+    // SAFETY: the request copies the name and the list, is copied by the call, and is destroyed
+    // once. A successful event has a result for the one group.
+    unsafe {
+        let mut asked = sys::rd_kafka_AlterConsumerGroupOffsets_new(group.as_ptr(), offsets.ptr());
+        let send = |options: *mut _, queue| {
+            let client = client.native_ptr();
+            sys::rd_kafka_AlterConsumerGroupOffsets(client, &mut asked, 1, options, queue);
+        };
+        let result = admin_request(client, op, wait, send, |event| {
+            let result = sys::rd_kafka_event_AlterConsumerGroupOffsets_result(event);
+            let groups = sys::rd_kafka_AlterConsumerGroupOffsets_result_groups(result, &mut 0);
+            partitions_of(*groups)
+        });
+        sys::rd_kafka_AlterConsumerGroupOffsets_destroy(asked);
+        result
+    }
+}
+
+/// # Safety
+/// `group` is valid. Its error and its list can be null.
+unsafe fn partitions_of(
+    group: *const sys::rd_kafka_group_result_t,
+) -> Result<Vec<RawTopicPartition>, Code> {
+    // SAFETY: as promised by the caller.
+    unsafe {
+        let error = sys::rd_kafka_group_result_error(group);
+        error_code(sys::rd_kafka_error_code(error)).map_or(Ok(()), Err)?;
+        Ok(copy_list(sys::rd_kafka_group_result_partitions(group)))
     }
 }
 

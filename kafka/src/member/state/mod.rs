@@ -360,6 +360,21 @@ impl SubscriptionState {
         }
     }
 
+    /// Returns whether reading has reached `offset` since a seek to `target`, or since the
+    /// partition was assigned again.
+    pub fn has_reached(&self, at: &TopicPartition, target: Offset, offset: Offset) -> bool {
+        self.partition_state(at).is_some_and(|it| {
+            let reached = target.min(it.read_start)..=it.returned_position;
+            !it.start_uncommitted && reached.contains(&offset)
+        })
+    }
+
+    /// Returns whether this owner has committed in the partition since reading last started.
+    pub fn has_committed(&self, at: &TopicPartition) -> bool {
+        self.partition_state(at)
+            .is_some_and(|it| it.committed.is_some())
+    }
+
     /// Starts partitions at other offsets, because their positions were outside the log.
     pub(crate) fn reset(&mut self, targets: &Offsets) {
         self.start_at(targets);

@@ -132,8 +132,15 @@ async fn call_of(
             | "/api/groups/{group}"
             | "/api/events"
             | "/api/events/stream"
+            | "/api/streams"
+            | "/api/queues/{queue}/workers"
+            | "/api/queues/{queue}/dead-letters"
             | "/api/rates",
         ) => (Admin("auditor"), 200, json!(null)),
+        ("GET", "/api/groups/{group}/seek") => (WithRights, 200, json!(null)),
+        ("POST", "/api/groups/{group}/seek") => {
+            (WithRights, 200, json!({"offsets": {topic: {"0": 1}}}))
+        }
         ("POST", "/api/consumers/{id}/end") => (Admin("operator"), 204, json!(null)),
         // A node alone cannot drain, and a living one cannot be removed.
         ("POST", "/api/cluster/nodes/{name}/drain") => (Admin("operator"), 409, json!(null)),
@@ -144,10 +151,13 @@ async fn call_of(
     let mut path = path
         .replace("{topic}", topic)
         .replace("{name}", NODE_NAME)
-        .replace("{group}", "g")
+        .replace("{group}", &unique("billing-group"))
         .replace("{writer}", "w");
     if path.starts_with("/api/topics/") && path.ends_with("/stream") {
         path.push_str("?from=earliest");
+    }
+    if method == "GET" && path.ends_with("/seek") {
+        path += &format!("?topic={topic}&to=latest");
     }
     if path == "/api/schemas" {
         path += "?schema=billing.orders-value";

@@ -97,12 +97,14 @@ manage_queues = ["shop-*"]
 admin = "read"
 read = ["billing.*"]
 write = ["billing.*"]
+groups = ["billing-*"]
 manage_queues = ["billing-*"]
 
 [role.billing-operator]
 admin = "write"
 read = ["billing.*"]
 write = ["billing.*"]
+groups = ["billing-*"]
 manage_queues = ["billing-*"]
 
 [role.prometheus]

@@ -1,0 +1,230 @@
+//! Moves a consumer group to other offsets, and shows beforehand what that would do.
+
+use sluice_kafka::SeekTarget;
+use sluice_kafka::client::require_all;
+use sluice_types::Offsets;
+
+use super::group_move::{self, Holders, MoveResult, PartitionMove};
+use super::groups::group_in_path;
+use crate::prelude::*;
+use crate::sessions::by_partition::ByPartition;
+use crate::streams::query::rfc3339_millis;
+
+const ERRORS: &[Code] = &[
+    Code::TopicNotFound,
+    Code::PartitionNotFound,
+    Code::PartitionUnavailable,
+    Code::GroupHasMembers,
+    Code::NoQuorum,
+];
+
+operation! {
+    /// Shows what moving a group in one topic would do. It changes nothing.
+    ///
+    /// It needs the rights for the group and to read the topic. If members that are not sessions
+    /// prevent the move, the response is 409 `group_has_members`.
+    PREVIEW: GET "/api/groups/{group}/seek" => serve_here(preview),
+    errors: &[KAFKA_ERRORS, ERRORS, &[UnsupportedByDevBroker]],
+    query: PreviewQuery,
+    openapi: {
+        operation_id = "previewGroupSeek",
+        params(("group" = ApiGroupId, Path, description = "The group")),
+        responses((status = 200, description = "The move of each partition", body = GroupSeekPreview)),
+    }
+}
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+struct PreviewQuery {
+    /// The topic
+    topic: ApiTopicName,
+    /// Only this partition; by default all
+    partition: Option<PartitionInQuery>,
+    /// `earliest`, `latest`, an offset, or a time such as `2026-01-31T12:00:00Z`. An offset outside
+    /// a log becomes its nearer end
+    to: Destination,
+}
+
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
+struct PartitionInQuery(Partition);
+
+inline_schema!(PartitionInQuery = json!({"type": "integer", "minimum": 0, "maximum": i32::MAX}));
+
+impl PartitionInQuery {
+    fn parse(text: &str) -> Result<Self, String> {
+        parse_text(text).map(Self)
+    }
+}
+
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&String) = Self::parse -> String)]
+struct Destination(SeekTarget);
+
+inline_schema!(Destination = json!({"type": "string", "examples": ["earliest"]}));
+
+impl Destination {
+    fn parse(text: &str) -> Result<Self, String> {
+        let offset = text.parse().ok().and_then(|it| Offset::new(it).ok());
+        Ok(Self(match (text, offset, rfc3339_millis(text)) {
+            ("earliest", ..) => SeekTarget::Earliest,
+            ("latest", ..) => SeekTarget::Latest,
+            (_, Some(offset), _) => SeekTarget::Offset(offset),
+            (_, _, Some(millis)) => SeekTarget::Timestamp(Timestamp::from_millis(millis)),
+            _ => {
+                return Err(format!(
+                    "must be earliest, latest, an offset, or a time in UTC such as 2026-01-31T12:00:00Z, not {text:?}"
+                ));
+            }
+        }))
+    }
+}
+
+/// What moving a group would do.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"partitions": [{"topic": "orders", "partition": 0, "from": 7, "to": 2, "skipped": 0, "repeated": 5, "result": "not_moved"}]}))]
+struct GroupSeekPreview {
+    partitions: Vec<PartitionMove>,
+}
+
+struct Preview(GroupId, PreviewQuery);
+
+impl Input for Preview {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let (group, (query, errors)) = (group_in_path(request)?, request.query());
+        Ok(Self(group, Fields::from_query(query, errors).parse()?))
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            group: Some(&self.0),
+            read: vec![&self.1.topic.0],
+            ..RequiredRights::default()
+        }
+    }
+}
+
+async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Problem> {
+    let (Preview(group, query), admin) = (input, request.admin());
+    let topic = query.topic.0;
+    let partitions = match query.partition {
+        Some(PartitionInQuery(partition)) => {
+            Partitions::from_iter([TopicPartition { topic, partition }])
+        }
+        None => group_move::partitions_of(&admin, &topic).await?,
+    };
+    let logs = group_move::log_bounds(&admin, &partitions).await?;
+    Holders::find(request, &group, &partitions).await?;
+    let targets = match query.to.0 {
+        SeekTarget::Earliest => logs.map(|_, log| log.first),
+        SeekTarget::Latest => logs.map(|_, log| log.end),
+        SeekTarget::Offset(offset) => logs.map(|_, log| offset.min(log.end).max(log.first)),
+        SeekTarget::Timestamp(time) => require_all(
+            admin.offsets_at(partitions.clone(), time).await?,
+            &partitions,
+        )?,
+    };
+    let commits = admin.committed(group, Some(partitions)).await?;
+    let moves = targets.iter().filter_map(|(at, to)| {
+        let from = group_move::position(commits.get(&at).map(|it| it.0), logs.get(&at)?);
+        Some(PartitionMove::new(at, from, *to, MoveResult::NotMoved))
+    });
+    Reply::json(&GroupSeekPreview {
+        partitions: moves.collect(),
+    })
+}
+
+operation! {
+    /// Moves a group to other offsets, even while sessions are its members.
+    ///
+    /// The sessions continue there, and their clients can no longer commit what they have received
+    /// before. It needs the rights for the group and to read the topics. If members that are not
+    /// sessions hold one of the partitions, nothing is moved, and the response is 409
+    /// `group_has_members`. Otherwise each partition has its own result: check `complete`.
+    ///
+    /// To skip the record at offset 7, move from 7 to 8. With `from`, a request that arrives late or
+    /// twice changes nothing.
+    SEEK: POST "/api/groups/{group}/seek" => serve_here(seek),
+    effect: Write,
+    audit: SeekGroup,
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, ERRORS, &[
+        OffsetOutOfRange, InconsistentGroupProtocol, RebalanceInProgress, OutcomeUnknown,
+    ]],
+    openapi: {
+        operation_id = "seekGroup",
+        params(("group" = ApiGroupId, Path, description = "The group")),
+        request_body = GroupSeekRequest,
+        responses((status = 200, description = "The result of each partition", body = GroupSeekResponse)),
+    }
+}
+
+/// Where to move a group.
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"offsets": {"orders": {"0": 8}}, "from": {"orders": {"0": 7}}}))]
+struct GroupSeekRequest {
+    /// The offset of the next record to read, for 1 to 10,000 partitions of at most 100 topics.
+    #[schema(value_type = ApiOffsets)]
+    offsets: ByPartition<ApiOffset>,
+    /// These partitions of `offsets` are moved only if the group is at this offset.
+    #[schema(value_type = Option<ApiOffsets>)]
+    from: Option<ByPartition<ApiOffset>>,
+}
+
+/// What moving a group has done.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"complete": true, "error": null, "partitions": [{"topic": "orders", "partition": 0, "from": 7, "to": 8, "skipped": 1, "repeated": 0, "result": "moved"}]}))]
+struct GroupSeekResponse {
+    /// Whether all partitions are `moved`.
+    complete: bool,
+    /// Why partitions are `not_moved` or `unknown`; else `null`.
+    #[schema(required)]
+    error: Option<String>,
+    partitions: Vec<PartitionMove>,
+}
+
+struct GroupSeek {
+    group: GroupId,
+    targets: Offsets,
+    from: Offsets,
+}
+
+impl Input for GroupSeek {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let (group, body) = (group_in_path(request)?, request.read_required_json().await?);
+        let body = Fields::<GroupSeekRequest>::from_body(body, request.query_errors()).parse()?;
+        let plain = |offsets: ByPartition<ApiOffset>| offsets.0.map(|_, offset| offset.0);
+        let (targets, from) = (plain(body.offsets), body.from.map(plain));
+        let from = from.unwrap_or_default();
+        if targets.is_empty() {
+            return Err(invalid_field("offsets", "must name at least one partition"));
+        }
+        if let Some((at, _)) = from.iter().find(|(at, _)| !targets.contains(at)) {
+            let message = format!("must name only partitions of offsets, not {at}");
+            return Err(invalid_field("from", message));
+        }
+        Ok(Self {
+            group,
+            targets,
+            from,
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        RequiredRights {
+            group: Some(&self.group),
+            read: self.targets.topics().keys().collect(),
+            ..RequiredRights::default()
+        }
+    }
+}
+
+async fn seek(request: &RequestContext, input: GroupSeek) -> Result<Reply, Problem> {
+    let moving = group_move::run(request, &input.group, &input.targets, &input.from);
+    let (partitions, error) = moving.await?;
+    Reply::json(&GroupSeekResponse {
+        complete: partitions.iter().all(|it| it.result == MoveResult::Moved),
+        error: error.map(|it| it.detail.into_owned()),
+        partitions,
+    })
+}

@@ -1,0 +1,117 @@
+// Moves a group: past the record at which it is stuck, or to an offset or a time.
+
+import { link, useData, withQuery } from './data.js';
+import { Action, Card, count, Facts, number, Page, Table, to } from './parts.js';
+import { html, useLayoutEffect, useState } from './preact.js';
+import { fromOffset, Records, useRecords } from './topics.js';
+
+const MAX_RECORDS = 50;
+
+const groupPath = group => `api/groups/${encodeURIComponent(group)}`;
+const sum = (moves, field) => moves.reduce((all, it) => all + it[field], 0);
+const byPartition = (moves, field) => ({ [moves[0].topic]: Object.fromEntries(moves.map(it => [it.partition, it[field]])) });
+const effect = moves => `${count(sum(moves, 'skipped'), 'record')} skipped, ${number(sum(moves, 'repeated'))} repeated`;
+
+/** The column with a link to the first record that a group has not committed. */
+export const nextRecordColumn = group => [
+  '',
+  ({ topic, partition, lag_records }) => lag_records > 0 && html`<a href=${link('groups', group, { topic, partition: String(partition) })}>Next record</a>`,
+  'n',
+];
+
+/** Describes the response to a move. Unless the move is complete, that is an error. */
+function outcome({ complete, error, partitions }) {
+  if (complete) return `The group has moved: ${effect(partitions)}.`;
+  const results = {
+    moved: 'Moved',
+    outdated: 'Left as they are, because the group has moved on',
+    not_moved: 'Not moved',
+    unknown: 'May have moved, so try again',
+  };
+  const lists = Object.entries(results).map(([result, label]) => {
+    const numbers = partitions.filter(it => it.result === result).map(it => it.partition);
+    return numbers.length > 0 && `${label}: partition ${numbers.join(', ')}.`;
+  });
+  throw new Error([...lists, error].filter(Boolean).join(' '));
+}
+
+/** Shows what a move would do, and reports these moves. Its `key` must change with its `path`. */
+function Preview({ path, report }) {
+  const { data, error } = useData(path);
+  const moves = error ? null : data?.partitions;
+  useLayoutEffect(() => {
+    report(moves);
+    return () => report(null);
+  }, [moves]);
+  if (error) return html`<p class="error" role="alert">${error.message}</p>`;
+  if (!moves) return html`<p class="faint">Asking Kafka…</p>`;
+  return html`
+    <div class="card preview">
+      <${Table} rows=${moves} columns=${[
+        ['Partition', it => it.partition],
+        ['From', it => number(it.from), 'n'],
+        ['To', it => number(it.to), 'n'],
+        ['Skipped', it => number(it.skipped || null), 'n'],
+        ['Repeated', it => number(it.repeated || null), 'n'],
+      ]} />
+    </div>
+    <p><strong>${effect(moves)}.</strong> Clients may still finish the records that they hold, but cannot commit them.</p>`;
+}
+
+/** Sends the offsets that the preview has shown. With `isSkip`, only forwards, and only from where the group was. */
+function Move({ group, query, isSkip, children, ...action }) {
+  const [moves, report] = useState(null);
+  const path = `${groupPath(group)}/seek`;
+  const preview = query && withQuery(path, query);
+  const body = () => moves && { offsets: byPartition(moves, 'to'), from: isSkip ? byPartition(moves, 'from') : undefined };
+  return html`
+    <${Action} ...${action} path=${path} body=${body} done=${outcome} isIncomplete=${!moves || (isSkip && !moves[0].skipped)}>
+      ${children}
+      ${preview && html`<${Preview} key=${preview} path=${preview} report=${report} />`}
+    <//>`;
+}
+
+export function MoveGroup({ group, topics }) {
+  const [fields, setFields] = useState({ kind: 'time' });
+  const { topic = topics[0], partition, kind, time, offset } = fields;
+  const field = name => ({ name, value: fields[name] ?? '', onInput: event => setFields({ ...fields, [name]: event.target.value }) });
+  const target = { time: time && new Date(time).toJSON(), offset, earliest: kind, latest: kind }[kind];
+  return html`
+    <${Move} group=${group} query=${topic && target && { topic, partition, to: target }} label="Move group" question="Move the group ${group}?">
+      <div class="fields">
+        <label>Topic<select ...${field('topic')} value=${topic}>${topics.map(it => html`<option value=${it}>${it}</option>`)}</select></label>
+        <label>Partition<input ...${field('partition')} type="number" min="0" placeholder="All" /></label>
+        <label>To<select ...${field('kind')}>
+          <option value="time">A time</option>
+          <option value="offset">An offset</option>
+          <option value="earliest">The oldest record</option>
+          <option value="latest">The end</option>
+        </select></label>
+        ${kind === 'time' && html`<label>Local time<input ...${field('time')} type="datetime-local" step="1" /></label>`}
+        ${kind === 'offset' && html`<label>Offset<input ...${field('offset')} type="number" min="0" /></label>`}
+      </div>
+    <//>`;
+}
+
+/** The first records of a partition that a group has not committed. */
+export function NextRecords({ name, query: { topic, partition } }) {
+  const group = useData(groupPath(name));
+  const at = group.data?.partitions.find(it => it.topic === topic && String(it.partition) === partition);
+  const start = at?.committed ?? 0;
+  const path = fromOffset(topic, partition, start);
+  const read = useRecords(at ? [{ path, max: MAX_RECORDS }] : [], Math.min(at?.end ?? 0, start + MAX_RECORDS));
+  const records = (read.data ?? []).filter(it => it.offset >= start);
+  const skip = record => html`
+    <${Move} danger isSkip group=${name} query=${{ topic, partition, to: String(record.offset + 1) }}
+      label=${record === records[0] ? 'Skip' : 'Skip past'}
+      question=${record === records[0] ? `Skip the record at offset ${record.offset}?` : `Skip all records up to and including offset ${record.offset}?`}>
+      <p>The group ${name} continues after it. It stays in ${topic}, for other groups.</p>
+    <//>`;
+  return html`<${Page} title=${name} parent="groups" sources=${[group]} actions=${html`<${MoveGroup} group=${name} topics=${[topic]} />`}>
+    <${Facts} facts=${{ Group: to('groups', name), Partition: [to('topics', topic), ` / ${partition}`], 'Committed offset': number(at?.committed) }} />
+    <${Card} title="Next records" aside=${html`<span class="faint wide">A client that commits whole polls may fail at any of them</span>`}>
+      <${Records} records=${records} actions=${skip} isFirstOpen
+        empty=${at ? (read.error?.message ?? (read.isDone ? 'The group has committed all records.' : 'Reading…')) : 'The group does not read this partition.'} />
+    <//>
+  <//>`;
+}

@@ -1,0 +1,126 @@
+//! Counts what the workers of each queue have done through this node.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sluice_types::{GroupId, PrincipalName, Timestamp};
+use utoipa::ToSchema;
+
+/// For how many milliseconds after its last request a worker is listed.
+const RETENTION_MS: i64 = 15 * 60_000;
+/// Idle workers are forgotten each time that this many have been added.
+const MAX_IDLE: usize = 5_000;
+
+/// Workers have no ids, so those with the same principal and address count as one.
+pub type WorkerId = (Option<PrincipalName>, Option<IpAddr>);
+
+/// The numbers of messages that a worker has received and finished.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct WorkerCounts {
+    pub received: usize,
+    pub acknowledged: usize,
+    pub released: usize,
+    pub rejected: usize,
+}
+
+/// The workers of a queue that have the same principal and address.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Worker {
+    /// `null` without access control.
+    #[schema(value_type = Option<String>, required)]
+    pub principal: Option<PrincipalName>,
+    /// The client's IP address. Behind a load balancer, set `http.trusted_proxies`.
+    #[schema(value_type = Option<String>, required)]
+    pub address: Option<IpAddr>,
+    /// How many of its requests wait for messages now.
+    pub waiting: usize,
+    /// When its last request ended, in milliseconds since 1970-01-01 UTC.
+    pub last_at: i64,
+    pub messages: WorkerCounts,
+}
+
+impl Worker {
+    /// Adds what the same worker has done through another node.
+    pub fn add(&mut self, other: Self) {
+        self.waiting += other.waiting;
+        self.last_at = self.last_at.max(other.last_at);
+        self.messages.received += other.messages.received;
+        self.messages.acknowledged += other.messages.acknowledged;
+        self.messages.released += other.messages.released;
+        self.messages.rejected += other.messages.rejected;
+        (self.principal, self.address) = (other.principal, other.address);
+    }
+
+    fn is_recent(&self, now: Timestamp) -> bool {
+        self.waiting > 0 || self.last_at > now.as_millis() - RETENTION_MS
+    }
+}
+
+/// Holds the workers of all queues.
+#[derive(Default)]
+pub struct QueueWorkers(Mutex<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    workers: HashMap<(GroupId, WorkerId), Worker>,
+    /// How many workers were left when idle ones were last forgotten.
+    kept: usize,
+}
+
+impl QueueWorkers {
+    /// Notes a request of a worker.
+    pub fn note(
+        &self,
+        queue: &GroupId,
+        id: &WorkerId,
+        now: Timestamp,
+        change: impl FnOnce(&mut Worker),
+    ) {
+        let Inner { workers, kept } = &mut *self.0.lock();
+        if workers.len() >= *kept + MAX_IDLE {
+            workers.retain(|_, it| it.is_recent(now));
+            if workers.len() >= MAX_IDLE {
+                workers.retain(|_, it| it.waiting > 0);
+            }
+            *kept = workers.len();
+        }
+        let new = || Worker {
+            principal: id.0.clone(),
+            address: id.1,
+            ..Worker::default()
+        };
+        let key = (queue.clone(), id.clone());
+        let worker = workers.entry(key).or_insert_with(new);
+        worker.last_at = now.as_millis();
+        change(worker);
+    }
+
+    /// Returns the recent workers of a queue.
+    pub fn of(&self, queue: &GroupId, now: Timestamp) -> Vec<Worker> {
+        let inner = self.0.lock();
+        let workers = inner.workers.iter();
+        let recent = workers.filter(|((of, _), it)| of == queue && it.is_recent(now));
+        recent.map(|(_, it)| it.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_addresses_needs_bounded_memory_and_displaces_no_waiting_worker() {
+        let (workers, queue) = (QueueWorkers::default(), "jobs".parse().unwrap());
+        let now = Timestamp::from_millis(RETENTION_MS);
+        workers.note(&queue, &(None, None), now, |it| it.waiting += 1);
+        for number in 0..5 * MAX_IDLE as u32 {
+            let address = IpAddr::from(number.to_be_bytes());
+            workers.note(&queue, &(None, Some(address)), now, |_| {});
+        }
+        assert!(workers.of(&queue, now).len() <= 2 * MAX_IDLE);
+        let later = workers.of(&queue, Timestamp::from_millis(2 * RETENTION_MS));
+        assert_eq!((later.len(), later[0].waiting), (1, 1));
+    }
+}

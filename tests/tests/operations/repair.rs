@@ -1,0 +1,350 @@
+//! Tests the repairs of operators: moving a group, and single dead letters. `.ci/check-console` tests
+//! them in the page.
+
+use std::fs;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{
+    AccessFile, ApiClient, ApiResponse, ApiResult, EventReader, NativeMember, TestCluster,
+    TestKafka, TestQueue, eventually, unique,
+};
+
+use super::{DEADLINE, node, topic};
+
+/// A new group that reads one topic, as an operator sees it.
+struct Group {
+    admin: ApiClient,
+    id: String,
+    topic: String,
+}
+
+impl Group {
+    /// The topic has one partition with 20 records.
+    async fn new() -> Self {
+        Self {
+            admin: node().await.admin(),
+            id: unique("g"),
+            topic: topic(20).await,
+        }
+    }
+
+    fn at(&self, offset: i64) -> Value {
+        json!({&self.topic: {"0": offset}})
+    }
+
+    async fn subscribe(&self, client: &ApiClient, mut options: Value) -> String {
+        options["group_id"] = json!(self.id);
+        options["topics"] = json!([self.topic]);
+        options["auto_offset_reset"] = json!("earliest");
+        options["session_timeout_ms"] = json!(600_000);
+        let subscribed = client.subscribe(options).await.expect(200);
+        subscribed.str_field("consumer_id").to_owned()
+    }
+
+    async fn preview(&self, query: &str) -> ApiResult {
+        let path = format!("/api/groups/{}/seek?topic={}&{query}", self.id, self.topic);
+        self.admin.call(Method::GET, &path, ()).await
+    }
+
+    async fn seek(&self, body: Value) -> ApiResult {
+        let path = format!("/api/groups/{}/seek", self.id);
+        self.admin.call(Method::POST, &path, body).await
+    }
+
+    /// Moves the first partition, and returns its result.
+    async fn move_to(&self, from: Option<i64>, to: i64) -> Value {
+        let body = json!({"offsets": self.at(to), "from": from.map(|it| self.at(it))});
+        let moved = self.seek(body).await.expect(200);
+        let result = moved["partitions"][0]["result"].clone();
+        assert_eq!(moved["complete"], result == "moved", "{}", moved.text);
+        result
+    }
+
+    async fn committed(&self) -> Vec<i64> {
+        let committed = TestKafka::shared().await.committed(&self.id, &self.topic);
+        committed.await.unwrap().into_values().collect()
+    }
+}
+
+/// Polls until a response has records. Returns the offset of the first one, and the response.
+async fn poll(client: &ApiClient, id: &str, body: Value) -> (i64, ApiResponse) {
+    eventually(DEADLINE, "there are records", async || {
+        let polled = client.consume(id, &body).await.expect(200);
+        let first = polled.records().first()?["offset"].as_i64();
+        first.map(|offset| (offset, polled))
+    })
+    .await
+}
+
+/// Returns `[from, to, skipped, repeated]` of each partition.
+fn counts(response: &ApiResponse) -> Value {
+    let partitions = response["partitions"].as_array().unwrap().iter();
+    let counts = partitions.map(|it| json!([it["from"], it["to"], it["skipped"], it["repeated"]]));
+    counts.collect()
+}
+
+#[tokio::test]
+async fn a_record_is_skipped_once_and_no_earlier_commit_brings_it_back() {
+    let (group, client) = (Group::new().await, node().await.client());
+    let id = group.subscribe(&client, json!({})).await;
+    let (_, old) = poll(&client, &id, json!({})).await;
+    let commit = async |offset| {
+        let body = json!({"offsets": group.at(offset)});
+        client.commit(&id, body).await
+    };
+    commit(7).await.expect(200);
+    let preview = group.preview("partition=0&to=8").await.expect(200);
+    assert_eq!(counts(&preview), json!([[7, 8, 1, 0]]));
+    assert_eq!(group.committed().await, [7]);
+
+    assert_eq!(group.move_to(Some(7), 8).await, "moved");
+    assert_eq!(group.move_to(Some(7), 8).await, "outdated");
+    for stale in [7, 15] {
+        let refused = commit(stale).await;
+        refused.expect_problem(409, "partition_not_assigned");
+    }
+    for body in [json!({"cursor": old["cursor"]}), json!({})] {
+        client.commit(&id, body).await.expect(200);
+    }
+    let body = json!({"after": old["cursor"], "commit": true});
+    assert_eq!(poll(&client, &id, body).await.0, 8);
+    assert_eq!(group.committed().await, [8]);
+
+    // The client goes on, and a copy of the skip arrives late.
+    commit(9).await.expect(200);
+    commit(7).await.expect(409);
+    assert_eq!(group.move_to(Some(7), 8).await, "outdated");
+    assert_eq!(group.committed().await, [9]);
+
+    // After a seek of its own, the client commits what it wants.
+    let own = json!({"offsets": group.at(12)});
+    client.seek(&id, own).await.expect(200);
+    commit(3).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_rewind_is_not_undone_by_auto_commit() {
+    let (group, client) = (Group::new().await, node().await.client());
+    let options = json!({"auto_commit": true, "auto_commit_interval_ms": 60_000});
+    let id = group.subscribe(&client, options).await;
+    let (_, first) = poll(&client, &id, json!({"max_records": 10})).await;
+    poll(&client, &id, json!({"after": first["cursor"]})).await;
+    assert_eq!(group.move_to(None, 2).await, "moved");
+    // This makes the last automatic commit.
+    client.delete(&id).await.expect(204);
+    assert_eq!(group.committed().await, [2]);
+}
+
+#[tokio::test]
+async fn a_rewind_is_not_undone_by_an_acknowledgement() {
+    let (group, client) = (Group::new().await, node().await.client());
+    let consume = async |ack: &Value| {
+        let body = json!({"topic": group.topic, "group_id": group.id, "timeout": 60, "ack": ack});
+        let consumed = client.call(Method::POST, "/consume", body).await;
+        consumed.expect(200)
+    };
+    let old = consume(&json!("none")).await;
+    assert_eq!(group.move_to(None, 2).await, "moved");
+    assert_eq!(consume(&old["ack"]).await["messages"][0]["offset"], 2);
+    assert_eq!(group.committed().await, [2]);
+}
+
+#[tokio::test]
+async fn a_transaction_for_a_skipped_record_writes_nothing() {
+    let (group, client) = (Group::new().await, node().await.client());
+    let (id, output) = (group.subscribe(&client, json!({})).await, topic(0).await);
+    let transact = async |polled: &ApiResponse| {
+        let body = json!({"cursor": polled["cursor"], "records": [{"topic": output, "value": 1}]});
+        let path = format!("/api/consumers/{id}/transaction");
+        client.call(Method::POST, &path, body).await.expect(200)
+    };
+    let (_, old) = poll(&client, &id, json!({})).await;
+    assert_eq!(group.move_to(Some(0), 1).await, "moved");
+    let late = transact(&old).await;
+    assert_eq!(late["outcome"], "superseded");
+    assert_eq!(group.committed().await, [1]);
+    let (first, next) = poll(&client, &id, json!({"after": late["cursor"]})).await;
+    assert_eq!(first, 1);
+    assert_eq!(transact(&next).await["outcome"], "written");
+}
+
+#[tokio::test]
+async fn a_group_is_moved_when_its_native_members_have_left() {
+    let (group, kafka) = (Group::new().await, TestKafka::shared().await);
+    let native = NativeMember::join(kafka, &group.id, &group.topic, "cooperative-sticky");
+    eventually(DEADLINE, "the native member has joined", async || {
+        !native.assigned_partitions().is_empty()
+    })
+    .await;
+    let body = json!({"offsets": group.at(5)});
+    for refused in [group.preview("to=5").await, group.seek(body).await] {
+        let refused = refused.expect_problem(409, "group_has_members");
+        assert!(refused.text.contains(" at 127.0.0.1"), "{}", refused.text);
+    }
+    let other = json!({"offsets": {topic(0).await: {"0": 0}}});
+    let refused = group.seek(other).await.expect(409);
+    assert!(refused.text.contains("No member"), "{}", refused.text);
+
+    drop(native);
+    assert_eq!(group.move_to(Some(0), 5).await, "moved");
+    assert_eq!(group.move_to(Some(0), 5).await, "outdated");
+    for (to, expected) in [("earliest", [5, 0, 0, 5]), ("99", [5, 20, 15, 0])] {
+        let preview = group.preview(&format!("to={to}")).await.expect(200);
+        assert_eq!(counts(&preview), json!([expected]));
+    }
+    for (body, code) in [
+        (json!({"offsets": group.at(21)}), "offset_out_of_range"),
+        (json!({"offsets": {"none": {"0": 0}}}), "topic_not_found"),
+        (
+            json!({"offsets": {&group.topic: {"0": 1, "1": 0}}}),
+            "partition_not_found",
+        ),
+        (
+            json!({"offsets": group.at(1), "from": {"other": {"0": 5}}}),
+            "invalid_field",
+        ),
+    ] {
+        assert_eq!(group.seek(body).await.code(), Some(code));
+    }
+    assert_eq!(group.committed().await, [5]);
+}
+
+#[tokio::test]
+async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
+    let rules = "[role.app]\nread = ['*']\ngroups = ['*']\n\
+                 [role.operator]\nadmin = 'write'\nread = ['*']\ngroups = ['*']";
+    let access = AccessFile::create(&["app", "operator"], rules).unwrap();
+    let kafka = TestKafka::shared().await;
+    let cluster = TestCluster::builder(kafka.bootstrap()).access(&access);
+    let cluster = cluster.env("SLUICE_AUDIT__FILE", "audit.log").start().await;
+    let app = |number| access.client("app", &cluster.client(number));
+    let admin = |number| access.client("operator", &cluster.node(number).admin());
+    let mut group = Group {
+        admin: admin(0),
+        id: unique("g"),
+        topic: unique("orders"),
+    };
+    // Each partition has one record a second, from 2023-11-14T22:13:20Z on.
+    let settings = [("retention.ms", "-1")];
+    let creating = kafka.create_topic_with(&group.topic, 2, &settings);
+    creating.await.unwrap();
+    let records = (0..20).map(|n| {
+        let record = TestRecord::value("x").partition(n % 2);
+        record.timestamp(1_700_000_000_000 + i64::from(n / 2) * 1_000)
+    });
+    kafka.produce(&group.topic, records).await.unwrap();
+    let commits = kafka.commit(&group.id, &group.topic, [(0, 9), (1, 1)]);
+    commits.await.unwrap();
+    let ids = [
+        group.subscribe(&app(0), json!({})).await,
+        group.subscribe(&app(0), json!({})).await,
+    ];
+    let (id, owner) = eventually(DEADLINE, "each session has a partition", async || {
+        let mut holders = [None, None];
+        for id in &ids {
+            let described = app(0).describe(id).await.expect(200);
+            let held = &described["assignment"][&group.topic];
+            let partition = held[0].as_u64().filter(|_| held[1].is_null())?;
+            let owner = cluster.node_number(described.str_field("owner"));
+            holders[partition as usize] = owner.map(|owner| (id, owner));
+        }
+        holders[1].and(holders[0])
+    })
+    .await;
+    let (entry, third) = ((owner + 1) % 3, (owner + 2) % 3);
+    group.admin = admin(entry);
+
+    let preview = group.preview("to=2023-11-14T22:13:24Z").await.expect(200);
+    assert_eq!(counts(&preview), json!([[9, 4, 0, 5], [1, 4, 3, 0]]));
+    let body = json!({"offsets": {&group.topic: {"0": 4, "1": 4}}});
+    let moved = group.seek(body).await.expect(200);
+    assert_eq!(moved["complete"], true, "{}", moved.text);
+    assert_eq!(group.committed().await, [4, 4]);
+    let line = eventually(DEADLINE, "the move is in the audit log", async || {
+        let log = fs::read_to_string(cluster.node(entry).folder().join("audit.log")).ok()?;
+        let line = log.lines().find(|line| line.contains("seek_group"))?;
+        serde_json::from_str::<Value>(line).ok()
+    })
+    .await;
+    assert_eq!(line["moves"], moved["partitions"]);
+    assert_eq!(line["principal"], "operator");
+
+    // The owner never responds to the skip. Whatever a response says is true, and the next one
+    // completes it.
+    cluster.freeze(owner);
+    let skip = json!({"offsets": group.at(5), "from": group.at(4)});
+    eventually(DEADLINE, "the record is skipped", async || {
+        let response = group.seek(skip.clone()).await.response();
+        let result = response["partitions"][0]["result"].as_str();
+        matches!(result, Some("moved" | "outdated"))
+    })
+    .await;
+    cluster.kill(owner).await;
+    assert_eq!(group.committed().await, [5, 4]);
+
+    // The next owner also refuses what the client had received before.
+    cluster.restart(owner).await;
+    let described = app(third).describe(id).await.expect(200);
+    let second = cluster.node_number(described.str_field("owner")).unwrap();
+    cluster.kill(second).await;
+    let client = app((second + 1) % 3);
+    for stale in [4, 10] {
+        let body = json!({"offsets": group.at(stale)});
+        let refused = eventually(DEADLINE, "the session has an owner", async || {
+            let response = client.commit(id, &body).await;
+            (response.status() < Some(500)).then_some(response)
+        });
+        refused.await.expect_problem(409, "partition_not_assigned");
+    }
+    assert_eq!(poll(&client, id, json!({})).await.0, 5);
+}
+
+#[tokio::test]
+async fn a_queue_shows_its_workers_and_the_dead_letters_that_are_left() {
+    let (node, topic) = (node().await, topic(4).await);
+    let (queue, admin) = (TestQueue::new(&node.client(), &[&topic]), node.admin());
+    let get = async |what: &str| {
+        let path = format!("{}/{what}", queue.path());
+        admin.call(Method::GET, &path, ()).await.expect(200)
+    };
+    let options = json!({"visibility_ms": 600_000});
+    let messages = queue.receive_count(4, options).await;
+    queue.ack(&messages[..1]).await;
+    queue.finish("reject", &messages[1..], json!({})).await;
+    let workers = get("workers").await;
+    let counts = json!({"received": 4, "acknowledged": 1, "released": 0, "rejected": 3});
+    assert_eq!(workers["workers"][0]["messages"], counts);
+    assert_eq!(workers["workers"][0]["waiting"], 0);
+
+    let letters = eventually(DEADLINE, "there are three letters", async || {
+        let letters = get("dead-letters").await["dead_letters"].clone();
+        letters[2].is_object().then_some(letters)
+    })
+    .await;
+    for (action, letter) in [("discard", &letters[0]), ("redrive", &letters[2])] {
+        let taken = queue.through(&admin).post(action, letter.clone()).await;
+        taken.expect(200);
+    }
+    let left = get("dead-letters").await;
+    assert_eq!(left["dead_letters"], json!([letters[1]]));
+}
+
+#[tokio::test]
+async fn a_stream_is_listed_while_it_is_open() {
+    let (node, topic) = (node().await, topic(2).await);
+    let path = format!("/api/topics/{topic}/stream?from=earliest");
+    let stream = EventReader::open(node.client().request(Method::GET, &path)).await;
+    let list = async || {
+        let path = format!("/api/streams?search={topic}");
+        node.admin().call(Method::GET, &path, ()).await.expect(200)
+    };
+    eventually(DEADLINE, "it has sent its records", async || {
+        list().await["streams"][0]["records"] == 2
+    })
+    .await;
+    assert_eq!(list().await["streams"][0]["address"], "127.0.0.1");
+    drop(stream);
+    eventually(DEADLINE, "it is gone", async || list().await["total"] == 0).await;
+}

@@ -78,10 +78,10 @@ class Harness:
             raise Failure(f"the harness has failed at {request}")
         return json.loads(line)
 
-    def start_cluster(self, topics, **env):
+    def start_cluster(self, topics, kafka_properties=None, **env):
         """Starts Kafka and three nodes, and returns when they are ready. `topics` has the numbers of partitions."""
         say("starting Kafka and three nodes")
-        self.bootstrap = self.call("start_kafka", topics=topics)
+        self.bootstrap = self.call("start_kafka", topics=topics, properties=kafka_properties or {})
         started = self.call("start_cluster", env={"SLUICE_LOG": "info", **env})
         self.nodes += [Node(self, number, description) for number, description in enumerate(started)]
 

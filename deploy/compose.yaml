@@ -3,10 +3,11 @@
 #   docker compose --file deploy/compose.yaml up --build
 #
 #   http://localhost:8080/docs   the API, through the load balancer
+#   http://localhost:9091        the console, at the first node (the others: 9191 and 9291)
 #   http://localhost:3000        Grafana with the dashboard
 #   http://localhost:9090        Prometheus with the alerts
 #
-# Whoever reaches port 8080 can read and write. So it is published on this machine only.
+# There is no access control, so the ports are published on this machine only.
 name: sluice
 
 x-node: &node
@@ -24,6 +25,8 @@ x-node: &node
     # The balancer has an address in one of the private ranges.
     SLUICE_HTTP__TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
     SLUICE_ADMIN__BIND: 0.0.0.0:9091
+    # Lets the console show and write records.
+    SLUICE_ADMIN__ANYONE_USES_RECORDS: "true"
     SLUICE_CLUSTER__BIND: 0.0.0.0:7070
     SLUICE_CLUSTER__PEERS: sluice-0:7070,sluice-1:7070,sluice-2:7070
     SLUICE_CLUSTER__DATA_DIR: /var/lib/sluice
@@ -42,18 +45,21 @@ services:
     environment:
       <<: *environment
       SLUICE_CLUSTER__NODE_NAME: sluice-0
+    ports: ["127.0.0.1:9091:9091"]
     volumes: [sluice-0:/var/lib/sluice]
   sluice-1:
     <<: *node
     environment:
       <<: *environment
       SLUICE_CLUSTER__NODE_NAME: sluice-1
+    ports: ["127.0.0.1:9191:9091"]
     volumes: [sluice-1:/var/lib/sluice]
   sluice-2:
     <<: *node
     environment:
       <<: *environment
       SLUICE_CLUSTER__NODE_NAME: sluice-2
+    ports: ["127.0.0.1:9291:9091"]
     volumes: [sluice-2:/var/lib/sluice]
 
   balancer:

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use sluice_kafka::{Error, Kafka};
 use sluice_runtime::{Deadline, ResponseBudget};
-use sluice_types::{Claim, Clock, ConsumerId};
+use sluice_types::{Claim, Clock, ConsumerId, Offsets};
 use tokio::sync::mpsc;
 
 use crate::handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
@@ -67,6 +67,7 @@ impl Sessions {
             chunk_pool: ChunkPool::new(kafka.blocking.clone()),
             metrics: Metrics::register(metrics)?,
             statuses: Default::default(),
+            uncommitted: Default::default(),
             response_budget: config.response_budget,
             kafka,
             registry,
@@ -172,6 +173,12 @@ impl Sessions {
     /// Returns what each session on this node has last reported.
     pub fn statuses(&self) -> HashMap<ConsumerId, Arc<crate::SessionStatus>> {
         self.0.env.statuses.lock().clone()
+    }
+
+    /// Returns the sessions whose clients have stopped or restarted since the last call without
+    /// committing all that they had got, with the first such offset of each partition.
+    pub fn take_uncommitted(&self) -> HashMap<ConsumerId, Offsets> {
+        std::mem::take(&mut *self.0.env.uncommitted.lock())
     }
 
     /// Returns how many Kafka consumers wait to be closed or are being closed. Also updates the

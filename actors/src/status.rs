@@ -6,9 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_types::{ConsumerId, Epoch, Offset, TopicPartition};
+use sluice_types::{ConsumerId, Epoch, Offset, Offsets, TopicPartition};
+use tokio::time::Instant;
 
 pub(crate) type Statuses = Mutex<HashMap<ConsumerId, Arc<SessionStatus>>>;
+
+/// The first delivered record of each partition that a client had not committed when it stopped or
+/// restarted.
+pub(crate) type Uncommitted = Mutex<HashMap<ConsumerId, Offsets>>;
 
 /// The state of a session, at most a second ago.
 #[derive(Debug)]
@@ -17,6 +22,8 @@ pub struct SessionStatus {
     /// Whether it has an assignment, which may be empty.
     pub is_running: bool,
     pub has_waiting_poll: bool,
+    /// When it last looked for records for a poll.
+    pub polled_at: Option<Instant>,
     /// Whether the last response had no records.
     pub was_empty: bool,
     /// Whether the next record waits for its schema, or the last poll has failed for that reason.

@@ -38,11 +38,10 @@ const VIEWS: [(&str, &[(&str, u64)]); 7] = [
         "Overview",
         &[
             ("/api/cluster", 2),
-            ("/api/consumers?sort=cause&limit=5", 2),
+            ("/api/troubles?limit=1000", 2),
             ("/api/events?kind=node_dead,taken_over&limit=6", 2),
             ("/api/rates", 5),
-            ("/api/queues", 10),
-            ("/api/groups", 30),
+            ("/api/backlog", 5),
         ],
     ),
     (

@@ -11,9 +11,9 @@
 //! transaction_recovery           here       ends the open transactions of dead nodes
 //! push                           here       sends the messages of queues to their URLs
 //! kafka_health                   here       checks whether Kafka is reachable
-//! monitor, queue_depths          here       measures for operators
+//! monitor                        here       measures for operators
 //! ```
-//! The last three are started again if they fail. If another one fails, the process exits, and the
+//! The last two are started again if they fail. If another one fails, the process exits, and the
 //! other nodes take its sessions over. Tasks that serve one object, such as a queue or an issuer of
 //! tokens, end with it and are not in this list.
 
@@ -27,14 +27,11 @@ use crate::start::CONSUMER_CLOSE_TIMEOUT;
 impl Engine {
     /// Joins the cluster, and starts the remaining tasks. The internal port must be open before.
     /// `contacts` returns the addresses at which the cluster is looked for.
-    ///
-    /// # Errors
-    /// If the name of a metric is already registered.
     pub async fn join_cluster(
         &self,
         peers: &(impl Peers + Clone),
         contacts: impl Fn() -> Vec<String> + Send + Sync + 'static,
-    ) -> prometheus::Result<()> {
+    ) {
         let (tasks, bootstrap) = (&self.tasks, self.config.kafka.bootstrap_list());
         let (health, kafka) = (self.node_health.clone(), self.kafka.clone());
         health.check_kafka_once(&kafka, &bootstrap).await;
@@ -71,9 +68,6 @@ impl Engine {
         tasks.spawn_restarting("monitor", move || {
             monitor.clone().run(others.clone(), metrics.clone())
         });
-        let (identity, settings) = (self.identity.clone(), &self.config.metrics);
-        self.queues
-            .export_depths(identity, peers.clone(), settings, &self.metrics, tasks)
     }
 
     /// Waits until the process must exit because of an error. It cannot shut down gracefully then.

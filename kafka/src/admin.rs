@@ -189,29 +189,33 @@ impl Admin<'_> {
     }
 
     /// Returns the bounds of all logs of these topics, with a few requests to each broker. Topics
-    /// that Kafka does not show, and partitions that cannot be read, are left out.
+    /// that Kafka does not show are left out. A partition that cannot be read has `None`.
     pub async fn topic_bounds(
         &self,
         topics: BTreeSet<TopicName>,
-    ) -> Result<PartitionMap<LogBounds>, Error> {
+    ) -> Result<PartitionMap<Option<LogBounds>>, Error> {
         self.run(move |cluster, deadline| {
             let counts = match cluster.describe_topics(&Vec::from_iter(topics.clone()), deadline) {
                 // The list of all topics has only those that Kafka shows.
                 Err(Error::AccessDenied(_)) => cluster.list_topics(deadline)?,
                 counts => counts?,
             };
-            let mut partitions =
-                Partitions::all_of(counts.iter().filter(|(name, _)| topics.contains(*name)));
-            loop {
+            let all = Partitions::all_of(counts.iter().filter(|(name, _)| topics.contains(*name)));
+            let mut partitions = all.clone();
+            let mut bounds = loop {
                 match cluster
                     .offset_lookup()
                     .bounds(&partitions, deadline.remaining())
                 {
                     Err(Error::PartitionUnavailable { partition, .. })
                         if partitions.remove(&partition) => {}
-                    bounds => return bounds,
+                    bounds => break bounds?,
                 }
-            }
+            };
+            Ok(all
+                .iter()
+                .map(|it| (it.clone(), bounds.remove(&it)))
+                .collect())
         })
         .await
     }

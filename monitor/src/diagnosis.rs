@@ -18,9 +18,12 @@ pub enum Cause {
     KafkaUnreachable,
     KafkaError,
     SharedId,
+    CrashLoop,
     Joining,
     NotPolling,
+    Hanging,
     NotCommitting,
+    OpenTransaction,
     Blocked,
     TooSlow,
     NoPartitions,
@@ -41,13 +44,21 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) kafka_error: Option<&'a str>,
     /// How many polls newer ones have replaced, if the last time was recently.
     pub(crate) superseded: u64,
+    /// The sentence about a record at which its group stops again and again.
+    pub(crate) crash_loop: Option<String>,
     pub(crate) joining_for: Duration,
     pub(crate) without_partitions_for: Duration,
     pub(crate) idle_for: Duration,
+    /// The time since the last poll. Libraries renew a session while their handler runs.
+    pub(crate) not_polled_for: Duration,
+    /// The time since a commit last changed an offset.
+    pub(crate) no_commit_for: Duration,
     /// How long delivered records have waited for any commit, beyond the auto-commit interval.
     pub(crate) uncommitted_for: Duration,
     /// A partition that has given polls none of its records for [`PATIENCE`].
     pub(crate) blocked: Option<&'a TopicPartition>,
+    /// The sentence about a transaction that is open in that partition.
+    pub(crate) open_transaction: Option<String>,
     pub(crate) awaits_schema: bool,
     /// The age of the oldest record that was not delivered.
     pub(crate) unread_for: Duration,
@@ -55,6 +66,7 @@ pub(crate) struct Symptoms<'a> {
 }
 
 pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
+    let stands_for = seen.not_polled_for.min(seen.no_commit_for);
     let (cause, detail) = if seen.lacks_kafka {
         let detail = "Kafka is unreachable from the node that runs this session.";
         (Cause::KafkaUnreachable, detail.to_owned())
@@ -67,6 +79,8 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
             seen.superseded
         );
         (Cause::SharedId, detail)
+    } else if let Some(detail) = &seen.crash_loop {
+        (Cause::CrashLoop, detail.clone())
     } else if seen.joining_for >= REBALANCE_TIME {
         let time = rounded(seen.joining_for);
         let detail = format!("The session has waited {time} for its group to rebalance.");
@@ -80,23 +94,35 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
         let time = rounded(seen.idle_for);
         let detail = format!("The client does not poll: its last request was {time} ago.");
         (Cause::NotPolling, detail)
-    } else if seen.uncommitted_for >= PATIENCE {
+    } else if stands_for >= PATIENCE {
+        let detail = format!(
+            "The client keeps its session alive, but has neither polled nor committed for {}. Its handler probably hangs.",
+            rounded(stands_for)
+        );
+        (Cause::Hanging, detail)
+    } else if seen.uncommitted_for >= PATIENCE + seen.not_polled_for {
         let detail = format!(
             "The client polls but does not commit: nothing for {}. After a restart, it gets these records again.",
             rounded(seen.uncommitted_for)
         );
         (Cause::NotCommitting, detail)
+    } else if let Some(detail) = seen
+        .open_transaction
+        .as_ref()
+        .filter(|_| !seen.awaits_schema)
+    {
+        (Cause::OpenTransaction, detail.clone())
     } else if let Some(partition) = seen.blocked {
         let detail = match seen.awaits_schema {
             true => "The next record waits for its schema from the schema registry.".to_owned(),
             false => format!(
-                "The client polls, but Kafka holds back the records of {partition}. Probably a transaction is open there."
+                "The client polls, but Kafka holds back the records of {partition}. A transaction may be open there."
             ),
         };
         (Cause::Blocked, detail)
     } else if seen.unread_for >= PATIENCE {
         let detail = format!(
-            "The client is too slow: it polls, but its next record has waited {}.",
+            "The client works, but is behind: its next record has waited {}.",
             rounded(seen.unread_for)
         );
         (Cause::TooSlow, detail)
@@ -131,15 +157,24 @@ mod tests {
         (seen.lag, seen.idle_for) = (5, PATIENCE / 2);
         assert_eq!(cause(&seen), None);
         type Add = fn(&mut Symptoms<'_>);
-        let steps: [(Add, Cause); 8] = [
+        let steps: [(Add, Cause); 11] = [
             (|it| it.unread_for = PATIENCE, Cause::TooSlow),
+            (
+                |it| it.open_transaction = Some(String::new()),
+                Cause::OpenTransaction,
+            ),
             (|it| it.uncommitted_for = PATIENCE, Cause::NotCommitting),
+            (
+                |it| [it.not_polled_for, it.no_commit_for] = [PATIENCE; 2],
+                Cause::Hanging,
+            ),
             (|it| it.idle_for = PATIENCE, Cause::NotPolling),
             (
                 |it| it.without_partitions_for = PATIENCE,
                 Cause::NoPartitions,
             ),
             (|it| it.joining_for = PATIENCE, Cause::Joining),
+            (|it| it.crash_loop = Some(String::new()), Cause::CrashLoop),
             (|it| it.superseded = 3, Cause::SharedId),
             (|it| it.kafka_error = Some("denied"), Cause::KafkaError),
             (|it| it.lacks_kafka = true, Cause::KafkaUnreachable),
@@ -148,5 +183,27 @@ mod tests {
             add(&mut seen);
             assert_eq!(cause(&seen), Some(expected));
         }
+    }
+
+    #[test]
+    fn a_slow_handler_and_one_that_hangs_do_not_count_as_polling() {
+        let cause = |not_polled, no_commit| {
+            let seen = Symptoms {
+                lag: 300,
+                not_polled_for: Duration::from_secs(not_polled),
+                no_commit_for: Duration::from_secs(no_commit),
+                uncommitted_for: Duration::from_secs(no_commit),
+                ..Symptoms::default()
+            };
+            diagnose(&seen).map(|it| it.cause)
+        };
+        assert_eq!(cause(200, 5), None, "it commits its progress");
+        assert_eq!(
+            cause(29, 30),
+            None,
+            "it has not polled since it got the records"
+        );
+        assert_eq!(cause(88, 89), Some(Cause::Hanging));
+        assert_eq!(cause(1, 89), Some(Cause::NotCommitting));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use sluice_types::{ConsumerId, GroupId, NodeName, PrincipalName};
+use sluice_types::{ConsumerId, GroupId, NodeName, Offsets, PrincipalName};
 use tokio::sync::watch;
 use utoipa::ToSchema;
 
@@ -26,6 +26,7 @@ pub enum EventKind {
     Failed,
     Reopened,
     OffsetsChanged,
+    Uncommitted,
     Expired,
     Ended,
     NodeAlive,
@@ -63,6 +64,11 @@ pub struct Event {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub reading: Option<GroupReading>,
+    /// By topic and partition, the first record that the client had got and not committed. Only
+    /// with the kind `uncommitted`, and for at most 32 partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = BTreeMap<String, BTreeMap<String, i64>>, required = false)]
+    pub uncommitted: Option<Offsets>,
 }
 
 impl Event {
@@ -115,6 +121,7 @@ impl EventLog {
         }
         // The clocks of nodes differ. What happens here comes after all that is known.
         if let Some(id) = &event.consumer_id
+            && event.kind != EventKind::Uncommitted
             && (is_own || inner.latest.get(id).is_none_or(|it| it.at <= event.at))
         {
             inner.latest.insert(id.clone(), event.clone());
@@ -132,7 +139,7 @@ impl EventLog {
         }
     }
 
-    /// Returns the latest event of the sessions with this id.
+    /// Returns the latest change of the sessions with this id.
     pub fn latest_of(&self, id: &ConsumerId) -> Option<Arc<Event>> {
         self.inner.lock().latest.get(id).cloned()
     }
@@ -190,19 +197,26 @@ impl Inner {
 mod tests {
     use super::*;
 
+    impl Event {
+        pub(crate) fn for_tests(number: usize, principal: &str, kind: EventKind) -> Self {
+            Self {
+                id: number.to_string(),
+                at: 0,
+                kind,
+                reason: String::new(),
+                detail: String::new(),
+                node: "n".parse().unwrap(),
+                consumer_id: format!("c{number}").parse().ok(),
+                group_id: None,
+                principal: principal.parse().ok(),
+                reading: None,
+                uncommitted: None,
+            }
+        }
+    }
+
     fn event(number: usize, principal: &str, kind: EventKind) -> Arc<Event> {
-        Arc::new(Event {
-            id: number.to_string(),
-            at: 0,
-            kind,
-            reason: String::new(),
-            detail: String::new(),
-            node: "n".parse().unwrap(),
-            consumer_id: format!("c{number}").parse().ok(),
-            group_id: None,
-            principal: principal.parse().ok(),
-            reading: None,
-        })
+        Arc::new(Event::for_tests(number, principal, kind))
     }
 
     // INV-531

@@ -16,23 +16,24 @@ use sluice_kafka::client::LogBounds;
 use sluice_raft::Session;
 use sluice_runtime::Deadline;
 use sluice_types::{
-    AssignmentMode, GroupId, KafkaIdentity, KafkaUserName, PartitionMap, Partitions, TopicName,
-    TopicPartition,
+    AssignmentMode, GroupId, KafkaIdentity, KafkaUserName, Offset, PartitionMap, Partitions,
+    TopicName, TopicPartition,
 };
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
+use crate::backlogs::{LARGE, SHRINK_TIME};
+use crate::diagnosis::{PATIENCE, rounded};
 use crate::measured::Measurement;
-use crate::{Monitor, millis};
+use crate::troubles::{Severity, Trouble, warning};
+use crate::{Backlog, Monitor, OTHER, counted, millis};
 
 /// For how many milliseconds after its last session a group is measured.
 const RETENTION_MS: i64 = 6 * 3_600_000;
-/// After this time, a round leaves the remaining groups out.
+/// After this time, the lag of the remaining groups of a round is unknown.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long Kafka may take for each question.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The labels of groups that have no series of their own.
-const OTHER: &str = "other";
 
 /// What sessions of a group read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -76,7 +77,7 @@ pub struct GroupPartition {
     /// The group's committed offset; `null` if it has none.
     #[schema(required)]
     pub committed: Option<i64>,
-    /// The end of the log.
+    /// The end of the log, including open transactions.
     pub end: i64,
     /// The records in the log after the committed offset; without one, all of them.
     pub lag_records: i64,
@@ -87,16 +88,50 @@ pub struct GroupPartition {
 /// The lag of a group.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct GroupLag {
-    /// In records, for each topic.
-    pub topics: BTreeMap<TopicName, i64>,
-    pub lag_ms: u64,
+    /// In records, for each topic; `None` if Kafka has not told.
+    topics: Option<BTreeMap<TopicName, i64>>,
+    lag_ms: u64,
+    /// What its partitions show.
+    troubles: Vec<Trouble>,
 }
 
 impl GroupLag {
-    pub fn records(&self) -> i64 {
-        self.topics.values().sum()
+    fn unknown(error: &Error) -> Self {
+        let detail = format!("Its lag is not known: {error}.");
+        Self {
+            troubles: vec![warning("backlog_unknown", detail)],
+            ..Self::default()
+        }
+    }
+
+    pub fn records(&self) -> Option<i64> {
+        Some(self.topics.as_ref()?.values().sum())
+    }
+
+    pub fn millis(&self) -> Option<u64> {
+        self.topics.as_ref().map(|_| self.lag_ms)
+    }
+
+    /// `is_large` says whether the lag has not fallen for long.
+    fn trouble(&self, has_sessions: bool, is_large: bool) -> Option<Trouble> {
+        let count = self.records()?.unsigned_abs();
+        let (records, time) = (counted(count, "record"), rounded(SHRINK_TIME));
+        if !has_sessions && self.lag_ms >= millis(PATIENCE) {
+            let detail = format!("It has no session, and a lag of {records}.");
+            let trouble = warning("no_sessions", detail);
+            // Many groups are used only once.
+            return Some(match count > LARGE {
+                true => trouble,
+                false => trouble.with_severity(Severity::Info),
+            });
+        }
+        let detail = format!("Its lag is {records}, and has not fallen in {time}.");
+        is_large.then(|| warning("lag_growing", detail))
     }
 }
+
+/// The bounds of logs; `None` if a partition cannot be read.
+type Logs = PartitionMap<Option<LogBounds>>;
 
 pub(crate) type GroupLags = BTreeMap<GroupId, GroupLag>;
 
@@ -151,38 +186,57 @@ impl Monitor {
         group: &GroupId,
         reading: &GroupReading,
     ) -> Result<Vec<GroupPartition>, Error> {
-        let (topics, identity) = (reading.topics.clone(), reading.identity());
-        let bounds = self.log_bounds(topics, &identity).await?;
-        self.partitions_within(group, reading, &bounds).await
+        let (topics, user) = (reading.topics.clone(), reading.kafka_user.clone());
+        let logs = self.log_bounds(topics, user).await?;
+        Ok(self.partitions_within(group, reading, &logs).await?.0)
     }
 
+    /// Asks Kafka where logs begin and end. The ends include open transactions.
     pub(crate) async fn log_bounds(
         &self,
         topics: BTreeSet<TopicName>,
-        identity: &KafkaIdentity,
-    ) -> Result<PartitionMap<LogBounds>, Error> {
+        user: Option<KafkaUserName>,
+    ) -> Result<Logs, Error> {
         if topics.is_empty() {
-            return Ok(PartitionMap::new());
+            return Ok(Logs::new());
         }
         let asked_at = Instant::now();
-        let bounds = self.admin(identity.clone()).topic_bounds(topics).await;
-        let bounds = bounds.inspect_err(|error| tracing::debug!(%error, "no ends of logs"))?;
-        let mut ends = self.log_ends.lock();
-        for (partition, bounds) in bounds.iter() {
-            ends.set(&partition, bounds.end, asked_at);
+        let admin = self.admin(KafkaIdentity::shared(user.clone()));
+        let logs = admin.topic_bounds(topics).await;
+        let mut logs = logs.inspect_err(|error| tracing::debug!(%error, "no ends of logs"))?;
+        if logs.is_empty() {
+            return Ok(logs);
         }
-        Ok(bounds)
+        let topics = logs.topics().keys().cloned().collect();
+        let (queues, deadline) = (&self.parts.queues, Deadline::after(TIMEOUT / 5));
+        let watermarks = queues
+            .high_watermarks(user.as_ref(), &topics, deadline)
+            .await;
+        let mut ends = self.log_ends.lock();
+        logs.retain(|partition, log| {
+            if let Some(log) = log {
+                let watermark = watermarks
+                    .get(partition)
+                    .and_then(|it| Offset::new(*it).ok());
+                let stable = log.end;
+                log.end = watermark.map_or(stable, |it| it.max(stable));
+                ends.set(partition, [stable, log.end], asked_at);
+            }
+            true
+        });
+        Ok(logs)
     }
 
+    /// Returns the partitions of a group, and the troubles that they show.
     async fn partitions_within(
         &self,
         group: &GroupId,
         reading: &GroupReading,
-        bounds: &PartitionMap<LogBounds>,
-    ) -> Result<Vec<GroupPartition>, Error> {
+        logs: &Logs,
+    ) -> Result<(Vec<GroupPartition>, Vec<Trouble>), Error> {
         let mut partitions = Partitions::new();
         for topic in &reading.topics {
-            let logs = bounds.topics().get(topic).into_iter().flatten();
+            let logs = logs.topics().get(topic).into_iter().flatten();
             partitions.extend(logs.map(|(partition, _)| TopicPartition {
                 topic: topic.clone(),
                 partition: *partition,
@@ -192,21 +246,41 @@ impl Monitor {
         let asking = admin.committed(group.clone(), Some(partitions.clone()));
         let commits = asking.await?;
         let (ends, now) = (self.log_ends.lock(), Instant::now());
-        let described = partitions.iter().filter_map(|it| {
-            let (log, committed) = (bounds.get(&it)?, commits.get(&it).map(|it| it.0));
+        let (mut described, mut troubles, mut next) = (Vec::new(), Vec::new(), PartitionMap::new());
+        for it in partitions.iter() {
+            let committed = commits.get(&it).map(|it| it.0);
             // With manual assignment, the other partitions may be of no interest to the group.
-            let done = committed.or(reading.subscribed.then_some(log.first))?;
-            let done = done.max(log.first);
-            Some(GroupPartition {
+            if committed.is_none() && !reading.subscribed {
+                continue;
+            }
+            let Some(Some(log)) = logs.get(&it) else {
+                return Err(Error::PartitionUnavailable {
+                    partition: it,
+                    kafka_error: "no broker reports its end".to_owned(),
+                });
+            };
+            let done = committed.map_or(log.first, |it| it.max(log.first));
+            troubles.extend(committed.and_then(|committed| deleted_unread(&it, committed, log)));
+            let transaction = ends.open_transaction(&it, done);
+            troubles.extend(transaction.map(|detail| warning("open_transaction", detail)));
+            next.insert(&it, done);
+            described.push(GroupPartition {
                 committed: committed.map(i64::from),
                 end: log.end.get(),
                 lag_records: (log.end.get() - done.get()).max(0),
                 lag_ms: millis(ends.age(&it, done, now)),
                 partition: it.partition.get(),
                 topic: it.topic,
-            })
-        });
-        Ok(described.collect())
+            });
+        }
+        drop(ends);
+        // With the reset policy `latest`, a group can stop at a record before its first commit.
+        let is_next = |at: &TopicPartition, offset| next.get(at).is_some_and(|it| *it <= offset);
+        let crash_loop = self.crash_loops.lock().describe(group, is_next);
+        troubles.extend(crash_loop.map(|detail| warning("crash_loop", detail)));
+        troubles.sort_by(|a, b| a.kind.cmp(&b.kind));
+        troubles.dedup_by(|a, b| a.kind == b.kind);
+        Ok((described, troubles))
     }
 
     pub(crate) async fn measure_groups(&self) -> GroupLags {
@@ -219,28 +293,77 @@ impl Monitor {
         let mut lags = GroupLags::new();
         for (user, groups) in by_user {
             let topics = groups.iter().flat_map(|(_, reading)| &reading.topics);
-            let (topics, identity) = (topics.cloned().collect(), KafkaIdentity::shared(user));
-            let Ok(bounds) = self.log_bounds(topics, &identity).await else {
-                continue;
-            };
+            let topics = topics.cloned().collect();
+            let logs = self.log_bounds(topics, user).await;
             for (group, reading) in groups {
-                if Instant::now() > deadline {
-                    return lags;
-                }
-                match self.partitions_within(group, reading, &bounds).await {
-                    Ok(partitions) => {
-                        let lag = lags.entry(group.clone()).or_default();
-                        for it in partitions {
-                            *lag.topics.entry(it.topic).or_default() += it.lag_records;
-                            lag.lag_ms = lag.lag_ms.max(it.lag_ms);
-                        }
+                let measured = match &logs {
+                    Ok(_) if Instant::now() > deadline => Err(Error::KafkaTimeout),
+                    Ok(logs) => self.partitions_within(group, reading, logs).await,
+                    Err(error) => Err(error.clone()),
+                };
+                let lag = measured.map(|(partitions, troubles)| {
+                    let (mut topics, mut lag_ms) = (BTreeMap::new(), 0);
+                    for it in partitions {
+                        *topics.entry(it.topic).or_default() += it.lag_records;
+                        lag_ms = it.lag_ms.max(lag_ms);
                     }
-                    Err(error) => tracing::debug!(%error, %group, "no lag of a group"),
-                }
+                    GroupLag {
+                        topics: Some(topics),
+                        lag_ms,
+                        troubles,
+                    }
+                });
+                lags.insert(
+                    group.clone(),
+                    lag.unwrap_or_else(|it| GroupLag::unknown(&it)),
+                );
             }
         }
+        let records = |lag: &GroupLag| lag.records().map(i64::unsigned_abs);
+        let total = (Backlog::AllGroups, lags.values().map(records).sum());
+        let each = lags
+            .iter()
+            .map(|(id, lag)| (Backlog::Group(id.clone()), records(lag)));
+        self.backlogs
+            .lock()
+            .add(self.now().as_millis(), each.chain([total]));
         lags
     }
+
+    pub(crate) fn troubles_of_groups(&self) -> Vec<Trouble> {
+        let lags = self.group_lags.latest();
+        let Some(lags) = lags.filter(|it| it.is_within(self.parts.max_age_ms(), self.now())) else {
+            // This node has just become the first one.
+            self.group_lags.refresh();
+            return Vec::new();
+        };
+        let sessions = self.registry().list(None, None, usize::MAX);
+        let served = BTreeSet::from_iter(sessions.iter().map(|it| &it.spec.group_id));
+        let (backlogs, mut found) = (self.backlogs.lock(), Vec::new());
+        for (id, lag) in &lags.value {
+            let is_large = backlogs.is_not_shrinking(&Backlog::Group(id.clone()));
+            let of_lag = lag.trouble(served.contains(id), is_large);
+            let troubles = lag.troubles.iter().cloned().chain(of_lag);
+            found.extend(troubles.map(|it| it.of_group(id)));
+        }
+        found
+    }
+}
+
+/// Finds records that retention has removed before the group has read them. That lowers its lag.
+fn deleted_unread(
+    partition: &TopicPartition,
+    committed: Offset,
+    log: &LogBounds,
+) -> Option<Trouble> {
+    let lost = u64::try_from(log.first.get() - committed.get()).ok()?;
+    // The marker of a transaction follows the last record, and is never committed.
+    (lost > 1).then(|| {
+        let records = counted(lost, "record");
+        let detail =
+            format!("Kafka has deleted up to {records} of {partition} that it had not committed.");
+        warning("records_deleted", detail)
+    })
 }
 
 /// Exports the lag of groups.
@@ -260,7 +383,7 @@ impl LagMetric {
         let mut groups: Vec<_> = lags.value.iter().collect();
         groups.sort_by_cached_key(|(_, lag)| Reverse(lag.records()));
         for (rank, (group, lag)) in groups.into_iter().enumerate() {
-            for (topic, records) in &lag.topics {
+            for (topic, records) in lag.topics.iter().flatten() {
                 let labels = match rank < max_groups {
                     true => [group.as_str(), topic.as_str()],
                     false => [OTHER, OTHER],
@@ -268,5 +391,46 @@ impl LagMetric {
                 self.records.with_label_values(&labels).add(*records);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sluice_types::Partition;
+
+    use super::*;
+
+    #[test]
+    fn a_lag_is_a_trouble_without_sessions_or_if_it_stays_and_an_unknown_one_has_no_value() {
+        let found = |records, lag_ms, has_sessions, is_large| {
+            let lag = GroupLag {
+                topics: Some([("t".parse().unwrap(), records)].into()),
+                lag_ms,
+                troubles: Vec::new(),
+            };
+            let trouble = lag.trouble(has_sessions, is_large);
+            trouble.map_or(String::new(), |it| format!("{:?} {}", it.severity, it.kind))
+        };
+        assert_eq!(found(5_000, 60_000, true, false), "");
+        assert_eq!(found(5_000, 60_000, true, true), "Warning lag_growing");
+        assert_eq!(found(5_000, 1_000, false, false), "");
+        assert_eq!(found(5_000, 60_000, false, true), "Warning no_sessions");
+        assert_eq!(found(5, 60_000, false, false), "Info no_sessions");
+        let unknown = GroupLag::unknown(&Error::KafkaTimeout);
+        assert_eq!((unknown.records(), unknown.millis()), (None, None));
+    }
+
+    #[test]
+    fn records_that_were_deleted_unread_are_a_trouble() {
+        let partition = TopicPartition {
+            topic: "t".parse().unwrap(),
+            partition: Partition::new(0).unwrap(),
+        };
+        let [first, end] = [100, 200].map(|it| Offset::new(it).unwrap());
+        let found = [150, 100, 99, 40].map(|committed| {
+            let committed = Offset::new(committed).unwrap();
+            deleted_unread(&partition, committed, &LogBounds { first, end }).is_some()
+        });
+        assert_eq!(found, [false, false, false, true]);
     }
 }

@@ -2,23 +2,30 @@
 //! other part depends on what it knows, and all of that is in memory.
 //!
 //! ```text
-//!   monitor.rs    holds the parts, and runs their tasks
-//!   sessions.rs   the state of this node's sessions
-//!   diagnosis.rs  why a session lags
-//!   clients.rs    who has sent which requests to a session
-//!   workers.rs    who has worked on a queue
-//!   events.rs     what has happened to sessions and nodes
-//!   recorder.rs   turns changes into events
-//!   rates.rs      records and errors per second
-//!   exchange.rs   copies the events and rates of other nodes, so that they outlive these
-//!   groups.rs     the lag of consumer groups, also as a metric
-//!   log_ends.rs   since when records have been in a log
-//!   measured.rs   keeps responses of Kafka, so that no request of an operator waits for them
+//!   monitor.rs      holds the parts, and runs their tasks
+//!   troubles.rs     what is wrong, for the console and the alerts
+//!   node_rules.rs   the troubles of a node
+//!   crash_loops.rs  records at which clients stop again and again
+//!   sessions.rs     the state of this node's sessions
+//!   diagnosis.rs    why a session lags
+//!   clients.rs      who has sent which requests to a session
+//!   workers.rs      who has worked on a queue
+//!   events.rs       what has happened to sessions and nodes
+//!   recorder.rs     turns changes into events
+//!   rates.rs        records and errors per second
+//!   exchange.rs     copies the events and rates of other nodes, so that they outlive these
+//!   groups.rs       the lag of consumer groups, also as a metric
+//!   queues.rs       the depths and troubles of queues
+//!   backlogs.rs     lags and depths over time
+//!   log_ends.rs     since when records have been in a log
+//!   measured.rs     keeps responses of Kafka, so that no request of an operator waits for them
 //! ```
 
 #![forbid(unsafe_code)]
 
+mod backlogs;
 mod clients;
+mod crash_loops;
 mod diagnosis;
 mod events;
 mod exchange;
@@ -26,11 +33,15 @@ mod groups;
 mod log_ends;
 mod measured;
 mod monitor;
+mod node_rules;
+mod queues;
 mod rates;
 mod recorder;
 mod sessions;
+mod troubles;
 mod workers;
 
+pub use backlogs::{Backlog, BacklogSample};
 pub use clients::{ClientRequests, SessionClients};
 pub use diagnosis::{Cause, Diagnosis};
 pub use events::{Event, EventKind, EventLog};
@@ -40,7 +51,20 @@ pub use measured::Measurement;
 pub use monitor::{Monitor, MonitorParts};
 pub use rates::RateSample;
 pub use sessions::{LiveSession, SessionDetail, SessionPartition};
+pub use troubles::{Severity, Trouble, TroublesQuery};
 pub use workers::{QueueWorkers, Worker, WorkerCounts, WorkerId};
+
+/// The label of groups and queues that have no series of their own.
+const OTHER: &str = "other";
+
+/// Writes a number with its noun, such as `1 record` or `5,000 records`.
+fn counted(number: u64, noun: &str) -> String {
+    let mut digits = number.to_string();
+    for at in (1..digits.len()).rev().skip(2).step_by(3) {
+        digits.insert(at, ',');
+    }
+    format!("{digits} {noun}{}", if number == 1 { "" } else { "s" })
+}
 
 fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)

@@ -7,10 +7,15 @@ use std::time::Duration;
 use sluice_types::{Offset, TopicPartition};
 use tokio::time::Instant;
 
+use crate::counted;
+use crate::diagnosis::rounded;
+
 /// With more ends of one log, the one is dropped without which ages change by the smallest fraction.
 const MAX_ENDS: usize = 64;
 /// How long a partition is remembered that nobody reports.
 const RETENTION: Duration = Duration::from_secs(15 * 60);
+/// How long a transaction may be open before that is reported.
+const TRANSACTION_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(crate) struct LogEnds(HashMap<TopicPartition, Log>);
@@ -19,6 +24,8 @@ struct Log {
     /// Growing ends, each with the time at which it was first seen.
     ends: Vec<(Offset, Instant)>,
     reported_at: Instant,
+    /// The last stable offset, and when Kafka was asked for it.
+    stable: Option<(Offset, Instant)>,
 }
 
 impl LogEnds {
@@ -27,6 +34,7 @@ impl LogEnds {
         let log = self.0.entry(partition.clone()).or_insert_with(|| Log {
             ends: Vec::new(),
             reported_at: now,
+            stable: None,
         });
         log.reported_at = now;
         if log.ends.last().is_none_or(|(last, _)| *last < end) {
@@ -42,13 +50,36 @@ impl LogEnds {
         }
     }
 
-    /// Notes Kafka's response to a request at `asked_at`. A log that was longer before has been
-    /// truncated or replaced.
-    pub(crate) fn set(&mut self, partition: &TopicPartition, end: Offset, asked_at: Instant) {
+    /// Notes the last stable offset and the high watermark of a request at `asked_at`. A log that
+    /// was longer before has been truncated or replaced.
+    pub(crate) fn set(
+        &mut self,
+        partition: &TopicPartition,
+        [stable, end]: [Offset; 2],
+        asked_at: Instant,
+    ) {
         if let Some(log) = self.0.get_mut(partition) {
             log.ends.retain(|(it, at)| *it <= end || *at > asked_at);
         }
         self.raise(partition, end, Instant::now());
+        if let Some(log) = self.0.get_mut(partition) {
+            log.stable = Some((stable, asked_at));
+        }
+    }
+
+    /// Describes a transaction that has been open for long, if a reader at `position` has not passed it.
+    pub(crate) fn open_transaction(
+        &self,
+        partition: &TopicPartition,
+        position: Offset,
+    ) -> Option<String> {
+        let (stable, asked_at) = self.0.get(partition)?.stable?;
+        let age = self.age(partition, stable, asked_at);
+        let held = self.end(partition)?.get().abs_diff(stable.get());
+        (position <= stable && age >= TRANSACTION_TIME).then(|| {
+            let (age, held) = (rounded(age), counted(held, "record"));
+            format!("A transaction has been open for at least {age} at offset {stable} of {partition}, and holds back {held}.")
+        })
     }
 
     pub(crate) fn end(&self, partition: &TopicPartition) -> Option<Offset> {
@@ -89,7 +120,24 @@ mod tests {
         assert_eq!([0, 990, 1_001].map(|of| age(&ends, of)), [1_000, 10, 0]);
         let close_to = |age: u64| age * 3 / 4..=age;
         assert!((0..1_000).all(|of| close_to(1_000 - of).contains(&age(&ends, of))));
-        ends.set(&partition, offset(0), at(1_000));
+
+        let mut transaction = |stable, position| {
+            ends.set(&partition, [offset(stable), offset(1_001)], at(1_000));
+            ends.open_transaction(&partition, offset(position))
+        };
+        let text = transaction(0, 0).unwrap();
+        assert!(
+            text.ends_with("16 min at offset 0 of t[0], and holds back 1,001 records."),
+            "{text}"
+        );
+        assert_eq!(
+            transaction(0, 1),
+            None,
+            "the reader does not wait for commits"
+        );
+        assert_eq!(transaction(990, 990), None, "the transaction is young");
+
+        ends.set(&partition, [offset(0); 2], at(1_000));
         assert_eq!(ends.end(&partition), Some(offset(0)));
     }
 }

@@ -23,6 +23,12 @@ pub struct Measurement<T> {
     pub value: T,
 }
 
+impl<T> Measurement<T> {
+    pub(crate) fn is_within(&self, max_age_ms: u64, now: Timestamp) -> bool {
+        now.as_millis().abs_diff(self.at.as_millis()) < max_age_ms
+    }
+}
+
 pub(crate) struct Measured<T> {
     latest: watch::Sender<Option<Arc<Measurement<T>>>>,
     wanted: Notify,

@@ -1,6 +1,6 @@
 //! Holds the parts of the monitor, and runs their tasks.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,15 +17,20 @@ use sluice_queues::QueueDepth;
 use sluice_raft::RegistryHandle;
 use sluice_raft::agent::HeartbeatSource;
 use sluice_runtime::Deadline;
-use sluice_types::{Clock, ConsumerId, GroupId, Timestamp};
+use sluice_types::{Clock, ConsumerId, Epoch, GroupId, Timestamp};
 
+use crate::backlogs::Backlogs;
+use crate::crash_loops::CrashLoops;
 use crate::groups::{GroupLags, LagMetric};
 use crate::log_ends::LogEnds;
 use crate::measured::{Measured, Measurement};
+use crate::node_rules::NodeRules;
+use crate::queues::{CheckedQueues, QueueMetrics};
 use crate::rates::Samples;
 use crate::recorder::Recorder;
 use crate::sessions::Tracked;
-use crate::{EventLog, SessionClients, millis};
+use crate::troubles::{self, TroubleMetric};
+use crate::{Backlog, EventLog, SessionClients, Trouble, millis};
 
 const QUEUE_DEPTH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,6 +46,13 @@ pub struct MonitorParts {
     pub settings: MetricsSettings,
 }
 
+impl MonitorParts {
+    /// After so many milliseconds, a lag or a depth no longer describes the present.
+    pub(crate) fn max_age_ms(&self) -> u64 {
+        millis(self.settings.lag_interval + Duration::from_secs(90))
+    }
+}
+
 /// Knows the sessions of this node, and the events, rates, groups and queues of the cluster.
 pub struct Monitor {
     pub workers: crate::QueueWorkers,
@@ -52,6 +64,13 @@ pub struct Monitor {
     pub(crate) own_log_ends: Measured<()>,
     pub(crate) group_lags: Arc<Measured<GroupLags>>,
     queue_depths: Measured<BTreeMap<GroupId, QueueDepth>>,
+    pub(crate) checked_queues: Arc<Mutex<CheckedQueues>>,
+    pub(crate) backlogs: Mutex<Backlogs>,
+    pub(crate) crash_loops: Mutex<CrashLoops>,
+    pub(crate) node_rules: Mutex<NodeRules>,
+    /// The sessions that ran on no node when the rules were last applied.
+    pub(crate) stopped_sessions: Mutex<BTreeSet<(ConsumerId, Epoch)>>,
+    pub(crate) troubles: Arc<Measured<Vec<Trouble>>>,
 }
 
 impl Monitor {
@@ -69,20 +88,33 @@ impl Monitor {
         let (lags, clock) = (group_lags.clone(), parts.clock.clone());
         let (identity, registry) = (parts.identity.clone(), parts.registry.clone());
         // A node that has just become the first may have a much older measurement.
-        let max_age = millis(parts.settings.lag_interval + Duration::from_secs(90));
+        let max_age = parts.max_age_ms();
         let current = move || {
             let lags = lags.latest()?;
-            let age = clock.now().as_millis().abs_diff(lags.at.as_millis());
-            (age < max_age && identity.is_first(&registry.nodes())).then_some(lags)
+            (lags.is_within(max_age, clock.now()) && identity.is_first(&registry.nodes()))
+                .then_some(lags)
         };
         let max_groups = parts.settings.max_groups;
         sluice_runtime::register_scraped(metrics, move |metric: &LagMetric| {
             metric.set(current().as_deref(), max_groups);
         })?;
+        let checked_queues = Arc::<Mutex<CheckedQueues>>::default();
+        let checked = checked_queues.clone();
+        sluice_runtime::register_scraped(metrics, move |metric: &QueueMetrics| {
+            metric.set(&checked.lock(), max_groups);
+        })?;
+        let troubles = Arc::<Measured<Vec<Trouble>>>::default();
+        let found = troubles.clone();
+        sluice_runtime::register_scraped(metrics, move |metric: &TroubleMetric| {
+            if let Some(found) = found.latest() {
+                metric.set(&found.value, max_groups);
+            }
+        })?;
         let recorder = Recorder {
             events: EventLog::default(),
             clients: SessionClients::default(),
             registry: parts.registry.clone(),
+            sessions: parts.sessions.clone(),
             clock: parts.clock.clone(),
             expired,
             next_number: 0.into(),
@@ -97,6 +129,12 @@ impl Monitor {
             own_log_ends: Measured::default(),
             group_lags,
             queue_depths: Measured::default(),
+            checked_queues,
+            backlogs: Mutex::default(),
+            crash_loops: Mutex::default(),
+            node_rules: Mutex::default(),
+            stopped_sessions: Mutex::default(),
+            troubles,
         }))
     }
 
@@ -109,12 +147,17 @@ impl Monitor {
     /// Runs the tasks of the monitor until the future is dropped.
     pub async fn run(self: Arc<Self>, peers: impl Peers, metrics: Registry) {
         let interval = self.parts.settings.lag_interval;
-        let is_first = || self.parts.identity.is_first(&self.registry().nodes());
+        let is_first = || self.is_first();
+        let find_troubles = || self.dated(async { self.find_troubles(&metrics) });
+        self.troubles.refresh();
         let (ends, groups, queues) = (&self.own_log_ends, &self.group_lags, &self.queue_depths);
         tokio::join!(
             self.track_sessions(),
             self.sample_rates(&metrics),
             self.exchange(&peers),
+            self.check_queues(&peers),
+            self.troubles
+                .run(troubles::INTERVAL, || true, find_troubles),
             ends.run(
                 interval,
                 || true,
@@ -129,6 +172,11 @@ impl Monitor {
         let value = measuring.await;
         let at = self.now();
         Measurement { at, value }
+    }
+
+    /// Returns whether this node measures groups and queues for the cluster.
+    pub(crate) fn is_first(&self) -> bool {
+        self.parts.identity.is_first(&self.registry().nodes())
     }
 
     pub fn events(&self) -> &EventLog {
@@ -153,13 +201,17 @@ impl Monitor {
     }
 
     async fn measure_queues(&self) -> BTreeMap<GroupId, QueueDepth> {
-        let mut depths = BTreeMap::new();
+        let (mut depths, mut samples) = (BTreeMap::new(), Vec::new());
         for (name, spec) in self.registry().queues() {
             let deadline = Deadline::after(QUEUE_DEPTH_TIMEOUT);
-            if let Some(depth) = self.parts.queues.depth(&name, &spec, deadline).await {
-                depths.insert(name, depth);
-            }
+            let depth = self.parts.queues.depth(&name, &spec, deadline).await;
+            samples.push((
+                Backlog::Queue(name.clone()),
+                depth.as_ref().map(|it| it.messages),
+            ));
+            depths.extend(depth.map(|depth| (name, depth)));
         }
+        self.backlogs.lock().add(self.now().as_millis(), samples);
         depths
     }
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
 
 use crate::Monitor;
+use crate::node_rules::label;
 
 const STEP_MS: i64 = 5_000;
 const RETENTION_MS: i64 = 15 * 60_000;
@@ -28,8 +29,6 @@ pub struct RateSample {
     pub records_out: f64,
     /// Requests per second that got an error, by code.
     pub errors: BTreeMap<String, f64>,
-    /// The lag of all sessions together.
-    pub lag_records: i64,
 }
 
 impl RateSample {
@@ -45,14 +44,9 @@ impl RateSample {
                     | "sluice_queue_messages_received_total"
                     | "sluice_stream_records_total" => totals.records_out += value(),
                     "sluice_http_requests_total" => {
-                        let label = |name| {
-                            let mut labels = metric.get_label().iter();
-                            Some(labels.find(|it| it.name() == name)?.value())
-                        };
+                        let code = label(metric, "code");
                         // A probe of a node that starts or drains is not a refused request.
-                        if let Some(code) = label("code").filter(|code| *code != "ok")
-                            && label("route") != Some("/readyz")
-                        {
+                        if code != "ok" && label(metric, "route") != "/readyz" {
                             *totals.errors.entry(code.to_owned()).or_default() += value();
                         }
                     }
@@ -66,7 +60,6 @@ impl RateSample {
     fn add(&mut self, other: &Self, factor: f64) {
         self.records_in += other.records_in * factor;
         self.records_out += other.records_out * factor;
-        self.lag_records += other.lag_records;
         for (code, count) in &other.errors {
             *self.errors.entry(code.clone()).or_default() += count * factor;
         }
@@ -121,7 +114,6 @@ impl Monitor {
             counts.add(&before, -1.0);
             let mut sample = RateSample {
                 at,
-                lag_records: self.total_lag(),
                 ..RateSample::default()
             };
             sample.add(&counts, since.elapsed().as_secs_f64().recip());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus::IntCounter;
-use sluice_actors::EndReason;
+use sluice_actors::{EndReason, Sessions};
 use sluice_cluster::ownership::{DeleteReason, SessionChange};
 use sluice_raft::{NodeState, RegistryHandle, Session};
 use sluice_types::{Clock, Offsets, Partitions, PrincipalName};
@@ -14,11 +14,14 @@ use crate::{Event, EventKind, EventLog, GroupReading, SessionClients};
 
 /// The most partitions that a text names.
 const MAX_NAMED: usize = 6;
+/// The most partitions of which an event has the offsets.
+const MAX_OFFSETS: usize = 32;
 
 pub(crate) struct Recorder {
     pub(crate) events: EventLog,
     pub(crate) clients: SessionClients,
     pub(crate) registry: RegistryHandle,
+    pub(crate) sessions: Sessions,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) expired: IntCounter,
     pub(crate) next_number: AtomicU64,
@@ -29,6 +32,7 @@ type What = (EventKind, &'static str, String);
 
 impl Recorder {
     pub(crate) fn session_changed(&self, session: &Session, change: SessionChange<'_>) {
+        self.note_uncommitted(Some(session));
         let what = match change {
             SessionChange::Created => {
                 self.clients.forget(&session.id);
@@ -43,7 +47,24 @@ impl Recorder {
         if what.0 == EventKind::Expired {
             self.expired.inc();
         }
-        self.record(session, what);
+        self.record(session, what, None);
+    }
+
+    /// Records the clients that have stopped without committing. The registry may no longer have the
+    /// session that has `changed`.
+    pub(crate) fn note_uncommitted(&self, changed: Option<&Session>) {
+        for (id, offsets) in self.sessions.take_uncommitted() {
+            let stored = self.registry.lookup(&id);
+            let Some(session) = changed.filter(|it| it.id == id).or(stored.as_deref()) else {
+                continue;
+            };
+            let first = || offsets.iter().map(|(partition, at)| (partition, *at));
+            let names = first().map(|(partition, at)| format!("{partition} from offset {at}"));
+            let names = Vec::from_iter(names.take(MAX_NAMED)).join(", ");
+            let detail = format!("Its client has stopped or restarted without committing {names}.");
+            let what = (EventKind::Uncommitted, "client_stopped", detail);
+            self.record(session, what, Some(first().take(MAX_OFFSETS).collect()));
+        }
     }
 
     /// Records a new assignment. `before` is `None` for the first one of this owner.
@@ -62,7 +83,7 @@ impl Recorder {
         let empty = now.is_empty().then(|| "Has no partitions.".to_owned());
         let parts = [list("Gets", now, before), list("Loses", before, now), empty];
         let detail = parts.into_iter().flatten().collect::<Vec<_>>().join(" ");
-        self.record(of, (EventKind::Rebalanced, reason, detail));
+        self.record(of, (EventKind::Rebalanced, reason, detail), None);
     }
 
     /// Tells where a session comes from. The id of an event begins with its node's incarnation.
@@ -95,7 +116,12 @@ impl Recorder {
         }
     }
 
-    fn record(&self, session: &Session, (kind, reason, detail): What) {
+    fn record(
+        &self,
+        session: &Session,
+        (kind, reason, detail): What,
+        uncommitted: Option<Offsets>,
+    ) {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let mut event = Event {
             id: format!("{:x}-{number}", session.owner.incarnation.get()),
@@ -108,6 +134,7 @@ impl Recorder {
             group_id: Some(session.spec.group_id.clone()),
             principal: session.spec.principal.as_ref().map(|it| it.name.clone()),
             reading: None,
+            uncommitted,
         };
         if event.is_end() && reason != "subscribe_failed" {
             event.reading = Some(GroupReading::of(session));
@@ -142,6 +169,7 @@ impl Recorder {
                 group_id: None,
                 principal: None,
                 reading: None,
+                uncommitted: None,
             };
             self.events.add(Arc::new(event), false);
         }

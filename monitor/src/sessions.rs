@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sluice_actors::{PartitionStatus, SessionStatus};
 use sluice_raft::Session;
 use sluice_types::{
-    AssignmentMode, ConsumerId, Epoch, KafkaIdentity, Offset, Partitions, TopicName, TopicPartition,
+    AssignmentMode, ConsumerId, Epoch, Offset, Partitions, TopicName, TopicPartition,
 };
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
@@ -26,11 +26,14 @@ pub struct LiveSession {
     /// How many partitions it has; `null` while it waits for its group.
     #[schema(required)]
     pub partitions: Option<usize>,
-    /// The records of its partitions that it has not committed, delivered or not.
-    pub lag_records: i64,
+    /// The records of its partitions that it has not committed, delivered or not. `null` if that
+    /// is not known: while it waits for its group, or cannot reach Kafka.
+    #[schema(required)]
+    pub lag_records: Option<i64>,
     /// How long the oldest of them has been in its log at least, in milliseconds. This counts from
     /// when the session's node first saw the record.
-    pub lag_ms: u64,
+    #[schema(required)]
+    pub lag_ms: Option<u64>,
     /// The time since the last request that renewed the session, in milliseconds.
     pub idle_ms: u64,
     /// Whether a poll waits for records.
@@ -56,11 +59,13 @@ pub struct SessionPartition {
     pub committed: i64,
     /// The next offset that a poll returns.
     pub position: i64,
-    /// The end of the log; `null` if it is not known yet.
+    /// The end of the log; `null` if it is not known, and then the lag is `null` too.
     #[schema(required)]
     pub end: Option<i64>,
-    pub lag_records: i64,
-    pub lag_ms: u64,
+    #[schema(required)]
+    pub lag_records: Option<i64>,
+    #[schema(required)]
+    pub lag_ms: Option<u64>,
 }
 
 /// Holds all that the owner knows about a session.
@@ -81,6 +86,10 @@ pub(crate) struct Tracked {
     changed_at: Instant,
     /// Changes with each commit.
     commit_sum: i64,
+    /// When that sum last changed.
+    progressed_at: Instant,
+    /// When a poll was last seen waiting.
+    waited_at: Instant,
     /// When it last committed, or had nothing to commit.
     committed_at: Instant,
     /// The partitions with unread records: their positions, and since when they have had both.
@@ -106,15 +115,7 @@ impl Monitor {
         Some(self.describe(&*self.registry().lookup(id)?, &status))
     }
 
-    pub(crate) fn total_lag(&self) -> i64 {
-        let (statuses, now) = (self.parts.sessions.statuses(), Instant::now());
-        let ends = self.log_ends.lock();
-        let partitions = statuses.values().flat_map(|status| &status.partitions);
-        let lags = partitions.map(|it| describe_partition(it, &ends, now).lag_records);
-        lags.sum()
-    }
-
-    fn describe(&self, session: &Session, status: &SessionStatus) -> SessionDetail {
+    pub(crate) fn describe(&self, session: &Session, status: &SessionStatus) -> SessionDetail {
         let (now, requests) = (Instant::now(), self.clients().of(&session.id));
         let recent = self.now().as_millis() - RECENT_MS;
         let superseded = requests
@@ -133,7 +134,7 @@ impl Monitor {
         for it in &status.partitions {
             let unread_for = ends.age(&it.partition, it.position, now);
             seen.unread_for = seen.unread_for.max(unread_for);
-            partitions.push(describe_partition(it, &ends, now));
+            partitions.push(describe_partition(it, &ends, seen.lacks_kafka, now));
         }
         drop(ends);
         // Then the records cannot be read yet, for example those of an open transaction.
@@ -141,7 +142,13 @@ impl Monitor {
             seen.unread_for = Duration::ZERO;
         }
         partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-        seen.lag = partitions.iter().map(|it| it.lag_records).sum();
+        seen.lag = partitions.iter().filter_map(|it| it.lag_records).sum();
+        let is_next = |partition: &TopicPartition, offset: Offset| {
+            let mut all = status.partitions.iter();
+            all.any(|it| it.partition == *partition && it.committed == offset)
+        };
+        let group = &session.spec.group_id;
+        seen.crash_loop = self.crash_loops.lock().describe(group, is_next);
         if let Some(tracked) = self.tracked.lock().get(&session.id) {
             let unchanged_for = now - tracked.changed_at;
             let is_member =
@@ -158,13 +165,27 @@ impl Monitor {
                 let since = |partition| Some(tracked.unread.get(partition)?.1);
                 seen.blocked = all.find(|it| since(*it).is_some_and(|at| now - at >= PATIENCE));
             }
+            let polled_at = tracked.waited_at.max(tracked.changed_at);
+            if !status.has_waiting_poll {
+                let polled_at = status.polled_at.map_or(polled_at, |it| it.max(polled_at));
+                seen.not_polled_for = now - polled_at;
+            }
+            seen.no_commit_for = now - tracked.progressed_at;
             let interval = session.spec.auto_commit_interval * session.spec.auto_commit.into();
             seen.uncommitted_for = (now - tracked.committed_at).saturating_sub(interval);
         }
+        let mut all = status.partitions.iter();
+        if let Some(it) = all.find(|it| Some(&it.partition) == seen.blocked) {
+            let ends = self.log_ends.lock();
+            seen.open_transaction = ends.open_transaction(&it.partition, it.position);
+        }
+        let has_ends = partitions.iter().all(|it| it.end.is_some());
+        let is_known = status.is_running && !seen.lacks_kafka && has_ends;
+        let lag_ms = partitions.iter().filter_map(|it| it.lag_ms).max();
         let live = LiveSession {
             partitions: status.is_running.then_some(partitions.len()),
-            lag_records: seen.lag,
-            lag_ms: partitions.iter().map(|it| it.lag_ms).max().unwrap_or(0),
+            lag_records: is_known.then_some(seen.lag),
+            lag_ms: is_known.then_some(lag_ms.unwrap_or(0)),
             idle_ms: millis(status.idle_time),
             poll_waiting: status.has_waiting_poll,
             client_address: requests.first().and_then(|it| it.address),
@@ -191,6 +212,7 @@ impl Monitor {
             }
             ends.forget_unused(now);
             drop(ends);
+            self.recorder.note_uncommitted(None);
             let sessions = &self.parts.sessions;
             self.clients()
                 .retain(|id| statuses.contains_key(id) || sessions.get(id).is_some());
@@ -203,6 +225,8 @@ impl Monitor {
                     is_running: false,
                     changed_at: now,
                     commit_sum: 0,
+                    progressed_at: now,
+                    waited_at: now,
                     committed_at: now,
                     unread: HashMap::new(),
                 });
@@ -214,6 +238,12 @@ impl Monitor {
     fn track(&self, id: &ConsumerId, tracked: &mut Tracked, status: &SessionStatus, now: Instant) {
         let partitions = || status.partitions.iter();
         let commit_sum = partitions().fold(0, |sum, it| it.committed.get().wrapping_add(sum));
+        if commit_sum != tracked.commit_sum {
+            tracked.progressed_at = now;
+        }
+        if status.has_waiting_poll {
+            tracked.waited_at = now;
+        }
         if commit_sum != tracked.commit_sum || !partitions().any(|it| it.has_uncommitted) {
             (tracked.commit_sum, tracked.committed_at) = (commit_sum, now);
         }
@@ -260,26 +290,33 @@ impl Monitor {
             }
         }
         for (user, topics) in topics {
-            let _ = self.log_bounds(topics, &KafkaIdentity::shared(user)).await;
+            let _ = self.log_bounds(topics, user).await;
         }
     }
 }
 
-fn describe_partition(status: &PartitionStatus, ends: &LogEnds, now: Instant) -> SessionPartition {
+fn describe_partition(
+    status: &PartitionStatus,
+    ends: &LogEnds,
+    lacks_kafka: bool,
+    now: Instant,
+) -> SessionPartition {
     // Transaction markers, and records that a filter has left out, need no commit.
     let done = match status.has_uncommitted {
         true => status.committed,
         false => status.position,
     };
     let end = ends.end(&status.partition).max(status.end);
-    let end = end.map(|end| end.max(status.position).get());
+    let end = end
+        .filter(|_| !lacks_kafka)
+        .map(|end| end.max(status.position).get());
     SessionPartition {
         topic: status.partition.topic.clone(),
         partition: status.partition.partition.get(),
         committed: status.committed.get(),
         position: status.position.get(),
         end,
-        lag_records: end.unwrap_or(status.position.get()) - done.get(),
-        lag_ms: millis(ends.age(&status.partition, done, now)),
+        lag_records: end.map(|end| end - done.get()),
+        lag_ms: end.map(|_| millis(ends.age(&status.partition, done, now))),
     }
 }

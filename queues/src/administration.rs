@@ -147,13 +147,10 @@ pub(crate) async fn depth(
     log: &DeliveryLog,
     queue: &Queue,
 ) -> Result<QueueDepth, Error> {
-    let (messages, dead_letters) = futures::join!(
-        count_messages(client, log, queue),
-        log.count_letters(&queue.spec.dead_letter_topic)
-    );
+    let count = count_messages(client, log, queue).await?;
     Ok(QueueDepth {
-        messages: messages?.depth,
-        dead_letters: dead_letters.ok(),
+        messages: count.depth,
+        dead_letters: count.dead_letters,
         stored: log.view().status(deliveries::now(), |_| true),
     })
 }
@@ -198,9 +195,11 @@ async fn count_messages(
     let topics: BTreeSet<_> = partitions.keys().map(|key| key.topic).collect();
     log.sync().await?;
     let purged_before = |partition| log.view().purged_before(partition);
-    let lag = client
-        .group_lag(&queue.name, partitions, purged_before)
-        .await?;
+    let (lag, dead_letters) = futures::join!(
+        client.group_lag(&queue.name, partitions, purged_before),
+        log.count_letters(&queue.spec.dead_letter_topic)
+    );
+    let lag = lag?;
     // Again after the lag, so that a message that moves to the log meanwhile is not missed.
     log.sync().await?;
     let (view, now) = (log.view(), deliveries::now());
@@ -221,6 +220,7 @@ async fn count_messages(
     Ok(MessageCount {
         depth: unfinished + view.depth(now, |id| topics.contains(&id)),
         stored_open: view.status(now, |_| true).open as u64,
+        dead_letters: dead_letters.ok(),
         positions: positions.chain(first_due).collect(),
     })
 }

@@ -1,18 +1,21 @@
 //! Serves the queues of a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, FutureExt, join_all};
 use sluice_runtime::Budget;
-use sluice_types::{GroupId, Limit, Offset, Partition, PrincipalName, QueueSpec, TopicName};
+use sluice_types::{
+    GroupId, KafkaUserName, Limit, Offset, Partition, PrincipalName, QueueSpec, TopicName,
+    TopicPartition,
+};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::deliveries::{DeliveryLogs, LogResources, RunningLog};
-use crate::kafka::RecordMemory;
+use crate::kafka::{LATEST, RecordMemory};
 use crate::kafka_clients::KafkaClients;
 use crate::member::{ShareMember, ShareMemberResources};
 use crate::member_table::{CLEANUP_INTERVAL, ShareMemberTable, close_unused};
@@ -289,6 +292,21 @@ impl Queues {
         Box::pin(async move {
             administration::count_messages_of_all(&client, &self.0.logs, queues, deadline).await
         })
+    }
+
+    /// Returns the high watermarks of any topics, without the partitions that have no leader.
+    pub fn high_watermarks<'a>(
+        &'a self,
+        user: Option<&KafkaUserName>,
+        topics: &'a BTreeSet<TopicName>,
+        deadline: Instant,
+    ) -> Response<'a, BTreeMap<TopicPartition, i64>> {
+        let client = self.0.clients.of_user(user);
+        let asking = async move {
+            let leaders = client.leaders(topics).await?.partitions;
+            Ok(client.offsets(&leaders, LATEST).await?)
+        };
+        Box::pin(timeout_at(deadline, asking).map(|it| it.unwrap_or(Err(Error::KafkaTimeout))))
     }
 
     /// Returns the status of the queue on this node: its waiting requests, and the open messages

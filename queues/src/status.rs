@@ -24,6 +24,8 @@ pub struct MessageCount {
     pub depth: u64,
     /// How many of them are open and in the delivery log, so that no member holds them.
     pub stored_open: u64,
+    /// As in [`QueueDepth`].
+    pub dead_letters: Option<u64>,
     /// The next message of each partition that has some, and the first due one of the delivery log.
     /// While workers wait, each of them changes within seconds.
     pub positions: BTreeSet<Position>,

@@ -33,7 +33,7 @@ use super::rebalance::NewPartitions;
 use super::seek::Rewind;
 use super::timers::{DeadlineTimer, DeniedAccess, IdleTimer};
 use crate::metrics::Metrics;
-use crate::status::{PartitionStatus, SessionStatus, Statuses};
+use crate::status::{PartitionStatus, SessionStatus, Statuses, Uncommitted};
 use crate::{
     Assignment, EndReason, OpenRequest, SessionError, SessionRegistry, SessionSnapshot,
     SnapshotState,
@@ -291,6 +291,7 @@ impl SessionActor {
             epoch: claim.epoch,
             is_running: self.is_running(),
             has_waiting_poll: self.polls.iter().any(|poll| !poll.reply.is_closed()),
+            polled_at: self.last_poll_served,
             was_empty: self.last_poll == PollOutcome::Empty,
             awaits_schema: self.schemas.is_awaited || self.last_poll == PollOutcome::NoSchema,
             idle_time: self.idle_timer.elapsed(),
@@ -299,6 +300,18 @@ impl SessionActor {
             partitions: partitions.collect(),
         });
         self.env.statuses.lock().insert(claim.id.clone(), status);
+    }
+
+    /// Tells operators which delivered records the client leaves uncommitted.
+    pub(super) fn report_uncommitted(&self) {
+        let partitions = self.member.state.partition_states().iter();
+        let open = partitions.filter(|it| it.has_uncommitted());
+        let offsets =
+            Offsets::from_iter(open.map(|it| (it.topic_partition.clone(), it.last_commit())));
+        if !offsets.is_empty() {
+            let id = self.open_request.claim.id.clone();
+            self.env.uncommitted.lock().insert(id, offsets);
+        }
     }
 
     /// Describes the session. Asks Kafka for the committed offsets and the ends of the logs, and
@@ -422,6 +435,7 @@ pub(crate) struct Environment {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
     pub(crate) statuses: Statuses,
+    pub(crate) uncommitted: Uncommitted,
     pub(crate) response_budget: ResponseBudget,
     pub(crate) chunk_pool: ChunkPool,
 }

@@ -177,6 +177,9 @@ impl SessionActor {
             let commit_result = committing.await;
             then(move |actor, _| {
                 actor.record_commit_result(CommitKind::Auto, &commit_result);
+                if why == FinishReason::Deleted {
+                    actor.report_uncommitted();
+                }
                 let _ = op.reply.send(true);
             })
         })

@@ -162,7 +162,10 @@ impl Handler<SessionRequest> for SessionActor {
                 }
                 match resume_from {
                     ResumeFrom::Position => {}
-                    ResumeFrom::Committed => self.begin_rewind(None, ctx),
+                    ResumeFrom::Committed => {
+                        self.report_uncommitted();
+                        self.begin_rewind(None, ctx);
+                    }
                     ResumeFrom::Cursor(cursor) => self.begin_rewind(Some(cursor), ctx),
                 }
                 self.wait_until_ready(reply);

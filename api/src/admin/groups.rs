@@ -78,8 +78,8 @@ async fn list(request: &RequestContext, Query(query): Query<GroupQuery>) -> Resu
                 sessions: sessions.get(&id).copied().unwrap_or(0),
                 group_id: ApiGroupId(id),
                 topics: reading.topics,
-                lag_records: lag.map(|lag| lag.records()),
-                lag_ms: lag.map(|lag| lag.lag_ms),
+                lag_records: lag.and_then(|lag| lag.records()),
+                lag_ms: lag.and_then(|lag| lag.millis()),
             });
         }
     }
@@ -100,7 +100,7 @@ operation! {
     /// group that does not exist has no members and no partitions.
     DESCRIBE: GET "/api/groups/{group}" => serve_here(describe),
     access: Admin(Read),
-    errors: &[KAFKA_ERRORS],
+    errors: &[KAFKA_ERRORS, &[PartitionUnavailable]],
     openapi: {
         operation_id = "describeGroup",
         params(("group" = ApiGroupId, Path, description = "The group")),

@@ -41,7 +41,7 @@ operation! {
 
 /// The rates of the cluster.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"samples": [{"at": 1704537600000i64, "records_in": 120.4, "records_out": 240.8, "errors": {"superseded": 0.2}, "lag_records": 31}]}))]
+#[schema(example = json!({"samples": [{"at": 1704537600000i64, "records_in": 120.4, "records_out": 240.8, "errors": {"superseded": 0.2}}]}))]
 struct Rates {
     /// The oldest first.
     samples: Vec<RateSample>,

@@ -1,4 +1,4 @@
-//! Serves operators: metrics, sessions, groups, queues, streams, events, and the nodes of the cluster.
+//! Serves operators: troubles, metrics, sessions, groups, queues, streams, events and nodes.
 
 pub mod cluster_response;
 mod events;
@@ -11,10 +11,11 @@ mod seek;
 pub mod session_response;
 mod sessions;
 mod streams;
+mod troubles;
 
 use sluice_cluster::operations::PeerCall;
 use sluice_http::peer::AccessRulesQuery;
-use sluice_monitor::{EventsQuery, LagsQuery};
+use sluice_monitor::{Backlog, EventsQuery, LagsQuery, TroublesQuery};
 
 use crate::prelude::*;
 
@@ -23,6 +24,8 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
     tag: "operations",
     dialect: &Dialect::SLUICE,
     routes: &[
+        &troubles::LIST,
+        &troubles::BACKLOG,
         &metrics::METRICS,
         &sessions::LIST,
         &sessions::INSPECT,
@@ -52,6 +55,8 @@ pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
         query_route!(queues::QueuesQuery, queues::node_queues),
         query_route!(AccessRulesQuery, nodes::access_rules),
         query_route!(EventsQuery, |state, it| state.monitor.event_batch(*it)),
+        query_route!(TroublesQuery, troubles::of_node),
+        query_route!(Backlog, troubles::samples),
         query_route!(LagsQuery, |state, _| state.monitor.latest_lags()),
     ],
     ..ApiDefinition::FOR_PEERS

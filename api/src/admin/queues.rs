@@ -47,10 +47,12 @@ struct InspectedQueue {
     /// About how many messages workers have or can get; `null` if Kafka has not told.
     #[schema(required)]
     depth: Option<u64>,
-    /// How many messages workers hold.
-    open: usize,
-    /// How many released messages wait for their delay.
-    delayed: usize,
+    /// How many messages workers hold; `null` if `depth` is.
+    #[schema(required)]
+    open: Option<usize>,
+    /// How many released messages wait for their delay; `null` if `depth` is.
+    #[schema(required)]
+    delayed: Option<usize>,
     /// How many requests wait for messages.
     waiting: usize,
     /// For how many milliseconds the oldest open message has been held; `null` if there is none.
@@ -116,8 +118,8 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
                 topics: spec.topics.clone(),
                 dead_letter_topic: ApiTopicName(spec.dead_letter_topic.clone()),
                 depth: depth.map(|depth| depth.messages),
-                open: all.open,
-                delayed: all.delayed,
+                open: depth.map(|_| all.open),
+                delayed: depth.map(|_| all.delayed),
                 waiting: all.waiting,
                 oldest_open_ms: all.oldest.map(|oldest| oldest.open_ms),
                 dead_letters: depth.and_then(|depth| depth.dead_letters),

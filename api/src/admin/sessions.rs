@@ -96,7 +96,8 @@ choice! {
     /// A diagnosis of sessions.
     ApiCause(Cause) as "CauseFilter" {
         KafkaUnreachable = "kafka_unreachable", KafkaError = "kafka_error", SharedId = "shared_id",
-        Joining = "joining", NotPolling = "not_polling", NotCommitting = "not_committing",
+        CrashLoop = "crash_loop", Joining = "joining", NotPolling = "not_polling", Hanging = "hanging",
+        NotCommitting = "not_committing", OpenTransaction = "open_transaction",
         Blocked = "blocked", TooSlow = "too_slow", NoPartitions = "no_partitions",
     }
 }

@@ -1,15 +1,17 @@
 //! Serves the console, a web page for operators: `/console`. Its files in `page/` are served as they
 //! are. They are public, because they hold no data: the page asks the admin API.
 
+use actix_web::http::StatusCode;
 use actix_web::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, LOCATION, REFERRER_POLICY,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use sluice_http::route::Route;
 
 use crate::prelude::*;
 
 pub(crate) static API: ApiDefinition =
-    ApiDefinition::new(&[PortKind::Admin], "operations", &[&PAGE, FILE]);
+    ApiDefinition::new(&[PortKind::Admin], "operations", &[&PAGE, ROOT, FILE]);
 
 /// The page shows names and records from strangers. With this policy, the browser runs only the
 /// page's own files, contacts no other host, and turns no text into markup (Trusted Types).
@@ -43,6 +45,7 @@ const FILES: &[(&str, &str)] = files![
     "streams.js",
     "style.css",
     "topics.js",
+    "troubles.js",
     "workers.js"
 ];
 
@@ -62,6 +65,19 @@ async fn page(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     Ok(reply("text/html", include_str!("page/index.html")))
 }
 
+/// Leads from the address of the port to the page. The document does not list it.
+const ROOT: &Route = operation!(GET "/", Read View, serve_here(root), Public);
+
+async fn root(_: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
+    Ok(redirect("console"))
+}
+
+/// The target is relative, so that it also works behind a proxy that adds a prefix.
+fn redirect(target: &'static str) -> Reply {
+    let reply = reply("text/plain", "").with_status(StatusCode::FOUND);
+    reply.header(LOCATION, HeaderValue::from_static(target))
+}
+
 /// Serves the files that the page loads. The document does not list it.
 const FILE: &Route = operation!(GET "/console/{file:.*}", Read View, serve_here(file), Public);
 
@@ -69,8 +85,7 @@ async fn file(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
     let name = request.path_param("file");
     if name.is_empty() {
         // The page finds its files and the API relative to a path without a slash at its end.
-        let moved = r#"<meta http-equiv="refresh" content="0; url=../console">"#;
-        return Ok(reply("text/html", moved));
+        return Ok(redirect("../console"));
     }
     let Some((_, text)) = FILES.iter().find(|file| file.0 == name) else {
         let detail = "There is no such file under /console.";

@@ -1,6 +1,6 @@
 //! Serves this node's requests to the queues of the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,9 @@ use sluice_queues::{
 };
 use sluice_raft::{Node, QueueRevision, QueueStatus, RegistryHandle};
 use sluice_runtime::{Budget, Deadline, ResponseBudget};
-use sluice_types::{GroupId, KafkaUserName, Offset, Partition, QueueSpec, TopicName};
+use sluice_types::{
+    GroupId, KafkaUserName, Offset, Partition, QueueSpec, TopicName, TopicPartition,
+};
 use tokio::time::{Instant, sleep_until};
 
 use super::client_limits::ClientLimits;
@@ -384,6 +386,21 @@ impl ClusterQueues {
                 None
             }
         }
+    }
+
+    /// Returns the ends of logs including open transactions, which the clients of librdkafka here do
+    /// not see. The result is empty if Kafka does not report them.
+    pub async fn high_watermarks(
+        &self,
+        user: Option<&KafkaUserName>,
+        topics: &BTreeSet<TopicName>,
+        deadline: Deadline,
+    ) -> BTreeMap<TopicPartition, i64> {
+        let asking = self
+            .queues
+            .high_watermarks(user, topics, deadline.instant());
+        let log = |error: &sluice_queues::Error| tracing::debug!(%error, "no high watermarks");
+        asking.await.inspect_err(log).unwrap_or_default()
     }
 
     /// Stops the queues of this node, because it stops. Returns when its messages are finished or in

@@ -13,14 +13,12 @@
 //!   client_limits.rs       how much of this node a principal can use
 //!   received_messages.rs   messages that go back if their client does not get them
 //!   receipt.rs             names a message and the node that holds it
-//!   depth_metric.rs        exports how many messages each queue has
-//!   stalls.rs              finds queues that deliver nothing although workers wait
+//!   stalls.rs              finds queues that do not advance, with or without workers
 //! ```
 
 mod client_limits;
 mod cluster_queues;
 mod definition;
-mod depth_metric;
 mod error;
 mod kafka_login;
 mod open_queues;
@@ -37,4 +35,4 @@ pub(crate) use kafka_login::SharedKafkaProperties;
 pub use receipt::{Receipt, parse_queue_name};
 pub use received_messages::ReceivedMessages;
 pub use rights::{QueueAccess, configure_rights, push_rights};
-pub use stalls::{NodeQueueStatus, QueueStatusQuery};
+pub use stalls::{NodeQueueStatus, QueueCheck, QueueStatusQuery};

@@ -1,4 +1,5 @@
-//! Finds queues with a partition that does not advance, although workers wait.
+//! Finds queues with a partition that does not advance: because they have no workers, or although
+//! workers wait.
 //!
 //! Each node remembers when a worker last waited in vain. The node that counts the messages of all
 //! queues compares that with the positions of the queue in its last rounds.
@@ -12,6 +13,7 @@ use sluice_types::GroupId;
 use tokio::time::{Duration, Instant};
 
 use super::ClusterQueues;
+use super::cluster_queues::as_node;
 use crate::identity::NodeIdentity;
 use crate::operations::{PeerCall, Peers, ask_living_nodes};
 
@@ -22,6 +24,20 @@ const STALLED_ROUNDS: u32 = 2;
 const IDLE_WAIT: Duration = Duration::from_millis(500);
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest time for counting the messages of all queues.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What one round has found out about a queue. `None` means that Kafka has not told.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueCheck {
+    pub depth: Option<u64>,
+    pub dead_letters: Option<u64>,
+    /// Whether waiting workers get none of the messages of a partition.
+    pub is_stalled: bool,
+    /// Whether it has had messages for a whole round, and no worker has asked for one or held one.
+    pub lacks_workers: bool,
+}
 
 /// Asks a node what it knows about this queue.
 #[derive(Serialize, Deserialize)]
@@ -61,6 +77,8 @@ struct StallEvidence {
 struct Backlog {
     /// Without the open messages in the delivery log.
     depth: u64,
+    has_stored_open: bool,
+    lacks_workers: bool,
     /// Those that were the same in all rounds without progress.
     positions: BTreeSet<Position>,
     counted_at: Instant,
@@ -72,6 +90,8 @@ impl Backlog {
     fn new(count: MessageCount, counted_at: Instant) -> Self {
         Self {
             depth: count.depth.saturating_sub(count.stored_open),
+            has_stored_open: count.stored_open > 0,
+            lacks_workers: false,
             positions: count.positions,
             counted_at,
             since: counted_at,
@@ -90,7 +110,12 @@ impl Backlog {
         let has_idle_workers = is_waiting || nodes.iter().any(|node| in_round(node.idle_ms));
         let positions = &self.positions & &new.positions;
         if positions.is_empty() || !has_idle_workers || new.depth <= open as u64 {
-            return new;
+            let has_open = open > 0 || self.has_stored_open || new.has_stored_open;
+            let has_workers = has_open || has_delivered || has_idle_workers;
+            return Self {
+                lacks_workers: !has_workers && !positions.is_empty() && new.depth > 0,
+                ..new
+            };
         }
         Self {
             positions,
@@ -119,7 +144,7 @@ impl QueueActivity {
     }
 
     /// Forgets all other queues than these, and all backlogs if another node checks them.
-    pub(super) fn retain(&self, existing: &BTreeSet<&GroupId>, is_checking: bool) {
+    fn retain(&self, existing: &BTreeSet<&GroupId>, is_checking: bool) {
         self.0.lock().retain(|name, activity| {
             activity.backlog.take_if(|_| !is_checking);
             existing.contains(name)
@@ -144,25 +169,63 @@ impl ClusterQueues {
         }
     }
 
-    /// Returns whether a queue is stalled, and logs when that changes. Kafka has reported `count`
-    /// after `counted_at`. While Kafka or a node does not respond, the result stays as it was.
-    pub(super) async fn check_for_stall(
+    /// Checks all queues once. One node of the cluster does that at regular intervals. The others
+    /// call it without `is_checking`, which only forgets deleted queues.
+    pub async fn check_all(
+        &self,
+        is_checking: bool,
+        identity: &NodeIdentity,
+        peers: &impl Peers,
+    ) -> Vec<(GroupId, QueueCheck)> {
+        let queues = self.registry.queues();
+        let names = queues.iter().map(|(name, _)| name).collect();
+        self.activity.retain(&names, is_checking);
+        if !is_checking || queues.is_empty() {
+            return Vec::new();
+        }
+        let queues = Vec::from_iter(queues.iter().map(|(name, spec)| as_node(name, spec)));
+        let counted_at = Instant::now();
+        let deadline = counted_at + COUNT_TIMEOUT;
+        let counts = match self.check_kafka() {
+            Ok(()) => self.queues.count_messages(&queues, deadline).await,
+            Err(_) => vec![None; queues.len()],
+        };
+        let mut checks = Vec::new();
+        for (queue, count) in queues.into_iter().zip(counts) {
+            let depth = count.as_ref().map(|it| it.depth);
+            let dead_letters = count.as_ref().and_then(|it| it.dead_letters);
+            if let Some(count) = count {
+                self.note_count(&queue.name, count, counted_at, identity, peers)
+                    .await;
+            }
+            let backlog = self.activity.of(&queue.name).backlog;
+            let check = QueueCheck {
+                depth,
+                dead_letters,
+                is_stalled: backlog.as_ref().is_some_and(Backlog::is_stalled),
+                lacks_workers: backlog.is_some_and(|it| it.lacks_workers),
+            };
+            checks.push((queue.name, check));
+        }
+        checks
+    }
+
+    /// Updates the backlog of a queue, and logs when a stall begins or ends. Kafka has reported
+    /// `count` after `counted_at`. While a node does not respond, the backlog stays as it was.
+    async fn note_count(
         &self,
         queue: &GroupId,
-        count: Option<MessageCount>,
+        count: MessageCount,
         counted_at: Instant,
         identity: &NodeIdentity,
         peers: &impl Peers,
-    ) -> bool {
+    ) {
         let last = self.activity.of(queue).backlog;
         let was_stalled = last.as_ref().is_some_and(Backlog::is_stalled);
-        let Some(count) = count else {
-            return was_stalled;
-        };
         let mut backlog = Backlog::new(count, counted_at);
         if let Some(last) = last.filter(|last| !last.positions.is_disjoint(&backlog.positions)) {
             let Some(nodes) = self.ask_nodes(queue, identity, peers).await else {
-                return was_stalled;
+                return;
             };
             backlog = last.followed_by(backlog, &nodes, Instant::now());
         }
@@ -179,7 +242,6 @@ impl ClusterQueues {
         }
         let mut queues = self.activity.0.lock();
         queues.entry(queue.clone()).or_default().backlog = Some(backlog);
-        is_stalled
     }
 
     /// Returns the status of a queue on all living nodes; `None` if one does not respond.
@@ -206,9 +268,9 @@ mod tests {
 
     use super::*;
 
-    /// Returns whether three messages are stalled after each of three rounds of 30 s, at whose
+    /// Returns the backlog of three messages after each of three rounds of 30 s, at whose
     /// ends two nodes have this status. One partition advances, and another one by `step`.
-    fn stalled_in_rounds(nodes: &[NodeQueueStatus; 2], step: i64) -> [bool; 3] {
+    fn rounds(nodes: &[NodeQueueStatus; 2], step: i64) -> [Backlog; 3] {
         let start = Instant::now();
         let count = |round: u32| {
             let position = |number, step| Position {
@@ -221,6 +283,7 @@ mod tests {
             let count = MessageCount {
                 depth: 3,
                 stored_open: 0,
+                dead_letters: None,
                 positions: [position(0, 1), position(1, step)].into(),
             };
             Backlog::new(count, start + round * Duration::from_secs(30))
@@ -230,7 +293,7 @@ mod tests {
             let new = count(round);
             let now = new.counted_at;
             backlog = backlog.clone().followed_by(new, nodes, now);
-            backlog.is_stalled()
+            backlog.clone()
         })
     }
 
@@ -270,8 +333,10 @@ mod tests {
             ),
         ] {
             let expected = [false, is_stalled, is_stalled];
-            assert_eq!(stalled_in_rounds(&nodes, 0), expected, "{case}");
-            assert_eq!(stalled_in_rounds(&nodes, 1), [false; 3], "{case}");
+            let stalled = |step| rounds(&nodes, step).map(|it| it.is_stalled());
+            assert_eq!((stalled(0), stalled(1)), (expected, [false; 3]), "{case}");
+            let lacks_workers = rounds(&nodes, 0).map(|it| it.lacks_workers);
+            assert_eq!(lacks_workers, [case == "no workers"; 3], "{case}");
         }
     }
 }

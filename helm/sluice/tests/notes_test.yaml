@@ -9,6 +9,7 @@ tests:
       - matchRegexRaw: {pattern: 'Sluice \S+ is installed as proxy-sluice, with 3 node\(s\), for Kafka at kafka-0\.kafka:9092\.'}
       - matchRegexRaw: {pattern: 'kubectl --namespace shop rollout status statefulset/proxy-sluice'}
       - matchRegexRaw: {pattern: 'helm --namespace shop test proxy'}
+      - matchRegexRaw: {pattern: 'http://localhost:9091/console[^$]*port-forward pod/proxy-sluice-0 9091:9091'}
       - notMatchRegexRaw: {pattern: 'Fewer than three|An even number|a cluster of one'}
       - matchRegexRaw: {pattern: 'There is no access control'}
   - it: says that clients need a credential

@@ -129,7 +129,7 @@ impl App {
             let peers = reload().map_or_else(|| peers_at_start.clone(), |now| now.cluster.peers);
             peers.iter().map(ToString::to_string).collect()
         };
-        state.join_cluster(&state.peers, contacts).await?;
+        state.join_cluster(&state.peers, contacts).await;
         log_listening(&http, admin, internal, &security, state.access.mode());
         Ok(RunningNode {
             http,

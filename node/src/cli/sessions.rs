@@ -130,8 +130,8 @@ fn table(sessions: &[ListedConsumer]) -> String {
             or_dash(session.principal.as_ref()),
             or_dash(live.and_then(|live| live.client_address)),
             session.owner.to_string(),
-            or_dash(live.map(|live| live.lag_records)),
-            or_dash(live.map(|live| seconds(live.lag_ms))),
+            or_dash(live.and_then(|live| live.lag_records)),
+            or_dash(live.and_then(|live| live.lag_ms).map(seconds)),
             or_dash(live.map(|live| seconds(live.idle_ms))),
             or_dash(diagnosis.map(|diagnosis| &diagnosis.detail)),
         ]
@@ -153,7 +153,7 @@ fn explain(session: &InspectedConsumer) -> String {
         let numbers = [Some(it.committed), Some(it.position), it.end];
         let [committed, position, end] = numbers.map(or_dash);
         let name = format!("{}/{}", it.topic, it.partition);
-        [name, committed, position, end, it.lag_records.to_string()]
+        [name, committed, position, end, or_dash(it.lag_records)]
     });
     let headings = ["PARTITION", "COMMITTED", "POSITION", "END", "LAG"];
     let partitions = align(headings, &[1, 2, 3, 4], partitions);

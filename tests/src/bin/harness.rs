@@ -25,10 +25,16 @@ enum Request {
     /// `topics` has the number of partitions of each topic.
     StartKafka {
         topics: BTreeMap<String, i32>,
+        #[serde(default)]
+        properties: BTreeMap<String, String>,
     },
     Fill {
         topic: String,
         records: u64,
+    },
+    /// Writes a record in a transaction that stays open.
+    OpenTransaction {
+        topic: String,
     },
     KillKafka {},
     StartSchemaRegistry {},
@@ -88,8 +94,12 @@ impl Harness {
                 self.ports.push(port);
                 json!(number)
             }
-            Request::StartKafka { topics } => {
-                let kafka = self.kafka.insert(TestKafka::start().await);
+            Request::StartKafka { topics, properties } => {
+                let mut builder = TestKafka::builder();
+                for (key, value) in properties {
+                    builder = builder.property(&key, value);
+                }
+                let kafka = self.kafka.insert(builder.start().await);
                 for (name, partitions) in topics {
                     kafka.create_topic(&name, partitions).await?;
                 }
@@ -97,6 +107,10 @@ impl Harness {
             }
             Request::Fill { topic, records } => {
                 self.kafka().fill(&topic, records, 0).await?;
+                Value::Null
+            }
+            Request::OpenTransaction { topic } => {
+                self.kafka().open_transaction(&topic).await?;
                 Value::Null
             }
             Request::KillKafka {} => {

@@ -179,39 +179,47 @@ impl TestKafka {
         records: impl IntoIterator<Item = TestRecord>,
         commit: bool,
     ) -> Result<Vec<(i32, i64)>, Error> {
-        let producer: FutureProducer = self
-            .client_config()
-            .set("transactional.id", crate::unique("transaction"))
-            .create()
-            .map_err(Error::kafka("make a transactional producer"))?;
-        let failed = |step: &'static str| {
-            move |source| Error::Kafka {
-                what: format!("{step} a transaction"),
-                source,
-            }
-        };
-        let starting = producer.clone();
-        run_blocking(move || {
-            starting
-                .init_transactions(STALL_TIMEOUT)
-                .map_err(failed("prepare"))?;
-            starting.begin_transaction().map_err(failed("begin"))
-        })
-        .await?;
+        let producer = self.begin_transaction().await?;
         let written = write(&producer, topic, records).await?;
         run_blocking(move || {
             if commit {
                 producer
                     .commit_transaction(STALL_TIMEOUT)
-                    .map_err(failed("commit"))
+                    .map_err(Error::kafka("commit a transaction"))
             } else {
                 producer
                     .abort_transaction(STALL_TIMEOUT)
-                    .map_err(failed("abort"))
+                    .map_err(Error::kafka("abort a transaction"))
             }
         })
         .await?;
         Ok(written)
+    }
+
+    /// Writes a record in a transaction that stays open for ten minutes.
+    ///
+    /// # Errors
+    /// If Kafka refuses.
+    pub async fn open_transaction(&self, topic: &str) -> Result<(), Error> {
+        let producer = self.begin_transaction().await?;
+        write(&producer, topic, [TestRecord::value("1")]).await?;
+        Ok(())
+    }
+
+    async fn begin_transaction(&self) -> Result<FutureProducer, Error> {
+        let producer: FutureProducer = self
+            .client_config()
+            .set("transactional.id", crate::unique("transaction"))
+            .set("transaction.timeout.ms", "600000")
+            .create()
+            .map_err(Error::kafka("make a transactional producer"))?;
+        run_blocking(move || {
+            let prepared = producer.init_transactions(STALL_TIMEOUT);
+            let begun = prepared.and_then(|()| producer.begin_transaction());
+            begun.map_err(Error::kafka("begin a transaction"))?;
+            Ok(producer)
+        })
+        .await
     }
 
     /// Writes `count` records of `size` bytes each, spread evenly over the partitions of the topic.

@@ -90,7 +90,7 @@ async fn an_unknown_path_is_reported_on_each_port() {
         let refused = node.client().call(Method::GET, path, ()).await;
         refused.expect_problem(404, "route_not_found");
     }
-    for path in ["/api/consumers/a/consume", "/produce/a", "/"] {
+    for path in ["/api/consumers/a/consume", "/produce/a", "/a"] {
         let refused = node.admin().call(Method::POST, path, ()).await;
         refused.expect_problem(404, "route_not_found");
     }

@@ -191,7 +191,7 @@ async fn a_group_has_lag_while_it_does_not_commit_and_after_its_session_has_expi
 }
 
 #[tokio::test]
-async fn a_session_behind_an_open_transaction_is_reported_as_blocked() {
+async fn a_session_behind_an_open_transaction_is_reported_until_that_ends() {
     let (node, topic) = (node().await, topic(0).await);
     let mut config = TestKafka::shared().await.client_config();
     config.set("transactional.id", unique("open"));
@@ -211,14 +211,17 @@ async fn a_session_behind_an_open_transaction_is_reported_as_blocked() {
         let polled = client.consume(&id, json!({"timeout_ms": 0})).await;
         assert_eq!(polled.expect(200)["records"], json!([]));
         let seen = diagnosis(&admin.call(Method::GET, &path, ()).await.expect(200).json);
-        (seen["cause"] == "blocked").then_some(seen)
+        (seen["cause"] == "open_transaction").then_some(seen)
     })
     .await;
     assert!(seen.to_string().contains(&topic));
     producer.commit_transaction(DEADLINE).unwrap();
     let polled = client.consume(&id, json!({})).await;
     assert_eq!(polled.expect(200)["records"][0]["offset"], 0);
-    wait_for(&admin, &path, |it| diagnosis(it)["cause"] != "blocked").await;
+    wait_for(&admin, &path, |it| {
+        diagnosis(it)["cause"] != "open_transaction"
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -67,12 +67,15 @@ async fn a_queue_that_delivers_nothing_to_waiting_workers_is_reported_as_stalled
     // The first node checks the queues. The workers use the other one.
     let queue = TestQueue::new(&cluster.client(1), &[topic.name()]);
     queue.configure(json!({})).await.expect(200);
-    let metric = async |value: u8| {
-        let line = format!("sluice_queue_stalled{{queue=\"{}\"}} {value}", queue.name());
+    let metric = async |is_stalled: bool| {
+        let line = format!(
+            r#"kind="queue_stalled",node_name="",queue="{}""#,
+            queue.name()
+        );
         let admin = cluster.node(0).admin();
         eventually(DEADLINE, &line, async || {
             let metrics = admin.call(Method::GET, "/metrics", ()).await;
-            metrics.expect(200).text.contains(&line)
+            metrics.expect(200).text.contains(&line) == is_stalled
         })
         .await;
     };
@@ -106,11 +109,11 @@ async fn a_queue_that_delivers_nothing_to_waiting_workers_is_reported_as_stalled
             (is_long && is_healthy).then_some(()).ok_or(shown)
         })
         .await;
-        metric(0).await;
+        metric(false).await;
 
         proxy.rewrite(|response: &mut ShareFetchResponseData| response.responses.clear());
         topic.write(1, 1).await;
-        metric(1).await;
+        metric(true).await;
         eventually(DEADLINE, "GET shows the stall", async || {
             let shown = queue.describe().await.expect(200).json;
             let is_shown = shown["stalled_ms"].as_u64() >= Some(2000) && shown["open"] == 1;
@@ -124,7 +127,7 @@ async fn a_queue_that_delivers_nothing_to_waiting_workers_is_reported_as_stalled
         () = checking => {}
     }
 
-    metric(0).await;
+    metric(false).await;
     wait_for_description(&queue, "stalled_ms", Value::Null).await;
 }
 

@@ -5,12 +5,16 @@ import { ago, badge, Card, Facts, number, PAGE_SIZE, Page, Pager, pageOf, Search
 import { html } from './preact.js';
 import { MoveGroup, nextRecordColumn } from './repair.js';
 import { behind, sessionColumns } from './sessions.js';
+import { Backlog, Troubles, troubleBadge, useTroubles } from './troubles.js';
 
 export const measured = at => html`<span class="faint note">${at ? html`Kafka was asked ${ago(at)}` : 'Asking Kafka…'}</span>`;
 
 export function Groups({ query }) {
   const list = useData(withQuery('api/groups', { search: query.search, page: query.page, limit: PAGE_SIZE }));
   const { groups = [], total = 0, measured_at } = list.data ?? {};
+  const troubles = useTroubles();
+  const state = it =>
+    troubleBadge(troubles, 'group_id', it.group_id, it.lag_records != null && (it.sessions ? badge('good', 'Healthy') : badge('plain', 'Idle')));
   return html`<${Page} title="Groups" sources=${[list]}>
     <div class="toolbar"><${Search} query=${query} label="Search group or topic" />${measured(measured_at)}</div>
     <${Card}>
@@ -18,6 +22,7 @@ export function Groups({ query }) {
         empty=${['No such group has had a session in the last 6 hours. ', query.search && ['Ask Kafka for ', to('groups', query.search), '.']]}
         columns=${[
           ['Group', it => to('groups', it.group_id), 'name'],
+          ['State', state, 'wide'],
           ['Topics', it => topicLinks(it.topics), 'wide cut'],
           ['Sessions', it => (it.sessions ? number(it.sessions) : badge(it.lag_records ? 'warn' : 'plain', 'None')), 'n'],
           ['Lag', it => number(it.lag_records), 'n'],
@@ -34,16 +39,19 @@ export function Group({ name, query }) {
   const { members, partitions = [] } = group.data ?? {};
   const member = it => (it.consumer_id ? to('sessions', it.consumer_id) : it.client_id);
   const holder = ({ topic, partition }) => members?.filter(it => Object.hasOwn(it.assignment, topic) && it.assignment[topic].includes(partition)).map(member);
-  const lag = partitions.reduce((sum, it) => sum + it.lag_records, 0);
+  const lag = partitions.length && !group.isStale ? partitions.reduce((sum, it) => sum + it.lag_records, 0) : null;
+  const troubles = useTroubles({ group_id: name });
   const topics = [...new Set(partitions.map(it => it.topic))];
   const move = topics.length > 0 && html`<${MoveGroup} group=${name} topics=${topics} />`;
   return html`<${Page} title=${name} parent="groups" sources=${[group, sessions]} actions=${move}>
+    <${Troubles} source=${troubles} />
     <${Facts} large facts=${{
       Lag: number(lag),
       Behind: behind({ lag_records: lag, lag_ms: Math.max(0, ...partitions.map(it => it.lag_ms)) }),
       Members: number(members?.length),
       Partitions: number(partitions.length),
     }} />
+    <${Backlog} name=${name} title="Backlog" unit="records" />
     ${
       members &&
       html`<${Card} title="Members">

@@ -213,31 +213,37 @@ export function Action({ label, question, path, body, done, danger, isIncomplete
     }`;
 }
 
-/** Draws a value of the samples of `GET /api/rates`. Under the pointer, it shows an earlier one. */
+/** Draws a value of samples with the time `at`, with a gap where it is `null`. Under the pointer, it shows an earlier one. */
 export function Chart({ title, unit, samples, value, tone }) {
   const [pointed, setPointed] = useState(null);
-  const values = samples.map(value);
   const [first, last] = [samples[0]?.at, samples.at(-1)?.at];
-  const top = Math.max(1, ...values) * 1.1;
-  const x = index => (100 * (samples[index].at - first)) / (last - first || 1);
-  const line = values.map((it, index) => `${x(index).toFixed(2)},${(40 - (39 * it) / top - 0.5).toFixed(2)}`).join(' ');
+  const known = samples.map(value).filter(it => it != null);
+  const top = Math.max(1, ...known) * 1.1;
+  const x = sample => ((100 * (sample.at - first)) / (last - first || 1)).toFixed(2);
+  const runs = [[]];
+  for (const sample of samples) value(sample) == null ? runs.push([]) : runs.at(-1).push(sample);
+  const curve = run => {
+    const line = run.map(it => `${x(it)},${(39.5 - (39 * value(it)) / top).toFixed(2)}`).join(' ');
+    return run.length > 1 && html`<polygon points="${x(run[0])},40 ${line} ${x(run.at(-1))},40" /><polyline points=${line} />`;
+  };
   const point = event => {
     const box = event.currentTarget.getBoundingClientRect();
-    setPointed(Math.round(((event.clientX - box.left) / box.width) * (values.length - 1)));
+    const at = first + ((event.clientX - box.left) / box.width) * (last - first);
+    setPointed(samples.toSorted((a, b) => Math.abs(a.at - at) - Math.abs(b.at - at))[0]);
   };
-  const isPointed = samples[pointed];
+  const shown = pointed ?? samples.at(-1);
   return html`
     <figure class="card chart ${tone ?? ''}">
       <figcaption>${title}</figcaption>
-      <p><strong>${number(values.at(isPointed ? pointed : -1))}</strong> ${unit}</p>
+      <p>${shown && value(shown) == null ? html`<strong>Unknown</strong>` : html`<strong>${number(shown && value(shown))}</strong> ${unit}`}</p>
       <svg viewBox="0 0 100 40" preserveAspectRatio="none" role="img" aria-label="${title} in the last minutes"
         onPointerMove=${point} onPointerLeave=${() => setPointed(null)}>
-        ${values.length > 1 && html`<polygon points="0,40 ${line} 100,40" /><polyline points=${line} />`}
-        ${isPointed && html`<line x1=${x(pointed)} x2=${x(pointed)} y1="0" y2="40" />`}
+        ${runs.map(curve)}
+        ${pointed && html`<line x1=${x(pointed)} x2=${x(pointed)} y1="0" y2="40" />`}
       </svg>
       <div class="axis">
-        <span>${isPointed ? clock(isPointed.at) : first && `Last ${duration(last - first)}`}</span>
-        <span>max ${number(Math.max(0, ...values))}</span>
+        <span>${pointed ? clock(pointed.at) : first && `Last ${duration(last - first)}`}</span>
+        <span>max ${number(known.length ? Math.max(...known) : null)}</span>
       </div>
     </figure>`;
 }
@@ -250,6 +256,7 @@ const EVENT_TONES = {
   node_draining: 'info',
   taken_over: 'warn',
   expired: 'warn',
+  uncommitted: 'warn',
   fenced: 'bad',
   failed: 'bad',
   node_dead: 'bad',

@@ -4,11 +4,11 @@ import { useData } from './data.js';
 import { measured } from './groups.js';
 import { Action, badge, Card, count, duration, Facts, Notice, number, Page, Pager, pageOf, Search, Table, to, topicLinks } from './parts.js';
 import { html } from './preact.js';
+import { Backlog, Troubles, troubleBadge, useTroubles } from './troubles.js';
 import { DeadLetters, Workers } from './workers.js';
 
 const PUSH_STATES = {
   starting: ['plain', 'Push starts'],
-  active: ['good', 'Pushing'],
   paused: ['warn', 'Push is paused'],
   down: ['bad', 'Endpoint is down'],
   blocked: ['bad', 'Push is blocked'],
@@ -20,7 +20,7 @@ function Push({ name, push }) {
     : ['Pause', 'pause', 'Open requests are completed, and further messages wait.'];
   const button = html`<${Action} label=${label} question="${label} the push of ${name}?" path="api/queues/${name}/${action}"><p>${effect}</p><//>`;
   return html`
-    ${push.error && html`<${Notice} tone="bad" title="${PUSH_STATES[push.state][1]}: ${push.error}" runbook="SluicePushFailing" />`}
+    ${push.error && html`<${Notice} tone="bad" title="${PUSH_STATES[push.state]?.[1]}: ${push.error}" runbook="push_failing" />`}
     <${Card} title="Push" aside=${button}>
       <${Table} rows=${[push]} rowKey=${it => it.url} columns=${[
         ['URL', it => it.url, 'cut'],
@@ -30,16 +30,18 @@ function Push({ name, push }) {
     <//>`;
 }
 
-function state(queue) {
+/** The figures of a queue are newer than its troubles, so they decide whether it may be called healthy. */
+function state(queue, troubles) {
   if (queue.error) return badge('bad', 'Error');
-  if (queue.stalled_ms != null) return badge('bad', 'Stalled');
-  if (queue.push) return badge(...PUSH_STATES[queue.push.state]);
-  if (queue.depth == null) return badge('plain', 'Unknown');
-  return queue.depth && !queue.open && !queue.waiting ? badge('warn', 'No workers') : badge('good', 'Healthy');
+  if (queue.push && queue.push.state !== 'active') return badge(...PUSH_STATES[queue.push.state]);
+  const isUnattended = queue.depth && !queue.open && !queue.waiting && !queue.push;
+  const doubt = (isUnattended && badge('plain', 'No worker waits')) || (queue.dead_letters && badge('warn', 'Dead letters'));
+  return troubleBadge(troubles, 'queue', queue.queue, queue.depth != null && (doubt || badge('good', queue.push ? 'Pushing' : 'Healthy')));
 }
 
 export function Queues({ query }) {
   const list = useData('api/queues');
+  const troubles = useTroubles();
   const queues = list.data?.queues.filter(it => [it.queue, ...it.topics].some(name => name.includes(query.search ?? ''))) ?? [];
   return html`<${Page} title="Queues" sources=${[list]}>
     <div class="toolbar"><${Search} query=${query} label="Search queue or topic" />${measured(list.data?.measured_at)}</div>
@@ -48,7 +50,7 @@ export function Queues({ query }) {
         empty=${query.search ? 'No queue matches.' : 'There are no queues. A worker creates one with POST /api/queues/{queue}/receive.'}
         columns=${[
           ['Queue', it => to('queues', it.queue), 'name'],
-          ['State', state, 'wide'],
+          ['State', it => state(it, troubles), 'wide'],
           ['Topics', it => topicLinks(it.topics), 'wide cut'],
           ['Depth', it => number(it.depth), 'n'],
           ['In flight', it => number(it.open), 'n wide'],
@@ -63,6 +65,7 @@ export function Queues({ query }) {
 export function Queue({ name }) {
   const list = useData('api/queues');
   const queue = list.data?.queues.find(it => it.queue === name);
+  const troubles = useTroubles({ queue: name });
   const done = ({ redriven, complete }) => `${count(redriven, 'dead letter')} sent back.${complete ? '' : ' More are left: do it again.'}`;
   const redrive =
     queue &&
@@ -74,12 +77,8 @@ export function Queue({ name }) {
     ${
       queue
         ? html`
-            ${queue.error && html`<${Notice} tone="bad" title=${queue.error} runbook="SluiceQueueStalled" />`}
-            ${
-              queue.stalled_ms != null &&
-              html`
-                <${Notice} tone="bad" title="A partition has not advanced for ${duration(queue.stalled_ms)}, although workers wait." runbook="SluiceQueueStalled" />`
-            }
+            <${Troubles} source=${troubles} />
+            ${queue.error && html`<${Notice} tone="bad" title=${queue.error} />`}
             <${Facts} large facts=${{
               Depth: number(queue.depth),
               'In flight': number(queue.open),
@@ -88,7 +87,8 @@ export function Queue({ name }) {
               'Waiting workers': number(queue.waiting),
               'Dead letters': number(queue.dead_letters),
             }} />
-            <${Facts} facts=${{ State: state(queue), Topics: topicLinks(queue.topics), 'Dead letter topic': to('topics', queue.dead_letter_topic) }} />
+            <${Backlog} name=${name} title="Backlog" unit="messages" />
+            <${Facts} facts=${{ State: state(queue, troubles), Topics: topicLinks(queue.topics), 'Dead letter topic': to('topics', queue.dead_letter_topic) }} />
             ${queue.push ? html`<${Push} name=${name} push=${queue.push} />` : html`<${Workers} name=${name} />`}
             <${Card} title="Newest dead letters" aside=${redrive}>
               <${DeadLetters} name=${name} topic=${queue.dead_letter_topic} />

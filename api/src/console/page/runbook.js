@@ -33,9 +33,10 @@ export function Runbook({ name }) {
       .then(setText, error => setText(`\n## ${error.message}`));
   }, []);
   const sections = text
-    .split('\n## ')
+    .split(/\n###? /)
     .slice(1)
-    .map(section => section.trim().split('\n\n'));
+    .map(section => section.trim().split('\n\n'))
+    .filter(section => section.length > 1);
   const chosen = sections.find(([heading]) => anchor(heading) === anchor(name));
   return chosen
     ? html`
@@ -43,7 +44,7 @@ export function Runbook({ name }) {
     : html`
         <${Page} title="Runbook" sources=${[]}>
           <${Card}><${Table} rows=${sections} empty="" columns=${[
-            ['Alert or symptom', ([heading]) => html`<a href=${link('runbook', heading)}>${heading}</a>`, 'name'],
+            ['Trouble or alert', ([heading]) => html`<a href=${link('runbook', heading)}>${heading}</a>`, 'name'],
             ['Meaning', ([, first = '']) => inline(first.split(/(?<=\.) /)[0]), 'wide prose'],
           ]} /><//>
         <//>`;

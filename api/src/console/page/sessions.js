@@ -25,19 +25,20 @@ import {
 import { html } from './preact.js';
 import { MoveGroup, nextRecordColumn } from './repair.js';
 
-const LAGS = 'A consumer is stuck';
-
-/** How each `cause` of the API is shown, the most serious first. */
-export const CAUSES = {
-  kafka_unreachable: { label: 'No Kafka', tone: 'bad', summary: 'Kafka is unreachable', runbook: 'SluiceKafkaUnreachable' },
-  kafka_error: { label: 'Kafka error', tone: 'bad', summary: 'Kafka reports an error', runbook: LAGS },
-  shared_id: { label: 'Shared id', tone: 'bad', summary: 'two clients share one id', runbook: LAGS },
-  joining: { label: 'Joining', tone: 'warn', summary: 'the group is still rebalancing', runbook: LAGS },
-  not_polling: { label: 'Not polling', tone: 'warn', summary: 'the client does not poll', runbook: LAGS },
-  not_committing: { label: 'Not committing', tone: 'warn', summary: 'the client does not commit', runbook: LAGS },
-  blocked: { label: 'Blocked', tone: 'warn', summary: 'records cannot be delivered', runbook: LAGS },
-  too_slow: { label: 'Too slow', tone: 'warn', summary: 'the client is too slow', runbook: LAGS },
-  no_partitions: { label: 'No partitions', tone: 'plain', runbook: LAGS },
+/** How each `cause` of the API is shown, the most serious first. The runbook has a section for each. */
+const CAUSES = {
+  kafka_unreachable: { label: 'No Kafka', tone: 'bad' },
+  kafka_error: { label: 'Kafka error', tone: 'bad' },
+  shared_id: { label: 'Shared id', tone: 'bad' },
+  crash_loop: { label: 'Crash loop', tone: 'bad' },
+  joining: { label: 'Joining', tone: 'warn' },
+  not_polling: { label: 'Not polling', tone: 'warn' },
+  hanging: { label: 'Hanging', tone: 'warn' },
+  not_committing: { label: 'Not committing', tone: 'warn' },
+  open_transaction: { label: 'Open transaction', tone: 'warn' },
+  blocked: { label: 'Blocked', tone: 'warn' },
+  too_slow: { label: 'Too slow', tone: 'plain' },
+  no_partitions: { label: 'No partitions', tone: 'plain', runbook: 'A consumer is stuck' },
 };
 
 function state({ live }) {
@@ -112,9 +113,10 @@ function Verdict({ consumer, last }) {
       runbook="My session has vanished">Its last event was ${ago(last.at)}, on ${last.node}.<//>`;
   }
   const { live, owner } = consumer;
-  if (!live) return html`<${Notice} tone="warn" title="The session is moving, or ${owner} does not respond." runbook="SluiceSessionsWithoutOwner" />`;
+  if (!live) return html`<${Notice} tone="warn" title="The session is moving, or ${owner} does not respond." runbook="sessions_without_owner" />`;
+  if (!live.diagnosis && live.partitions == null) return html`<${Notice} tone="plain" title="This session waits for its partitions." />`;
   if (!live.diagnosis) return html`<${Notice} tone="good" title="This session is healthy." />`;
-  const { tone = 'warn', runbook } = CAUSES[live.diagnosis.cause] ?? {};
+  const { tone = 'warn', runbook = live.diagnosis.cause } = CAUSES[live.diagnosis.cause] ?? {};
   return html`<${Notice} tone=${tone} title=${live.diagnosis.detail} runbook=${runbook} />`;
 }
 

@@ -135,6 +135,8 @@ async fn call_of(
             | "/api/streams"
             | "/api/queues/{queue}/workers"
             | "/api/queues/{queue}/dead-letters"
+            | "/api/troubles"
+            | "/api/backlog"
             | "/api/rates",
         ) => (Admin("auditor"), 200, json!(null)),
         ("GET", "/api/groups/{group}/seek") => (WithRights, 200, json!(null)),

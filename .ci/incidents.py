@@ -1,0 +1,162 @@
+"""Ordinary incidents for .ci/check-console, side by side. Each must get its sentence in the console and in
+the admin API, and its series of `sluice_trouble`, on which the alerts fire."""
+
+import contextlib
+import threading
+
+import live
+from live import Failure, say
+
+TOPICS = {"claims": 1, "transfers": 1, "renders": 2, "mails": 1, "notices": 4}
+# No other group than `full` has so many members.
+FULL = [f"full-{number}" for number in range(4)]
+KAFKA_PROPERTIES = {"group.max.size": str(len(FULL))}
+
+CRASH = "times without committing offset 17 of claims[0]."
+TRANSACTION = "at offset 0 of transfers[0], and holds back 301 records."
+HANG = "has neither polled nor committed for"
+# The kind of the trouble, its view and name there, and a part of its sentence.
+EXPECTED = [
+    ("no_workers", "queues", "renders", "It has 5,000 messages and no worker."),
+    ("dead_letters", "queues", "mails", "It has 18 dead letters."),
+    ("hanging", "groups", "hangs", HANG),
+    ("open_transaction", "groups", "audit", TRANSACTION),
+    ("crash_loop", "groups", "importer", CRASH),
+    ("crash_loop", "groups", "indexer", CRASH),
+]
+
+
+class Incidents:
+    def __init__(self, harness, clients, page, keys):
+        self.harness, self.clients, self.page, self.keys = harness, clients, page, keys
+
+    def request(self, method, path, body=None):
+        url, headers = f"{self.harness.nodes[0].url}/api/{path}", {"Authorization": f"Bearer {self.keys['shop']}"}
+        return live.request(method, url, body, headers)
+
+    def admin(self, path, node=0):
+        headers = {"Authorization": f"Bearer {self.keys['viewer']}"}
+        return live.call("GET", f"{self.harness.nodes[node].admin_url}/{path}", None, headers)
+
+    def start(self):
+        self.harness.call("open_transaction", topic="transfers")
+        for topic, records in [("claims", 1000), ("transfers", 300), ("renders", 5000), ("mails", 30)]:
+            self.harness.call("fill", topic=topic, records=records)
+        for work in [self.fail_jobs, self.wait_for_commit, self.work, self.crash, self.crash_with_one_id]:
+            threading.Thread(target=work, daemon=True).start()
+        for name in FULL:
+            threading.Thread(target=self.clients.subscribe, args=(name, "full", "notices"), daemon=True).start()
+
+    def poll(self, name):
+        """Returns when the session has delivered all claims."""
+
+        def has_last():
+            response = self.clients.ask(f"consumers/{name}/consume", {"timeout_ms": 5000, "max_records": 1000})
+            return response and any(record["offset"] == 999 for record in response["records"])
+
+        live.wait(f"{name} has got the last claim", has_last, 90)
+
+    def commit(self, name, offset):
+        return self.clients.ask(f"consumers/{name}/commit", {"offsets": {"claims": {"0": offset}}})
+
+    def fail_jobs(self):
+        for queue in ("renders", "mails"):
+            spec = {"topics": [queue], "start": "earliest"}
+            live.wait("the queue exists", lambda q=queue, s=spec: self.request("PUT", f"queues/{q}", s)[0] < 300, 90)
+        receipts = []
+        while len(receipts) < 30:
+            body = {"max_records": 30, "timeout_ms": 5000, "visibility_ms": 600_000}
+            response = self.clients.ask("queues/mails/receive", body) or {"messages": []}
+            receipts += [it["receipt"] for it in response["messages"]]
+        self.clients.ask("queues/mails/reject", {"receipts": receipts[:18]})
+        self.clients.ask("queues/mails/ack", {"receipts": receipts[18:]})
+
+    def wait_for_commit(self):
+        self.clients.subscribe("audit-1", "audit", "transfers")
+        self.clients.consume("audit-1", "10.0.8.1")
+
+    def work(self):
+        """As the libraries do, both renew their sessions. One handler takes a record a second, the other hangs."""
+        for group in ("steady", "hangs"):
+            self.clients.subscribe(f"{group}-1", group, "claims")
+            self.poll(f"{group}-1")
+        done = iter(range(3, 1000, 3))
+        self.clients.repeat(3, lambda: self.commit("steady-1", next(done)))
+        self.clients.repeat(3, self.renew)
+
+    def renew(self):
+        with contextlib.suppress(Failure):
+            self.request("GET", "consumers/hangs-1/position")
+
+    def crash(self):
+        """After an exception, a library commits what is done and leaves. The next process has another id."""
+        for name in (f"importer-{number}" for number in range(3)):
+            self.clients.subscribe(name, "importer", "claims")
+            self.poll(name)
+            live.wait("the commit succeeds", lambda name=name: self.commit(name, 17), 90)
+            self.request("DELETE", f"consumers/{name}")
+
+    def crash_with_one_id(self):
+        """A process that is killed subscribes again under its id."""
+        for _ in range(6):
+            self.clients.subscribe("indexer-1", "indexer", "claims")
+            self.poll("indexer-1")
+            self.commit("indexer-1", 17)
+            self.clients.is_over.wait(2)
+
+    def check(self):
+        say("incidents")
+        page = self.page
+        for kind, view, name, sentence in EXPECTED:
+            page.open(f"{view}/{name}", name)
+            page.sees(sentence, within=".troubles")
+            live.wait(f"{name} has a curve", lambda: page.browser.run("!!document.querySelector('polyline')"), 60)
+            page.look(f"{kind}-{name}")
+            label = f'{view[:-1]}="{name}"'
+            live.wait(f"{kind} has its metric", lambda k=kind, it=label: self.has_metric(k, it), 30)
+        page.use(".troubles a", "Runbook")
+        page.sees("crash_loop", "skip")
+        page.open("groups/audit", "Lag\n301")
+        for session, sentence in [("hangs-1", HANG), ("audit-1", TRANSACTION), ("indexer-1", CRASH)]:
+            page.open(f"sessions/{session}", session, sentence)
+        # It has not polled for even longer than the one that hangs.
+        page.open("sessions/steady-1", "steady-1", "This session is healthy.")
+        page.open("queues", "renders\tNo workers", "mails\tDead letters")
+        page.look("queues")
+
+        page.open("groups/full", f"Members\n{len(FULL)}")
+        spec = {"group_id": "full", "topics": ["notices"]}
+        if (refusal := self.request("POST", "consumers/subscribe", spec)[1]).get("code") != "group_join_refused":
+            raise Failure(f"a full group has not refused a session: {refusal}")
+        page.open("overview", "Kafka has refused to admit sessions", "group_join_refused")
+        page.look("troubles")
+        page.use(".troubles button", "more")
+        page.sees(*(sentence for *_, sentence in EXPECTED), within=".troubles", without="steady")
+        for name in FULL:
+            self.request("DELETE", f"consumers/{name}")
+
+        # Skipping the record ends the trouble.
+        page.open("groups/indexer", CRASH)
+        url, key = f"{self.harness.nodes[0].admin_url}/api/groups/indexer/seek", self.keys["on-call"]
+        live.call("POST", url, {"offsets": {"claims": {"0": 18}}}, {"Authorization": f"Bearer {key}"})
+        page.sees("Lag\n982", without=CRASH)
+
+    def has_metric(self, kind, label):
+        lines = [line for node in range(3) for line in self.admin("metrics", node).splitlines()]
+        parts = ("sluice_trouble{", f'kind="{kind}"', 'severity="warning"', label)
+        return any(all(part in line for part in parts) for line in lines)
+
+    def check_without_kafka(self):
+        page = self.page
+        page.open("overview", "Kafka unreachable sluice-0, sluice-1, sluice-2", "Lag of groups\n\nUnknown")
+        page.look("no-kafka")
+        page.open("queues/renders", "Depth\n–")
+        page.sees("Unknown", "max 5,000", within=".chart")
+
+        def known_lags():
+            sessions = [it["live"] or {} for it in self.admin("api/consumers")["consumers"]]
+            return [it for it in sessions + self.admin("api/groups")["groups"] if it.get("lag_records") is not None]
+
+        live.wait("no lag is known", lambda: not known_lags(), 60)
+        gauges = ("sluice_group_lag_records{", "sluice_queue_depth_messages{")
+        live.wait("no backlog has a metric", lambda: not any(it in self.admin("metrics") for it in gauges), 60)

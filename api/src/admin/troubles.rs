@@ -1,0 +1,115 @@
+//! Lists what is wrong in the cluster, and returns the curves of backlogs.
+
+use sluice_monitor::{Backlog, BacklogSample, Trouble, TroublesQuery};
+
+use super::{ListLimit, Query, ask_all, is_selected};
+use crate::prelude::*;
+
+operation! {
+    /// Lists what is wrong with the nodes, groups, sessions and queues, the most serious first.
+    ///
+    /// The overview of the console shows this list, and the alerts fire on it. It is a few seconds
+    /// old; what needs figures from Kafka can take two times `metrics.lag_interval`.
+    LIST: GET "/api/troubles" => serve_here(list),
+    access: Admin(Read),
+    errors: &[&[KafkaTimeout]],
+    query: TroubleQuery,
+    openapi: {
+        operation_id = "listTroubles",
+        responses((status = 200, description = "The troubles", body = TroubleList)),
+    }
+}
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+struct TroubleQuery {
+    /// Only troubles of this group and its sessions
+    group_id: Option<Text<255>>,
+    /// Only troubles of this queue
+    queue: Option<Text<255>>,
+    /// The most troubles, {min} to {max}; by default {default}
+    limit: ListLimit,
+}
+
+/// A list of troubles.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"troubles": [{"kind": "no_workers", "severity": "warning", "detail": "It has 5,000 messages and no worker.", "nodes": [], "group_id": null, "queue": "thumbnails", "consumer_id": null}], "total": 1}))]
+struct TroubleList {
+    troubles: Vec<Trouble>,
+    /// How many troubles match, also beyond `limit`.
+    total: usize,
+}
+
+pub(super) fn of_node(state: &AppState, _: &TroublesQuery) -> Option<Vec<Trouble>> {
+    state.monitor.latest_troubles()
+}
+
+async fn list(
+    request: &RequestContext,
+    Query(query): Query<TroubleQuery>,
+) -> Result<Reply, Problem> {
+    let (mut responses, silent) = ask_all(request, &TroublesQuery, of_node).await;
+    // A node that has not joined its cluster is not among the nodes.
+    let (state, own) = (request.state(), request.state().identity.name());
+    responses.retain(|(node, _)| *node != own);
+    responses.push((own, state.monitor.latest_troubles()));
+    responses.extend(silent.into_iter().map(|node| (node, None)));
+    let mut troubles = Trouble::of_cluster(responses);
+    troubles.retain(|it| {
+        let [group, queue] = [&it.group_id, &it.queue].map(|id| id.as_ref().map(GroupId::as_str));
+        is_selected(query.group_id.as_ref(), group) && is_selected(query.queue.as_ref(), queue)
+    });
+    let total = troubles.len();
+    troubles.truncate(query.limit.get());
+    Reply::json(&TroubleList { troubles, total })
+}
+
+operation! {
+    /// Returns the lag of a group, or the depth of a queue, in the last 20 minutes.
+    ///
+    /// Without a parameter, it is the lag of all groups together.
+    BACKLOG: GET "/api/backlog" => serve_here(backlog),
+    access: Admin(Read),
+    errors: &[&[KafkaTimeout]],
+    query: BacklogQuery,
+    openapi: {
+        operation_id = "backlog",
+        responses((status = 200, description = "The backlog", body = BacklogCurve)),
+    }
+}
+
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+struct BacklogQuery {
+    /// A group or a queue; Kafka does not let them have the same name
+    name: Option<ApiGroupId>,
+}
+
+/// A backlog over time.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"samples": [{"at": 1704537600000i64, "records": 701}, {"at": 1704537630000i64, "records": null}]}))]
+struct BacklogCurve {
+    /// The oldest first, at irregular times. Empty if nothing was measured.
+    samples: Vec<BacklogSample>,
+}
+
+pub(super) fn samples(state: &AppState, backlog: &Backlog) -> Vec<BacklogSample> {
+    state.monitor.backlog_samples(backlog)
+}
+
+async fn backlog(
+    request: &RequestContext,
+    Query(query): Query<BacklogQuery>,
+) -> Result<Reply, Problem> {
+    let monitor = &request.state().monitor;
+    let is_queue = |name: &GroupId| monitor.registry().queues().iter().any(|it| it.0 == *name);
+    let backlog = match query.name {
+        Some(ApiGroupId(name)) if is_queue(&name) => Backlog::Queue(name),
+        Some(ApiGroupId(name)) => Backlog::Group(name),
+        None => Backlog::AllGroups,
+    };
+    let (responses, _) = ask_all(request, &backlog, samples).await;
+    let samples = responses.into_iter().flat_map(|(_, samples)| samples);
+    let samples = monitor.backlog_curve(samples.collect());
+    Reply::json(&BacklogCurve { samples })
+}

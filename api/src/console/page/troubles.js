@@ -1,0 +1,56 @@
+// Shows the troubles that the nodes have found, and the curves of backlogs. The rules are in monitor/src.
+
+import { link, useData, withQuery } from './data.js';
+import { badge, Chart, icon, to, words } from './parts.js';
+import { html, useState } from './preact.js';
+
+const TONES = { critical: 'bad', warning: 'warn', info: 'plain' };
+/** So many troubles are shown before the user asks for all. */
+const FIRST = 6;
+
+export const useTroubles = filter => useData(withQuery('api/troubles', { ...filter, limit: 1000 }));
+
+function subject({ nodes, group_id, queue, consumer_id }) {
+  if (queue) return ['Queue ', to('queues', queue)];
+  if (group_id) return ['Group ', to('groups', group_id), consumer_id && [', session ', to('sessions', consumer_id)]];
+  return nodes.join(', ');
+}
+
+/** `source` is a result of `useTroubles`. */
+export function Troubles({ source }) {
+  const [showsAll, setShowsAll] = useState(false);
+  const { troubles = [], total = 0 } = source.data ?? {};
+  const shown = showsAll ? troubles : troubles.slice(0, FIRST);
+  return (
+    total > 0 &&
+    html`
+      <ul class="card troubles" aria-label="Troubles">
+        ${shown.map(
+          it => html`
+            <li class=${TONES[it.severity]}>
+              ${icon(TONES[it.severity])}
+              <div><strong>${words(it.kind)}</strong> <span>${subject(it)}</span><p>${it.detail}</p></div>
+              <a class="button" href=${link('runbook', it.kind)}>Runbook</a>
+            </li>`,
+        )}
+        ${total > shown.length && html`<li><button disabled=${showsAll} onClick=${() => setShowsAll(true)}>${total - shown.length} more</button></li>`}
+      </ul>`
+  );
+}
+
+/**
+ * Returns the badge of the most serious trouble whose `field` is `name`. If there is none, it is `otherwise`,
+ * unless some troubles may be missing.
+ */
+export function troubleBadge({ data, isStale }, field, name, otherwise) {
+  const found = data?.troubles.find(it => it[field] === name);
+  if (found) return badge(TONES[found.severity], words(found.kind));
+  const isComplete = data && !isStale && data.total === data.troubles.length && !data.troubles.some(it => it.kind === 'node_silent');
+  return (isComplete && otherwise) || badge('plain', 'Unknown');
+}
+
+/** Draws the lag of a group or the depth of a queue; without a name, the lag of all groups. */
+export function Backlog({ name, title, unit }) {
+  const { data } = useData(withQuery('api/backlog', { name }), 5000);
+  return html`<${Chart} title=${title} unit=${unit} samples=${data?.samples ?? []} value=${it => it.records} tone="warn" />`;
+}

@@ -1,0 +1,156 @@
+//! Keeps the lag of groups and the depth of queues that this node has measured in the last minutes.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sluice_cluster::operations::PeerCall;
+use sluice_types::GroupId;
+use utoipa::ToSchema;
+
+use crate::{Monitor, millis};
+
+const RETENTION_MS: i64 = 20 * 60_000;
+/// Of the samples within this time, only the latest is kept.
+const STEP_MS: i64 = 10_000;
+/// A backlog of more records than this is a trouble if it does not shrink.
+pub(crate) const LARGE: u64 = 1_000;
+/// The time in which a large backlog must shrink.
+pub(crate) const SHRINK_TIME: Duration = Duration::from_secs(15 * 60);
+
+/// Names a backlog. As a call, it asks a node for its samples.
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Backlog {
+    AllGroups,
+    Group(GroupId),
+    Queue(GroupId),
+}
+
+impl PeerCall for Backlog {
+    const PATH: &'static str = "/calls/backlog";
+
+    type Response = Vec<BacklogSample>;
+}
+
+/// The lag of groups or the depth of a queue, at one time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BacklogSample {
+    /// The time, in milliseconds since 1970-01-01 UTC.
+    pub at: i64,
+    /// `null` if it was not known.
+    #[schema(required)]
+    pub records: Option<u64>,
+}
+
+#[derive(Default)]
+pub(crate) struct Backlogs(HashMap<Backlog, VecDeque<BacklogSample>>);
+
+impl Backlogs {
+    /// Adds the results of one measurement. Of equal values in a row, it keeps the first and the
+    /// last, so that idle groups take little memory.
+    pub(crate) fn add(&mut self, at: i64, all: impl IntoIterator<Item = (Backlog, Option<u64>)>) {
+        for (backlog, records) in all {
+            let samples = self.0.entry(backlog).or_default();
+            let mut newest = samples.iter().rev();
+            if let (Some(last), Some(before)) = (newest.next(), newest.next()) {
+                let is_flat = before.records == records && last.records == records;
+                if is_flat || last.at - before.at < STEP_MS {
+                    samples.pop_back();
+                }
+            }
+            samples.push_back(BacklogSample { at, records });
+        }
+        let start = at - RETENTION_MS;
+        self.0.retain(|_, samples| {
+            while let Some(old) = samples.front().copied().filter(|it| it.at < start) {
+                samples.pop_front();
+                if samples
+                    .front()
+                    .is_some_and(|it| it.records == old.records && it.at > start)
+                {
+                    samples.push_front(BacklogSample { at: start, ..old });
+                }
+            }
+            !samples.is_empty()
+        });
+    }
+
+    /// Returns whether a backlog has been [`LARGE`] for [`SHRINK_TIME`], and is not smaller than it
+    /// was before.
+    pub(crate) fn is_not_shrinking(&self, backlog: &Backlog) -> bool {
+        let newest = || self.0.get(backlog).into_iter().flatten().rev();
+        let Some(last) = newest().next() else {
+            return false;
+        };
+        let start = last.at - millis(SHRINK_TIME).cast_signed();
+        let known = newest().filter(|it| it.records.is_some());
+        let mut large = known.take_while(|it| it.records > Some(LARGE));
+        let before = large.find(|it| it.at <= start);
+        before.is_some_and(|before| last.records >= before.records)
+    }
+}
+
+impl Monitor {
+    /// Responds to a call of [`Backlog`], and has the lag of groups measured again.
+    pub fn backlog_samples(&self, backlog: &Backlog) -> Vec<BacklogSample> {
+        if self.is_first() && !matches!(backlog, Backlog::Queue(_)) {
+            self.group_lags.refresh();
+        }
+        let all = self.backlogs.lock();
+        all.0.get(backlog).into_iter().flatten().copied().collect()
+    }
+
+    /// Makes one curve of the samples of all nodes. If they end long ago, it ends with an unknown value.
+    pub fn backlog_curve(&self, mut samples: Vec<BacklogSample>) -> Vec<BacklogSample> {
+        let at = self.now().as_millis();
+        samples.retain(|it| it.at > at - RETENTION_MS - STEP_MS);
+        samples.sort_by_key(|it| it.at);
+        let max_age = self.parts.max_age_ms();
+        if samples
+            .last()
+            .is_some_and(|it| it.at.abs_diff(at) > max_age)
+        {
+            samples.push(BacklogSample { at, records: None });
+        }
+        samples
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Measures every 30 s for so many minutes.
+    fn measured(minutes: i64, records: impl Fn(u64) -> Option<u64>) -> Backlogs {
+        let mut all = Backlogs::default();
+        for round in 0..=2 * minutes {
+            let records = records(round.cast_unsigned());
+            all.add(round * 30_000, [(Backlog::AllGroups, records)]);
+        }
+        all
+    }
+
+    #[test]
+    fn only_a_large_backlog_that_does_not_shrink_for_long_is_a_trouble() {
+        let found = |all: Backlogs| all.is_not_shrinking(&Backlog::AllGroups);
+        assert!(found(measured(15, |it| Some(2_000 + it))));
+        assert!(found(measured(60, |_| Some(2_000))));
+        let with_gap = |it| (it != 10).then_some(2_000);
+        assert!(found(measured(20, with_gap)));
+        assert!(!found(measured(14, |it| Some(2_000 + it))));
+        assert!(!found(measured(60, |it| Some(9_000 - it))));
+        assert!(!found(measured(60, Some)));
+        let with_recovery = |it| Some(if it == 110 { 0 } else { 2_000 });
+        assert!(!found(measured(60, with_recovery)));
+    }
+
+    #[test]
+    fn samples_are_few_and_an_unknown_value_stays_unknown() {
+        let all = measured(60, |it| (it < 119).then_some(701));
+        let samples = all.0[&Backlog::AllGroups].iter();
+        let samples: Vec<_> = samples.map(|it| (it.at / 30_000, it.records)).collect();
+        let expected = [(80, Some(701)), (118, Some(701)), (119, None), (120, None)];
+        assert_eq!(samples, expected);
+        assert_eq!(measured(60, Some).0[&Backlog::AllGroups].len(), 41);
+    }
+}

@@ -1,0 +1,281 @@
+//! Finds what is wrong, for the console, the admin API and the alerts alike. Each node applies the
+//! rules to itself and to its sessions; the first node also to groups and queues.
+//!
+//! A trouble exists as soon as its rule holds. The alerts on `sluice_trouble` add how long it must
+//! last. `.ci/check-metrics` finds the kinds in the calls of [`critical`], [`warning`] and [`info`],
+//! and requires a section of the runbook for each.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use prometheus::{IntGaugeVec, Registry};
+use prometheus_metric_storage::MetricStorage;
+use serde::{Deserialize, Serialize};
+use sluice_cluster::operations::PeerCall;
+use sluice_raft::NodeState;
+use sluice_types::{ConsumerId, GroupId, NodeName};
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use crate::node_rules::Metrics;
+use crate::{Cause, Monitor, OTHER, counted};
+
+/// How often the rules are applied while nobody asks.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
+/// After so many milliseconds, a result says nothing about the present.
+const MAX_AGE_MS: u64 = 60_000;
+
+/// `critical` needs action at once, and `warning` soon. `info` has no alert.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Critical,
+    Warning,
+    Info,
+}
+
+/// Something that is wrong with nodes, a group or a queue.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Trouble {
+    /// A code such as `no_workers`. The runbook has a section for each.
+    pub kind: String,
+    pub severity: Severity,
+    /// A text for people. It can change at any time.
+    pub detail: String,
+    /// The nodes that have it; empty if it is not about nodes.
+    #[schema(value_type = Vec<String>)]
+    pub nodes: Vec<NodeName>,
+    #[schema(value_type = Option<String>, required)]
+    pub group_id: Option<GroupId>,
+    #[schema(value_type = Option<String>, required)]
+    pub queue: Option<GroupId>,
+    /// The session that `detail` describes. Other sessions of its group may have the same trouble.
+    #[schema(value_type = Option<String>, required)]
+    pub consumer_id: Option<ConsumerId>,
+}
+
+pub(crate) fn critical(kind: &str, detail: impl Into<String>) -> Trouble {
+    Trouble {
+        kind: kind.to_owned(),
+        severity: Severity::Critical,
+        detail: detail.into(),
+        nodes: Vec::new(),
+        group_id: None,
+        queue: None,
+        consumer_id: None,
+    }
+}
+
+pub(crate) fn warning(kind: &str, detail: impl Into<String>) -> Trouble {
+    critical(kind, detail).with_severity(Severity::Warning)
+}
+
+pub(crate) fn info(kind: &str, detail: impl Into<String>) -> Trouble {
+    critical(kind, detail).with_severity(Severity::Info)
+}
+
+impl Trouble {
+    pub(crate) fn with_severity(self, severity: Severity) -> Self {
+        Self { severity, ..self }
+    }
+
+    pub(crate) fn of_nodes(self, nodes: Vec<NodeName>) -> Self {
+        Self { nodes, ..self }
+    }
+
+    pub(crate) fn of_group(mut self, group: &GroupId) -> Self {
+        self.group_id = Some(group.clone());
+        self
+    }
+
+    pub(crate) fn of_queue(mut self, queue: &GroupId) -> Self {
+        self.queue = Some(queue.clone());
+        self
+    }
+
+    /// Combines the responses of all nodes to a [`TroublesQuery`], the most serious first. A node
+    /// without a response is a trouble too.
+    pub fn of_cluster(
+        responses: impl IntoIterator<Item = (NodeName, Option<Vec<Self>>)>,
+    ) -> Vec<Self> {
+        let detail = "No response came in time, so further troubles may be missing here.";
+        let silent = |node| vec![warning("node_silent", detail).of_nodes(vec![node])];
+        let responses = responses.into_iter();
+        merge(responses.flat_map(|(node, found)| found.unwrap_or_else(|| silent(node))))
+    }
+}
+
+/// Keeps one trouble of each kind for a group or a queue, and lists nodes with the same sentence
+/// together.
+fn merge(troubles: impl IntoIterator<Item = Trouble>) -> Vec<Trouble> {
+    let mut merged = BTreeMap::new();
+    for it in troubles {
+        let subject = (it.group_id.clone(), it.queue.clone());
+        let sentence = (!it.nodes.is_empty()).then(|| it.detail.clone());
+        let key = (it.severity, subject, it.kind.clone(), sentence);
+        let known = merged.entry(key).or_insert_with(|| it.clone());
+        known.nodes.extend(it.nodes.iter().cloned());
+        known.nodes.sort();
+        known.nodes.dedup();
+        // What is found for the whole group stays while its sessions come and go.
+        if it.consumer_id < known.consumer_id {
+            (known.consumer_id, known.detail) = (it.consumer_id, it.detail);
+        }
+    }
+    merged.into_values().collect()
+}
+
+/// Asks a node for the troubles that it has found.
+#[derive(Serialize, Deserialize)]
+pub struct TroublesQuery;
+
+impl PeerCall for TroublesQuery {
+    const PATH: &'static str = "/calls/troubles";
+
+    type Response = Option<Vec<Trouble>>;
+}
+
+impl Monitor {
+    /// Responds to a [`TroublesQuery`]; `None` if the rules have not been applied recently.
+    pub fn latest_troubles(&self) -> Option<Vec<Trouble>> {
+        self.troubles.refresh();
+        let found = self.troubles.latest()?;
+        found
+            .is_within(MAX_AGE_MS, self.now())
+            .then(|| found.value.clone())
+    }
+
+    pub(crate) fn find_troubles(&self, metrics: &Registry) -> Vec<Trouble> {
+        // This updates the metrics of the Kafka consumers that wait to be closed.
+        self.parts.sessions.closer_backlog();
+        let (metrics, nodes) = (Metrics(metrics.gather()), self.registry().nodes());
+        let (name, now) = (self.parts.identity.name(), self.now());
+        let mut rules = self.node_rules.lock();
+        let mut found = rules.apply(&metrics, &name, &nodes, Instant::now(), now);
+        drop(rules);
+        self.find_crash_loops();
+        let is_first = self.parts.identity.is_first(&nodes);
+        found.extend(self.troubles_of_sessions());
+        found.extend(self.troubles_of_queues(is_first));
+        if is_first {
+            found.extend(self.troubles_of_groups());
+        }
+        // The trouble with Kafka explains these.
+        found.retain(|it| self.reaches_kafka() || it.kind != "backlog_unknown");
+        merge(found)
+    }
+
+    fn troubles_of_sessions(&self) -> Vec<Trouble> {
+        let (identity, statuses) = (&self.parts.identity, self.parts.sessions.statuses());
+        let mut living = self.registry().nodes();
+        living.retain(|node| node.state != NodeState::Dead);
+        let (mut found, mut stopped) = (Vec::new(), BTreeSet::new());
+        for session in self.registry().list(None, None, usize::MAX) {
+            if let Some(status) = statuses.get(&session.id) {
+                let diagnosis = self.describe(&session, status).live.diagnosis;
+                let diagnosis = diagnosis.filter(|_| self.reaches_kafka());
+                if let Some(mut it) = diagnosis.and_then(|it| of_cause(it.cause, it.detail)) {
+                    it.consumer_id = Some(session.id.clone());
+                    found.push(it.of_group(&session.spec.group_id));
+                }
+            } else if session.is_active() {
+                let has_owner = living.iter().any(|node| node.id == session.owner);
+                if identity.is(&session.owner) || (!has_owner && identity.is_first(&living)) {
+                    stopped.insert((session.id.clone(), session.epoch));
+                }
+            }
+        }
+        // A session that is created or moved does not run for a moment.
+        let mut before = self.stopped_sessions.lock();
+        let lasting = stopped.intersection(&before).count();
+        if lasting > 0 {
+            let sessions = counted(lasting as u64, "session");
+            let detail = format!("No node runs {sessions}. Requests for them wait or fail.");
+            found.push(warning("sessions_without_owner", detail));
+        }
+        *before = stopped;
+        found
+    }
+}
+
+fn of_cause(cause: Cause, detail: String) -> Option<Trouble> {
+    Some(match cause {
+        Cause::KafkaUnreachable | Cause::KafkaError => warning("kafka_error", detail),
+        Cause::SharedId => warning("shared_id", detail),
+        Cause::CrashLoop => warning("crash_loop", detail),
+        Cause::Joining => warning("joining", detail),
+        Cause::NotPolling => warning("not_polling", detail),
+        Cause::Hanging => warning("hanging", detail),
+        Cause::NotCommitting => warning("not_committing", detail),
+        Cause::OpenTransaction => warning("open_transaction", detail),
+        Cause::Blocked => warning("blocked", detail),
+        // If it does not catch up, its group gets `lag_growing`.
+        Cause::TooSlow => info("too_slow", detail),
+        // A standby has none.
+        Cause::NoPartitions => return None,
+    })
+}
+
+#[derive(MetricStorage)]
+pub(crate) struct TroubleMetric {
+    /// 1 for each trouble that this node has found, as in the console and at /api/troubles
+    #[metric(
+        name = "sluice_trouble",
+        labels("kind", "severity", "node_name", "group", "queue")
+    )]
+    troubles: IntGaugeVec,
+}
+
+impl TroubleMetric {
+    /// Replaces all series. The most serious troubles get the labels of their groups and queues.
+    pub(crate) fn set(&self, troubles: &[Trouble], max_groups: usize) {
+        self.troubles.reset();
+        let mut named = 0;
+        for it in troubles {
+            named += usize::from(it.group_id.is_some() || it.queue.is_some());
+            let [group, queue] = [&it.group_id, &it.queue].map(|name| match name {
+                Some(name) if named <= max_groups => name.as_str(),
+                Some(_) => OTHER,
+                None => "",
+            });
+            let severity = match it.severity {
+                Severity::Critical => "critical",
+                Severity::Warning => "warning",
+                Severity::Info => "info",
+            };
+            let nodes = it.nodes.iter().map(|node| node.as_str());
+            for node in nodes.chain(it.nodes.is_empty().then_some("")) {
+                let labels = [it.kind.as_str(), severity, node, group, queue];
+                self.troubles.with_label_values(&labels).set(1);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn troubles_of_all_nodes_are_one_list_and_a_silent_node_is_in_it() {
+        let node = |name: &str| name.parse::<NodeName>().unwrap();
+        let group = "billing".parse().unwrap();
+        let away = |name| critical("kafka_unreachable", "Away.").of_nodes(vec![node(name)]);
+        let mut of_session = warning("crash_loop", "Of a session.").of_group(&group);
+        of_session.consumer_id = "billing-1".parse().ok();
+        let of_group = warning("crash_loop", "Of the group.").of_group(&group);
+        let all = Trouble::of_cluster([
+            (node("a"), Some(vec![of_session, away("a")])),
+            (node("b"), Some(vec![away("b"), of_group])),
+            (node("c"), None),
+        ]);
+        let seen: Vec<_> = all.iter().map(|it| (&*it.kind, it.nodes.len())).collect();
+        let expected = [
+            ("kafka_unreachable", 2),
+            ("node_silent", 1),
+            ("crash_loop", 0),
+        ];
+        assert_eq!(seen, expected);
+        assert_eq!(all[2].detail, "Of the group.");
+    }
+}

@@ -134,7 +134,7 @@ operation! {
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[DeadLetterNotFound, TooManyUnacknowledged]],
     openapi: {
         operation_id = "discardDeadLetter",
-        params(("queue" = ApiQueueName, Path, description = "The queue")),
+        params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
         request_body = DiscardRequest,
         responses((status = 200, description = "What the request has done", body = DiscardResponse)),
     }

@@ -138,6 +138,18 @@ async fn a_rewind_is_not_undone_by_auto_commit() {
 }
 
 #[tokio::test]
+async fn a_manually_assigned_session_is_moved_with_its_group() {
+    let (group, client) = (Group::new().await, node().await.client());
+    let id = group.subscribe(&client, json!({})).await;
+    let assignment = json!({"topics": {&group.topic: [0]}});
+    client.assign(&id, assignment).await.expect(200);
+    poll(&client, &id, json!({})).await;
+    assert_eq!(group.move_to(Some(0), 3).await, "moved");
+    assert_eq!(poll(&client, &id, json!({})).await.0, 3);
+    assert_eq!(group.committed().await, [3]);
+}
+
+#[tokio::test]
 async fn a_rewind_is_not_undone_by_an_acknowledgement() {
     let (group, client) = (Group::new().await, node().await.client());
     let consume = async |ack: &Value| {

@@ -16,6 +16,9 @@ pub enum SessionError {
     /// The node already runs the maximum number of sessions.
     #[error("this node runs {limit} sessions and has no room for more")]
     TooManySessions { limit: usize },
+    /// The system leaves the node no room for the session's Kafka consumer.
+    #[error(transparent)]
+    NodeFull(sluice_types::Limit),
     /// A newer poll of the session replaced this one, or a client subscribed the session again.
     #[error("a newer poll or subscribe of this session replaced this request")]
     Superseded,

@@ -9,7 +9,7 @@ use actix::{Actor, Arbiter, ArbiterHandle, System};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use sluice_kafka::{Error, Kafka};
-use sluice_runtime::{Deadline, ResponseBudget};
+use sluice_runtime::{Admission, Deadline, ResponseBudget};
 use sluice_types::{Claim, Clock, ConsumerId, Offsets};
 use tokio::sync::mpsc;
 
@@ -86,11 +86,16 @@ impl Sessions {
     }
 
     /// Opens a session. From now on, [`get`](Self::get) returns it.
-    /// [`SessionHandle::wait_until_ready`] waits until it has its partitions.
+    /// [`SessionHandle::wait_until_ready`] waits until it has its partitions. Until then, it keeps
+    /// `admission`.
     ///
     /// # Errors
     /// [`SessionError::TooManySessions`], [`SessionError::ShuttingDown`].
-    pub fn open(&self, request: OpenRequest) -> Result<SessionHandle, SessionError> {
+    pub fn open(
+        &self,
+        request: OpenRequest,
+        admission: Admission,
+    ) -> Result<SessionHandle, SessionError> {
         let id = request.claim.id.clone();
         let mut running = self.0.running.lock();
         if self.0.stopping.load(Ordering::Acquire) {
@@ -104,12 +109,12 @@ impl Sessions {
         if running.len() >= limit && !running.contains_key(&id) {
             return Err(SessionError::TooManySessions { limit });
         }
-        let handle = self.start_actor(request);
+        let handle = self.start_actor(request, admission);
         running.insert(id, handle.clone());
         Ok(handle)
     }
 
-    fn start_actor(&self, request: OpenRequest) -> SessionHandle {
+    fn start_actor(&self, request: OpenRequest, admission: Admission) -> SessionHandle {
         let end_reason = Arc::new(OnceLock::new());
         let claim = request.claim.clone();
         let guard = EndGuard {
@@ -126,7 +131,7 @@ impl Sessions {
         let index = self.0.next_arbiter.fetch_add(1, Ordering::Relaxed) as usize;
         let arbiter = &self.0.arbiters[index % self.0.arbiters.len()];
         let actor = SessionActor::start_in_arbiter(arbiter, move |_| {
-            SessionActor::new(env, request, guard)
+            SessionActor::new(env, request, admission, guard)
         });
         SessionHandle::new(claim, spec, actor, end_reason)
     }

@@ -2,7 +2,6 @@
 
 use sluice_cluster::RaftMembership;
 use sluice_http::error::shutting_down;
-use sluice_raft::agent::HeartbeatSource;
 
 use crate::prelude::*;
 

@@ -114,6 +114,11 @@ impl NodeHealth {
         true
     }
 
+    /// Returns whether a broker responded to the last check.
+    pub fn reaches_kafka(&self) -> bool {
+        self.reaches_kafka.get() == 1
+    }
+
     /// Sets the sessions about which this node reports. Called once.
     pub fn set_ownership(&self, ownership: Ownership) {
         // Only a second call could fail.
@@ -122,8 +127,8 @@ impl NodeHealth {
 }
 
 impl HeartbeatSource for NodeHealth {
-    fn reaches_kafka(&self) -> bool {
-        self.reaches_kafka.get() == 1
+    fn can_open_sessions(&self) -> bool {
+        self.reaches_kafka() && self.ownership.get().is_none_or(Ownership::has_room)
     }
 
     fn awaited_sessions(&self) -> Vec<ConsumerId> {

@@ -245,6 +245,10 @@ impl Destinations for NodeAgent {
     async fn destinations(&self, sessions: &[ConsumerId]) -> BTreeMap<ConsumerId, NodeId> {
         Self::destinations(self, sessions).await
     }
+
+    async fn ready_destinations(&self, sessions: &[ConsumerId]) -> BTreeMap<ConsumerId, NodeId> {
+        Self::ready_destinations(self, sessions).await
+    }
 }
 
 /// Returns the number of this node, by which the election timeouts of the nodes differ: its index

@@ -19,11 +19,10 @@ section! {
         /// The memory that the node may use. Set it to the limit of its container. The other
         /// budgets are [derived from it](../operate/sizing.md).
         pub memory_bytes: u64 = size("512MiB"..="1TiB").default("4GiB"),
-        /// The maximum number of sessions. The node lowers it at start, and logs that, if it lacks
-        /// the memory, threads or open files.
-        pub sessions_per_node: NonZeroUsize = number(1..=100_000).default(500),
-        /// The maximum number of open streams. By default 4,096 per GiB of `memory_bytes`, or a
-        /// quarter of the open files that sessions leave, whichever is less.
+        /// The maximum number of sessions. A node accepts fewer if it lacks the
+        /// [memory, threads or open files](../operate/sizing.md): the default needs 14 GiB.
+        pub sessions_per_node: NonZeroUsize = number(1..=100_000).default(2_000),
+        /// The maximum number of open streams. By default 4,096 per GiB of `memory_bytes`.
         pub streams_per_node: Option<usize> = number(1..=10_000_000).optional(20_000),
         /// The maximum number of topics that streams read. A topic counts once for each Kafka user.
         pub stream_topics: usize = number(1..=10_000).default(100),

@@ -32,7 +32,7 @@ fn bootstrap_servers_alone_are_a_valid_configuration() {
     assert_eq!(config.kafka.bootstrap_list(), "kafka-0:9092,kafka-1:9092");
     assert_eq!(config.http.bind, ["0.0.0.0:8080".parse().unwrap()]);
     assert_eq!(config.admin.bind, "127.0.0.1:9091".parse().unwrap());
-    assert_eq!(config.limits.sessions_per_node.get(), 500);
+    assert_eq!(config.limits.sessions_per_node.get(), 2_000);
     assert_eq!(config.drain.timeout, Duration::from_secs(25));
 }
 

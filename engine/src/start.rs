@@ -24,6 +24,9 @@ use crate::{Engine, Guarded};
 /// How long closing a Kafka consumer may take before the node stops waiting.
 pub(crate) const CONSUMER_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How many Kafka users and principals can have Kafka clients of their own at the same time.
+const MAX_KAFKA_ACCOUNTS: usize = 100;
+
 /// Holds what exists before the engine starts.
 pub struct EngineParts {
     pub config: Config,
@@ -43,9 +46,6 @@ pub struct EngineParts {
 pub struct EngineLimits {
     pub max_sessions: usize,
     pub session_threads: usize,
-    pub max_kafka_accounts: usize,
-    pub max_queue_members: usize,
-    pub max_push_connections: usize,
 }
 
 /// Explains why the engine did not start.
@@ -72,7 +72,6 @@ impl Engine {
         let (sessions, ownership) = parts.start_sessions(&kafka, &response_budget)?;
         let queues = ClusterQueues::start(
             &config.limits,
-            parts.limits.max_queue_members,
             &kafka,
             &response_budget,
             registry.clone(),
@@ -105,7 +104,6 @@ impl Engine {
             response_budget: response_budget.clone(),
             clock: parts.clock.clone(),
             tasks: parts.tasks.clone(),
-            max_connections: parts.limits.max_push_connections,
         };
         Ok(Self {
             pushers: Pushers::register(for_push, config, metrics)?,
@@ -135,7 +133,7 @@ impl Engine {
 impl EngineParts {
     fn kafka_config(&self) -> sluice_kafka::Config {
         sluice_kafka::Config {
-            max_kafka_accounts: self.limits.max_kafka_accounts,
+            max_kafka_accounts: MAX_KAFKA_ACCOUNTS,
             close_timeout: CONSUMER_CLOSE_TIMEOUT,
             schema_registry: self.config.schema_registry.clone(),
             has_embedded_broker: self.has_embedded_broker,
@@ -225,9 +223,6 @@ impl Engine {
             limits: EngineLimits {
                 max_sessions: 10,
                 session_threads: 1,
-                max_kafka_accounts: 10,
-                max_queue_members: 10,
-                max_push_connections: 10,
             },
             has_embedded_broker: false,
             config,

@@ -3,6 +3,7 @@
 //! ```text
 //! access_file, audit_summaries   auth/      reloads the access file; summarizes requests
 //! *_certificates, *_port         node/      reloads the TLS files of a port; serves a port
+//! capacity                       node/      measures open files and threads
 //! lost_responses                 node/      gives up the responses that went through a dead node
 //! reconcile, queue_changes       start.rs   applies the registry to sessions and to queues
 //! raft_membership, node_agent,   cluster/   keeps the node in its cluster

@@ -241,8 +241,10 @@ impl PortService {
             Ok(caller) => caller,
             Err(problem) => return Err(problem_reply(problem)),
         };
-        let has_place =
-            route.access == RouteAccess::Public || received.place.take(caller.sharing_principal());
+        let place = match route.access {
+            RouteAccess::Public => Ok(()),
+            _ => received.place.take(caller.sharing_principal()),
+        };
         let accepted = (dialect.accepted_type)(http.headers());
         let mut request = RequestContext::new(
             Arc::clone(state),
@@ -256,7 +258,7 @@ impl PortService {
         );
         request.dialect = dialect;
         request.port = port;
-        request.has_place = has_place;
+        request.place = place;
         request.details = record.details();
         let reply = (route.handler)(request).await.map_err(problem_reply)?;
         Ok(match accepted.filter(|_| reply.code.is_none()) {
@@ -282,9 +284,9 @@ impl PortService {
             Ok(route) if route.access == RouteAccess::Public => Ok(Caller::UNRESTRICTED),
             _ => state.access.identify_forwarded(sender),
         };
-        let has_place = caller
-            .as_ref()
-            .is_ok_and(|caller| received.place.take(caller.sharing_principal()));
+        let place = caller.as_ref().map_or(Ok(()), |caller| {
+            received.place.take(caller.sharing_principal())
+        });
         let dialect = received.path.dialect;
         let responding = async move {
             let problem_reply = |problem| problem_reply(problem, dialect);
@@ -302,7 +304,7 @@ impl PortService {
             );
             request.dialect = dialect;
             request.response_chunks = Some(response_chunks);
-            request.has_place = has_place;
+            request.place = place;
             match (route.handler)(request).await {
                 // Between nodes, 421 stands for every reason why another node must serve it.
                 Err(problem) if problem.code.applied() == Applied::NotHere => {

@@ -15,7 +15,6 @@ use sluice_config::MetricsSettings;
 use sluice_kafka::Kafka;
 use sluice_queues::QueueDepth;
 use sluice_raft::RegistryHandle;
-use sluice_raft::agent::HeartbeatSource;
 use sluice_runtime::Deadline;
 use sluice_types::{Clock, ConsumerId, Epoch, GroupId, Timestamp};
 

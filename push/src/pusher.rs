@@ -10,7 +10,7 @@ use sluice_cluster::operations::{Call, CallError, Operations, Receive};
 use sluice_cluster::queues::{ReceivedMessages, push_rights};
 use sluice_config::LimitSettings;
 use sluice_queues::{Action, Message, Outcome};
-use sluice_runtime::{Backoff, Budget, Deadline, Reservation, fair_share};
+use sluice_runtime::{Backoff, Budget, Capacity, Deadline, Reservation, fair_share};
 use sluice_types::{GroupId, PushSpec, QueueSpec, TokenClaims};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -240,7 +240,10 @@ impl Pusher {
             ((room / each) as usize).max((own <= waiting).into())
         };
         let waiting = self.health.candidate().map_or(0, |job| job.memory.amount());
-        room(&self.memory, self.job_bytes, waiting).min(room(&self.connections, 1, 0))
+        let open_files = Capacity::of_process().free_files(None) as usize;
+        let connections =
+            room(&self.connections, 1, 0).min(open_files.max(self.requests.is_empty().into()));
+        room(&self.memory, self.job_bytes, waiting).min(connections)
     }
 
     fn begin(&mut self, received: Result<ReceivedMessages, CallError>) {
@@ -293,8 +296,11 @@ impl Pusher {
             sent_at: now,
             delivery_count: job.message.delivery_count,
         };
-        let mut connection = self.connections.clone().begin();
-        connection.set(1);
+        let connection = [&self.connections, Capacity::of_process().open_files()].map(|budget| {
+            let mut reservation = budget.clone().begin();
+            reservation.set(1);
+            reservation
+        });
         self.requests.spawn(async move {
             let result = endpoint.send(&job.message, job.id).await;
             drop(connection);

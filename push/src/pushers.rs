@@ -23,7 +23,7 @@ use sluice_cluster::queues::ClusterQueues;
 use sluice_config::{Config, PushSettings};
 use sluice_formats::RecordEncoder;
 use sluice_raft::{Node, NodeState, RegistryHandle};
-use sluice_runtime::{Budget, ResponseBudget, Tasks, register_scraped};
+use sluice_runtime::{Budget, Capacity, ResponseBudget, Tasks, register_scraped};
 use sluice_types::{Clock, GroupId, QueueSpec};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -84,8 +84,6 @@ pub struct PushParts {
     pub response_budget: ResponseBudget,
     pub clock: Arc<dyn Clock>,
     pub tasks: Tasks,
-    /// The most open requests of all queues.
-    pub max_connections: usize,
 }
 
 pub(crate) struct Shared {
@@ -93,6 +91,7 @@ pub(crate) struct Shared {
     /// Divides half of the memory for the messages of queues between the pushers, so that a slow
     /// endpoint leaves room for other queues.
     pub(crate) memory: Budget,
+    /// Divides a quarter of the open files in the same way.
     pub(crate) connections: Budget,
     client: OnceLock<Result<Client, String>>,
     attempts: IntCounterVec,
@@ -170,7 +169,7 @@ impl Pushers {
             gauges.open_requests.set(open_requests as i64);
         })?;
         let shared = Arc::new(Shared {
-            connections: Budget::new(parts.max_connections as u64, 0, None),
+            connections: Budget::new(Capacity::of_process().open_files().limit() / 4, 0, None),
             parts,
             memory: Budget::new(config.limits.queue_open_bytes / 2, 0, None),
             client: OnceLock::new(),

@@ -204,6 +204,11 @@ impl RegistryHandle {
         loads.place_new(Some(preferred))
     }
 
+    /// Returns how many sessions a node owns.
+    pub fn owned_count(&self, node: &NodeId) -> usize {
+        self.inner.replica.read().owned_count(node)
+    }
+
     /// Returns how many more new sessions all nodes together accept.
     pub fn free_session_count(&self) -> u64 {
         placement::ClusterLoad::of(&self.inner.replica.read(), |_| true).free_count()

@@ -1,11 +1,13 @@
-//! Provides what all parts of a node need to run: deadlines, backoff, budgets, limits for work,
-//! supervised tasks, threads for blocking calls, TLS and HTTP clients, the log, and gauges.
+//! Provides what all parts of a node need to run: deadlines, backoff, budgets, the capacity of the
+//! process, limits for work, supervised tasks, threads for blocking calls, TLS and HTTP clients,
+//! the log, and gauges.
 
 #![forbid(unsafe_code)]
 
 mod backoff;
 mod blocking_pool;
 mod budget;
+mod capacity;
 mod deadline;
 mod http_client;
 mod permits;
@@ -18,6 +20,7 @@ pub mod work;
 pub use backoff::Backoff;
 pub use blocking_pool::{BlockingError, BlockingPool};
 pub use budget::{Budget, BudgetExhausted, Reservation, fair_share};
+pub use capacity::{Admission, Capacity, Demand, Resources};
 pub use deadline::Deadline;
 pub use http_client::{crypto_provider, http_client_builder, root_cause, send_request};
 pub use permits::{Permit, Permits};

@@ -23,6 +23,8 @@ macro_rules! limits {
 
 limits! {
     RequestsInProgress = "requests_in_progress", "too many connections of this port have a request in progress";
+    OpenFiles = "open_files", "this node has as many files and connections open as the system allows it, in all or for this principal";
+    Threads = "threads", "this node has as many threads as the system allows it, in all or for this principal";
     LargeBodies = "large_bodies", "requests in progress leave no memory for another body of more than 32 KiB";
     ProduceBufferBytes = "limits.produce_buffer_bytes", "produce requests in progress leave no memory for this one, for example because Kafka is slow";
     AsyncResultBytes = "limits.async_result_bytes", "the stored results of asynchronous produce requests leave no memory for another one";
@@ -32,13 +34,13 @@ limits! {
     TopicReads = "topic_reads", "too many requests read the newest messages of topics on this node";
     WaitingCalls = "waiting_calls", "too many calls wait for messages of this topic and group";
     QueueReceives = "limits.queue_receives", "too many requests wait for messages of queues on this node";
-    QueuesPerNode = "queues_per_node", "this node receives from as many queues as its open files allow, in all or for this principal";
+    QueuesPerNode = "queues_per_node", "this node receives from as many queues as it can, in all or for this principal";
     ShareGroupSize = "group.share.max.size", "the brokers accept no further node as a member of the queue's share group";
     KafkaClients = "kafka_clients", "the caller's role needs its own Kafka clients, and this node has as many as it can have";
     UnacknowledgedResponses = "unacknowledged_responses", "too many responses of this topic and group are not acknowledged";
     QueueOpenBytes = "limits.queue_open_bytes", "messages that were received from this node and are not finished leave no memory for more";
     DeliveryLogEntries = "delivery_log_entries", "the queue has as many delayed and open messages as it can have";
-    SessionsPerNode = "limits.sessions_per_node", "every node that accepts sessions has as many as it can have";
+    SessionsPerNode = "limits.sessions_per_node", "every node that accepts sessions has as many as this key and limits.memory_bytes allow";
     Sessions = "sessions", "the principal has as many sessions in the cluster as its roles or its share allow";
     StreamsPerNode = "limits.streams_per_node", "this node has too many open streams, in all or for this principal";
     StreamTopics = "limits.stream_topics", "the streams of this node read too many other topics, in all or for this principal";

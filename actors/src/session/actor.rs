@@ -15,7 +15,7 @@ use sluice_kafka::member::{
     own_topic_id_fetcher,
 };
 use sluice_kafka::{Kafka, KafkaCredentials};
-use sluice_runtime::ResponseBudget;
+use sluice_runtime::{Admission, ResponseBudget};
 use sluice_types::{AssignmentMode, Clock, KafkaIdentity, Offset, Offsets, PartitionMap};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -90,6 +90,7 @@ impl SessionActor {
     pub(crate) fn new(
         env: Arc<Environment>,
         open_request: OpenRequest,
+        admission: Admission,
         end_guard: EndGuard,
     ) -> Self {
         let OpenRequest {
@@ -133,7 +134,7 @@ impl SessionActor {
             latest_delivery: Arc::new(LatestDelivery::new(wake.clone())),
             wake,
             phase: SessionPhase::default(),
-            joining: JoiningCount::new(env.metrics.joining.clone()),
+            joining: JoiningCount::new(env.metrics.joining.clone(), admission),
             confirmed_member_id: None,
             denied_access: None,
             new_partitions: NewPartitions::new(open_request.is_takeover),
@@ -444,14 +445,17 @@ pub(crate) struct Environment {
 pub(super) struct JoiningCount {
     gauge: IntGauge,
     is_counted: bool,
+    /// Kept until the session has joined for the first time.
+    admission: Option<Admission>,
 }
 
 impl JoiningCount {
     /// Creates a count that does not include the session yet.
-    pub(super) fn new(gauge: IntGauge) -> Self {
+    pub(super) fn new(gauge: IntGauge, admission: Admission) -> Self {
         Self {
             gauge,
             is_counted: false,
+            admission: Some(admission),
         }
     }
 
@@ -460,6 +464,7 @@ impl JoiningCount {
         self.gauge
             .add(i64::from(is_joining) - i64::from(self.is_counted));
         self.is_counted = is_joining;
+        self.admission.take_if(|_| !is_joining);
     }
 }
 
@@ -476,7 +481,7 @@ mod tests {
     #[test]
     fn the_gauge_counts_joining_sessions() {
         let gauge = IntGauge::new("joining", "Sessions that join").unwrap();
-        let mut count = JoiningCount::new(gauge.clone());
+        let mut count = JoiningCount::new(gauge.clone(), Admission::default());
         for (is_joining, total) in [(true, 1), (true, 1), (false, 0), (false, 0), (true, 1)] {
             count.set(is_joining);
             assert_eq!(gauge.get(), total);

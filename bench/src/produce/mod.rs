@@ -4,6 +4,7 @@
 
 mod access;
 mod flood;
+mod slow;
 
 use std::fmt;
 
@@ -43,6 +44,8 @@ enum ProducePart {
     Flood,
     /// Compares single-record writes with and without access control
     Access,
+    /// Measures single-record writes while Kafka acknowledges after 400 ms
+    Slow,
 }
 
 const PARTITIONS: i32 = 8;
@@ -177,6 +180,13 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         let value = json_value(options.value_bytes);
         let measuring = access::measure(kafka, options.rounds, options.seconds, value);
         println!("{}", measuring.await?);
+    }
+    if runs(ProducePart::Slow) {
+        let value = json_value(options.value_bytes);
+        println!(
+            "{}",
+            slow::measure(options.rounds, options.seconds, &value).await?
+        );
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use prometheus::Histogram;
 use sluice_access::{Caller, Rules};
 use sluice_actors::{OpenRequest, SessionError};
 use sluice_raft::{RegistryHandle, Session, SessionView};
-use sluice_runtime::Deadline;
+use sluice_runtime::{Admission, Capacity, Deadline, Demand};
 use sluice_types::{Clock, ConsumerId, CreationStamp, SessionSpec};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -97,15 +97,21 @@ impl<H: SessionHost> Core<H> {
     }
 
     /// Opens the session under its current epoch. Returns `None` if this epoch has already been
-    /// used here, or if this process no longer owns the session.
+    /// used here, or if this process no longer owns the session. Only a new session has an
+    /// `admission` before.
     ///
     /// Sessions are opened only here. The lock also protects the use of epochs. So an earlier epoch
     /// cannot be opened after a later one, and nothing is opened after its incarnation has ended.
     ///
     /// # Errors
     /// [`NoQuorum`](SessionError::NoQuorum) without a lease: a process that was frozen or
-    /// is cut off may not know that the session has another owner. Errors of the host.
-    pub(super) fn open(&self, session: &SessionView) -> Result<Option<H::Session>, SessionError> {
+    /// is cut off may not know that the session has another owner.
+    /// [`NodeFull`](SessionError::NodeFull). Errors of the host.
+    pub(super) fn open(
+        &self,
+        session: &SessionView,
+        admission: Option<Admission>,
+    ) -> Result<Option<H::Session>, SessionError> {
         let mut tracker = self.tracker();
         if self.is_stopping() {
             return Err(SessionError::ShuttingDown);
@@ -120,14 +126,17 @@ impl<H: SessionHost> Core<H> {
         if !tracker.use_epoch(session, Instant::now()) {
             return Ok(None);
         }
-        let opened = self.host.open(OpenRequest {
+        let admission = admission.map_or_else(|| Capacity::of_process().admit(Demand::NEEDED), Ok);
+        let admission = admission.map_err(SessionError::NodeFull)?;
+        let request = OpenRequest {
             claim: session.claim(),
             creation_stamp: session.creation_stamp,
             spec: session.spec.clone(),
             metadata: session_metadata(session),
             created_at: session.created_at,
             is_takeover,
-        });
+        };
+        let opened = self.host.open(request, admission);
         drop(tracker);
         if opened.is_ok() && session.is_active() {
             let change = match is_takeover {

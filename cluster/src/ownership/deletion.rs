@@ -413,7 +413,7 @@ async fn leave_group<H: SessionHost>(
             () = core.identity.wait_for_lease() => {}
             () = core.wait_until_stopped() => return None,
         }
-        match core.open(deleting) {
+        match core.open(deleting, None) {
             Ok(Some(member)) => {
                 // A group that rebalances accepts nobody until it has heard from all members or
                 // their timeout has passed.

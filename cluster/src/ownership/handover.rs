@@ -23,9 +23,10 @@ use sluice_runtime::Deadline;
 use sluice_types::{AssignmentMode, ConsumerId, Handover, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Ownership;
+use super::capacity::relieve;
 use super::core::Core;
 use super::host::{RunningSession, SessionHost};
 
@@ -38,6 +39,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_HANDOVERS: usize = 64;
 /// The time before a failed handover is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How often a node that has no room moves sessions away. A measurement shows the effect by then.
+const RELIEF_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Registers the metric for the duration of handovers.
 ///
@@ -65,6 +68,8 @@ pub trait Destinations: Send + Sync + 'static {
     /// Returns a node for each of these sessions, balanced by load. Sessions for which no node has
     /// room are left out.
     async fn destinations(&self, sessions: &[ConsumerId]) -> BTreeMap<ConsumerId, NodeId>;
+    /// The same, but only with nodes that can open sessions now.
+    async fn ready_destinations(&self, sessions: &[ConsumerId]) -> BTreeMap<ConsumerId, NodeId>;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,14 +82,16 @@ enum MoveOutcome {
     NotMoved,
 }
 
-/// Hands over all sessions while this node drains, and at any time those that the leader requests.
-/// Runs until the node stops.
+/// Hands over all sessions while this node drains, and at any time those that the leader requests
+/// and those for which it has no room. Runs until the node stops.
 pub(super) async fn run<H: SessionHost>(
     core: Arc<Core<H>>,
     destinations: Arc<dyn Destinations>,
     mut requested_moves: watch::Receiver<Vec<RequestedMove>>,
 ) {
     let mut changes = core.registry.watch_all();
+    let mut relief = tokio::time::interval(RELIEF_INTERVAL);
+    relief.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let is_draining = is_node_draining(&core);
         if is_draining {
@@ -97,6 +104,7 @@ pub(super) async fn run<H: SessionHost>(
                 start_requested_moves(&core, moves);
             }
             () = tokio::time::sleep(RETRY_DELAY), if is_draining => {}
+            _ = relief.tick(), if !is_draining => relieve(&core, &*destinations).await,
             () = core.wait_until_stopped() => return,
         }
     }
@@ -134,7 +142,7 @@ pub(super) fn is_node_draining<H: SessionHost>(core: &Core<H>) -> bool {
 /// Hands over every session for which another node has room.
 async fn hand_over_all<H: SessionHost>(core: &Arc<Core<H>>, destination_source: &dyn Destinations) {
     let owned = core.registry.owned_by(&core.identity.node());
-    let mut sessions: Vec<SessionView> = owned
+    let sessions: Vec<SessionView> = owned
         .into_iter()
         .filter(|session| !core.tracker().is_paused(session.creation_stamp))
         .collect();
@@ -142,7 +150,15 @@ async fn hand_over_all<H: SessionHost>(core: &Arc<Core<H>>, destination_source: 
         return;
     }
     let ids: Vec<ConsumerId> = sessions.iter().map(|session| session.id.clone()).collect();
-    let mut destinations = destination_source.destinations(&ids).await;
+    move_all(core, sessions, destination_source.destinations(&ids).await).await;
+}
+
+/// Hands over those of the sessions that have a destination.
+pub(super) async fn move_all<H: SessionHost>(
+    core: &Arc<Core<H>>,
+    mut sessions: Vec<SessionView>,
+    mut destinations: BTreeMap<ConsumerId, NodeId>,
+) {
     sessions.retain(|session| destinations.contains_key(&session.id));
     if sessions.is_empty() {
         return;

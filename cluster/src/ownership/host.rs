@@ -10,7 +10,7 @@ use sluice_actors::{
     SessionSnapshot, Sessions,
 };
 use sluice_kafka::{Error, Kafka};
-use sluice_runtime::Deadline;
+use sluice_runtime::{Admission, Deadline};
 use sluice_types::{Claim, ConsumerId, Handover, KafkaIdentity, KnownTopics, TopicName};
 
 /// Gives access to the sessions on this node: [`Sessions`]. Each method calls the method of the
@@ -30,7 +30,11 @@ pub trait SessionHost: Clone + Send + Sync + 'static {
     fn is_kafka_reachable(&self) -> impl Future<Output = bool> + Send;
     /// Returns how long Kafka keeps a member that sends no heartbeats.
     fn member_timeout(&self) -> Duration;
-    fn open(&self, request: OpenRequest) -> Result<Self::Session, SessionError>;
+    fn open(
+        &self,
+        request: OpenRequest,
+        admission: Admission,
+    ) -> Result<Self::Session, SessionError>;
     /// Returns the session with this id if it runs here.
     fn get(&self, id: &ConsumerId) -> Option<Self::Session>;
     /// Returns the claims of all running sessions.
@@ -108,8 +112,12 @@ impl SessionHost for LocalHost {
         self.kafka.member_timeout()
     }
 
-    fn open(&self, request: OpenRequest) -> Result<SessionHandle, SessionError> {
-        self.sessions.open(request)
+    fn open(
+        &self,
+        request: OpenRequest,
+        admission: Admission,
+    ) -> Result<SessionHandle, SessionError> {
+        self.sessions.open(request, admission)
     }
 
     fn get(&self, id: &ConsumerId) -> Option<SessionHandle> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use sluice_actors::SessionError;
 use sluice_raft::placement::PlacementError;
+use sluice_runtime::{Admission, Capacity, Deadline};
 use sluice_types::NodeId;
 use tokio::time::Instant;
 
@@ -17,6 +18,9 @@ use super::{Error, Owner};
 
 /// The maximum time between two attempts to find a node for a session.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a subscribe waits while sessions that are starting leave no room.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<H: SessionHost> SubscribeCall<H> {
     /// Refuses the subscribe if the session should start on another node. A forwarded subscribe is
@@ -29,7 +33,7 @@ impl<H: SessionHost> SubscribeCall<H> {
             .core
             .recent_placements
             .choose(Instant::now(), |recent| {
-                let is_usable = |node: &NodeId| !self.is_avoided(node);
+                let is_usable = |node: &NodeId| !self.request.was_avoided(node);
                 let preferred = self.core.identity.name();
                 self.core
                     .registry
@@ -49,6 +53,33 @@ impl<H: SessionHost> SubscribeCall<H> {
             })),
             None => Ok(()),
         }
+    }
+
+    /// Gets the open files and threads for the session on this node. If there are none, refuses the
+    /// subscribe in favour of a node that has not refused it yet.
+    pub(super) async fn admit(&self) -> Result<Admission, Error> {
+        let (core, request) = (&self.core, &self.request);
+        let deadline = self.deadline.min(Deadline::after(ADMISSION_TIMEOUT));
+        let demand = || core.demand(request.caller());
+        let limit = match Capacity::of_process().wait_to_admit(demand, deadline).await {
+            Ok(admission) => return Ok(admission),
+            Err(_) if request.is_forwarded() => return Err(Error::Misdirected { epoch: None }),
+            Err(limit) => limit,
+        };
+        let is_usable = |node: &NodeId| !core.identity.is(node) && !request.was_avoided(node);
+        let node = core
+            .registry
+            .choose_node(&core.identity.name(), is_usable, []);
+        let other = node.ok().filter(is_usable).and_then(|node| {
+            let address = request.reachable_address(&node, &core.registry)?;
+            let epoch = None;
+            Some(Error::OnOtherNode(Owner {
+                node,
+                address,
+                epoch,
+            }))
+        });
+        Err(other.unwrap_or_else(|| SessionError::NodeFull(limit).into()))
     }
 
     /// Returns the error for a cluster in which all nodes are full.

@@ -188,7 +188,7 @@ fn current_plan<H: SessionHost>(core: &Core<H>, rules: &CurrentRules) -> Reconci
 
 fn open<H: SessionHost>(core: &Core<H>, session: &SessionView) {
     let (consumer_id, epoch) = (&session.id, session.epoch);
-    match core.open(session) {
+    match core.open(session, None) {
         Ok(Some(_)) => tracing::info!(%consumer_id, %epoch, "session opened"),
         // Without a lease, the session is opened later.
         Ok(None) | Err(SessionError::ShuttingDown | SessionError::NoQuorum) => {}

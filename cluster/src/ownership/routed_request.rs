@@ -149,6 +149,11 @@ impl RoutedRequest {
         avoided.map(|(node, _)| node)
     }
 
+    /// Returns whether a node has failed to serve the request at any time.
+    pub(super) fn was_avoided(&self, node: &NodeId) -> bool {
+        self.avoided.iter().any(|(avoided, _)| avoided == node)
+    }
+
     /// Returns the address of a node if it is alive in the registry and not avoided.
     pub(super) fn reachable_address(
         &self,

@@ -123,6 +123,12 @@ fn missing_rights(rules: &Rules, session: &Session) -> Vec<Right> {
         .missing(&needed_rights(&session.spec, &session.mode))
 }
 
+/// Returns whether the roles of a caller limit its sessions.
+pub(super) fn has_session_limit(rules: Option<&Rules>, caller: &Caller) -> bool {
+    let both = rules.zip(caller.principal());
+    both.is_some_and(|(rules, it)| rules.identify(it.clone()).rights().max_sessions().is_some())
+}
+
 /// Returns the most active sessions that a caller can have in the whole cluster. `count` returns
 /// how many a principal has. While the rules are only observed, there is no limit, and reaching it
 /// is noted.

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use sluice_access::SessionAccessError;
 use sluice_actors::{ReadySession, ResumeFrom, SessionError};
 use sluice_raft::{Command, CommandOutcome, NewSession, SessionView};
-use sluice_runtime::Deadline;
+use sluice_runtime::{Admission, Deadline};
 use sluice_types::{Claim, ConsumerId, CreationStamp, KnownTopics, SessionSpec, TopicName};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -75,8 +75,8 @@ pub(super) async fn subscribe<H: SessionHost>(
 enum SubscribeStep {
     /// The session exists and is ready.
     Joined(Box<SubscribeResult>),
-    /// The id is free. Contains the topics of the new session.
-    IdFree(KnownTopics),
+    /// The id is free. Contains the topics of the new session, and the room for it.
+    IdFree(KnownTopics, Admission),
     /// Something has changed. Look up the session again.
     Retry,
 }
@@ -123,11 +123,13 @@ impl<H: SessionHost> SubscribeCall<H> {
             };
             found = match step {
                 SubscribeStep::Joined(subscribed) => return Ok(*subscribed),
-                SubscribeStep::IdFree(known_topics) => match self.create(known_topics).await? {
+                SubscribeStep::IdFree(topics, admission) => match self.create(topics).await? {
                     CreateOutcome::New(session, reconcile_pause) => {
                         // From now on, a delete finds the session in the registry.
                         drop(pending);
-                        return self.start_session(session, reconcile_pause).await;
+                        return self
+                            .start_session(session, admission, reconcile_pause)
+                            .await;
                     }
                     CreateOutcome::Exists(session) => Some(session),
                     CreateOutcome::NodeRefused => {
@@ -171,7 +173,10 @@ impl<H: SessionHost> SubscribeCall<H> {
                     Some(known_topics) => known_topics,
                     None => known_topics.insert(self.describe_topics().await?),
                 };
-                Ok(SubscribeStep::IdFree(known_topics.clone()))
+                Ok(SubscribeStep::IdFree(
+                    known_topics.clone(),
+                    self.admit().await?,
+                ))
             }
         }
     }
@@ -288,9 +293,10 @@ impl<H: SessionHost> SubscribeCall<H> {
     async fn start_session(
         &self,
         session: SessionView,
+        admission: Admission,
         reconcile_pause: ReconcilePause<H>,
     ) -> Result<SubscribeResult, Error> {
-        let error = match self.open(&session).await {
+        let error = match self.open(&session, admission).await {
             Ok(joined) => return Ok(subscribe_result(&session, joined)),
             // The shutdown ends all sessions, also this one.
             Err(SessionError::ShuttingDown) => return Err(Error::ShuttingDown),
@@ -316,12 +322,16 @@ impl<H: SessionHost> SubscribeCall<H> {
         })
     }
 
-    async fn open(&self, session: &SessionView) -> Result<ReadySession, SessionError> {
+    async fn open(
+        &self,
+        session: &SessionView,
+        admission: Admission,
+    ) -> Result<ReadySession, SessionError> {
         tokio::select! {
             () = self.core.identity.wait_for_lease() => {}
             () = tokio::time::sleep_until(self.deadline.instant()) => {}
         }
-        let Some(running) = self.core.open(session)? else {
+        let Some(running) = self.core.open(session, Some(admission))? else {
             return Err(SessionError::NotOnThisNode);
         };
         let _active_request = self.core.begin_request(session.clone());

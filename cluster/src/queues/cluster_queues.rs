@@ -59,21 +59,20 @@ pub struct KnownQueue {
 }
 
 impl ClusterQueues {
-    /// Prepares the queues of a node, which can have `max_members` members of share groups. Call it
-    /// within a tokio runtime.
+    /// Prepares the queues of a node. Call it within a tokio runtime.
     ///
     /// # Errors
     /// If the name of a metric is already registered.
     pub fn start(
         limits: &LimitSettings,
-        max_members: usize,
         kafka: &Arc<Kafka>,
         response_budget: &ResponseBudget,
         registry: RegistryHandle,
         metrics: &prometheus::Registry,
     ) -> Result<Self, prometheus::Error> {
         let config = sluice_queues::Config {
-            max_members,
+            // As many as a cluster can have queues.
+            max_members: 1_000,
             max_open_bytes: limits.queue_open_bytes,
         };
         let queues = Queues::start(
@@ -453,7 +452,7 @@ impl ClusterQueues {
         );
         let kafka = Kafka::for_tests(&metrics);
         let budget = ResponseBudget::new(config.limits.inflight_response_bytes);
-        let queues = Self::start(&config.limits, 10, &kafka, &budget, registry, &metrics).unwrap();
+        let queues = Self::start(&config.limits, &kafka, &budget, registry, &metrics).unwrap();
         tokio::spawn(queues.clone().follow_registry());
         let name: GroupId = "jobs".parse().unwrap();
         let spec = QueueSpec {

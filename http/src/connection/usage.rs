@@ -8,7 +8,8 @@
 //! ```
 //! A request without a place is refused, unless it is a probe or an acknowledgement. A full port
 //! closes some of the other connections (`node/src/app/connections.rs`), so it always accepts new
-//! ones. The client port has further connections for streams.
+//! ones. The client port has further connections for streams. Requests and streams also need room in
+//! the open files of the process.
 
 use std::cell::{Cell, OnceCell};
 use std::net::IpAddr;
@@ -23,8 +24,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use parking_lot::{Mutex, MutexGuard};
 use sluice_config::LimitSettings;
-use sluice_runtime::{Budget, Reservation};
-use sluice_types::PrincipalName;
+use sluice_runtime::{Budget, Capacity, Reservation};
+use sluice_types::{Limit, PrincipalName};
 use tokio::time::Instant;
 
 use super::has_large_body;
@@ -68,6 +69,7 @@ struct UseState {
     /// The places for requests on this port.
     places: Budget,
     held_places: usize,
+    files_per_request: u64,
     /// `None` after the port has closed the connection.
     memory: Option<Reservation>,
     /// The bytes that were read since the node last took a request or a part of a large body.
@@ -98,8 +100,14 @@ impl UseState {
 
 impl ConnectionUse {
     /// Begins to track a new connection to a port with these places for requests. Its memory is
-    /// counted even if there is no room: the port must close connections then.
-    pub fn new(address: Option<IpAddr>, places: Budget, memory: Budget) -> Self {
+    /// counted even if there is no room: the port must close connections then. A request needs
+    /// `files_per_request` of the open files of the process.
+    pub fn new(
+        address: Option<IpAddr>,
+        places: Budget,
+        files_per_request: u64,
+        memory: Budget,
+    ) -> Self {
         let mut memory = memory.begin();
         memory.set(LimitSettings::CONNECTION_BYTES);
         Self(Arc::new(Mutex::new(UseState {
@@ -107,6 +115,7 @@ impl ConnectionUse {
             used_at: Instant::now(),
             places,
             held_places: 0,
+            files_per_request,
             memory: Some(memory),
             received: 0,
             most_received: FIRST_READ_BYTES,
@@ -168,6 +177,7 @@ impl ConnectionUse {
 pub struct RequestPlace {
     connection: Option<ConnectionUse>,
     held: OnceCell<Cell<Option<Reservation>>>,
+    open_files: Cell<Option<Reservation>>,
 }
 
 impl RequestPlace {
@@ -176,6 +186,7 @@ impl RequestPlace {
         Self {
             connection,
             held: OnceCell::new(),
+            open_files: Cell::new(None),
         }
     }
 
@@ -190,19 +201,32 @@ impl RequestPlace {
         }
     }
 
-    /// Takes a place when it is known who sends the request. Returns whether there was one.
-    pub fn take(&self, principal: Option<&PrincipalName>) -> bool {
+    /// Takes a place when it is known who sends the request.
+    ///
+    /// # Errors
+    /// The limit that leaves none.
+    pub fn take(&self, principal: Option<&PrincipalName>) -> Result<(), Limit> {
         let Some(connection) = &self.connection else {
-            return true;
+            return Ok(());
         };
         let mut state = connection.state();
         if let Some(name) = principal.filter(|_| state.principal() != principal) {
             state.client = Client::Principal(name.clone());
         }
         let place = state.places.of(principal).reserve(1);
-        let has_place = place.is_ok_and(|place| self.held.set(Cell::new(Some(place))).is_ok());
-        state.held_places += usize::from(has_place);
-        has_place
+        let place = place.map_err(|_| Limit::RequestsInProgress)?;
+        let capacity = Capacity::of_process();
+        let mut open_files = capacity.open_files().of(principal).begin();
+        // A few requests are always served, so that clients can delete their sessions.
+        if state.files_per_request == 0 || state.places.used() <= capacity.step() / 2 {
+            open_files.set(state.files_per_request);
+        } else {
+            let reserved = open_files.grow(state.files_per_request);
+            reserved.map_err(|_| Limit::OpenFiles)?;
+        }
+        self.open_files.set(Some(open_files));
+        state.held_places += usize::from(self.held.set(Cell::new(Some(place))).is_ok());
+        Ok(())
     }
 
     /// Returns the principal in whose share the place counts.
@@ -218,6 +242,10 @@ impl RequestPlace {
     /// the connection.
     pub(crate) fn release_for_stream(&self) {
         drop(self.held.get().map(Cell::take));
+        if let Some(mut open_files) = self.open_files.take() {
+            open_files.set(open_files.amount().min(1));
+            self.open_files.set(Some(open_files));
+        }
     }
 
     /// Returns whether the connection must close after the response, to free a read buffer that has
@@ -276,7 +304,7 @@ mod tests {
     fn large_read_buffers_are_kept_only_while_half_of_the_memory_is_free() {
         let memory = Budget::new(1 << 20, 0, None);
         let connect = |received| {
-            let connection = ConnectionUse::new(None, Budget::new(1, 1, None), memory.clone());
+            let connection = ConnectionUse::new(None, Budget::new(1, 1, None), 0, memory.clone());
             connection.note_received(received);
             connection.note_request();
             RequestPlace::new(Some(connection))

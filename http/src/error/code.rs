@@ -191,11 +191,11 @@ codes! {
             action: "Finish your messages before you receive more. With `POST /consume`, send each response's `ack` in the next call.",
         }
         TooManySessions = "too_many_sessions", 429, "Too many sessions", Node, No, retry_after 5 {
-            cause: "No more sessions can be created.",
+            cause: "No more sessions can be created. `limit_name` can also be `open_files` or `threads`.",
             action: "Delete unused sessions, raise the limit, or [add capacity](../operate/sizing.md).",
         }
         TooManyStreams = "too_many_streams", 429, "Too many streams", Node, No, retry_after 5 {
-            cause: "No more streams can be opened.",
+            cause: "No more streams can be opened. `limit_name` can also be `open_files`.",
             action: "Close unused streams, raise the limit, or add nodes. `EventSource` does not retry after this error: open a new one.",
         }
         TooManyQueues = "too_many_queues", 429, "Too many queues", Node, No, retry_after 5 {

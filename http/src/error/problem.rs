@@ -81,6 +81,8 @@ impl From<Limit> for Problem {
     fn from(limit: Limit) -> Self {
         let (code, action) = match limit {
             Limit::RequestsInProgress
+            | Limit::OpenFiles
+            | Limit::Threads
             | Limit::LargeBodies
             | Limit::ProduceBufferBytes
             | Limit::AsyncResultBytes
@@ -209,6 +211,10 @@ impl From<SessionError> for Problem {
             SessionError::TooManySessions { limit } => {
                 Self::from(Limit::SessionsPerNode).with("limit", limit)
             }
+            SessionError::NodeFull(limit) => Self {
+                code: Code::TooManySessions,
+                ..limit.into()
+            },
             SessionError::Superseded => Self::new(
                 Code::Superseded,
                 "A newer poll or subscribe of this session replaced this poll: send only one poll at a time.",

@@ -21,7 +21,7 @@ use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use futures::{FutureExt, Stream, StreamExt};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry};
 use prometheus_metric_storage::MetricStorage;
-use sluice_runtime::{Budget, Reservation};
+use sluice_runtime::{Budget, Capacity, Reservation};
 use sluice_types::{Limit, PrincipalName};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at};
@@ -102,6 +102,12 @@ impl OpenStreams {
     fn take_place(&self, principal: Option<&PrincipalName>) -> Result<Reservation, Problem> {
         if self.ending.borrow().is_some() {
             return Err(shutting_down());
+        }
+        if Capacity::of_process().free_files(principal) == 0 {
+            return Err(Problem {
+                code: Code::TooManyStreams,
+                ..Limit::OpenFiles.into()
+            });
         }
         self.places
             .of(principal)

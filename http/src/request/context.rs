@@ -77,8 +77,8 @@ pub struct RequestContext {
     consumer_id: Option<ConsumerId>,
     /// See [`decide_at_entry`](Self::decide_at_entry).
     entry_decision: Option<HeaderValue>,
-    /// Whether the request has one of the places of its port.
-    pub(crate) has_place: bool,
+    /// Whether the request has a place on its port, or the limit that leaves none.
+    pub(crate) place: Result<(), Limit>,
     is_acknowledgement: bool,
 }
 
@@ -110,7 +110,7 @@ impl RequestContext {
             body: None,
             consumer_id: None,
             entry_decision: None,
-            has_place: true,
+            place: Ok(()),
             is_acknowledgement: false,
         }
     }
@@ -123,10 +123,10 @@ impl RequestContext {
 
     /// Refuses a request that has no place on its port, unless it is an acknowledgement.
     pub(crate) fn check_place(&self) -> Result<(), Problem> {
-        if self.has_place || self.is_acknowledgement {
-            return Ok(());
+        match self.place {
+            Err(limit) if !self.is_acknowledgement => Err(limit.into()),
+            _ => Ok(()),
         }
-        Err(Limit::RequestsInProgress.into())
     }
 
     /// Returns the object that collects details of the request for the logs.

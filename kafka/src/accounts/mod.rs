@@ -20,12 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_runtime::BlockingPool;
+use sluice_runtime::{BlockingPool, Demand};
 use sluice_types::{KafkaIdentity, KafkaUserName};
 use tokio::time::sleep;
 
 use crate::client::{
-    AccountLogin, CircuitBreaker, Closer, KafkaLogin, KafkaUsers, connection_properties,
+    AccountLogin, CircuitBreaker, Closer, KafkaLogin, KafkaUsers, admit_client,
+    connection_properties,
 };
 use crate::{Config, Error};
 pub(crate) use account::KafkaAccount;
@@ -144,6 +145,11 @@ impl KafkaAccounts {
             return Ok(account);
         }
         self.make_room(identity)?;
+        // Tokens can name any number of principals, which must leave room for Kafka users.
+        let _admission = admit_client(Demand {
+            is_new: identity.principal.is_some(),
+            ..Demand::NEEDED
+        })?;
         let (config, identity) = (self.config.clone(), identity.clone());
         let (breaker, closer, blocking) = (
             Arc::clone(&self.breaker),

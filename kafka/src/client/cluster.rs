@@ -10,7 +10,7 @@ use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
-use sluice_runtime::Deadline;
+use sluice_runtime::{Capacity, Deadline};
 use sluice_types::{TopicId, TopicName};
 use tokio::time::Instant;
 
@@ -35,6 +35,7 @@ const CALLBACK_TIME: Duration = Duration::from_millis(1);
 pub struct KafkaCluster {
     client: ClosedOnDrop<LibrdkafkaClient<BaseConsumer<ClusterContext>>>,
     breaker: Arc<CircuitBreaker>,
+    bootstrap_servers: usize,
 }
 
 /// Stores why no broker can be used. The requests themselves only time out then.
@@ -91,6 +92,7 @@ impl KafkaCluster {
         Ok(Self {
             client: ClosedOnDrop::new(LibrdkafkaClient::create(&settings, context)?, closer),
             breaker,
+            bootstrap_servers: config.bootstrap_servers.split(',').count(),
         })
     }
 
@@ -191,6 +193,7 @@ impl KafkaCluster {
             match self.client.fetch_metadata(topic, try_timeout(deadline)) {
                 Ok(metadata) => {
                     self.note_response(asked_at);
+                    self.note_brokers(&metadata);
                     return Ok(metadata);
                 }
                 Err(error) => {
@@ -228,8 +231,9 @@ impl KafkaCluster {
         self.run_callbacks();
         let asked_at = Instant::now();
         match self.client.fetch_metadata(Some("__consumer_offsets"), wait) {
-            Ok(_) => {
+            Ok(metadata) => {
                 self.note_response(asked_at);
+                self.note_brokers(&metadata);
                 Ok(())
             }
             Err(error) => {
@@ -255,6 +259,10 @@ impl KafkaCluster {
     /// so no request has to wait for a fetch.
     pub(crate) fn offset_lookup(&self) -> OffsetLookup<'_, impl ConsumerContext> {
         OffsetLookup::new(&self.client)
+    }
+
+    fn note_brokers(&self, metadata: &Metadata) {
+        Capacity::of_process().set_brokers(metadata.brokers().len() + self.bootstrap_servers);
     }
 
     /// Records that a broker has responded. This also means that the credentials are valid.

@@ -9,6 +9,7 @@ use rdkafka::config::FromClientConfigAndContext;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{Producer, ProducerContext, ThreadedProducer};
+use sluice_runtime::{Admission, Capacity, Demand};
 
 use super::ffi;
 use super::oauth::{OauthToken, TokenFeed, TokenSource};
@@ -92,6 +93,12 @@ impl<T> LibrdkafkaClient<T> {
         let error = self.tokens.as_ref().and_then(TokenFeed::error);
         error.map_or(Ok(()), |error| Err(error.into()))
     }
+}
+
+/// Gets room for a Kafka client that belongs to no session.
+pub(crate) fn admit_client(demand: Demand) -> Result<Admission, Error> {
+    let admitted = Capacity::of_process().admit(demand);
+    admitted.map_err(Error::LimitReached)
 }
 
 fn set_token<C: ClientContext>(client: &Client<C>, token: &OauthToken) {

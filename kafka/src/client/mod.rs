@@ -41,10 +41,12 @@ pub(crate) use ffi::{
     LargeMemory, NativeRecord, is_memory_wanted, may_be_written, send_offsets,
     set_initial_rebalance_delay,
 };
-pub use ffi::{exit_without_cleanup, limit_fetched_bytes, limit_retained_memory};
+pub use ffi::{
+    exit_without_cleanup, limit_descriptors, limit_fetched_bytes, limit_retained_memory,
+};
 pub use kafka_consumer::KafkaConsumer;
 pub(crate) use kafka_consumer::{NONEXISTENT_TOPIC, PollOutcome, commit_list, to_commits};
-pub(crate) use librdkafka_client::{LibrdkafkaClient, RefusedLogins};
+pub(crate) use librdkafka_client::{LibrdkafkaClient, RefusedLogins, admit_client};
 pub(crate) use librdkafka_log::forward_log;
 pub(crate) use login::KafkaLogin;
 pub use login::{AccountLogin, KafkaCredentials, KafkaUsers, NoKafkaUsers};

@@ -8,7 +8,7 @@ use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as RawOffset, TopicPartitionList};
-use sluice_runtime::Deadline;
+use sluice_runtime::{Deadline, Demand};
 use sluice_types::{Partition, TopicName};
 
 use super::client_config::{UNUSED_GROUP_ID, base_config};
@@ -88,6 +88,7 @@ impl PartitionReader {
             client.set(*key, *value);
         }
         login.apply(&mut client)?;
+        let _admission = super::admit_client(Demand::NEW)?;
         let consumer: LibrdkafkaClient<BaseConsumer<_>> =
             LibrdkafkaClient::create(&client, ReaderContext)?;
         let records = RecordQueue::new(consumer.shared())

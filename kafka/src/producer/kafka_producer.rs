@@ -10,7 +10,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{BorrowedMessage, DeliveryResult, Message, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, Statistics};
-use sluice_runtime::BlockingPool;
+use sluice_runtime::{BlockingPool, Demand};
 use sluice_types::{Clock, Offset, Partition, SystemClock, Timestamp};
 use tokio::time::Instant;
 
@@ -95,6 +95,7 @@ impl KafkaProducer {
         resources: ProducerResources,
         single_retry: Option<SingleRetry>,
     ) -> Result<Self, Error> {
+        let _admission = client::admit_client(Demand::NEEDED)?;
         let codec = client.get("compression.codec").unwrap_or("none");
         let context = |refused_logins| DeliveryContext {
             refused_logins,

@@ -4,9 +4,9 @@
 //! among those without a request in progress (`http/src/connection/usage.rs`). The client with the
 //! most of them loses first, and it loses those that it has not used for the longest time.
 //!
-//! A port is also full if the buffers of its connections have used up its memory. If requests in
-//! progress hold most of that, it closes those with large buffers, in the same order: first those
-//! with a backlog.
+//! A port is full too if the process has no open files to spare, and if the buffers of its
+//! connections have used up its memory. If requests in progress hold most of that, it closes those
+//! with large buffers, in the same order: first those with a backlog.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -20,7 +20,7 @@ use prometheus::{Error, IntGauge, IntGaugeVec, Registry};
 use prometheus_metric_storage::MetricStorage;
 use sluice_config::LimitSettings;
 use sluice_http::connection::usage::{ConnectionUse, UseSummary};
-use sluice_runtime::Budget;
+use sluice_runtime::{Budget, Capacity, Reservation};
 
 /// A full port closes this part of its connections (1/32) at once. To choose them, it must look at
 /// all connections, which would be too slow for each new one.
@@ -28,6 +28,9 @@ const CLOSED_PART: usize = 32;
 
 /// Unused connections may keep this part of the memory (1/8), so that probes get through.
 const UNUSED_PART: u64 = 8;
+
+/// How many unused connections a port keeps if the process lacks open files. New ones are unused too.
+const MIN_UNUSED: u64 = 16;
 
 /// Holds the connection metrics of all ports.
 #[derive(Clone, Debug, MetricStorage)]
@@ -51,6 +54,8 @@ struct PortState {
     max: usize,
     /// The places for requests in progress.
     places: Budget,
+    /// 0 if the port uses the open files that all other work leaves free.
+    files_per_request: u64,
     memory: Budget,
     table: Mutex<ConnectionTable>,
 }
@@ -68,6 +73,7 @@ struct ConnectionTable {
 struct OpenConnection {
     port: PortConnections,
     number: u64,
+    _counted: Option<Reservation>,
 }
 
 impl ConnectionMetrics {
@@ -82,9 +88,11 @@ impl ConnectionMetrics {
         name: &'static str,
         others: usize,
         streams: usize,
+        files_per_request: u64,
         memory_bytes: u64,
     ) -> PortConnections {
-        let max = others + streams;
+        let open_files = Capacity::of_process().open_files().limit();
+        let max = others + streams.min((open_files as usize).saturating_sub(others));
         let max_value = i64::try_from(max).unwrap_or(i64::MAX);
         self.max.with_label_values(&[name]).set(max_value);
         PortConnections(Arc::new(PortState {
@@ -92,6 +100,7 @@ impl ConnectionMetrics {
             open: self.open.with_label_values(&[name]),
             max,
             places: Budget::new((others * 3 / 4).max(1) as u64, 1, None),
+            files_per_request,
             memory: Budget::new(memory_bytes, 0, None),
             table: Mutex::default(),
         }))
@@ -104,19 +113,39 @@ impl PortConnections {
         self.0.max
     }
 
+    /// Closes up to `count` unused connections to free their open files. Returns how many.
+    pub(super) fn close_unused(&self, count: u64) -> u64 {
+        if count == 0 {
+            return 0;
+        }
+        let mut table = self.0.table.lock();
+        let unused = table.unused();
+        let kept = MIN_UNUSED.max(Capacity::of_process().step() / 4);
+        let count = count.min((unused.len() as u64).saturating_sub(kept));
+        table.close(unused, count, |_| 1);
+        count
+    }
+
     /// Counts a new connection while the future that `serve` returns runs. The result is `None` if
     /// the port has closed the connection to make room.
     pub(super) fn track<F: Future + 'static>(
         &self,
         address: Option<IpAddr>,
+        descriptor: u64,
         serve: impl FnOnce(ConnectionUse) -> F,
     ) -> LocalBoxFuture<'static, Option<F::Output>> {
-        let port = &self.0;
-        let usage = ConnectionUse::new(address, port.places.clone(), port.memory.clone());
+        let (port, capacity) = (&self.0, Capacity::of_process());
+        let is_counted = port.files_per_request > 0;
+        // A new descriptor has the lowest free number, so all below it are in use.
+        if is_counted && descriptor >= capacity.open_files().limit() {
+            self.close_unused(capacity.step() / 4);
+        }
+        let (places, memory) = (port.places.clone(), port.memory.clone());
+        let usage = ConnectionUse::new(address, places, port.files_per_request, memory);
         let (handle, registration) = AbortHandle::new_pair();
         let mut table = port.table.lock();
         if table.by_number.len() + 1 >= port.max {
-            let unused = table.summaries().filter(|(_, it)| it.is_unused).collect();
+            let unused = table.unused();
             table.close(unused, port.max.div_ceil(CLOSED_PART) as u64, |_| 1);
             if !std::mem::replace(&mut table.is_full, true) {
                 tracing::warn!(
@@ -134,6 +163,7 @@ impl PortConnections {
         let open = OpenConnection {
             port: self.clone(),
             number,
+            _counted: is_counted.then(|| capacity.count_connection()),
         };
         let mut serving = Box::pin(Abortable::new(serve(usage), registration));
         Box::pin(poll_fn(move |cx| {
@@ -179,6 +209,10 @@ impl ConnectionTable {
     fn summaries(&self) -> impl Iterator<Item = (u64, UseSummary)> {
         let all = self.by_number.iter();
         all.map(|(number, (usage, _))| (*number, usage.summary()))
+    }
+
+    fn unused(&self) -> Vec<(u64, UseSummary)> {
+        self.summaries().filter(|(_, it)| it.is_unused).collect()
     }
 
     /// Closes candidates until their weights add up to `amount`.
@@ -236,23 +270,26 @@ mod tests {
     // INV-431
     #[test]
     fn a_full_port_closes_the_oldest_unused_connection_of_the_client_that_has_most() {
-        let port =
-            ConnectionMetrics::register(&Registry::new())
-                .unwrap()
-                .port("client", 8, 0, u64::MAX);
+        let port = ConnectionMetrics::register(&Registry::new()).unwrap().port(
+            "client",
+            8,
+            0,
+            0,
+            u64::MAX,
+        );
         let connect = |host: u8| {
             let mut request = None;
-            let serving = port.track(Some([10, 0, 0, host].into()), |usage| {
+            let serving = port.track(Some([10, 0, 0, host].into()), 0, |usage| {
                 request = Some(RequestPlace::new(Some(usage)));
                 pending::<()>()
             });
             (serving, request.unwrap())
         };
         let mut open = Vec::from([1, 2, 2, 2, 2, 2, 2].map(connect));
-        assert!(open[1].1.take(None));
+        assert!(open[1].1.take(None).is_ok());
         // The idle connection of a principal does not count for its address.
         let (serving, request) = open.remove(2);
-        assert!(request.take(Some(&"billing".parse().unwrap())));
+        assert!(request.take(Some(&"billing".parse().unwrap())).is_ok());
         drop(request);
         open.insert(2, (serving, RequestPlace::new(None)));
         open.extend([2, 3].map(connect));
@@ -270,20 +307,20 @@ mod tests {
     #[test]
     fn a_port_without_memory_closes_the_slow_connections_of_the_client_that_has_most() {
         let metrics = ConnectionMetrics::register(&Registry::new()).unwrap();
-        let port = metrics.port("client", 100, 0, 700 << 10);
+        let port = metrics.port("client", 100, 0, 0, 700 << 10);
         let mut open = Vec::new();
         for (principal, unsent) in [(None, 0), (Some("slow"), 0), (Some("other"), 1 << 20)]
             .into_iter()
             .chain([(Some("slow"), 1 << 20); 3])
         {
             let mut request = None;
-            let serving = port.track(None, |usage| {
+            let serving = port.track(None, 0, |usage| {
                 usage.set_backlog(unsent, 0);
                 request = Some(RequestPlace::new(Some(usage)));
                 pending::<()>()
             });
             let request = request.unwrap();
-            assert!(principal.is_none_or(|name| request.take(name.parse().ok().as_ref())));
+            assert!(principal.is_none_or(|name| request.take(name.parse().ok().as_ref()).is_ok()));
             open.push((serving, request));
         }
         let is_closed = open
@@ -300,17 +337,17 @@ mod tests {
     #[test]
     fn a_backlog_is_closed_before_the_buffer_of_an_earlier_request() {
         let metrics = ConnectionMetrics::register(&Registry::new()).unwrap();
-        let port = metrics.port("client", 100, 0, 200 << 10);
+        let port = metrics.port("client", 100, 0, 0, 200 << 10);
         let open = [(64 << 10, 0), (0, 5)].map(|(received, pipelined)| {
             let mut request = None;
-            let serving = port.track(None, |usage| {
+            let serving = port.track(None, 0, |usage| {
                 usage.note_received(received);
                 usage.note_request();
                 usage.set_backlog(0, pipelined);
                 request = Some(RequestPlace::new(Some(usage)));
                 pending::<()>()
             });
-            assert!(request.as_ref().unwrap().take(None));
+            assert!(request.as_ref().unwrap().take(None).is_ok());
             (serving, request)
         });
         let [(mut earlier, _first), (pipelining, _second)] = open;
@@ -323,18 +360,24 @@ mod tests {
     #[test]
     fn a_backlog_is_not_closed_for_the_buffers_of_another_client() {
         let metrics = ConnectionMetrics::register(&Registry::new()).unwrap();
-        let port = metrics.port("client", 100, 0, 300 << 10);
+        let port = metrics.port("client", 100, 0, 0, 300 << 10);
         let held = ("holder", 64 << 10, 0);
         let mut open = [("other", 0, 5), held, held].map(|(name, received, pipelined)| {
             let mut request = None;
-            let serving = port.track(None, |usage| {
+            let serving = port.track(None, 0, |usage| {
                 usage.note_received(received);
                 usage.note_request();
                 usage.set_backlog(0, pipelined);
                 request = Some(RequestPlace::new(Some(usage)));
                 pending::<()>()
             });
-            assert!(request.as_ref().unwrap().take(name.parse().ok().as_ref()));
+            assert!(
+                request
+                    .as_ref()
+                    .unwrap()
+                    .take(name.parse().ok().as_ref())
+                    .is_ok()
+            );
             (serving, request)
         });
         let is_closed = open

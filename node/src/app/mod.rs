@@ -15,7 +15,7 @@ use actix_web::dev::{Server, ServerHandle};
 use prometheus::Registry;
 use sluice_auth::AccessControl;
 use sluice_cluster::{ClusterMember, NodeHealth, NodeInfo, UNUSED_ADDRESS};
-use sluice_config::{ClusterSettings, Config};
+use sluice_config::{ClusterSettings, Config, LimitSettings};
 use sluice_engine::{Engine, EngineLimits, EngineParts};
 use sluice_http::peer::{HttpTransport, PeerCredentials};
 use sluice_http::route::PortKind;
@@ -23,16 +23,19 @@ use sluice_http::state::{AppState, StateError};
 use sluice_http::tls::{PortSecurity, TlsMetrics};
 use sluice_raft::NodeAddress;
 use sluice_raft::agent::Gauges;
-use sluice_runtime::{Tasks, telemetry};
+use sluice_runtime::{Capacity, Tasks, telemetry};
 use sluice_types::{Clock, SystemClock};
 
-use capacity::Capacity;
+use capacity::NodeLimits;
 use connections::ConnectionMetrics;
 pub(crate) use listen::{ADMIN_BIND, HTTP_BIND, ReservedAddress};
 use listen::{Listeners, log_listening};
 pub use running_node::RunningNode;
 use server::serve;
 pub use start_error::StartError;
+
+/// The memory for the connections of the admin port: probes, Prometheus and operators.
+const ADMIN_CONNECTION_BYTES: u64 = 1_024 * LimitSettings::CONNECTION_BYTES;
 
 /// Holds the options of a node that tests and `sluice dev` change.
 #[derive(Clone)]
@@ -81,13 +84,11 @@ impl App {
         let security =
             PortSecurity::start(&config.tls, &config.http, &tls_metrics, &clock, &tasks)?;
 
-        let capacity = Capacity::detect(&config, core_count());
-        sluice_kafka::limit_fetched_bytes(capacity.fetched_bytes);
-        sluice_kafka::limit_retained_memory();
+        let limits = NodeLimits::apply(&config.limits);
         let node = NodeInfo {
             name: config.cluster.node_name.clone(),
             address: advertised_address(&config, internal)?,
-            capacity: u32::try_from(capacity.max_sessions.get()).unwrap_or(u32::MAX),
+            capacity: u32::try_from(limits.sessions).unwrap_or(u32::MAX),
         };
         let node_health = Arc::new(NodeHealth::register(&metrics)?);
         let member = open_member(&config.cluster, node, &security, &node_health, &clock).await?;
@@ -103,21 +104,18 @@ impl App {
             member,
             node_health,
             limits: EngineLimits {
-                max_sessions: capacity.max_sessions.get(),
+                max_sessions: limits.sessions,
                 session_threads: core_count(),
-                max_kafka_accounts: capacity.max_kafka_accounts,
-                max_queue_members: capacity.max_queue_members,
-                max_push_connections: capacity.push_connections,
             },
             has_embedded_broker: options.has_embedded_broker,
         })?;
         let state = Arc::new(AppState::new(
             engine,
             security.peers.clone(),
-            capacity.max_streams,
+            limits.streams,
             options.is_dev,
         )?);
-        let (servers, peer_server) = serve_ports(&state, listeners, &security, &capacity)?;
+        let (servers, peer_server) = serve_ports(&state, listeners, &security, &limits)?;
 
         let (ownership, pending_acks) = (state.ownership.clone(), state.pending_acks.clone());
         state.tasks.spawn("lost_responses", async move {
@@ -169,7 +167,7 @@ fn serve_ports(
     state: &Arc<AppState>,
     listeners: Listeners,
     security: &PortSecurity,
-    capacity: &Capacity,
+    max: &NodeLimits,
 ) -> Result<([ServerHandle; 2], Option<ServerHandle>), StartError> {
     let (ports, settings) = (
         ConnectionMetrics::register(&state.metrics)?,
@@ -195,48 +193,47 @@ fn serve_ports(
             sluice_api::port_handler(port, &state)
         }
     };
+    // In a cluster, a request may need a second connection to be forwarded.
+    let files = 1 + u64::from(listeners.internal.is_some());
+    let (client_bytes, peer_bytes) = (
+        limits.client_connection_bytes(),
+        limits.peer_connection_bytes(),
+    );
+    let of_clients = ports.port("client", max.connections, max.streams, files, client_bytes);
+    let mut shared_ports = vec![of_clients.clone()];
     let client = serve(
         listeners.http,
         settings,
         core_count(),
-        ports.port(
-            "client",
-            capacity.client_connections,
-            capacity.max_streams,
-            limits.client_connection_bytes(),
-        ),
+        of_clients,
         &security.client,
         port_handler(PortKind::Client),
     );
+    let operators = Capacity::of_process().step() as usize;
     let admin = serve(
         vec![listeners.admin],
         settings,
         1,
-        ports.port(
-            "admin",
-            capacity.admin_connections,
-            0,
-            capacity::ADMIN_CONNECTION_BYTES,
-        ),
+        ports.port("admin", operators, 0, 0, ADMIN_CONNECTION_BYTES),
         &security.admin,
         port_handler(PortKind::Admin),
     );
     let peer = listeners.internal.map(|listener| {
-        let state = Arc::clone(state);
+        let (state, of_peers) = (
+            Arc::clone(state),
+            ports.port("peer", max.connections, 0, 1, peer_bytes),
+        );
+        shared_ports.push(of_peers.clone());
         serve(
             vec![listener],
             settings,
             core_count(),
-            ports.port(
-                "peer",
-                capacity.peer_connections,
-                0,
-                limits.peer_connection_bytes(),
-            ),
+            of_peers,
             &security.cluster,
             move || sluice_api::peer_handler(&state),
         )
     });
+    state.tasks.spawn("capacity", capacity::watch(shared_ports));
     let servers = [run("client_port", client)?, run("admin_port", admin)?];
     Ok((
         servers,

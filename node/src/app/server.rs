@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, TcpListener};
+use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -116,8 +117,10 @@ pub(super) fn serve(
             apply_fn_factory(accept.and_then(http), move |stream: TcpStream, service| {
                 let client = stream.peer_addr().ok();
                 let address = client.map(|client| client.ip());
-                let serving =
-                    connections.track(address, |usage| service.call((stream, client, usage)));
+                let descriptor = stream.as_raw_fd().unsigned_abs().into();
+                let serving = connections.track(address, descriptor, |usage| {
+                    service.call((stream, client, usage))
+                });
                 serving.map(move |served| {
                     let served = served.unwrap_or(Ok(()));
                     served.inspect_err(|error| log_invalid_request(error, address))

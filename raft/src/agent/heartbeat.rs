@@ -199,7 +199,7 @@ impl NodeAgent {
         };
         let heartbeat = Heartbeat {
             node: node.clone(),
-            reaches_kafka: self.options.heartbeat_source.reaches_kafka(),
+            can_open_sessions: self.options.heartbeat_source.can_open_sessions(),
             applied: consensus.replica.applied(),
             awaited_sessions,
             longest_idle,

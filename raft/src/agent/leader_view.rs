@@ -102,7 +102,7 @@ impl LeaderView {
         let apply_target = apply_target.unwrap_or((now, applied));
         let keeps_up = heartbeat.applied + MAX_LAG_ENTRIES >= applied
             && now.since(apply_target.0) < MAX_APPLY_DELAY;
-        let is_ready = heartbeat.reaches_kafka && keeps_up;
+        let is_ready = heartbeat.can_open_sessions && keeps_up;
         let response = self
             .liveness
             .handle_heartbeat(registry, &node, is_ready, now);

@@ -15,8 +15,8 @@ use crate::{NodeAddress, ProtocolVersion};
 /// Provides the data that a node sends to the leader with each heartbeat. The methods are called
 /// four times a second and must not block.
 pub trait HeartbeatSource: Send + Sync + 'static {
-    /// Returns whether Kafka could be reached lately. Sessions go to nodes that reach it.
-    fn reaches_kafka(&self) -> bool;
+    /// Returns whether the node reaches Kafka and has room for a session. Such nodes are preferred.
+    fn can_open_sessions(&self) -> bool;
 
     /// Returns the sessions for which requests wait at this node, whichever node owns them. They
     /// get a new owner first. Only the first 1,000 are reported.

@@ -43,8 +43,8 @@ pub struct NodeReport {
     pub applied: Option<u64>,
     /// The maximum remaining time of its lease, zero without a lease, if known.
     pub lease: Option<Duration>,
-    /// Whether it can open sessions, if known: it reaches Kafka, and its replica of the registry
-    /// keeps up.
+    /// Whether it can open sessions, if known: it reaches Kafka, has room, and its replica of the
+    /// registry keeps up.
     pub is_ready: Option<bool>,
     /// Whether it is dead because it was shut down gracefully: it has drained, and does not vote
     /// any more. False for a node that has failed.
@@ -114,6 +114,19 @@ impl NodeAgent {
     /// Sessions for which no node has room are left out; without another node, these are all. The
     /// result counts as load in the next call only when the sessions have moved.
     pub async fn destinations(&self, sessions: &[ConsumerId]) -> BTreeMap<ConsumerId, NodeId> {
+        choose_destinations(self.load_of_others().await, sessions.iter().cloned())
+    }
+
+    /// Like [`destinations`](Self::destinations), but only nodes that can open sessions get any.
+    pub async fn ready_destinations(
+        &self,
+        sessions: &[ConsumerId],
+    ) -> BTreeMap<ConsumerId, NodeId> {
+        let ready = self.load_of_others().await.only_ready();
+        choose_destinations(ready, sessions.iter().cloned())
+    }
+
+    async fn load_of_others(&self) -> ClusterLoad {
         let heartbeat_summaries = self.heartbeat_summaries().await;
         // A node from which the leader has no heartbeat yet counts as able.
         let is_ready = |node: &NodeId| {
@@ -122,8 +135,7 @@ impl NodeAgent {
                 .is_none_or(|seen| seen.is_ready)
         };
         let loads = ClusterLoad::of(&self.consensus.replica.read(), is_ready);
-        let others = loads.without(&self.status().node);
-        choose_destinations(others, sessions.iter().cloned())
+        loads.without(&self.status().node)
     }
 
     /// Returns the leader's summaries of the nodes' heartbeats, and this node's summary of itself.
@@ -144,7 +156,7 @@ impl NodeAgent {
             lease_ms: super::leader_view::millis(
                 status.remaining_lease(self.options.monotonic_clock.now()),
             ),
-            is_ready: self.options.heartbeat_source.reaches_kafka(),
+            is_ready: self.options.heartbeat_source.can_open_sessions(),
         };
         let all = summaries.into_iter().chain([own]);
         all.map(|seen| (seen.node.clone(), seen)).collect()

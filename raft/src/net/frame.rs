@@ -180,7 +180,7 @@ impl BinaryFormat for Response {
 pub(crate) struct Heartbeat {
     /// The node, in the incarnation that it has registered.
     pub(crate) node: NodeId,
-    pub(crate) reaches_kafka: bool,
+    pub(crate) can_open_sessions: bool,
     /// How many log entries the node has applied.
     pub(crate) applied: u64,
     /// Sessions for which requests wait at this node.

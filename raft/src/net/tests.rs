@@ -97,7 +97,7 @@ fn request_bodies() -> Vec<(&'static str, RequestBody)> {
             "request-heartbeat",
             RequestBody::Heartbeat(Heartbeat {
                 node: node_id("a", 2),
-                reaches_kafka: true,
+                can_open_sessions: true,
                 applied: 70_000,
                 awaited_sessions: vec![id("c"), id("d")],
                 longest_idle: vec![id("e")],

@@ -66,7 +66,8 @@ pub struct ClusterLoad {
 
 impl ClusterLoad {
     /// Reads the load of all nodes that are alive and not draining. A node that is not ready,
-    /// because it cannot reach Kafka, gets a session only if no ready node has room.
+    /// because it cannot reach Kafka or lacks open files or threads, gets a session only if no ready
+    /// node has room.
     pub fn of(registry: &Registry, is_ready: impl Fn(&NodeId) -> bool) -> Self {
         let alive = registry
             .nodes()
@@ -112,6 +113,11 @@ impl ClusterLoad {
     #[must_use]
     pub fn without(mut self, node: &NodeId) -> Self {
         self.nodes.retain(|load| load.node != *node);
+        self
+    }
+
+    pub(crate) fn only_ready(mut self) -> Self {
+        self.nodes.retain(|load| load.is_ready);
         self
     }
 

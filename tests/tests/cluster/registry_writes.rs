@@ -147,7 +147,7 @@ impl RegistryWriteFixture {
             created_at: Timestamp::from_millis(0),
             is_takeover: false,
         };
-        let session = sessions.open(opening).unwrap();
+        let session = sessions.open(opening, Default::default()).unwrap();
         let assigned = session
             .wait_until_ready(ResumeFrom::Position, Deadline::after(DEADLINE))
             .await

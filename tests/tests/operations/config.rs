@@ -180,7 +180,7 @@ async fn the_reference_is_a_file_that_is_taken() {
     let (status, reference) = printed.run(DEADLINE).await.unwrap();
     assert_eq!(status.code(), Some(0), "{reference}");
     assert!(
-        reference.contains("\n# Allowed: a number from 1 to 100000.\nsessions_per_node = 500\n"),
+        reference.contains("\n# Allowed: a number from 1 to 100000.\nsessions_per_node = 2000\n"),
         "{reference}"
     );
     let (code, log) = run_config_check(&reference, |node| node.bootstrap("kafka-0:9092")).await;

@@ -2,9 +2,12 @@
 
 use std::net::SocketAddr;
 
+use futures::future::join_all;
+use kacrab_protocol::generated::MetadataResponseData;
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{ApiClient, TestKafka, TestNode, eventually};
+use sluice_tests::kafka::RewritingProxy;
+use sluice_tests::{ApiClient, ApiResult, TestCluster, TestKafka, TestNode, eventually, unique};
 use tokio::net::TcpStream;
 
 use crate::operations::{DEADLINE, lines, subscribe, topic};
@@ -22,7 +25,7 @@ async fn open_idle_connections(client: &ApiClient, count: usize) -> Vec<TcpStrea
     let address = client.base_url().trim_start_matches("http://");
     let address: SocketAddr = address.parse().unwrap();
     let connecting = (0..count).map(|_| TcpStream::connect(address));
-    let connected = futures::future::join_all(connecting).await;
+    let connected = join_all(connecting).await;
     connected.into_iter().map(Result::unwrap).collect()
 }
 
@@ -41,47 +44,157 @@ async fn the_usual_limit_on_descriptors_is_raised() {
     drop(connections);
 }
 
-// INV-135, INV-431
+fn expect_no_open_files(refused: ApiResult, code: &str) {
+    assert_eq!(
+        refused.expect_problem(429, code)["limit_name"],
+        "open_files"
+    );
+}
+
+/// Checks that both ports accept a new connection, and respond.
+async fn expect_live(node: &TestNode) {
+    for url in [node.url(), node.admin_url()] {
+        let prober = ApiClient::new(url);
+        prober.call(Method::GET, "/livez", ()).await.expect(200);
+    }
+}
+
 /// The hard limit is low too, as it may be in a container.
 #[tokio::test]
-async fn a_node_reports_its_limits_and_survives_running_out_of_descriptors() {
+async fn streams_and_connections_get_the_descriptors_that_sessions_do_not_use() {
     let (kafka, topic) = (TestKafka::shared().await, topic(10).await);
     let builder = TestNode::builder().kafka(kafka);
-    let builder = builder.env("SLUICE_CLUSTER__DATA_DIR", "registry");
-    let node = builder.setup("ulimit -n 512").start().await;
-    let (client, operator) = (node.client(), node.admin());
-    let reported = lines(&node)
-        .into_iter()
-        .find(|line| !line["allowed"].is_null());
-    let reported = reported.expect("it is logged that fewer sessions are allowed");
-    assert_eq!(
-        (&reported["descriptors"], &reported["asked"]),
-        (&json!(512), &json!(500))
+    let node = builder.setup("ulimit -n 1024").start().await;
+    let (client, path) = (node.client(), format!("/api/topics/{topic}/stream"));
+    let mut streams = Vec::new();
+    let refused: Value = loop {
+        let response = client.request(Method::GET, &path).send().await.unwrap();
+        match response.status().as_u16() {
+            200 => streams.push(response),
+            _ => break serde_json::from_str(&response.text().await.unwrap()).unwrap(),
+        }
+    };
+    assert_eq!(refused["code"], "too_many_streams");
+    assert_eq!(refused["limit_name"], "open_files");
+    assert!(
+        streams.len() + node.open_files() > 1_024,
+        "{}",
+        streams.len()
     );
-    let allowed = reported["allowed"].as_u64().unwrap();
-    let ids = async |number| subscribe(&client, &format!("{topic}-{number}"), &topic).await;
-    let mut first = None;
-    for number in 0..allowed {
-        let id = ids(number).await;
-        first.get_or_insert(id);
-    }
-    let spec = json!({"group_id": topic, "topics": [topic]});
-    let refused = client.subscribe(spec).await;
-    let refused = refused.expect_problem(429, "too_many_sessions");
-    assert_eq!(refused["limit"], json!(allowed));
+    expect_live(&node).await;
 
-    let strangers = open_idle_connections(&client, 600).await;
+    drop(streams);
+    let strangers = open_idle_connections(&client, 1_200).await;
     // The port accepts connections in order, so it has had all of these when it responds.
+    expect_live(&node).await;
     let newcomer = ApiClient::new(node.url());
-    newcomer.call(Method::GET, "/readyz", ()).await.expect(200);
-    let open = metric(&operator, "process_open_fds").await;
-    assert!(open < 512, "{open}");
-    // The session has all descriptors that it needs.
-    let polled = client
-        .consume(&first.unwrap(), json!({"timeout_ms": 60_000}))
-        .await;
+    let id = subscribe(&newcomer, &topic, &topic).await;
+    let polled = newcomer.consume(&id, json!({"timeout_ms": 60_000})).await;
     assert_eq!(polled.expect(200).records().len(), 10);
     drop(strangers);
+}
+
+#[tokio::test]
+async fn a_full_node_refuses_sessions_and_stays_live_when_kafka_grows() {
+    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    kafka.create_topic(&topic, 30).await.unwrap();
+    let proxy = RewritingProxy::start(kafka.bootstrap()).unwrap();
+    let refresh = "SLUICE_KAFKA__CONSUMER__TOPIC_METADATA_REFRESH_INTERVAL_MS";
+    let builder = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let node = builder.env(refresh, 1_000).setup("ulimit -n 384");
+    let node = node.start().await;
+    let client = node.client();
+    let spec = |number: usize| {
+        let group = format!("{topic}-{number}");
+        json!({"group_id": group, "topics": [topic], "session_timeout_ms": 600_000})
+    };
+
+    let mut ids = Vec::new();
+    for result in join_all((0..60).map(|number| client.subscribe(spec(number)))).await {
+        match result.status() {
+            Some(429) => expect_no_open_files(result, "too_many_sessions"),
+            _ => ids.push(result.expect(200).str_field("consumer_id").to_owned()),
+        }
+    }
+    assert!((4..60).contains(&ids.len()), "{}", ids.len());
+    let poll_all = || {
+        join_all(
+            ids.iter()
+                .map(|id| client.consume(id, json!({"timeout_ms": 200}))),
+        )
+    };
+    for polled in poll_all().await {
+        polled.expect(200);
+    }
+
+    // The one broker now appears as 30, each of which leads a partition.
+    proxy.rewrite(|response: &mut MetadataResponseData| {
+        let first = response.brokers[0].node_id;
+        for number in 1..30 {
+            let mut broker = response.brokers[0].clone();
+            broker.node_id += number;
+            response.brokers.push(broker);
+        }
+        for partition in response.topics.iter_mut().flat_map(|it| &mut it.partitions) {
+            partition.leader_id = first + partition.partition_index;
+        }
+    });
+    eventually(
+        DEADLINE,
+        "the sessions want more than there is",
+        async || {
+            poll_all().await;
+            // Kafka clients get the descriptors below 288.
+            node.open_files() >= 280
+        },
+    )
+    .await;
+    expect_live(&node).await;
+    expect_no_open_files(client.subscribe(spec(60)).await, "too_many_sessions");
+    for deleted in join_all(ids.iter().take(4).map(|id| client.delete(id))).await {
+        deleted.expect(204);
+    }
+    assert!(node.open_files() < 384);
+}
+
+/// The leader gives most sessions of the lost node to the small one, because it has the fewest.
+#[tokio::test]
+async fn sessions_for_which_a_node_has_no_descriptors_go_to_another() {
+    let (kafka, topic) = (TestKafka::shared().await, topic(0).await);
+    let cluster = TestCluster::builder(kafka.bootstrap()).node_env(1, "FILES", 384);
+    let cluster = cluster.setup("ulimit -n ${FILES:-4096}").start().await;
+    let subscribe_all = async |client: ApiClient, name: &str, count| {
+        let groups: Vec<_> = (0..count)
+            .map(|it| format!("{topic}-{name}-{it}"))
+            .collect();
+        let spec = |group| json!({"consumer_id": group, "group_id": group, "topics": [topic]});
+        for group in &groups {
+            // Until the leader has noticed that a node is lost, this may fail.
+            eventually(DEADLINE, "the session is created", async || {
+                let mut spec = spec(group.clone());
+                spec["session_timeout_ms"] = json!(600_000);
+                let subscribed = client.subscribe(spec).await;
+                assert_ne!(subscribed.status(), Some(429));
+                subscribed.status() == Some(200)
+            })
+            .await;
+        }
+        groups
+    };
+    cluster.kill(1).await;
+    let ids = subscribe_all(cluster.client(0), "before", 60).await;
+    cluster.restart(1).await;
+    cluster.wait_until_all_ready().await;
+    cluster.kill(0).await;
+    let client = cluster.client(2);
+    for id in &ids {
+        eventually(DEADLINE, "the session runs", async || {
+            client.position(id).await.status() == Some(200)
+        })
+        .await;
+    }
+    subscribe_all(cluster.client(1), "after", 3).await;
+    expect_live(cluster.node(1)).await;
 }
 
 // INV-136

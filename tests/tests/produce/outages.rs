@@ -331,3 +331,59 @@ async fn a_node_does_not_busy_wait_for_an_acknowledgement() {
     // A thread that busy-waits takes a whole processor, if it gets one.
     assert!(millis_per_second < 250.0, "{millis_per_second} ms/s");
 }
+
+/// Kafka recognises only the last five batches of a partition when they are sent again.
+#[tokio::test]
+async fn many_unacknowledged_requests_are_written_once_and_in_order() {
+    const PARTITIONS: i32 = 20;
+    let kafka = TestKafka::builder().through_proxy().start().await;
+    let node = TestNode::builder().bootstrap(&kafka.proxied_bootstrap());
+    let node = node.start().await;
+    let topic = create_topic(&kafka, PARTITIONS).await;
+    let link = kafka.brokers()[0].proxy().unwrap();
+    let mut written = 0;
+    let mut write = |count: i64| {
+        let of_all =
+            |value| (0..PARTITIONS).map(move |at| json!({"partition": at, "value": value}));
+        let records: Vec<_> = (written..written + count).flat_map(of_all).collect();
+        written += count;
+        let (client, topic, body) = (node.client(), topic.clone(), json!({"records": records}));
+        let request = tokio::spawn(async move { client.produce(&topic, &[], body).await });
+        (request, written)
+    };
+    let expect_written = async |request: JoinHandle<ApiResult>| {
+        let response = request.await.unwrap().expect(200);
+        let codes = error_codes(&response);
+        assert!(codes.iter().all(Option::is_none), "{codes:?}");
+    };
+
+    // A pause of the machine can look like a broker that cannot keep up, so this may need to repeat.
+    eventually(
+        DEADLINE,
+        "more than five requests are in flight",
+        async || {
+            link.delay(Direction::ToClient, Duration::from_millis(300));
+            expect_written(write(1).0).await;
+            let (request, before) = write(1);
+            expect_written(request).await;
+            link.stall(Direction::ToClient);
+            let request = write(8).0;
+            let in_flight = eventually(DEADLINE, "six partitions have new records", async || {
+                let ends = kafka.end_offsets(&topic).await;
+                ends.is_ok_and(|ends| ends.values().filter(|end| **end > before).count() > 5)
+            });
+            let arrived = tokio::time::timeout(Duration::from_secs(3), in_flight).await;
+            link.reset_connections();
+            link.heal().await;
+            expect_written(request).await;
+            arrived.is_ok()
+        },
+    )
+    .await;
+
+    let stored = read_all(&kafka, &topic).await;
+    assert_eq!(stored.len() as i64, written * i64::from(PARTITIONS));
+    for record in stored {
+        assert_eq!(record.value, Some(record.offset.to_string().into_bytes()));
+    }
+}

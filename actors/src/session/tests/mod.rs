@@ -149,7 +149,7 @@ impl SessionFixture {
             is_takeover: false,
         };
         Self {
-            session: sessions.open(open_request).unwrap(),
+            session: sessions.open(open_request, Default::default()).unwrap(),
             sessions,
             _events: events,
             broker,

@@ -10,7 +10,7 @@ use sluice_actors::{
     SessionEnd, SessionError, SessionSnapshot, SnapshotState,
 };
 use sluice_kafka::Error;
-use sluice_runtime::Deadline;
+use sluice_runtime::{Admission, Deadline};
 use sluice_types::{
     AssignmentMode, Claim, ConsumerId, Handover, KafkaIdentity, KnownTopics, Offsets, PartitionMap,
     Partitions, SessionSpec, Timestamp, TopicName,
@@ -201,7 +201,7 @@ impl SessionHost for FakeHost {
         Duration::from_secs(30)
     }
 
-    fn open(&self, request: OpenRequest) -> Result<FakeSession, SessionError> {
+    fn open(&self, request: OpenRequest, _: Admission) -> Result<FakeSession, SessionError> {
         let behavior = self.state().behavior.clone();
         let limit = behavior.limit;
         if self.state().running.len() >= limit {

@@ -19,6 +19,10 @@ impl Destinations for FixedDestination {
             .map(|id| (id.clone(), self.0.clone()))
             .collect()
     }
+
+    async fn ready_destinations(&self, sessions: &[ConsumerId]) -> BTreeMap<ConsumerId, NodeId> {
+        self.destinations(sessions).await
+    }
 }
 
 impl NodeFixture {

@@ -10,7 +10,7 @@
 //! topic_ids.rs     the ids of topics, and their leaders as one broker knows them
 //! writer_offsets.rs  offsets of groups without members
 //! admin.rs         creates and deletes topics; returns their settings, and consumer groups
-//! process.rs       returns freed memory to the system, and ends the process
+//! process.rs       limits descriptors, returns freed memory to the system, and ends the process
 //! conversion.rs    copies values for the others. The metadata of a partition may not be UTF-8
 //! ```
 
@@ -35,7 +35,7 @@ pub(crate) use client::{
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
 pub(crate) use process::trim_memory;
-pub use process::{exit_without_cleanup, limit_retained_memory};
+pub use process::{exit_without_cleanup, limit_descriptors, limit_retained_memory};
 pub use record_queue::limit_fetched_bytes;
 pub(crate) use record_queue::{LargeMemory, NativeRecord, RecordQueue, is_memory_wanted};
 pub(crate) use responses::{ResponseObserver, create_observed};

@@ -1,4 +1,17 @@
-//! Calls the C library to return a node's freed memory to the system, and to end its process.
+//! Limits the descriptors of librdkafka, returns a node's freed memory to the system, and ends its
+//! process.
+
+/// Keeps the descriptors from this number on free of librdkafka's sockets and pipes. A new
+/// descriptor has the lowest free number (POSIX), so librdkafka is refused only if all below are in
+/// use.
+pub fn limit_descriptors(limit: u64) {
+    unsafe extern "C" {
+        /// Is added by `librdkafka.patch`.
+        fn sluice_limit_descriptors(limit: std::ffi::c_int);
+    }
+    // SAFETY: any thread may call it at any time.
+    unsafe { sluice_limit_descriptors(limit.try_into().unwrap_or(i32::MAX)) }
+}
 
 /// Returns the node's freed memory to the system, if the C library supports it.
 pub(crate) fn trim_memory() {

@@ -1,12 +1,18 @@
-//! Reads how many threads and sockets, and how much address space, the system allows the node.
+//! Reads how many threads and sockets, and how much address space, the system allows the node, and
+//! how many it uses.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use sluice_runtime::Resources;
 
 /// The stack size that the C library uses for threads if the limit is unlimited.
 const DEFAULT_STACK_BYTES: usize = 2 << 20;
+
+/// The address space besides stacks: the heap, and the part that it reserves for each thread.
+const HEAP_BYTES: usize = 2 << 30;
 
 /// Holds the system's limits on the threads, sockets and address space of the node. `usize::MAX`
 /// means that there is no limit, or that it cannot be read.
@@ -32,12 +38,14 @@ impl SystemLimits {
         let memberships = fs::read_to_string(proc.join("cgroup")).unwrap_or_default();
         let cgroups = cgroups(root, &memberships);
         let of_cgroups = |name| cgroups.iter().map(move |path| path.join(name));
-        let read_number = |path| fs::read_to_string(path).ok()?.trim().parse().ok();
+        let read_number = |path| fs::read_to_string(path).ok()?.trim().parse::<usize>().ok();
         let kernel = ["threads-max", "pid_max"].map(|name| root.join("proc/sys/kernel").join(name));
         let threads = of_cgroups("pids.max")
             .chain(kernel)
             .filter_map(read_number)
             .chain(soft_limit(&limits, "Max processes"))
+            // A stack has two mappings, and the heap needs some too.
+            .chain(read_number(root.join("proc/sys/vm/max_map_count")).map(|maps| maps / 3))
             .min();
         let memory = ["Max address space", "Max data size"]
             .into_iter()
@@ -52,6 +60,31 @@ impl SystemLimits {
                 .filter_map(read_number)
                 .fold(usize::MAX, usize::min),
         }
+    }
+
+    /// Returns how many open files and threads fit into all limits.
+    pub(super) fn resources(&self) -> Resources {
+        let stacks = self.address_space_bytes.saturating_sub(HEAP_BYTES) / self.stack_bytes.max(1);
+        Resources {
+            open_files: self.descriptors as u64,
+            threads: self.threads.min(stacks) as u64,
+        }
+    }
+}
+
+/// Returns how many open files and threads the process has. What cannot be read is 0.
+pub(super) fn measure_use() -> Resources {
+    const FILES: &str = "/proc/self/fd";
+    // Since Linux 6.2, the size of the directory is the number of its entries.
+    let open_files = fs::metadata(FILES).map_or(0, |files| match files.len() {
+        // Reading it needs a descriptor. If that fails, all are in use.
+        0 => fs::read_dir(FILES).map_or(descriptor_limit(), Iterator::count) as u64,
+        count => count,
+    });
+    let links = fs::metadata("/proc/self/task").map_or(0, |tasks| tasks.nlink());
+    Resources {
+        open_files,
+        threads: links.saturating_sub(2),
     }
 }
 
@@ -150,5 +183,6 @@ Max address space         unlimited            unlimited            bytes
             (read.address_space_bytes, read.stack_bytes),
             (8_000_000_000, DEFAULT_STACK_BYTES)
         );
+        assert_eq!(read.resources().threads, 2_790);
     }
 }

@@ -90,7 +90,7 @@ fn start_server_with(
         vec![listener],
         &http,
         1,
-        connections.port("client", 1, 0, u64::MAX),
+        connections.port("client", 1, 0, 0, u64::MAX),
         &security.client,
         new_handler,
     );

@@ -64,7 +64,7 @@ impl TestLeader {
     ) -> HeartbeatResponse {
         let heartbeat = Heartbeat {
             node: node(name),
-            reaches_kafka: true,
+            can_open_sessions: true,
             applied: 7,
             awaited_sessions: awaited_sessions.iter().map(|name| id(name)).collect(),
             longest_idle: Vec::new(),
@@ -151,7 +151,7 @@ fn a_node_that_lags_far_behind_is_not_ready() {
     let mut led = TestLeader::new();
     let heartbeat_at = |applied| Heartbeat {
         node: node("a"),
-        reaches_kafka: true,
+        can_open_sessions: true,
         applied,
         awaited_sessions: Vec::new(),
         longest_idle: Vec::new(),
@@ -178,7 +178,7 @@ fn a_node_that_applies_no_entries_is_not_ready() {
     ] {
         let heartbeat = Heartbeat {
             node: node("a"),
-            reaches_kafka: true,
+            can_open_sessions: true,
             applied,
             awaited_sessions: Vec::new(),
             longest_idle: Vec::new(),

@@ -49,7 +49,7 @@ pub(super) struct TestHeartbeatSource {
 }
 
 impl HeartbeatSource for TestHeartbeatSource {
-    fn reaches_kafka(&self) -> bool {
+    fn can_open_sessions(&self) -> bool {
         !self.is_without_kafka.load(Ordering::SeqCst)
     }
 

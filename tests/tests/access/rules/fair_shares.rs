@@ -8,6 +8,7 @@ use sluice_tests::kafka::TestRecord;
 use sluice_tests::queue::receipts;
 use sluice_tests::raw_http::RawConnection;
 use sluice_tests::{AccessFile, ApiClient, TestKafka, TestNode, TestQueue, eventually, unique};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{DEADLINE, PRINCIPALS, RULES, billing_session, create_topic, subscribe};
@@ -17,8 +18,8 @@ use super::{DEADLINE, PRINCIPALS, RULES, billing_session, create_topic, subscrib
 async fn probes_commits_and_other_principals_get_through_whatever_one_client_holds() {
     let access = AccessFile::create(&PRINCIPALS, RULES).unwrap();
     let builder = TestNode::builder().kafka(TestKafka::shared().await);
-    // With this limit, each port accepts fewer than 30 connections.
-    let builder = builder.access(&access).setup("ulimit -n 512");
+    // With this limit, a principal can have fewer than 128 requests in progress.
+    let builder = builder.access(&access).setup("ulimit -n 416");
     let builder = builder.env("SLUICE_LIMITS__SESSIONS_PER_NODE", 4);
     let node = builder.start().await;
     let client = |principal| access.client(principal, &ApiClient::new(node.url()));
@@ -26,23 +27,22 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
     let id = subscribe(&billing, &billing_session(&topic)).await;
 
     let poll = json!({"topic": topic, "group_id": unique("billing-calls"), "timeout_ms": 300_000});
-    let mut polls: FuturesUnordered<_> = (0..10)
-        .map(|_| {
-            let (billing, poll) = (billing.clone(), poll.clone());
-            tokio::spawn(async move { billing.call(Method::POST, "/consume", poll).await })
-        })
-        .collect();
+    let start_poll = || {
+        let (billing, poll) = (billing.clone(), poll.clone());
+        tokio::spawn(async move { billing.call(Method::POST, "/consume", poll).await })
+    };
+    let mut polls: FuturesUnordered<_> = (0..128).map(|_| start_poll()).collect();
     let first = timeout(DEADLINE, polls.next())
         .await
         .expect("one is refused");
     first.unwrap().unwrap().expect_problem(429, "overloaded");
 
     let mut strangers = Vec::new();
-    for (port, code) in [
-        (node.client(), "unauthorized"),
-        (node.admin(), "host_not_allowed"),
+    for (port, code, count) in [
+        (node.client(), "unauthorized", 400),
+        (node.admin(), "host_not_allowed", 40),
     ] {
-        for _ in 0..40 {
+        for _ in 0..count {
             let mut stranger = RawConnection::open(&port).await;
             stranger.get("/topics").await;
             let response = timeout(DEADLINE, stranger.read_response()).await;
@@ -52,8 +52,12 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
         let prober = ApiClient::new(port.base_url());
         prober.call(Method::GET, "/readyz", ()).await.expect(200);
     }
-    let refused = client("billing").position(&id).await;
-    refused.expect_problem(429, "overloaded");
+    // Its share grows when the node has measured what the sessions really need.
+    eventually(DEADLINE, "the principal has its whole share", async || {
+        polls.extend((0..4).map(|_| start_poll()));
+        client("billing").position(&id).await.code() == Some("overloaded")
+    })
+    .await;
     client("billing").commit(&id, json!({})).await.expect(200);
     subscribe(&client("twin"), &billing_session(&topic)).await;
     // Of the four sessions, `twin` has as many as are still free.
@@ -63,8 +67,13 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
         listed.text.contains("billing-calls")
     })
     .await;
-    let refused = client("twin").subscribe(billing_session(&topic)).await;
-    let refused = refused.expect_problem(429, "too_many_sessions");
+    polls.iter().for_each(JoinHandle::abort);
+    let refused = eventually(DEADLINE, "the node has open files", async || {
+        let refused = client("twin").subscribe(billing_session(&topic)).await;
+        Some(refused.expect_problem(429, "too_many_sessions"))
+            .filter(|it| it["limit_name"] != "open_files")
+    })
+    .await;
     assert_eq!(refused["principal"], "twin");
 }
 

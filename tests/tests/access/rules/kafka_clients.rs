@@ -149,23 +149,28 @@ async fn kafka_sees_the_same_principal_and_user_when_calls_go_on_at_another_node
     .await;
 }
 
-/// With so few descriptors, a node can have Kafka clients for one principal besides the shared
-/// ones.
 // INV-252
 #[tokio::test]
 async fn a_principal_is_refused_if_the_node_can_have_no_further_kafka_clients() {
-    let access = access_file(&["billing", "shop"], &["auditor"]);
+    let teams: Vec<_> = (0..50).map(|number| format!("team-{number}")).collect();
+    let own: Vec<_> = teams.iter().map(String::as_str).chain(["shop"]).collect();
+    let access = access_file(&own, &["auditor"]);
     let kafka = TestKafka::shared().await;
-    let builder = TestNode::builder().kafka(kafka).access(&access);
-    let node = builder.setup("ulimit -n 512").start().await;
+    let node = TestNode::builder()
+        .kafka(kafka)
+        .access(&access)
+        .start()
+        .await;
     let list_topics = async |principal: &str| {
         let client = access.client(principal, &node.client());
         client.call(Method::GET, "/topics", ()).await
     };
-    list_topics("billing").await.expect(200);
+    for team in &teams {
+        list_topics(team).await.expect(200);
+    }
     let refused = list_topics("shop").await;
     let refused = refused.expect_problem(429, "overloaded");
     assert_eq!(refused["limit_name"], "kafka_clients");
-    assert_eq!(refused["limit"], 1);
+    assert_eq!(refused["limit"], 50);
     list_topics("auditor").await.expect(200);
 }

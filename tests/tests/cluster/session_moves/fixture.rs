@@ -246,7 +246,7 @@ impl MoveFixture {
             created_at: Timestamp::from_millis(0),
             is_takeover: held.epoch != Epoch::FIRST,
         };
-        node.sessions.open(opening).unwrap()
+        node.sessions.open(opening, Default::default()).unwrap()
     }
 
     /// Runs the session on a node like [`open`](Self::open), and waits for its partitions.

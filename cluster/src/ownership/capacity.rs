@@ -1,0 +1,75 @@
+//! Decides whether this node has the open files and threads for a session, and moves sessions away
+//! for which it has none.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use sluice_access::Caller;
+use sluice_runtime::{Capacity, Demand};
+
+use super::Ownership;
+use super::core::Core;
+use super::handover::{Destinations, move_all};
+use super::host::SessionHost;
+use super::session_rights;
+
+/// How many running sessions move away at a time.
+const MAX_MOVES: usize = 5;
+
+impl<H: SessionHost> Core<H> {
+    /// Returns what a new session must leave free. In a cluster, that is room to take over half as
+    /// many sessions as the node has. A principal without a limit in its roles leaves as much as its
+    /// sessions use.
+    pub(super) fn demand(&self, caller: &Caller) -> Demand {
+        let node = self.identity.node();
+        let all = self.registry.owned_count(&node) as u64;
+        let has_limit = session_rights::has_session_limit(self.rules.borrow().as_deref(), caller);
+        let own = caller
+            .sharing_principal()
+            .filter(|_| !has_limit)
+            .map(|name| {
+                let sessions = self.registry.owned_by(&node);
+                let principals = sessions.iter().flat_map(|it| &it.spec.principal);
+                principals.filter(|it| it.name == *name).count() as u64
+            });
+        let for_takeover = if self.registry.nodes().len() > 1 {
+            50
+        } else {
+            0
+        };
+        let for_others = own.map_or(0, |own| 100 * (own + 1) / (all + 1));
+        Demand {
+            sessions: all,
+            spare_percent: for_others.max(for_takeover),
+            ..Demand::NEW
+        }
+    }
+}
+
+impl<H: SessionHost> Ownership<H> {
+    /// Returns whether this node has the open files and threads for a new session.
+    pub fn has_room(&self) -> bool {
+        let demand = self.core.demand(&Caller::UNRESTRICTED);
+        Capacity::of_process().check(demand).is_ok()
+    }
+}
+
+/// Moves sessions to nodes that have room, if this one has none: those that it could not open, and a
+/// few idle ones if its Kafka clients have grown too large.
+pub(super) async fn relieve<H: SessionHost>(core: &Arc<Core<H>>, nodes: &dyn Destinations) {
+    let capacity = Capacity::of_process();
+    if capacity.check(Demand::NEEDED).is_ok() {
+        return;
+    }
+    let count = if capacity.is_exceeded() { MAX_MOVES } else { 0 };
+    let idle: HashSet<_> = core.tracker().longest_idle(count).into_iter().collect();
+    let mut sessions = core.registry.owned_by(&core.identity.node());
+    sessions.retain(|session| {
+        let must_move = idle.contains(&session.id) || core.running_session(session).is_none();
+        must_move && !core.tracker().is_paused(session.creation_stamp)
+    });
+    if !sessions.is_empty() {
+        let ids: Vec<_> = sessions.iter().map(|session| session.id.clone()).collect();
+        move_all(core, sessions, nodes.ready_destinations(&ids).await).await;
+    }
+}

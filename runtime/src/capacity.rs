@@ -1,0 +1,383 @@
+//! Admits work while the process has open files and threads for it. It measures what is in use, so
+//! nothing is set aside for work that does not exist.
+//!
+//! ```text
+//!   open files, in steps of 1/64
+//!   |---------------------------------------|----|----|--------------| limit
+//!    new sessions, streams, queues, readers ^    |    |              |
+//!    takeovers, producers, requests, unused      |    |              |
+//!      connections ------------------------------^    |              |
+//!    Kafka clients that exist, and grow --------------^              |
+//!    the admin port, the volume, a few connections of each port -----^
+//! ```
+//! A Kafka client opens its threads and connections after it was admitted. Until a measurement
+//! shows them, it counts with the most that it can need.
+
+use std::collections::VecDeque;
+use std::sync::{LazyLock, OnceLock};
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use sluice_types::{Limit, PrincipalName};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{Budget, Deadline, Reservation};
+
+/// How long a Kafka client may need for its connections after it has started.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// The longest and the shortest time between measurements. Before Linux 6.2, one takes
+/// milliseconds.
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The threads that pools start when they have work.
+const POOL_THREADS: u64 = 64;
+
+static OF_PROCESS: OnceLock<Capacity> = OnceLock::new();
+
+/// Holds numbers of what the system limits for a process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Resources {
+    /// File descriptors: files, sockets and pipes.
+    pub open_files: u64,
+    pub threads: u64,
+}
+
+/// Describes how much a Kafka client must leave free.
+#[derive(Clone, Copy, Debug)]
+pub struct Demand {
+    /// New work leaves room for the requests and producers of the work that the node has.
+    pub is_new: bool,
+    /// The sessions of this node. The client of each needs a connection.
+    pub sessions: u64,
+    /// How much must stay free, in percent of what these sessions use.
+    pub spare_percent: u64,
+}
+
+impl Demand {
+    pub const NEW: Self = Self {
+        is_new: true,
+        ..Self::NEEDED
+    };
+    /// For work that the cluster has already accepted.
+    pub const NEEDED: Self = Self {
+        is_new: false,
+        sessions: 0,
+        spare_percent: 0,
+    };
+}
+
+/// Decides whether the process has room for more work.
+pub struct Capacity {
+    limits: Resources,
+    measure: Box<dyn Fn() -> Resources + Send + Sync>,
+    /// What cannot be closed: the connections of requests and streams, and `State::reserved`.
+    open_files: Budget,
+    /// Counts the accepted connections, used or not.
+    connections: Budget,
+    state: Mutex<State>,
+    admitted: Notify,
+}
+
+struct State {
+    /// What is in use, without the accepted connections.
+    measured: Resources,
+    measured_at: Option<Instant>,
+    /// The open files of `measured` and `starting`.
+    reserved: Reservation,
+    /// The addresses for which a Kafka client can have a thread.
+    brokers: u64,
+    /// The number of admitted Kafka clients that `measured` may not include.
+    starting: u64,
+    /// When those of them have started that no longer have an [`Admission`].
+    started_at: VecDeque<Instant>,
+}
+
+/// Keeps room for a Kafka client. Drop it when the client knows which brokers it needs.
+#[derive(Default)]
+pub struct Admission(Option<&'static Capacity>);
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        if let Some(capacity) = self.0 {
+            capacity.state.lock().started_at.push_back(Instant::now());
+        }
+    }
+}
+
+impl State {
+    /// Returns the most that a Kafka client can need. librdkafka has a main thread, and a thread, a
+    /// pipe and a socket for each broker, for the coordinator and for an internal broker. A producer
+    /// has one more thread.
+    fn client(&self) -> Resources {
+        Resources {
+            open_files: 3 * (self.brokers + 2),
+            threads: self.brokers + 4,
+        }
+    }
+
+    fn reserve(&mut self) {
+        let starting = self.starting * self.client().open_files;
+        self.reserved.set(self.measured.open_files + starting);
+    }
+}
+
+fn step(limits: Resources) -> u64 {
+    (limits.open_files / 64).clamp(32, 1_024)
+}
+
+impl Capacity {
+    fn new(limits: Resources, measure: impl Fn() -> Resources + Send + Sync + 'static) -> Self {
+        let open_files = Budget::new(limits.open_files.saturating_sub(4 * step(limits)), 0, None);
+        Self {
+            limits,
+            measure: Box::new(measure),
+            state: Mutex::new(State {
+                measured: Resources::default(),
+                measured_at: None,
+                reserved: open_files.clone().begin(),
+                brokers: 0,
+                starting: 0,
+                started_at: VecDeque::new(),
+            }),
+            open_files,
+            connections: Budget::new(u64::MAX, 0, None),
+            admitted: Notify::new(),
+        }
+    }
+
+    /// Sets the limits of the process, and how to measure what it uses. Only the first call counts.
+    pub fn init(limits: Resources, measure: fn() -> Resources) -> &'static Self {
+        OF_PROCESS.get_or_init(|| Self::new(limits, measure))
+    }
+
+    /// Returns the capacity of this process. It is unlimited without [`init`](Self::init).
+    pub fn of_process() -> &'static Self {
+        static UNLIMITED: LazyLock<Capacity> = LazyLock::new(|| {
+            let (open_files, threads) = (u64::MAX, u64::MAX);
+            let limits = Resources {
+                open_files,
+                threads,
+            };
+            Capacity::new(limits, Resources::default)
+        });
+        OF_PROCESS.get().unwrap_or_else(|| &UNLIMITED)
+    }
+
+    /// Sets for how many addresses a Kafka client can have a thread: brokers and bootstrap servers.
+    pub fn set_brokers(&self, brokers: usize) {
+        self.state.lock().brokers = brokers as u64;
+    }
+
+    /// Returns the distance between the marks in the drawing of this module.
+    pub fn step(&self) -> u64 {
+        step(self.limits)
+    }
+
+    /// Returns the number of open files from which Kafka clients get no more.
+    pub fn kafka_limit(&self) -> u64 {
+        self.open_files.limit() + self.step()
+    }
+
+    /// Returns the budget in which requests and streams count their connections.
+    pub fn open_files(&self) -> &Budget {
+        &self.open_files
+    }
+
+    /// Counts an accepted connection, until the result is dropped.
+    pub fn count_connection(&self) -> Reservation {
+        let mut connection = self.connections.clone().begin();
+        connection.set(1);
+        connection
+    }
+
+    /// Returns how many open files the streams, queues or pushes of a principal can still take.
+    pub fn free_files(&self, principal: Option<&PrincipalName>) -> u64 {
+        let margin = self.step() + 2 * self.state.lock().client().open_files;
+        let free = self.open_files.of(principal).headroom();
+        free.saturating_sub(margin)
+    }
+
+    /// Reserves this many connections to each broker for new work of a principal.
+    ///
+    /// # Errors
+    /// [`Limit::OpenFiles`].
+    pub fn reserve_per_broker(
+        &self,
+        connections: u64,
+        principal: Option<&PrincipalName>,
+    ) -> Result<Reservation, Limit> {
+        let amount = connections * self.state.lock().brokers;
+        let has_room = amount <= self.free_files(principal);
+        let reserved = has_room.then(|| self.open_files.of(principal).reserve(amount).ok());
+        reserved.flatten().ok_or(Limit::OpenFiles)
+    }
+
+    /// Admits a Kafka client.
+    ///
+    /// # Errors
+    /// The limit that leaves no room for it, maybe only while other clients start.
+    pub fn admit(&'static self, demand: Demand) -> Result<Admission, Limit> {
+        let mut state = self.update();
+        self.fit(&state, state.starting + 1, demand)?;
+        state.starting += 1;
+        state.reserve();
+        self.admitted.notify_one();
+        Ok(Admission(Some(self)))
+    }
+
+    /// Like [`admit`](Self::admit), but waits until the deadline while only the clients that are
+    /// starting leave no room.
+    ///
+    /// # Errors
+    /// The limit that leaves no room.
+    pub async fn wait_to_admit(
+        &'static self,
+        demand: impl Fn() -> Demand,
+        deadline: Deadline,
+    ) -> Result<Admission, Limit> {
+        loop {
+            let demand = demand();
+            let admitted = self.admit(demand);
+            if admitted.is_ok() || deadline.remaining() <= MIN_INTERVAL {
+                return admitted;
+            }
+            self.check(demand)?;
+            sleep(MIN_INTERVAL).await;
+        }
+    }
+
+    /// Checks whether the last measurement leaves room for a Kafka client.
+    ///
+    /// # Errors
+    /// The limit that leaves none.
+    pub fn check(&self, demand: Demand) -> Result<(), Limit> {
+        self.fit(&self.state.lock(), 1, demand)
+    }
+
+    /// Returns whether the Kafka clients have outgrown their room since they were admitted.
+    pub fn is_exceeded(&self) -> bool {
+        self.fit(&self.state.lock(), 0, Demand::NEEDED).is_err()
+    }
+
+    /// Waits for an admission, but at most for a second, and measures. Returns how many unused
+    /// connections must be closed.
+    pub async fn next_excess(&self) -> u64 {
+        let _ = timeout(MAX_INTERVAL, self.admitted.notified()).await;
+        let open = self.update().reserved.amount() + self.connections.used();
+        open.saturating_sub(self.open_files.limit())
+    }
+
+    fn update(&self) -> MutexGuard<'_, State> {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        if state.measured_at.is_none_or(|at| now >= at + MIN_INTERVAL) {
+            let is_settled = |at: &mut Instant| now >= *at + SETTLE_TIME;
+            while state.started_at.pop_front_if(is_settled).is_some() {
+                state.starting -= 1;
+            }
+            let mut used = (self.measure)();
+            used.open_files = used.open_files.saturating_sub(self.connections.used());
+            (state.measured, state.measured_at) = (used, Some(now));
+            state.reserve();
+        }
+        state
+    }
+
+    /// Checks whether this many Kafka clients fit beside what was measured.
+    fn fit(&self, state: &State, clients: u64, demand: Demand) -> Result<(), Limit> {
+        let (measured, client, new) = (state.measured, state.client(), u64::from(demand.is_new));
+        let needed = |measured: u64, each: u64| {
+            let used = measured + clients * each;
+            let of_sessions = used.min((demand.sessions + clients) * each);
+            used + of_sessions * demand.spare_percent / 100 + new * 2 * each
+        };
+        // The connections that requests have opened themselves are in the measurement.
+        let connections = self.open_files.used() - state.reserved.amount();
+        let connections = connections.min(self.connections.used());
+        let open_files = needed(measured.open_files, client.open_files)
+            + connections.max(demand.sessions)
+            + new * self.step();
+        if open_files > self.open_files.limit() {
+            Err(Limit::OpenFiles)
+        } else if needed(measured.threads, client.threads) + POOL_THREADS > self.limits.threads {
+            Err(Limit::Threads)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::from_fn;
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// Returns the capacity of a process whose clients can need 96 open files and 34 threads, and
+    /// what it measures.
+    fn process(open_files: u64, threads: u64) -> (&'static Capacity, Arc<Mutex<Resources>>) {
+        let used = Arc::new(Mutex::new(Resources::default()));
+        let (measured, limits) = (
+            used.clone(),
+            Resources {
+                open_files,
+                threads,
+            },
+        );
+        let capacity = Box::leak(Box::new(Capacity::new(limits, move || *measured.lock())));
+        capacity.set_brokers(30);
+        (capacity, used)
+    }
+
+    fn admit_all(capacity: &'static Capacity, demand: Demand) -> Vec<Admission> {
+        from_fn(|| capacity.admit(demand).ok()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_count_with_the_most_that_they_can_need_until_they_are_measured() {
+        let (capacity, used) = process(4_096, u64::MAX);
+        let admit = || capacity.wait_to_admit(|| Demand::NEW, Deadline::after(10 * SETTLE_TIME));
+        let starting = admit_all(capacity, Demand::NEW);
+        assert_eq!(starting.len(), 37);
+        assert_eq!(admit().await.err(), Some(Limit::OpenFiles));
+        used.lock().open_files = 37 * 13;
+        drop(starting);
+        assert!(capacity.admit(Demand::NEW).is_err());
+        let _first = admit().await.unwrap();
+        assert_eq!(admit_all(capacity, Demand::NEW).len(), 31);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn takeovers_get_the_room_that_new_sessions_leave() {
+        let (capacity, used) = process(u64::MAX, 1_152);
+        let in_cluster = Demand {
+            spare_percent: 50,
+            ..Demand::NEW
+        };
+        let new = admit_all(capacity, in_cluster);
+        let taken_over = admit_all(capacity, Demand::NEEDED);
+        assert_eq!((new.len(), taken_over.len()), (20, 12));
+        assert_eq!(capacity.admit(Demand::NEEDED).err(), Some(Limit::Threads));
+        for (threads, is_exceeded) in [(32 * 34, false), (32 * 35, true)] {
+            used.lock().threads = threads;
+            sleep(MIN_INTERVAL).await;
+            capacity.next_excess().await;
+            assert_eq!(capacity.is_exceeded(), is_exceeded);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unused_connections_make_room_for_clients_and_used_ones_do_not() {
+        let (capacity, used) = process(4_096, u64::MAX);
+        let _connections: Vec<_> = (0..3_840).map(|_| capacity.count_connection()).collect();
+        used.lock().open_files = 3_840;
+        let _admission = capacity.admit(Demand::NEW).unwrap();
+        assert_eq!(capacity.next_excess().await, 96);
+        let _requests = capacity.open_files().clone().reserve(3_500).unwrap();
+        assert_eq!(capacity.admit(Demand::NEW).err(), Some(Limit::OpenFiles));
+        assert_eq!(capacity.free_files(None), 0);
+    }
+}

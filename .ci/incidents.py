@@ -29,6 +29,7 @@ EXPECTED = [
 class Incidents:
     def __init__(self, harness, clients, page, keys):
         self.harness, self.clients, self.page, self.keys = harness, clients, page, keys
+        self.is_skipped = threading.Event()
 
     def request(self, method, path, body=None):
         url, headers = f"{self.harness.nodes[0].url}/api/{path}", {"Authorization": f"Bearer {self.keys['shop']}"}
@@ -47,14 +48,14 @@ class Incidents:
         for name in FULL:
             threading.Thread(target=self.clients.subscribe, args=(name, "full", "notices"), daemon=True).start()
 
-    def poll(self, name):
-        """Returns when the session has delivered all claims."""
+    def poll(self, name, until=999):
+        """Returns when the session has delivered the claim at this offset."""
 
-        def has_last():
-            response = self.clients.ask(f"consumers/{name}/consume", {"timeout_ms": 5000, "max_records": 1000})
-            return response and any(record["offset"] == 999 for record in response["records"])
+        def has_it():
+            response = self.clients.ask(f"consumers/{name}/consume", {"timeout_ms": 5000, "max_records": until + 1})
+            return response and any(record["offset"] >= until for record in response["records"])
 
-        live.wait(f"{name} has got the last claim", has_last, 90)
+        live.wait(f"{name} has got its claims", has_it, 90)
 
     def commit(self, name, offset):
         return self.clients.ask(f"consumers/{name}/commit", {"offsets": {"claims": {"0": offset}}})
@@ -77,9 +78,9 @@ class Incidents:
 
     def work(self):
         """As the libraries do, both renew their sessions. One handler takes a record a second, the other hangs."""
-        for group in ("steady", "hangs"):
+        for group, last in [("steady", 999), ("hangs", 99)]:
             self.clients.subscribe(f"{group}-1", group, "claims")
-            self.poll(f"{group}-1")
+            self.poll(f"{group}-1", last)
         done = iter(range(3, 1000, 3))
         self.clients.repeat(3, lambda: self.commit("steady-1", next(done)))
         self.clients.repeat(3, self.renew)
@@ -90,7 +91,7 @@ class Incidents:
 
     def crash(self):
         """After an exception, a library commits what is done and leaves. The next process has another id."""
-        for name in (f"importer-{number}" for number in range(3)):
+        for name in (f"importer-{number}" for number in range(4)):
             self.clients.subscribe(name, "importer", "claims")
             self.poll(name)
             live.wait("the commit succeeds", lambda name=name: self.commit(name, 17), 90)
@@ -98,11 +99,12 @@ class Incidents:
 
     def crash_with_one_id(self):
         """A process that is killed subscribes again under its id."""
-        for _ in range(6):
+        self.clients.subscribe("indexer-1", "indexer", "claims")
+        self.poll("indexer-1")
+        live.wait("the commit succeeds", lambda: self.commit("indexer-1", 17), 90)
+        while not self.is_skipped.wait(8):
             self.clients.subscribe("indexer-1", "indexer", "claims")
             self.poll("indexer-1")
-            self.commit("indexer-1", 17)
-            self.clients.is_over.wait(2)
 
     def check(self):
         say("incidents")
@@ -137,6 +139,7 @@ class Incidents:
 
         # Skipping the record ends the trouble.
         page.open("groups/indexer", CRASH)
+        self.is_skipped.set()
         url, key = f"{self.harness.nodes[0].admin_url}/api/groups/indexer/seek", self.keys["on-call"]
         live.call("POST", url, {"offsets": {"claims": {"0": 18}}}, {"Authorization": f"Bearer {key}"})
         page.sees("Lag\n982", without=CRASH)

@@ -180,6 +180,7 @@ impl SubscriptionState {
             if let Some(position) = client_positions.get(&topic_partition) {
                 partition.client_position = *position;
                 partition.read_start = *position;
+                partition.began_at = *position;
                 self.uses_cursors = true;
             }
         }

@@ -32,6 +32,8 @@ pub struct PartitionState {
     pub(super) client_position: Offset,
     /// Where reading last started: at an assignment, a seek, or a reset.
     pub(super) read_start: Offset,
+    /// As `read_start`, but a rewind also moves it forward. Only operators see it.
+    pub(super) began_at: Offset,
     /// The offset after the last record that was fetched since `read_start` was set.
     pub(super) read_end: Offset,
     /// Whether reading started with a reset. Offsets of earlier cursors are then no longer in the
@@ -70,6 +72,7 @@ impl PartitionState {
             fetch_position: start,
             client_position: start,
             read_start: start,
+            began_at: start,
             read_end: start,
             is_reset: false,
             acquired: AcquiredRanges::default(),
@@ -91,7 +94,7 @@ impl PartitionState {
 
     /// Returns the offset that this owner has committed last, or else where it began to read.
     pub fn last_commit(&self) -> Offset {
-        self.committed.unwrap_or(self.read_start)
+        self.committed.unwrap_or(self.began_at)
     }
 
     /// Returns the offset before which the client certainly has all records: it has sent a cursor
@@ -119,6 +122,7 @@ impl PartitionState {
     pub(super) fn restart_at(&mut self, start: Offset) {
         self.set_positions(start);
         self.read_start = start;
+        self.began_at = start;
         self.read_end = start;
         self.is_reset = false;
         self.acquired.clear();

@@ -1,4 +1,4 @@
-//! Applies `librdkafka.patch` and adds `fair_fetch.c`. `docs/internals/librdkafka.md` says why.
+//! Applies `librdkafka.patch` and adds two C files. `docs/internals/librdkafka.md` says why.
 //!
 //! rdkafka-sys builds librdkafka as a static library. This script compiles the changed files again.
 //! The linker gets them first, so it does not take their originals from that library.
@@ -10,14 +10,23 @@ use std::{env, fs};
 const PATCH: &str = include_str!("librdkafka.patch");
 
 fn main() -> Result<(), Box<dyn Error>> {
-    for file in ["librdkafka.patch", "fair_fetch.c", "fair_fetch.h"] {
+    for file in [
+        "librdkafka.patch",
+        "fair_fetch.c",
+        "fair_fetch.h",
+        "idle.c",
+        "idle.h",
+    ] {
         println!("cargo::rerun-if-changed={file}");
     }
     let root = env::var("DEP_RDKAFKA_ROOT").map_err(|_| "librdkafka must be linked statically")?;
     let (root, out) = (PathBuf::from(root), PathBuf::from(env::var("OUT_DIR")?));
     let mut build = cc::Build::new();
     build.includes([&out, &root.join("src")]).include(".");
-    build.file("fair_fetch.c").opt_level(2).warnings(false);
+    build
+        .files(["fair_fetch.c", "idle.c"])
+        .opt_level(2)
+        .warnings(false);
     // A header includes those of its own folder, so all must be beside the changed ones.
     for entry in fs::read_dir(root.join("src"))? {
         let name = entry?.file_name();

@@ -49,6 +49,9 @@ const int64_t SLUICE_LARGE_BATCH = LARGE_BATCH;
  * loses its place if it has not asked for this long. */
 #define HOLD_TIME (2 * 1000 * 1000)
 
+/* How often a consumer whose records nobody takes plans a fetch. It must be less than HOLD_TIME. */
+#define STALLED_BACKOFF_MS 1000
+
 /* For fields that another thread changes, where a stale value only delays or resizes a fetch. */
 #define PEEK(field) __atomic_load_n(&(field), __ATOMIC_RELAXED)
 
@@ -208,6 +211,7 @@ static rd_kafka_op_t *take_in_turn(struct sluice_consumer *consumer) {
         while (!rko) {
                 rd_kafka_toppar_t *rktp;
                 rd_kafka_q_t *rkq;
+                rd_bool_t was_stalled;
 
                 mtx_lock(&consumer->lock);
                 if (!(rktp = TAILQ_FIRST(&consumer->ready))) {
@@ -224,9 +228,14 @@ static rd_kafka_op_t *take_in_turn(struct sluice_consumer *consumer) {
                         mtx_unlock(&consumer->lock);
                         return rko;
                 }
-                consumer->polled_at = now;
+                consumer->polled_at  = now;
+                was_stalled          = consumer->is_stalled;
+                consumer->is_stalled = rd_false;
                 rd_kafka_toppar_keep(rktp);
                 mtx_unlock(&consumer->lock);
+                if (was_stalled)
+                        rd_kafka_all_brokers_wakeup(rktp->rktp_rkt->rkt_rk, RD_KAFKA_BROKER_STATE_UP,
+                                                    "records are taken again");
 
                 /* As rd_kafka_queue_poll: drops outdated records, and passes transaction markers. */
                 rkq = rktp->rktp_fetchq;
@@ -658,9 +667,24 @@ int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
                         rktp->rktp_sluice.max_bytes  = bytes_to_request(rktp, first_bytes);
                         rd_kafka_broker_active_toppar_add(rkb, rktp, "planned");
                 }
+                wait_ms = sluice_fetch_wait(rkb, wait_ms, now);
         }
         rd_list_destroy(&selected);
         return wait_ms;
+}
+
+rd_ts_t sluice_next_plan(rd_kafka_t *rk, rd_ts_t now) {
+        struct sluice_consumer *consumer = &rk->rk_sluice;
+        int backoff_ms                   = rk->rk_conf.fetch_queue_backoff_ms;
+
+        mtx_lock(&consumer->lock);
+        /* Nobody has taken the waiting records for a second. */
+        if (!TAILQ_EMPTY(&consumer->ready) && time(NULL) > consumer->polled_at + 1) {
+                consumer->is_stalled = rd_true;
+                backoff_ms           = RD_MAX(backoff_ms, STALLED_BACKOFF_MS);
+        }
+        mtx_unlock(&consumer->lock);
+        return now + backoff_ms * (rd_ts_t)1000;
 }
 
 void sluice_begin_response(rd_kafka_buf_t *response) {

@@ -12,6 +12,11 @@ struct rd_kafka_buf_s;
 struct rd_kafka_q_s;
 struct rd_kafka_toppar_s;
 
+/* librdkafka has this function, but does not declare it. */
+void rd_kafka_q_cb_event_enable(struct rd_kafka_q_s *rkq,
+                                void (*event_cb)(struct rd_kafka_s *rk, void *opaque),
+                                void *opaque);
+
 struct sluice_consumer {
         rd_bool_t is_enabled;
         /* The memory of the queued records, with their overhead. */
@@ -35,6 +40,8 @@ struct sluice_consumer {
         int64_t events_due;
         /* The second in which librdkafka last noted a poll, for `max.poll.interval.ms`. */
         time_t polled_at;
+        /* Whether the brokers' threads wait for the next record to be taken. */
+        rd_bool_t is_stalled;
 };
 
 struct sluice_partition {
@@ -85,6 +92,8 @@ void sluice_count_records(struct rd_kafka_buf_s *buffer, int count);
 /* Leaves the partitions of the next fetch in the broker's active list, in order and with their
  * `max_bytes`. Returns how long the broker may wait, in milliseconds, or -1 to fetch nothing now. */
 int sluice_plan_fetch(struct rd_kafka_broker_s *rkb, rd_ts_t now);
+/* Returns when to plan again, after nothing could be fetched. */
+rd_ts_t sluice_next_plan(struct rd_kafka_s *rk, rd_ts_t now);
 
 void sluice_begin_response(struct rd_kafka_buf_s *response);
 void sluice_end_response(struct rd_kafka_s *rk);

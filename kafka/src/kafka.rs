@@ -12,7 +12,7 @@ use crate::accounts::KafkaAccounts;
 use crate::client::{
     Closer, KafkaCluster, KafkaUsers, ReachabilityCache, TopicIdCache, member_timeout,
 };
-use crate::member::ignore_refusal;
+use crate::member::{GroupWatch, ignore_refusal};
 use crate::{Config, Error, Feature};
 
 /// How long a broker may take to answer a check.
@@ -31,6 +31,7 @@ pub struct Kafka {
     pub closer: Closer,
     pub topic_id_cache: TopicIdCache,
     pub schemas: Option<CachedSchemaRegistry>,
+    pub(crate) group_watch: GroupWatch,
     reachability: ReachabilityCache,
     logged_features: Once,
 }
@@ -60,6 +61,7 @@ impl Kafka {
             closer,
             topic_id_cache: TopicIdCache::default(),
             schemas,
+            group_watch: GroupWatch::default(),
             reachability: ReachabilityCache::default(),
             logged_features: Once::new(),
         }))

@@ -510,11 +510,17 @@ pub(super) async fn connect(
         env.kafka.accounts.login(user)?.apply(&mut config)?;
     }
     let closer = env.kafka.closer.clone();
-    let consumer = env
-        .kafka
-        .blocking
-        .run(move || KafkaConsumer::create(&config, closer, move || wake.notify_one()))
-        .await??;
+    // The embedded broker does not end a fetch when a record arrives. A session of another Kafka user
+    // keeps asking for topic ids through its own connections.
+    let may_idle = !env.kafka.config.has_embedded_broker && kafka_user.is_none();
+    let create = move || {
+        let consumer = KafkaConsumer::create(&config, closer, move || wake.notify_one())?;
+        if may_idle {
+            consumer.allow_idle();
+        }
+        Ok::<_, Error>(consumer)
+    };
+    let consumer = env.kafka.blocking.run(create).await??;
     if *mode == AssignmentMode::Subscribed {
         consumer.subscribe(&open_request.spec.topics)?;
     }
@@ -522,12 +528,17 @@ pub(super) async fn connect(
     let can_use_cluster =
         open_request.spec.isolation_level == IsolationLevel::ReadCommitted && kafka_user.is_none();
     let cluster = can_use_cluster.then(|| env.kafka.accounts.own().cluster.clone());
-    Ok(Arc::new(GroupConnection::new(
+    let stamp = open_request.creation_stamp;
+    let connection = Arc::new(GroupConnection::new(
         consumer,
         cluster,
-        open_request.creation_stamp,
+        stamp,
         manual_permit,
-    )))
+    ));
+    if may_idle && *mode == AssignmentMode::Subscribed {
+        env.kafka.watch_group(&connection);
+    }
+    Ok(connection)
 }
 
 /// Returns who assigns the partitions of a session in this mode.

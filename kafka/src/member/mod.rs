@@ -14,6 +14,7 @@
 //!   fetch_buffer.rs  records from the Kafka consumer that nobody wants yet
 //!   cursor.rs        the positions as the text that clients get
 //!   transaction.rs   commits offsets together with their output
+//!   group_watch.rs   notices rebalances for idle members
 //!   topic_ids.rs     detects topics that were created again
 //! ```
 //!
@@ -28,6 +29,7 @@ mod connection;
 mod cursor;
 mod fetch_buffer;
 mod group_member;
+mod group_watch;
 mod ops;
 mod positions;
 mod start;
@@ -49,6 +51,7 @@ pub use group_member::{
     AssignmentStatus, FetchTopicIds, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,
     own_topic_id_fetcher,
 };
+pub(crate) use group_watch::GroupWatch;
 pub use ops::{
     MemberOp, MemberOpResult, NextOp, QueuedMemberOp, QueuedRequest, RequestPrecondition,
     RequestQueue,

@@ -275,6 +275,11 @@ impl Broker {
             .is_some_and(|process| process.status().is_none())
     }
 
+    /// Returns the id of the broker's process, or `None` if it was never started.
+    pub fn pid(&self) -> Option<u32> {
+        self.process().as_ref().map(ChildProcess::id)
+    }
+
     pub fn log_file(&self) -> PathBuf {
         self.file("server.log")
     }

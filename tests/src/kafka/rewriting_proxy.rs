@@ -11,7 +11,7 @@ use kacrab_protocol::ProtocolError;
 use kacrab_protocol::frame::decode_response_envelope;
 use kacrab_protocol::generated::{
     ApiKey, ApiVersionsResponseData, FetchResponseData, FindCoordinatorResponseData,
-    ListOffsetsResponseData, MetadataResponseData, ShareFetchResponseData,
+    HeartbeatResponseData, ListOffsetsResponseData, MetadataResponseData, ShareFetchResponseData,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -59,6 +59,7 @@ kafka_responses! {
     ApiVersions: ApiVersionsResponseData,
     Fetch: FetchResponseData,
     FindCoordinator: FindCoordinatorResponseData,
+    Heartbeat: HeartbeatResponseData,
     ListOffsets: ListOffsetsResponseData,
     Metadata: MetadataResponseData,
     ShareFetch: ShareFetchResponseData,

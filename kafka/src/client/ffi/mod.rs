@@ -6,6 +6,7 @@
 //! commit_queue.rs  commits whose results come for each partition and on their own queue, so that
 //!                  they never wait behind unread records
 //! client.rs        versions, token, membership, positions, and the write status of a record
+//! idle.rs          consumers that have nothing to do
 //! responses.rs     which broker has responded to a client, and which responses were lost
 //! topic_ids.rs     the ids of topics, and their leaders as one broker knows them
 //! writer_offsets.rs  offsets of groups without members
@@ -18,6 +19,7 @@ mod admin;
 mod client;
 mod commit_queue;
 mod conversion;
+mod idle;
 mod process;
 mod record_queue;
 mod responses;
@@ -34,6 +36,7 @@ pub(crate) use client::{
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
+pub(crate) use idle::{allow_idle, broker_count, is_idle, set_group_stable};
 pub(crate) use process::trim_memory;
 pub use process::{exit_without_cleanup, limit_descriptors, limit_retained_memory};
 pub use record_queue::limit_fetched_bytes;

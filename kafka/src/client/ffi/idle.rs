@@ -1,0 +1,145 @@
+//! Controls what a consumer does while it is idle, see `kafka/idle.c`.
+
+use std::ffi::c_int;
+
+use rdkafka::client::Client;
+use rdkafka::{ClientContext, bindings as sys};
+
+unsafe extern "C" {
+    fn sluice_allow_idle(client: *mut sys::rd_kafka_t);
+    fn sluice_is_idle(client: *mut sys::rd_kafka_t) -> c_int;
+    fn sluice_set_group_stable(client: *mut sys::rd_kafka_t, is_stable: c_int);
+    fn sluice_broker_count(client: *mut sys::rd_kafka_t) -> c_int;
+}
+
+/// Lets a consumer become idle. It must have a [`RecordQueue`](super::RecordQueue).
+pub(crate) fn allow_idle<C: ClientContext>(client: &Client<C>) {
+    // SAFETY: the client lives through the call. Only a client with a group has a record queue.
+    unsafe { sluice_allow_idle(client.native_ptr()) }
+}
+
+pub(crate) fn is_idle<C: ClientContext>(client: &Client<C>) -> bool {
+    // SAFETY: the client lives through the call.
+    unsafe { sluice_is_idle(client.native_ptr()) != 0 }
+}
+
+pub(crate) fn set_group_stable<C: ClientContext>(client: &Client<C>, is_stable: bool) {
+    // SAFETY: the client lives through the call.
+    unsafe { sluice_set_group_stable(client.native_ptr(), is_stable.into()) }
+}
+
+/// Returns the number of brokers in the client's latest metadata.
+pub(crate) fn broker_count<C: ClientContext>(client: &Client<C>) -> usize {
+    // SAFETY: the client lives through the call.
+    let count = unsafe { sluice_broker_count(client.native_ptr()) };
+    count.try_into().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use rdkafka::config::RDKafkaLogLevel;
+    use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+    use rdkafka::mocking::MockCluster;
+    use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+    use rdkafka::{ClientConfig, Offset, TopicPartitionList};
+    use tokio::time::Instant;
+
+    use super::super::{RecordQueue, leaders_known_to};
+    use super::*;
+    use crate::client::QueueEvent;
+    use crate::mock_broker::{MockBroker, TOPIC};
+
+    const BROKERS: i32 = 30;
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Counts the threads for brokers that have started.
+    #[derive(Default)]
+    struct Threads(AtomicUsize);
+
+    impl ClientContext for Threads {
+        fn log(&self, _: RDKafkaLogLevel, facility: &str, _: &str) {
+            let has_started = facility == "BRKMAIN";
+            self.0.fetch_add(has_started.into(), Ordering::Relaxed);
+        }
+    }
+
+    impl ConsumerContext for Threads {}
+
+    /// Broker 1 is the bootstrap server, and the only replica of the topic.
+    fn large_cluster() -> (MockBroker, ClientConfig) {
+        let cluster = MockCluster::new(BROKERS).unwrap();
+        cluster.create_topic(TOPIC, 1, 1).unwrap();
+        cluster.partition_leader(TOPIC, 0, Some(1)).unwrap();
+        let servers = cluster.bootstrap_servers();
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", servers.split(',').next().unwrap());
+        (cluster, config)
+    }
+
+    #[test]
+    fn only_the_brokers_that_a_client_uses_get_a_thread() {
+        let (_cluster, mut config) = large_cluster();
+        let client: BaseConsumer<_> = config
+            .set("debug", "broker")
+            // One attempt to connect is then enough, also on a slow machine.
+            .set("reconnect.backoff.ms", "2000")
+            .set_log_level(RDKafkaLogLevel::Debug)
+            .create_with_context(Threads::default())
+            .unwrap();
+        leaders_known_to(client.client(), BROKERS, TOPIC, TIMEOUT).unwrap();
+        assert_eq!(broker_count(client.client()), 30);
+        while client.poll(Duration::from_millis(100)).is_some() {}
+        let threads = client.context().0.load(Ordering::Relaxed);
+        assert!((2..10).contains(&threads), "{threads}");
+    }
+
+    #[test]
+    fn a_consumer_finds_the_brokers_that_it_has_left_out() {
+        let (cluster, mut config) = large_cluster();
+        let producer: BaseProducer = config.create().unwrap();
+        let consumer: BaseConsumer = config
+            .set("group.id", "unused")
+            .set("enable.auto.commit", "false")
+            .set("fetch.wait.max.ms", "10")
+            .set("socket.timeout.ms", "2000")
+            .set("reconnect.backoff.ms", "20")
+            .create()
+            .unwrap();
+        let consumer = Arc::new(consumer);
+        let queue = RecordQueue::new(consumer.clone()).unwrap();
+        allow_idle(consumer.client());
+        let mut list = TopicPartitionList::new();
+        (list.add_partition_offset(TOPIC, 0, Offset::Offset(0))).unwrap();
+        consumer.assign(&list).unwrap();
+        let write_and_read = |expected| {
+            let record = BaseRecord::<(), str>::to(TOPIC).payload("x");
+            producer.send(record.partition(0)).unwrap();
+            producer.flush(TIMEOUT).unwrap();
+            let started = Instant::now();
+            loop {
+                match queue.poll(Duration::from_millis(100)) {
+                    Some(QueueEvent::Record(record)) => {
+                        break assert_eq!(record.offset(), expected);
+                    }
+                    _ => assert!(started.elapsed() < TIMEOUT, "no record {expected}"),
+                }
+            }
+        };
+        write_and_read(0);
+
+        cluster.partition_leader(TOPIC, 0, Some(10)).unwrap();
+        write_and_read(1);
+
+        for broker in 11..15 {
+            leaders_known_to(consumer.client(), broker, TOPIC, TIMEOUT).unwrap();
+        }
+
+        cluster.partition_leader(TOPIC, 0, Some(BROKERS)).unwrap();
+        (1..BROKERS).for_each(|broker| cluster.broker_down(broker).unwrap());
+        write_and_read(2);
+    }
+}

@@ -66,8 +66,8 @@ bench-protobuf: $(TOOLS)/serializers ## measure how fast Protobuf is read as JSO
 bench-latency: ## measure the delay until a record arrives, compared with librdkafka; options in ARGS
 	$(BENCH) latency $(ARGS)
 
-bench-idle: ## measure the cost of idle sessions, compared with librdkafka; options in ARGS
-	$(BENCH) idle $(ARGS)
+bench-idle: ## measure the cost of idle sessions on 1, 3 and 30 brokers, compared with librdkafka (Go); options in ARGS
+	ulimit -n $$(ulimit -Hn); $(BENCH) idle $(ARGS)
 
 bench-produce: ## measure how fast records are written, compared with librdkafka; options in ARGS
 	$(BENCH) produce $(ARGS)

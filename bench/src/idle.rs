@@ -1,186 +1,307 @@
-//! Measures the memory, the threads and the CPU time of idle sessions, compared with the same
-//! number of librdkafka consumers with the same settings in one process. See `docs/internals/benchmarks.md`.
+//! Measures what an idle session costs: with Kafka, compared with a default librdkafka consumer, and
+//! with 3 and 30 brokers of kfake. See `docs/internals/benchmarks.md`.
 
 use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
 use sluice_tests::cpu_time::{CpuTime, threads_and_memory};
+use sluice_tests::kafka::{Broker, FakeKafka, FakeKafkaOptions, TestRecord};
 use sluice_tests::{Error, TestKafka, TestNode, unique};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::common::{
-    HoldConsumersTask, JoinTime, NativeProcess, NativeSettings, NativeTask, PollOptions, Poller,
-    Summary, Table,
+    HoldConsumersTask, Joined, NativeProcess, NativeSettings, NativeTask, PollOptions, Poller,
+    Table, millis,
 };
 
 /// Measures what idle sessions cost, compared with librdkafka consumers
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// The number of sessions and of native consumers. Each one has its own group
-    #[arg(long, env = "BENCH_SESSIONS", default_value_t = 500)]
-    sessions: usize,
-    /// The duration of each measurement of CPU time in seconds
-    #[arg(long, env = "BENCH_REST_SECONDS", default_value_t = 30)]
-    rest_seconds: u32,
+    /// The numbers of sessions, as far as the limit of open files allows. Each has its own group
+    #[arg(long, value_delimiter = ',', default_value = "100,2000")]
+    sessions: Vec<usize>,
+    /// The number of librdkafka consumers. Thousands of them would need all of a small machine
+    #[arg(long, default_value_t = 300)]
+    consumers: usize,
+    /// The duration of each measurement. The requests of an idle session repeat every 10 seconds
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+    /// The number of partitions that each session reads
+    #[arg(long, default_value_t = 4)]
+    partitions: u8,
+    /// Leaves out kfake, which needs Go
+    #[arg(long)]
+    only_kafka: bool,
 }
 
-/// The number of intervals in a measurement of CPU time, to get a minimum and a maximum.
-const PARTS: u32 = 6;
+/// A session is idle after 10 s without records.
+const SETTLE_TIME: Duration = Duration::from_secs(13);
 
-/// Returns the CPU time of a process in milliseconds per second, summarised over the intervals.
-async fn measure_idle_cpu(pid: u32, seconds: u32) -> Summary {
-    let mut parts = Vec::new();
-    for _ in 0..PARTS {
-        parts.push(CpuTime::usage(pid, Duration::from_secs(seconds.into()) / PARTS).await);
-    }
-    Summary::of(parts)
+/// A cluster with two topics.
+struct Cluster<'a> {
+    name: String,
+    kafka: &'a TestKafka,
+    /// The process of the brokers, unless they are external.
+    pid: Option<u32>,
+    empty_topic: &'a str,
+    /// Gets the records whose delay is measured.
+    probe_topic: &'a str,
 }
 
-/// The threads and the memory of a process.
+/// What a process with consumers uses, or each consumer of it.
 #[derive(Debug, Clone, Copy)]
-struct ProcessUsage {
-    threads: u64,
-    memory: u64,
+struct Usage {
+    threads: f64,
+    descriptors: f64,
+    kib: f64,
+    /// In milliseconds per second.
+    cpu: f64,
+    broker_cpu: f64,
 }
 
-impl ProcessUsage {
-    fn of(pid: u32) -> Self {
+impl Usage {
+    async fn measure(pid: u32, cluster: &Cluster<'_>, options: &Options) -> Self {
+        let duration = Duration::from_secs(options.seconds);
+        let of_broker = async {
+            match cluster.pid {
+                Some(broker) => CpuTime::usage(broker, duration).await,
+                None => 0.0,
+            }
+        };
+        let (cpu, broker_cpu) = tokio::join!(CpuTime::usage(pid, duration), of_broker);
         let (threads, memory) = threads_and_memory(pid);
-        Self { threads, memory }
+        let descriptors = std::fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
+        Self {
+            threads: threads as f64,
+            descriptors: descriptors as f64,
+            kib: memory as f64 / 1024.0,
+            cpu,
+            broker_cpu,
+        }
+    }
+
+    /// Returns the share of each consumer, given the usage without any.
+    fn of_each(self, empty: Self, consumers: usize) -> Self {
+        let each = |all: f64, empty: f64| (all - empty) / consumers as f64;
+        Self {
+            threads: each(self.threads, empty.threads),
+            descriptors: each(self.descriptors, empty.descriptors),
+            kib: each(self.kib, empty.kib),
+            cpu: each(self.cpu, empty.cpu),
+            broker_cpu: each(self.broker_cpu, empty.broker_cpu),
+        }
+    }
+
+    fn cells(self) -> [String; 5] {
+        [
+            format!("{:.1}", self.threads),
+            format!("{:.1}", self.descriptors),
+            format!("{:.0}", self.kib),
+            format!("{:.3}", self.cpu),
+            format!("{:.3}", self.broker_cpu),
+        ]
     }
 }
 
-/// The measurement of a process in one state.
-struct IdleMeasurement {
-    label: &'static str,
-    /// The process before it had any consumers.
-    baseline: ProcessUsage,
-    usage: ProcessUsage,
-    /// The time from the first subscribe to the last assignment.
-    join_time: Option<Duration>,
-    idle_cpu: Summary,
+/// The measurements of one node.
+struct NodeRun {
+    sessions: usize,
+    /// For each session, without polls and with a waiting one.
+    usages: [Usage; 2],
+    /// How long a record took to a waiting poll after the idle time, and the next one.
+    delays_ms: [f64; 2],
 }
 
-async fn measure_native(kafka: &TestKafka, topic: &str, options: &Options) -> IdleMeasurement {
-    let start = |consumers| {
-        NativeProcess::start(&NativeTask::HoldConsumers(HoldConsumersTask {
-            bootstrap: kafka.bootstrap().to_owned(),
-            topic: topic.to_owned(),
+async fn measure_native(cluster: &Cluster<'_>, options: &Options) -> Usage {
+    let measure = async |consumers| {
+        let mut process = NativeProcess::start(&NativeTask::HoldConsumers(HoldConsumersTask {
+            bootstrap: cluster.kafka.bootstrap().to_owned(),
+            topic: cluster.empty_topic.to_owned(),
             consumers,
-            settings: NativeSettings::Tuned,
-        }))
+            settings: NativeSettings::Default,
+        }));
+        let _: Joined = process.read_result().await;
+        sleep(SETTLE_TIME).await;
+        Usage::measure(process.pid(), cluster, options).await
     };
-    let mut none = start(0);
-    let _: JoinTime = none.read_result().await;
-    let mut all = start(options.sessions);
-    let joined: JoinTime = all.read_result().await;
-    let rest = measure_idle_cpu(all.pid(), options.rest_seconds).await;
-    IdleMeasurement {
-        label: "librdkafka, Sluice's settings, idle",
-        baseline: ProcessUsage::of(none.pid()),
-        usage: ProcessUsage::of(all.pid()),
-        join_time: Some(Duration::from_secs_f64(joined.seconds)),
-        idle_cpu: rest,
-    }
+    let empty = measure(0).await;
+    let all = measure(options.consumers).await;
+    all.of_each(empty, options.consumers)
 }
 
-async fn measure_sluice(
-    kafka: &TestKafka,
-    topic: &str,
+/// Returns how many milliseconds a record takes from its write to a poll that waits for it.
+async fn deliver(cluster: &Cluster<'_>, probe: &mut Poller) -> Result<f64, Error> {
+    let read = async {
+        probe.poll().await;
+        Instant::now()
+    };
+    let write = async {
+        sleep(Duration::from_millis(200)).await;
+        let (sent, record) = (Instant::now(), TestRecord::value("x").partition(0));
+        let written = cluster.kafka.produce(cluster.probe_topic, [record]).await;
+        written.map(|_| sent)
+    };
+    let (arrived, sent) = tokio::join!(read, write);
+    Ok(millis(arrived - sent?))
+}
+
+async fn measure_node(
+    cluster: &Cluster<'_>,
+    sessions: usize,
     options: &Options,
-) -> Result<[IdleMeasurement; 2], Error> {
+) -> Result<NodeRun, Error> {
     let node = TestNode::builder()
-        .kafka(kafka)
+        .kafka(cluster.kafka)
         .env("SLUICE_LIMITS__MEMORY_BYTES", "16GiB")
-        .env("SLUICE_LIMITS__SESSIONS_PER_NODE", options.sessions)
+        .env("SLUICE_LIMITS__SESSIONS_PER_NODE", sessions + 1)
         .try_start()
         .await?;
-    let empty = ProcessUsage::of(node.pid());
-    let began = Instant::now();
     let polls = PollOptions {
         // Longer than the measurement.
-        timeout_ms: 1000 * u64::from(options.rest_seconds) + 60_000,
+        timeout_ms: 1000 * options.seconds + 60_000,
         ..PollOptions::LONG_POLL
     };
-    let mut pollers = Poller::subscribe_many(&node, topic, polls, options.sessions).await;
-    let joined = began.elapsed();
-    let at_rest = IdleMeasurement {
-        label: "Sluice, idle",
-        baseline: empty,
-        idle_cpu: measure_idle_cpu(node.pid(), options.rest_seconds).await,
-        usage: ProcessUsage::of(node.pid()),
-        join_time: Some(joined),
+    // This opens the producer's connection. The probe also reads the records of earlier nodes.
+    let record = TestRecord::value("x").partition(0);
+    cluster.kafka.produce(cluster.probe_topic, [record]).await?;
+    let mut probe = Poller::subscribe(&node, cluster.probe_topic, polls).await;
+    let ends = cluster.kafka.end_offsets(cluster.probe_topic).await?;
+    let mut unread = ends.values().sum::<i64>().cast_unsigned();
+    while unread > 0 {
+        unread -= probe.poll().await;
+    }
+    probe.disconnect();
+    let measure = async || Usage::measure(node.pid(), cluster, options).await;
+    let empty = measure().await;
+
+    let mut pollers = Poller::subscribe_many(&node, cluster.empty_topic, polls, sessions).await;
+    sleep(SETTLE_TIME).await;
+    let without_polls = measure().await;
+    let with_polls = async {
+        sleep(Duration::from_secs(3)).await;
+        let usage = measure().await;
+        let first = deliver(cluster, &mut probe).await?;
+        Ok::<_, Error>((usage, [first, deliver(cluster, &mut probe).await?]))
     };
-    let polls = join_all(pollers.iter_mut().map(Poller::poll));
-    let rest = tokio::select! {
-        rest = measure_idle_cpu(node.pid(), options.rest_seconds) => rest,
-        _ = polls => panic!("all polls wait, because there are no records"),
-    };
-    let polling = IdleMeasurement {
-        label: "Sluice, one waiting poll per session",
-        baseline: empty,
-        usage: ProcessUsage::of(node.pid()),
-        join_time: None,
-        idle_cpu: rest,
+    let (with_polls, delays_ms) = tokio::select! {
+        measured = with_polls => measured?,
+        _ = join_all(pollers.iter_mut().map(Poller::poll)) => panic!("the topic has no records"),
     };
     node.sigterm();
     node.wait_exit(Duration::from_secs(60)).await?;
-    Ok([at_rest, polling])
+    Ok(NodeRun {
+        sessions,
+        usages: [without_polls, with_polls].map(|usage| usage.of_each(empty, sessions)),
+        delays_ms,
+    })
 }
 
-fn table(states: &[IdleMeasurement], consumers: usize) -> Table {
-    let mut table = Table::new([
-        "side",
-        "RSS MiB",
-        "KiB per consumer",
-        "x librdkafka",
-        "threads per consumer",
-        "CPU %",
-        "CPU ms/s per consumer",
-        "x librdkafka",
-        "join time, s",
-    ]);
-    let count = consumers as f64;
-    let memory = |state: &IdleMeasurement| {
-        let own = state.usage.memory.saturating_sub(state.baseline.memory);
-        own as f64 / 1024.0 / count
-    };
-    for state in states {
-        let native = &states[0];
-        let threads = state.usage.threads.saturating_sub(state.baseline.threads);
-        let each = Summary {
-            median: state.idle_cpu.median / count,
-            min: state.idle_cpu.min / count,
-            max: state.idle_cpu.max / count,
-        };
-        table.row([
-            state.label.to_owned(),
-            format!("{:.0}", state.usage.memory as f64 / 1024.0 / 1024.0),
-            format!("{:.0}", memory(state)),
-            format!("{:.2}", memory(state) / memory(native)),
-            format!("{:.1}", threads as f64 / count),
-            // Relative to one CPU: 1,000 milliseconds per second are 100 %.
-            format!("{:.1}", state.idle_cpu.median / 10.0),
-            format!("{each:.2}"),
-            format!("{:.2}", state.idle_cpu.median / native.idle_cpu.median),
-            state
-                .join_time
-                .map_or_else(String::new, |joined| format!("{:.1}", joined.as_secs_f64())),
-        ]);
+async fn measure_nodes(
+    cluster: &Cluster<'_>,
+    max_sessions: usize,
+    options: &Options,
+) -> Result<Vec<NodeRun>, Error> {
+    let mut runs = Vec::new();
+    for &sessions in &options.sessions {
+        runs.push(measure_node(cluster, sessions.min(max_sessions), options).await?);
     }
-    table
+    Ok(runs)
+}
+
+/// Prints the runs on a cluster. `ratios` gets a usage, and its index among those of all runs.
+fn print_runs<const N: usize>(
+    cluster: &Cluster<'_>,
+    native: Option<Usage>,
+    runs: &[NodeRun],
+    ratio_headings: [&str; N],
+    ratios: impl Fn(Usage, usize) -> [f64; N],
+) {
+    let figures = ["threads", "descriptors", "KiB", "CPU ms/s", "broker ms/s"];
+    let headings = [cluster.name.as_str()].into_iter().chain(figures);
+    let mut table = Table::new(headings.chain(ratio_headings));
+    let mut add_row = |label: String, usage: Usage, index| {
+        let ratios = ratios(usage, index).map(|ratio| format!("{ratio:.2}"));
+        table.row([label].into_iter().chain(usage.cells()).chain(ratios));
+    };
+    if let Some(native) = native {
+        add_row("librdkafka, defaults".to_owned(), native, 0);
+    }
+    for (index, run) in runs.iter().enumerate() {
+        for (state, name) in ["no polls", "waiting polls"].into_iter().enumerate() {
+            let label = format!("Sluice, {} sessions, {name}", run.sessions);
+            add_row(label, run.usages[state], 2 * index + state);
+        }
+    }
+    println!("{table}");
+    for run in runs {
+        let ([first, next], sessions) = (run.delays_ms, run.sessions);
+        println!("{sessions} sessions: the first record took {first:.1} ms, the next {next:.1} ms");
+    }
+    println!();
+}
+
+/// Returns how many sessions fit into the limit of open files, if they read from so many brokers.
+fn max_sessions(brokers: u8) -> usize {
+    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
+    let mut lines = limits.lines();
+    let files = lines.find_map(|line| line.strip_prefix("Max open files"));
+    let files = files.and_then(|values| values.split_whitespace().next()?.parse().ok());
+    files.unwrap_or(usize::MAX) / (2 * usize::from(brokers) + 7)
 }
 
 pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
-    let topic = unique("idle");
-    kafka.create_topic(&topic, 1).await?;
-    let mut states = vec![measure_native(kafka, &topic, &options).await];
-    states.extend(measure_sluice(kafka, &topic, &options).await?);
+    let (empty_topic, probe_topic) = (&unique("idle"), &unique("probe"));
+    for topic in [empty_topic, probe_topic] {
+        kafka.create_topic(topic, options.partitions.into()).await?;
+    }
+    let cluster = Cluster {
+        name: "Kafka".to_owned(),
+        kafka,
+        pid: kafka.brokers().first().and_then(Broker::pid),
+        empty_topic,
+        probe_topic,
+    };
     println!(
-        "{} consumers of an empty topic, each in its own group; {} s each: median (min-max) of {PARTS} intervals\n",
-        options.sessions, options.rest_seconds
+        "For each consumer of an empty topic with {} partitions\n",
+        options.partitions
     );
-    println!("{}", table(&states, options.sessions));
+    let runs = measure_nodes(&cluster, max_sessions(1), &options).await?;
+    // Last, so that the broker's code is compiled by now.
+    let native = measure_native(&cluster, &options).await;
+    let headings = ["both CPUs x librdkafka"];
+    print_runs(&cluster, Some(native), &runs, headings, |usage, _| {
+        [(usage.cpu + usage.broker_cpu) / (native.cpu + native.broker_cpu)]
+    });
+    if options.only_kafka {
+        return Ok(());
+    }
+
+    let mut on_three: Vec<Usage> = Vec::new();
+    for brokers in [3, 30] {
+        let fake = FakeKafka::start(FakeKafkaOptions {
+            brokers,
+            topics: &[empty_topic, probe_topic],
+            partitions: options.partitions.into(),
+            ..FakeKafkaOptions::default()
+        })
+        .await?;
+        let cluster = Cluster {
+            name: format!("kfake, {brokers} brokers"),
+            kafka: &TestKafka::connect(&fake.bootstrap()).await?,
+            pid: Some(fake.pid()),
+            empty_topic,
+            probe_topic,
+        };
+        let runs = measure_nodes(&cluster, max_sessions(options.partitions), &options).await?;
+        if on_three.is_empty() {
+            on_three.extend(runs.iter().flat_map(|run| run.usages));
+        }
+        let headings = ["KiB x 3 brokers", "CPU x 3 brokers"];
+        print_runs(&cluster, None, &runs, headings, |usage, index| {
+            let base = on_three[index];
+            [usage.kib / base.kib, usage.cpu / base.cpu]
+        });
+    }
     Ok(())
 }

@@ -13,7 +13,7 @@ use sluice_tests::{Error, TestKafka, TestNode, unique};
 use tokio::time::{sleep, timeout};
 
 use crate::common::{
-    HoldConsumersTask, JoinTime, NativeProcess, NativeSettings, NativeTask, PollOptions, Poller,
+    HoldConsumersTask, Joined, NativeProcess, NativeSettings, NativeTask, PollOptions, Poller,
     Summary, Table, TimedRecords, percentile, turns,
 };
 
@@ -95,7 +95,7 @@ impl LatencyBenchmark<'_> {
                         consumers: 1,
                         settings,
                     }));
-                let _: JoinTime = child.read_result().await;
+                let _: Joined = child.read_result().await;
                 let before = CpuTime::of(child.pid());
                 sleep(wait).await;
                 CpuTime::of(child.pid()) - before

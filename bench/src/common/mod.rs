@@ -25,7 +25,7 @@ pub(crate) use filled_topic::{FilledTopic, ReadRun};
 pub(crate) use heading::print_heading;
 pub(crate) use keep_alive::KeepAliveConnection;
 pub(crate) use measured_polls::MeasuredPolls;
-pub(crate) use native_consumer::{HoldConsumersTask, JoinTime, NativeSettings, subscribe_consumer};
+pub(crate) use native_consumer::{HoldConsumersTask, Joined, NativeSettings, subscribe_consumer};
 pub(crate) use native_process::{NativeProcess, NativeTask};
 pub(crate) use node_version::NodeVersion;
 pub(crate) use poller::{PollOptions, Poller};

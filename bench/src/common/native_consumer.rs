@@ -104,13 +104,9 @@ pub(crate) struct HoldConsumersTask {
     pub(crate) settings: NativeSettings,
 }
 
-/// Reports how long it took until all consumers of a [`HoldConsumersTask`] had their partitions.
-/// This is the first result of the task.
+/// Reports that all consumers of a [`HoldConsumersTask`] have their partitions.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct JoinTime {
-    /// The time until then.
-    pub(crate) seconds: f64,
-}
+pub(crate) struct Joined;
 
 /// Stores when the consumer got its first partitions.
 #[derive(Debug, Default)]
@@ -181,8 +177,7 @@ pub(super) fn read_topic(task: &ReadTopicTask) -> ReadTopicResult {
 }
 
 /// Keeps consumers until standard input is closed. Each one is polled once a second.
-pub(super) async fn hold_consumers(task: &HoldConsumersTask, report: impl Fn(&JoinTime)) {
-    let began = Instant::now();
+pub(super) async fn hold_consumers(task: &HoldConsumersTask, report: impl Fn(&Joined)) {
     let consumers: Vec<BaseConsumer<AssignmentContext>> = (0..task.consumers)
         .map(|_| {
             let group = sluice_tests::unique("native");
@@ -205,9 +200,7 @@ pub(super) async fn hold_consumers(task: &HoldConsumersTask, report: impl Fn(&Jo
             |consumer: &BaseConsumer<AssignmentContext>| consumer.context().assigned_at().is_some();
         if joining && consumers.iter().all(ready) {
             joining = false;
-            report(&JoinTime {
-                seconds: began.elapsed().as_secs_f64(),
-            });
+            report(&Joined);
         }
     }
 }

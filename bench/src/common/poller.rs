@@ -153,6 +153,11 @@ impl Poller {
         self.client = client.clone();
     }
 
+    /// Makes the next poll open a new connection. A node closes one that is unused for a while.
+    pub(crate) fn disconnect(&mut self) {
+        self.connections.clear();
+    }
+
     pub(crate) fn id(&self) -> &str {
         &self.id
     }

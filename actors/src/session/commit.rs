@@ -143,7 +143,7 @@ impl SessionActor {
         assigned.retain(|at, offset| {
             let is_stale = overrides.get(at).is_some_and(|start| {
                 matches!(start.source, OverrideSource::Operator(_))
-                    && !state.has_reached(at, start.offset, *offset)
+                    && !state.keeps_seek(at, start, *offset)
             });
             refused.extend(is_stale.then(|| at.clone()));
             !is_stale

@@ -4,7 +4,8 @@
 //! # A seek of an operator
 //! The client does not know of it, and may still commit what it has received before. Its cursors
 //! are invalid, as after any seek. Plain offsets count only if reading has reached them since. The
-//! start override says who has made the seek, so this also holds on the next owner.
+//! start override says who has made the seek, so this also holds on the next owner. One that starts
+//! beyond the target and the replaced commit refuses only offsets below the target.
 //!
 //! # Rewind
 //! When a client subscribes its session again, reading restarts where the partitions start. The

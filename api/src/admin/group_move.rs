@@ -4,7 +4,7 @@
 //! ```text
 //!   read the commits and the members ◄───────────────────────────────────────┐
 //!     ├─ the group is not at `from` ──► outdated                             │
-//!     ├─ a native member holds the partition ──► refused                     │
+//!     ├─ a native member or several sessions hold the partition ──► refused  │
 //!     ├─ a session holds it ──► the session seeks, then commits ──► moved    │
 //!     ├─ the group is empty ──► this node commits ──► moved                  │
 //!     └─ the group rebalances, or one of these two has failed ───────────────┘
@@ -34,8 +34,8 @@ const MAX_AUDITED: usize = 100;
 const MAX_NAMED: usize = 5;
 
 /// `moved`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, and was
-/// left there. `not_moved`: nothing has changed. `unknown`: the partition may have moved; send the
-/// request again.
+/// left there. `not_moved`: nothing has changed. `unknown`: the partition may have moved; check
+/// the group's offset before you send the request again.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum MoveResult {
@@ -56,9 +56,11 @@ pub(super) struct PartitionMove {
     from: Offset,
     #[schema(value_type = i64)]
     to: Offset,
-    /// How many records the move skips. Transaction markers and compacted records count too.
+    /// How many uncommitted records the move skips. Transaction markers and compacted records count
+    /// too.
     skipped: i64,
-    /// How many committed records are delivered again, counted in the same way.
+    /// How many committed records are delivered again, counted in the same way. Uncommitted records
+    /// from `to` on also come again, and are not counted.
     repeated: i64,
     pub(super) result: MoveResult,
 }
@@ -118,6 +120,13 @@ fn take(all: &mut Partitions, some: &Partitions) -> Partitions {
     some.iter().filter(|at| all.remove(at)).collect()
 }
 
+/// Lists the first few names.
+fn name_some(mut names: Vec<String>) -> String {
+    let more = names.split_off(names.len().min(MAX_NAMED));
+    names.extend((!more.is_empty()).then(|| format!("{} more", more.len())));
+    names.join(", ")
+}
+
 /// Tells who can commit in which partitions now. The others must wait for a rebalance.
 #[derive(Default)]
 pub(super) struct Holders {
@@ -163,20 +172,30 @@ impl Holders {
             }
         }
         if !natives.is_empty() {
-            let more = natives.split_off(natives.len().min(MAX_NAMED));
-            natives.extend((!more.is_empty()).then(|| format!("{} more", more.len())));
             let detail = format!(
                 "Native Kafka clients hold partitions that would be moved: {}. They would keep reading at their own positions, and overwrite the change. Stop them, move the group, and start them again.",
-                natives.join(", ")
+                name_some(natives)
             );
             return Err(Problem::new(Code::GroupHasMembers, detail));
         }
 
         let of_members = members.iter().flat_map(|it| it.partitions.topics().keys());
         let mut topics: Vec<TopicName> = of_members.cloned().collect();
+        let mut manual = Partitions::new();
         for session in registry.list(Some(group), None, usize::MAX) {
             let held = match &session.mode {
-                AssignmentMode::Assigned { partitions, .. } => take(&mut left, partitions),
+                AssignmentMode::Assigned {
+                    partitions: assigned,
+                    ..
+                } => {
+                    let held: Partitions = assigned
+                        .iter()
+                        .filter(|at| partitions.contains(at))
+                        .collect();
+                    take(&mut left, &held);
+                    manual.extend(held.iter());
+                    held
+                }
                 AssignmentMode::Subscribed => {
                     topics.extend(session.spec.topics.iter().cloned());
                     // The embedded broker lists no members, so each session is asked.
@@ -187,6 +206,20 @@ impl Holders {
             };
             if !held.is_empty() {
                 holders.sessions.insert(session.id.clone(), held);
+            }
+        }
+        for at in manual.iter() {
+            let sharing = holders
+                .sessions
+                .iter()
+                .filter(|(_, held)| held.contains(&at));
+            let ids: Vec<String> = sharing.map(|(id, _)| id.to_string()).collect();
+            if ids.len() > 1 {
+                let detail = format!(
+                    "Several sessions hold {at} because of a manual assignment: {}. They overwrite each other's commits. End all but one of them first.",
+                    name_some(ids)
+                );
+                return Err(Problem::new(Code::GroupHasMembers, detail));
             }
         }
         let is_stable = described.as_ref().is_none_or(|it| it.state == "Stable");
@@ -256,6 +289,10 @@ pub(super) async fn run(
         |it: &PartitionMove| matches!(it.result, MoveResult::Moved | MoveResult::Unknown);
     match error {
         Err(error) if !moves.iter().any(has_effect) => Err(error),
+        Ok(()) if moves.iter().any(|it| it.result == MoveResult::Unknown) => {
+            let detail = "The outcome of an attempt is unknown, and the group has moved on since.";
+            Ok((moves, Some(Problem::new(Code::OutcomeUnknown, detail))))
+        }
         ended => Ok((moves, ended.err())),
     }
 }

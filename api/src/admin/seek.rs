@@ -21,8 +21,8 @@ const ERRORS: &[Code] = &[
 operation! {
     /// Shows what moving a group in one topic would do. It changes nothing.
     ///
-    /// It needs the rights for the group and to read the topic. If members that are not sessions
-    /// prevent the move, the response is 409 `group_has_members`.
+    /// It needs the rights for the group and to read the topic. If the group's members prevent the
+    /// move, the response is 409 `group_has_members`.
     PREVIEW: GET "/api/groups/{group}/seek" => serve_here(preview),
     errors: &[KAFKA_ERRORS, ERRORS, &[UnsupportedByDevBroker]],
     query: PreviewQuery,
@@ -139,11 +139,11 @@ operation! {
     ///
     /// The sessions continue there, and their clients can no longer commit what they have received
     /// before. It needs the rights for the group and to read the topics. If members that are not
-    /// sessions hold one of the partitions, nothing is moved, and the response is 409
-    /// `group_has_members`. Otherwise each partition has its own result: check `complete`.
+    /// sessions hold one of the partitions, or several sessions do, nothing is moved, and the response
+    /// is 409 `group_has_members`. Otherwise each partition has its own result: check `complete`.
     ///
-    /// To skip the record at offset 7, move from 7 to 8. With `from`, a request that arrives late or
-    /// twice changes nothing.
+    /// To skip the record at offset 7, move from 7 to 8. With `from`, a forward move is safe to
+    /// repeat. A repeated rewind applies again if the group is back at `from`.
     SEEK: POST "/api/groups/{group}/seek" => serve_here(seek),
     effect: Write,
     audit: SeekGroup,

@@ -11,7 +11,8 @@ const MAX_LISTED: usize = 20;
 operation! {
     /// Lists the last 20 dead letters in each partition, without those that are redriven or discarded.
     ///
-    /// It returns their positions. Their records are in the topic for dead letters.
+    /// It returns their positions. Their records are in the topic for dead letters. If others write to
+    /// that topic, their records are listed too: check the header `sluice-queue`.
     LIST: GET "/api/queues/{queue}/dead-letters" => serve_here(list),
     access: Admin(Read),
     errors: &[KAFKA_ERRORS, &[QueueNotFound, QueuesUnsupported, UnsupportedByDevBroker, NoQuorum]],

@@ -138,12 +138,22 @@ async fn a_rewind_is_not_undone_by_auto_commit() {
 }
 
 #[tokio::test]
-async fn a_manually_assigned_session_is_moved_with_its_group() {
+async fn a_manually_assigned_session_is_moved_unless_it_shares_its_partition() {
     let (group, client) = (Group::new().await, node().await.client());
-    let id = group.subscribe(&client, json!({})).await;
-    let assignment = json!({"topics": {&group.topic: [0]}});
-    client.assign(&id, assignment).await.expect(200);
+    let assign = async || {
+        let id = group.subscribe(&client, json!({})).await;
+        let assignment = json!({"topics": {&group.topic: [0]}});
+        client.assign(&id, assignment).await.expect(200);
+        id
+    };
+    let (id, other) = (assign().await, assign().await);
     poll(&client, &id, json!({})).await;
+    let refused = group.seek(json!({"offsets": group.at(3)})).await;
+    let refused = refused.expect_problem(409, "group_has_members");
+    assert!(refused.text.contains(&id), "{}", refused.text);
+    assert!(refused.text.contains(&other), "{}", refused.text);
+
+    client.delete(&other).await.expect(204);
     assert_eq!(group.move_to(Some(0), 3).await, "moved");
     assert_eq!(poll(&client, &id, json!({})).await.0, 3);
     assert_eq!(group.committed().await, [3]);
@@ -311,6 +321,21 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
         refused.await.expect_problem(409, "partition_not_assigned");
     }
     assert_eq!(poll(&client, id, json!({})).await.0, 5);
+
+    // Once the group is past the move, an owner accepts offsets that only the previous one returned.
+    let commit = async |client: &ApiClient, offset: i64| {
+        let body = json!({"offsets": group.at(offset)});
+        eventually(DEADLINE, "the commit is accepted", async || {
+            client.commit(id, &body).await.status() == Some(200)
+        })
+        .await;
+    };
+    commit(&client, 6).await;
+    cluster.restart(second).await;
+    let described = client.describe(id).await.expect(200);
+    let last = cluster.node_number(described.str_field("owner")).unwrap();
+    cluster.kill(last).await;
+    commit(&app((last + 1) % 3), 10).await;
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ export const parseRecords = text =>
 
 export async function get(path) {
   const response = await send(path, { signal: AbortSignal.timeout(READ_TIMEOUT) });
-  return path.startsWith('messages/') ? parseRecords(await response.text()) : response.json();
+  return response.json();
 }
 
 /** Adds the parameters that have a value to a path. */

@@ -26,7 +26,7 @@ function outcome({ complete, error, partitions }) {
     moved: 'Moved',
     outdated: 'Left as they are, because the group has moved on',
     not_moved: 'Not moved',
-    unknown: 'May have moved, so try again',
+    unknown: 'May have moved, so check the offsets before you try again',
   };
   const lists = Object.entries(results).map(([result, label]) => {
     const numbers = partitions.filter(it => it.result === result).map(it => it.partition);
@@ -55,7 +55,8 @@ function Preview({ path, report }) {
         ['Repeated', it => number(it.repeated || null), 'n'],
       ]} />
     </div>
-    <p><strong>${effect(moves)}.</strong> Clients may still finish the records that they hold, but cannot commit them.</p>`;
+    <p><strong>${effect(moves)}.</strong> This counts from the committed offsets: uncommitted records from the new offset on also come again.</p>
+    <p>Clients may still finish the records that they hold, but cannot commit them.</p>`;
 }
 
 /** Sends the offsets that the preview has shown. With `isSkip`, only forwards, and only from where the group was. */

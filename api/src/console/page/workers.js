@@ -41,8 +41,11 @@ export function DeadLetters({ name, topic }) {
     <${Action} danger label="Discard" question="Discard this dead letter?" path="api/queues/${name}/discard" body=${() => ({ partition, offset })}>
       <p>It can no longer be sent back. Its record stays at ${partition} / ${offset} of ${topic}.</p>
     <//>`;
+  // Other queues and producers can write to the same topic.
+  const isOwn = record => record.headers?.['sluice-queue'] === name;
+  const note = it => (isOwn(it) ? (it.headers['sluice-detail'] ?? it.headers['sluice-reason']) : 'Not from this queue');
   const records = (read.data ?? []).filter(isListed).sort((a, b) => b.timestamp - a.timestamp);
-  const none = letters.length ? 'The filter of your role hides them.' : 'There are no dead letters.';
-  return html`<${Records} records=${records} actions=${actions} note=${it => it.headers?.['sluice-detail'] ?? it.headers?.['sluice-reason']}
+  const none = letters.length ? 'The newest offsets of the topic have no record that you can read.' : 'There are no dead letters.';
+  return html`<${Records} records=${records} actions=${it => isOwn(it) && actions(it)} note=${note}
     empty=${(list.error ?? read.error)?.message ?? (list.data && read.isDone ? none : 'Reading…')} />`;
 }

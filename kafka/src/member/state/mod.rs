@@ -17,7 +17,8 @@ use std::ops::RangeInclusive;
 
 use responses::InFlightResponse;
 use sluice_types::{
-    CreationStamp, Offset, Offsets, PartitionMap, Partitions, SeekSeq, TopicName, TopicPartition,
+    CreationStamp, Offset, Offsets, PartitionMap, Partitions, SeekSeq, StartOverride, TopicName,
+    TopicPartition,
 };
 use tokio::time::Instant;
 
@@ -360,12 +361,16 @@ impl SubscriptionState {
         }
     }
 
-    /// Returns whether reading has reached `offset` since a seek to `target`, or since the
-    /// partition was assigned again.
-    pub fn has_reached(&self, at: &TopicPartition, target: Offset, offset: Offset) -> bool {
+    /// Returns whether a commit of `offset` leaves this seek in effect: reading has reached it since.
+    ///
+    /// An earlier owner may have returned more than this one. So there is no upper bound if reading
+    /// has started beyond both the seek's target and the commit that the seek has replaced.
+    pub fn keeps_seek(&self, at: &TopicPartition, seek: &StartOverride, offset: Offset) -> bool {
+        let replaced = seek.commit_at_write.as_ref().map(|it| it.offset);
         self.partition_state(at).is_some_and(|it| {
-            let reached = target.min(it.read_start)..=it.returned_position;
-            !it.start_uncommitted && reached.contains(&offset)
+            let is_past = it.read_start > seek.offset && Some(it.read_start) > replaced;
+            let is_reached = !it.start_uncommitted && offset <= it.returned_position;
+            offset >= seek.offset.min(it.read_start) && (is_past || is_reached)
         })
     }
 

@@ -7,7 +7,7 @@ use sluice_types::{QueueSpec, QueueStart};
 
 use super::description::{QueueDescription, describe_queue};
 use super::push::{self, ApiPush, PushConfiguration};
-use super::{ApiQueueName, CHANGE_ERRORS, RequestedQueue};
+use super::{ApiQueueName, CHANGE_ERRORS, ManagedQueue, RequestedQueue};
 use crate::prelude::*;
 
 operation! {
@@ -164,25 +164,11 @@ operation! {
     effect: Delete,
     audit: DeleteQueue,
     response_type: Other,
-    errors: &[KAFKA_ERRORS, &[QueueNotFound, NoQuorum, OutcomeUnknown]],
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, &[QueueNotFound, NoQuorum, OutcomeUnknown]],
     openapi: {
         operation_id = "deleteQueue",
         params(("queue" = ApiQueueName, Path, description = "The queue")),
         responses((status = 204, description = "The queue is deleted")),
-    }
-}
-
-/// Holds a request that manages a queue and consists only of its path.
-struct ManagedQueue(RequestedQueue);
-
-impl Input for ManagedQueue {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        request.check_no_query()?;
-        RequestedQueue::with_access(request, QueueAccess::Manage).map(Self)
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.0.rights_with([])
     }
 }
 

@@ -27,6 +27,7 @@ mod workers;
 use std::collections::BTreeSet;
 
 use sluice_cluster::queues::{KnownQueue, QueueAccess, QueueStatusQuery, parse_queue_name};
+use sluice_http::input::NoFields;
 use sluice_http::routing::FINISH_ROUTE;
 use tracing::Span;
 
@@ -171,5 +172,21 @@ impl RequestedQueue {
         let known = self.known.iter().flat_map(|known| &known.spec.topics);
         let topics: BTreeSet<&TopicName> = known.chain(named).collect();
         self.access.rights(&self.name, topics)
+    }
+}
+
+/// Holds a request that manages a queue and has no fields.
+struct ManagedQueue(RequestedQueue);
+
+impl Input for ManagedQueue {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
+        let body = request.read_json().await?;
+        Fields::<NoFields>::from_body(body, request.query_errors()).parse()?;
+        Ok(Self(queue))
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        self.0.rights_with([])
     }
 }

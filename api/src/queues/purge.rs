@@ -1,9 +1,6 @@
 //! Empties a queue.
 
-use sluice_cluster::queues::QueueAccess;
-use sluice_http::input::NoFields;
-
-use super::{ApiQueueName, MANAGE_ERRORS, RequestedQueue};
+use super::{ApiQueueName, MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
 operation! {
@@ -22,22 +19,10 @@ operation! {
     }
 }
 
-struct Purge(RequestedQueue);
-
-impl Input for Purge {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
-        let body = request.read_json().await?;
-        Fields::<NoFields>::from_body(body, request.query_errors()).parse()?;
-        Ok(Self(queue))
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.0.rights_with([])
-    }
-}
-
-async fn purge(request: &RequestContext, Purge(queue): Purge) -> Result<Reply, Problem> {
+async fn purge(
+    request: &RequestContext,
+    ManagedQueue(queue): ManagedQueue,
+) -> Result<Reply, Problem> {
     let (queues, deadline) = (&request.state().queues, request.times().work_deadline);
     queues
         .purge(&queue.name, request.caller(), deadline)

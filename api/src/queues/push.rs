@@ -2,14 +2,12 @@
 
 use std::num::NonZeroU32;
 
-use sluice_cluster::queues::QueueAccess;
 use sluice_formats::needs_schema;
 use sluice_http::error::FieldError;
-use sluice_http::input::NoFields;
 use sluice_push::{PushQuery, PushState, PushStatuses, check_target};
 use sluice_types::{PushSpec, SecretName};
 
-use super::{ApiQueueName, RequestedQueue};
+use super::{ApiQueueName, ManagedQueue};
 use crate::prelude::*;
 
 /// Lets the nodes send each message to a URL, as a CloudEvent in binary mode. A status of 2xx
@@ -262,24 +260,9 @@ operation! {
     }
 }
 
-struct PushedQueue(RequestedQueue);
-
-impl Input for PushedQueue {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
-        let body = request.read_json().await?;
-        Fields::<NoFields>::from_body(body, request.query_errors()).parse()?;
-        Ok(Self(queue))
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.0.rights_with([])
-    }
-}
-
 async fn set_paused<const IS_PAUSED: bool>(
     request: &RequestContext,
-    PushedQueue(queue): PushedQueue,
+    ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
     let (queues, deadline) = (&request.state().queues, request.times().work_deadline);
     let changing = queues.set_paused(&queue.name, IS_PAUSED, request.caller(), deadline);

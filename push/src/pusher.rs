@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::endpoint::{Endpoint, Failure, SendError};
 use crate::event::{header_bytes, message_id};
-use crate::health::{Admission, Attempt, Health, Retry};
+use crate::health::{Attempt, Health, Retry, Wanted};
 use crate::pushers::{PushState, PushStatus, Shared, StatusSlot};
 use crate::rate::RateLimit;
 use crate::target::Target;
@@ -32,9 +32,6 @@ const ERROR_TTL: Duration = Duration::from_secs(10);
 /// Memory and connections become free without a notification.
 const ROOM_WAIT: Duration = Duration::from_millis(50);
 
-/// A probe that has waited longer is received again before it is sent, since it may be purged.
-const MAX_PROBE_AGE: Duration = Duration::from_millis(250);
-
 /// How long Kafka has to store the result of a request. Afterwards the message may be sent again.
 const FINISH_TIME: Duration = Duration::from_secs(60);
 const FINISH_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -42,10 +39,9 @@ const FINISH_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Holds one message. If it is dropped, the message goes back to the queue, and no delivery counts.
 struct Job {
     received: ReceivedMessages,
-    received_at: Instant,
     id: Uuid,
     message: Arc<Message>,
-    memory: Reservation,
+    _memory: Reservation,
 }
 
 type Ended = (Job, Attempt, Result<(), SendError>);
@@ -58,7 +54,7 @@ pub(crate) struct Pusher {
     status: StatusSlot,
     /// The error says why nothing may be sent.
     endpoint: Result<Arc<Endpoint>, String>,
-    health: Health<Job>,
+    health: Health,
     rate: Option<RateLimit>,
     /// This queue's share of the memory for push, and what the last message has needed of it.
     memory: Budget,
@@ -117,9 +113,13 @@ impl Pusher {
                 self.end_request(ended);
             }
             let now = Instant::now();
-            let (wanted, wake_at) = self.probe_and_plan(now);
+            let (wanted, wake_at) = self.plan(now);
             self.publish_status(now);
-            let endpoint = self.endpoint.as_deref().ok().filter(|_| wanted > 0);
+            let endpoint = self
+                .endpoint
+                .as_deref()
+                .ok()
+                .filter(|_| wanted.messages > 0);
             // It is cancelled and asks again whenever more requests can be sent.
             let receiving = receive(&self.shared, &self.queue, endpoint, wanted);
             tokio::select! {
@@ -131,7 +131,6 @@ impl Pusher {
                 () = sleep_until(wake_at.map_or(refresh_at, |at| at.min(refresh_at))) => {}
             }
         }
-        self.health.drop_candidate();
         while !self.requests.is_empty() {
             *self.status.lock() = PushStatus {
                 in_flight: self.requests.len(),
@@ -197,53 +196,37 @@ impl Pusher {
         }
     }
 
-    /// Sends the probe if one is due. Returns how many messages to receive, and when that changes
-    /// even if no request ends.
-    fn probe_and_plan(&mut self, now: Instant) -> (usize, Option<Instant>) {
-        if self.endpoint.is_err() || self.receive_error.is_some() {
-            self.health.drop_candidate();
-        }
+    /// Returns what to receive, and when that changes even if no request ends.
+    fn plan(&mut self, now: Instant) -> (Wanted, Option<Instant>) {
         if let Some((_, at)) = &self.receive_error
             && now < *at + REFRESH_INTERVAL
         {
-            return (0, Some(*at + REFRESH_INTERVAL));
+            return (Wanted::default(), Some(*at + REFRESH_INTERVAL));
         }
-        let (by_rate, rate_at) = match self.rate.as_ref().map(|rate| rate.available(now)) {
-            Some(Err(later)) => (0, Some(later)),
-            Some(Ok(count)) => (count, None),
-            None => (usize::MAX, None),
+        let by_rate = match self.rate.as_ref().map(|rate| rate.available(now)) {
+            Some(Err(later)) => return (Wanted::default(), Some(later)),
+            Some(Ok(count)) => count,
+            None => usize::MAX,
         };
-        let open = self.requests.len();
-        if by_rate > 0 {
-            let received_at = self.health.candidate().map(|job| job.received_at);
-            if received_at.is_some_and(|at| at + MAX_PROBE_AGE < now) {
-                self.health.drop_due_probe(open, now);
-            }
-            if let Some(job) = self.health.next_probe(open, now) {
-                self.send(job, now);
-                return (0, Some(now));
-            }
-        }
-        let wanted = self.health.wanted(open, by_rate, now);
-        match wanted.min(self.room()) {
-            0 if wanted > 0 => (0, Some(now + ROOM_WAIT)),
-            count => (count, rate_at.or(self.health.wake_at(open, now))),
+        let wanted = self.health.wanted(self.requests.len(), now);
+        match wanted.messages.min(by_rate).min(self.room()) {
+            0 if wanted.messages > 0 => (Wanted::default(), Some(now + ROOM_WAIT)),
+            messages => (Wanted { messages, ..wanted }, self.health.wake_at(now)),
         }
     }
 
     /// Returns for how many more messages there are memory and connections. A queue can always have
-    /// one, besides that which waits to be the probe.
+    /// one.
     fn room(&self) -> usize {
-        let room = |budget: &Budget, each: u64, waiting: u64| {
+        let room = |budget: &Budget, each: u64| {
             let own = budget.used_in_share().unwrap_or(0);
             let room = fair_share(own, budget.free()).saturating_sub(own);
-            ((room / each) as usize).max((own <= waiting).into())
+            ((room / each) as usize).max((own == 0).into())
         };
-        let waiting = self.health.candidate().map_or(0, |job| job.memory.amount());
         let open_files = Capacity::of_process().free_files(None) as usize;
         let connections =
-            room(&self.connections, 1, 0).min(open_files.max(self.requests.is_empty().into()));
-        room(&self.memory, self.job_bytes, waiting).min(connections)
+            room(&self.connections, 1).min(open_files.max(self.requests.is_empty().into()));
+        room(&self.memory, self.job_bytes).min(connections)
     }
 
     fn begin(&mut self, received: Result<ReceivedMessages, CallError>) {
@@ -263,22 +246,18 @@ impl Pusher {
                 // The messages are larger than expected. The rest goes back to the queue.
                 break;
             }
+            if !self.health.admit(failures(&message), now) {
+                continue;
+            }
             let mut memory = self.memory.clone().begin();
             memory.set(self.job_bytes);
             let job = Job {
                 id: message_id(&self.queue, &message),
                 message,
-                memory,
+                _memory: memory,
                 received,
-                received_at: now,
             };
-            match self.health.admit(job.id, job, now) {
-                Admission::Send(job) => self.send(job, now),
-                Admission::Postpone(job, delay) => {
-                    tokio::spawn(finish(job, Action::Postpone(delay)));
-                }
-                Admission::Nothing => {}
-            }
+            self.send(job, now);
         }
     }
 
@@ -295,6 +274,7 @@ impl Pusher {
             id: job.id,
             sent_at: now,
             delivery_count: job.message.delivery_count,
+            failures: failures(&job.message),
         };
         let connection = [&self.connections, Capacity::of_process().open_files()].map(|budget| {
             let mut reservation = budget.clone().begin();
@@ -373,12 +353,16 @@ impl Pusher {
     }
 }
 
+fn failures(message: &Message) -> u32 {
+    u32::from(message.delivery_count.saturating_sub(1)) + u32::from(message.postponements)
+}
+
 /// Returns `None` without an endpoint.
 async fn receive(
     shared: &Shared,
     queue: &GroupId,
     endpoint: Option<&Endpoint>,
-    max_messages: usize,
+    wanted: Wanted,
 ) -> Option<Result<ReceivedMessages, CallError>> {
     let call = Call::new(endpoint?.caller.clone(), None);
     let operations = Operations {
@@ -388,7 +372,8 @@ async fn receive(
     };
     let receive = Receive {
         topics: None,
-        max_messages,
+        max_messages: wanted.messages,
+        max_retries: wanted.max_retries,
         wait: 2 * REFRESH_INTERVAL,
         visibility: FINISH_TIME,
     };

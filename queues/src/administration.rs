@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::deliveries::{self, DeliveryLog, DeliveryLogs, Schedule};
 use crate::kafka::{GroupConfig, KafkaClient, LATEST, ShareGroupMember};
+use crate::state::is_lasting;
 use crate::{Error, MessageCount, Position, Queue, QueueDepth};
 
 /// The names of the settings that a queue makes for its group.
@@ -226,19 +227,32 @@ async fn count_messages(
 }
 
 /// Ends all messages that the queue has now. Members pass over a short backlog when they fetch it.
+/// `id` is random, and the same in all attempts of a request.
 pub(crate) async fn purge(
     client: &KafkaClient,
     log: &DeliveryLog,
     queue: &Queue,
+    id: u64,
 ) -> Result<(), Error> {
-    let partitions = client.leaders(&queue.spec.topics).await?.complete()?;
-    let ends = client.offsets(&partitions, LATEST).await?;
-    client.skip_backlog(&queue.name, &partitions, &ends).await?;
-    let ends = partitions.into_iter().filter_map(|(key, leader)| {
-        let end = *ends.get(&leader.partition(&key))?;
-        Some((key, leader.topic, end))
-    });
-    log.purge(ends.collect()).await
+    let until = log.lock_purge(id).await?;
+    let purging = async {
+        let bundles = log.bundles();
+        let partitions = client.leaders(&queue.spec.topics).await?.complete()?;
+        let ends = client.offsets(&partitions, LATEST).await?;
+        let skipping = client.skip_backlog(&queue.name, &partitions, &ends, until);
+        skipping.await?;
+        let ends = partitions.into_iter().filter_map(|(key, leader)| {
+            let end = *ends.get(&leader.partition(&key))?;
+            Some((key, leader.topic, end))
+        });
+        log.purge(ends.collect(), bundles).await
+    };
+    let purged = purging.await;
+    // After other errors, the request that moves the group may still arrive.
+    if purged.as_ref().err().is_none_or(is_lasting) {
+        log.unlock_purge(id).await;
+    }
+    purged
 }
 
 /// Deletes the group, its settings and its delivery log. Returns false if the group still has

@@ -28,6 +28,8 @@ pub struct Message {
     pub headers: Vec<(Bytes, Option<Bytes>)>,
     /// How often workers have received the message, including this delivery. At least 1.
     pub delivery_count: u16,
+    /// How many earlier deliveries were [postponed](crate::Action::Postpone), and did not count.
+    pub postponements: u16,
     /// The record is too large, or its batch is damaged or has a format from before Kafka 0.11. Then
     /// the message has no timestamp, key, value and headers.
     pub is_unreadable: bool,

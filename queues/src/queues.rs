@@ -274,7 +274,8 @@ impl Queues {
         let client = self.0.clients.of_user(queue.user.as_ref());
         let log = self.0.log(queue);
         Box::pin(async move {
-            within(deadline, || administration::purge(&client, &log, queue)).await?;
+            let id = fastrand::u64(..);
+            within(deadline, || administration::purge(&client, &log, queue, id)).await?;
             sleep_until(deadline.min(Instant::now() + PURGE_TIME)).await;
             Ok(())
         })
@@ -502,6 +503,7 @@ mod tests {
         let queues = start_with(Arc::new(NodeWithoutKafka), 1);
         let request = Receive {
             max_messages: 1,
+            max_retries: None,
             response_limit: Arc::new(1_u64),
             wait_until: Instant::now() + Duration::from_secs(60),
             visibility: Duration::from_secs(1),

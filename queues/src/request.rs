@@ -25,6 +25,9 @@ pub struct Queue {
 pub struct Receive {
     /// The most messages in the response. At least 1.
     pub max_messages: usize,
+    /// Limits how many messages are taken for this request that a worker has had before. Then it
+    /// gets new ones although others are due. It can still get some that were taken for another.
+    pub max_retries: Option<usize>,
     /// Limits the size of the response, at the time when its messages arrive. A single message can
     /// be larger.
     pub response_limit: Arc<dyn ResponseLimit>,
@@ -61,6 +64,12 @@ pub trait WorkerRights: fmt::Debug + Send + Sync + 'static {
 }
 
 impl Receive {
+    pub(crate) fn retries(&self) -> usize {
+        self.max_retries
+            .unwrap_or(usize::MAX)
+            .min(self.max_messages)
+    }
+
     /// Returns whether the client can receive messages.
     pub(crate) fn has_room(&self) -> bool {
         self.memory.as_ref().is_none_or(Budget::has_room)

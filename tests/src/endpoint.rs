@@ -6,11 +6,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use sluice_runtime::crypto_provider;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsAcceptor;
 
+use crate::certificates::TestCertificate;
 use crate::ports::ReservedPort;
 
 /// Holds a request that an endpoint has received.
@@ -51,6 +58,7 @@ impl From<u16> for EndpointResponse {
 
 struct Service {
     respond: Box<dyn Fn(PushedRequest) -> EndpointResponse + Send + Sync>,
+    tls: watch::Sender<Option<TlsAcceptor>>,
     open: AtomicUsize,
     most_open: AtomicUsize,
 }
@@ -87,6 +95,7 @@ impl TestEndpoint {
             port: ReservedPort::reserve().expect("a port is free"),
             service: Arc::new(Service {
                 respond: Box::new(respond),
+                tls: watch::Sender::new(None),
                 open: AtomicUsize::new(0),
                 most_open: AtomicUsize::new(0),
             }),
@@ -98,7 +107,24 @@ impl TestEndpoint {
     }
 
     pub fn url(&self) -> String {
-        format!("http://{}/hook", self.port.address())
+        let suffix = self.service.tls.borrow().as_ref().map_or("", |_| "s");
+        format!("http{suffix}://{}/hook", self.port.address())
+    }
+
+    /// Serves further connections with TLS.
+    ///
+    /// # Panics
+    /// If the certificate and its key do not fit together.
+    pub fn set_certificate(&self, own: &TestCertificate) {
+        let certificate = CertificateDer::from_pem_slice(own.certificate.as_bytes());
+        let key = PrivateKeyDer::from_pem_slice(own.key.as_bytes()).expect("it is a key");
+        let config = ServerConfig::builder_with_provider(crypto_provider())
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports TLS 1.2 and 1.3")
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate.expect("it is a certificate")], key);
+        let config = Arc::new(config.expect("the key belongs to the certificate"));
+        self.service.tls.send_replace(Some(config.into()));
     }
 
     /// Closes all connections, and refuses new ones until [`listen`](Self::listen).
@@ -169,6 +195,17 @@ impl Drop for OpenRequest<'_> {
 
 async fn serve(stream: TcpStream, service: Arc<Service>) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    let tls = service.tls.borrow().clone();
+    match tls {
+        Some(tls) => serve_requests(tls.accept(stream).await?, &service).await,
+        None => serve_requests(stream, &service).await,
+    }
+}
+
+async fn serve_requests(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    service: &Service,
+) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     loop {
         let mut head = String::with_capacity(1024);
@@ -196,7 +233,7 @@ async fn serve(stream: TcpStream, service: Arc<Service>) -> io::Result<()> {
             body,
         } = (service.respond)(request);
         if !delay.is_zero() {
-            let _open = (status == 200).then(|| OpenRequest::count(&service));
+            let _open = (status == 200).then(|| OpenRequest::count(service));
             // Only the end of the connection can come before the response.
             if timeout(delay, stream.fill_buf()).await.is_ok() {
                 return Ok(());
@@ -206,5 +243,6 @@ async fn serve(stream: TcpStream, service: Arc<Service>) -> io::Result<()> {
         let response =
             format!("HTTP/1.1 {status} \r\n{headers}content-length: {length}\r\n\r\n{body}");
         stream.write_all(response.as_bytes()).await?;
+        stream.flush().await?;
     }
 }

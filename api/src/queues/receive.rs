@@ -152,6 +152,7 @@ pub(super) fn parse(
         receive: Receive {
             topics: body.topics.map(|topics| topics.0.into_iter().collect()),
             max_messages: body.max_records.count() as usize,
+            max_retries: None,
             wait: body.timeout_ms.millis(),
             visibility: body.visibility_ms.millis(),
         },

@@ -43,6 +43,7 @@ fn a_receive_request_needs_no_field() {
         receive: Receive {
             topics: None,
             max_messages: 1,
+            max_retries: None,
             wait: Duration::from_secs(30),
             visibility: Duration::from_secs(60),
         },

@@ -92,6 +92,8 @@ pub(super) async fn run(kafka: &TestKafka, topic: &str, options: &Options) -> Re
     std::fs::write(secrets.path().join("bench.toml"), secret).expect("the folder can be written");
     let node = TestNode::builder()
         .kafka(kafka)
+        // With less than 2 GiB, push has no memory for 1,000 requests.
+        .env("SLUICE_LIMITS__MEMORY_BYTES", "16GiB")
         .env("SLUICE_PUSH__ALLOWED_URLS", urls.join(","))
         .env("SLUICE_PUSH__SECRETS_DIR", secrets.path().display());
     let node = &node.start().await;

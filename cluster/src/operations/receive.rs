@@ -24,6 +24,8 @@ pub struct Receive {
     pub topics: Option<BTreeSet<TopicName>>,
     /// At least 1.
     pub max_messages: usize,
+    /// See [`sluice_queues::Receive::max_retries`].
+    pub max_retries: Option<usize>,
     /// How long to wait for the first message, counted from the start of the call.
     pub wait: Duration,
     /// How long the caller has the messages for itself.
@@ -59,6 +61,7 @@ impl<P> Operations<'_, P> {
         times.set_limit(receive.time_limit());
         let request = sluice_queues::Receive {
             max_messages: receive.max_messages,
+            max_retries: receive.max_retries,
             response_limit: self.queues.response_limit(caller),
             wait_until: times.wait_deadline.instant(),
             visibility: receive.visibility,

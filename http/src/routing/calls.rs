@@ -250,6 +250,7 @@ mod tests {
         let receive = sluice_cluster::operations::Receive {
             topics: None,
             max_messages: 1,
+            max_retries: None,
             wait: Default::default(),
             visibility: Default::default(),
         };

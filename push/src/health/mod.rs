@@ -13,11 +13,15 @@
 //! the messages that had failed before it was sent: enough if they were few, and a third of that if
 //! they were many. The last delivery counts only with enough evidence, and while the endpoint is
 //! working. A status that refuses the message needs neither.
+//!
+//! An outage may also be a run of bad messages. So probes are new messages if there are any, and
+//! retries do not crowd out new messages afterwards.
 
 use std::collections::{HashMap, VecDeque};
 use std::mem;
 use std::time::Duration;
 
+use sluice_queues::MAX_HOLD;
 use sluice_runtime::Backoff;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -30,14 +34,14 @@ const ENOUGH_EVIDENCE: u8 = 3;
 const MAX_PROBE_PAUSE: Duration = Duration::from_secs(10);
 const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_PROBE_PAUSE);
 
-/// An outage may be a run of bad messages. So this many new ones are tried after a short pause.
-const QUICK_PROBES: u32 = 2_000;
+/// The pause after a new message whose failure may be its own fault.
 const QUICK_PROBE_PAUSE: Duration = Duration::from_millis(50);
 
-/// How much longer a probe waits for a message that has not failed yet.
+/// How long a probe waits for a new message, before it can be a retry.
 const SEARCH_TIME: Duration = Duration::from_secs(1);
-const MAX_SEARCH_BATCH: usize = 100;
-const MAX_POSTPONEMENT: Duration = Duration::from_secs(30);
+
+/// A message that is not sent has left the node after this time, so it is not received again at once.
+const SKIP_PAUSE: Duration = Duration::from_secs(2);
 
 /// Limits how long a `Retry-After` stops the messages that it was not sent for.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
@@ -48,9 +52,11 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// A message that has not come back this long after it was due has left the queue.
 const RETURN_TIME: Duration = Duration::from_secs(10);
 
-/// The most messages whose failures are remembered, and after which time one makes room.
+/// The most messages whose failures are remembered. Of others, the queue knows only their number.
 const MAX_FAILING: usize = 10_000;
-const FAILING_TTL: Duration = Duration::from_secs(3_600);
+
+/// After an outage, the limits double each second for this time.
+const SLOW_START_SECONDS: u64 = 16;
 
 /// Says what a failed request shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +79,8 @@ pub(crate) struct Attempt {
     pub(crate) id: Uuid,
     pub(crate) sent_at: Instant,
     pub(crate) delivery_count: u16,
+    /// How often the message has failed before, whether that has cost a delivery or not.
+    pub(crate) failures: u32,
 }
 
 /// Says how a message goes back to the queue after a failure.
@@ -84,47 +92,50 @@ pub(crate) enum Retry {
     AtOnce,
 }
 
-/// Says what to do with a message that was received.
-pub(crate) enum Admission<J> {
-    Send(J),
-    /// It can be another job, which has waited to be the probe.
-    Postpone(J, Duration),
-    /// The job waits to be the probe, or was dropped.
-    Nothing,
+/// Says how many messages to receive, and how many of them can be retries.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Wanted {
+    pub(crate) messages: usize,
+    pub(crate) max_retries: Option<usize>,
 }
 
 #[derive(Clone, Copy)]
 struct FailingMessage {
     failed_at: Instant,
-    /// The failures that have cost no delivery.
-    uncounted: u32,
     evidence: u8,
     /// Whether it is in `Health::unjudged`.
     is_unjudged: bool,
 }
 
-struct Outage<J> {
+struct Outage {
     since: Instant,
     is_down: bool,
-    quick_probes: u32,
     slow_probes: u32,
     probe_at: Instant,
     retry_after: Instant,
-    /// The next probe, and when its message has last failed.
-    candidate: Option<(J, Option<Instant>)>,
+    /// When the probe can be a message that was sent `max_deliveries` times already.
+    repeat_at: Instant,
 }
 
-/// Tracks the results of the requests to one endpoint. A job `J` holds a message, which goes back
-/// to the queue when the job is dropped.
-pub(crate) struct Health<J> {
+impl Outage {
+    fn next_probe(&self) -> Instant {
+        self.probe_at.max(self.retry_after)
+    }
+}
+
+/// Tracks the results of the requests to one endpoint.
+pub(crate) struct Health {
     concurrency: usize,
     max_deliveries: u16,
     backoff: Backoff,
     succeeded_at: Option<Instant>,
     /// When the endpoint has last stopped being down.
     recovered_at: Option<Instant>,
+    /// When the last outage has ended, however short it was.
+    outage_ended_at: Option<Instant>,
+    retries_since_success: usize,
     failures_in_a_row: usize,
-    outage: Option<Outage<J>>,
+    outage: Option<Outage>,
     failing: HashMap<Uuid, FailingMessage>,
     /// The failures that no success has followed yet, in order, one for each message.
     unjudged: VecDeque<(Instant, Uuid)>,
@@ -132,7 +143,7 @@ pub(crate) struct Health<J> {
     all_due_at: Instant,
 }
 
-impl<J> Health<J> {
+impl Health {
     pub(crate) fn new(
         concurrency: usize,
         max_deliveries: u16,
@@ -145,6 +156,8 @@ impl<J> Health<J> {
             backoff,
             succeeded_at: None,
             recovered_at: None,
+            outage_ended_at: None,
+            retries_since_success: 0,
             failures_in_a_row: 0,
             outage: None,
             failing: HashMap::new(),
@@ -157,102 +170,69 @@ impl<J> Health<J> {
         self.outage.as_ref().is_some_and(|outage| outage.is_down)
     }
 
-    /// Returns how many messages to receive while `open` requests have not ended, and the rate
-    /// allows `by_rate` more. The search for a probe sends none, so the rate does not limit it.
-    pub(crate) fn wanted(&self, open: usize, by_rate: usize, now: Instant) -> usize {
-        match self.outage.as_ref().map(|outage| &outage.candidate) {
-            None => self.limit(now).saturating_sub(open).min(by_rate),
-            Some(Some((_, None))) => 0,
-            Some(_) => MAX_SEARCH_BATCH.min(1 + self.failing.len()),
+    /// Returns what to receive while `open` requests have not ended. Ends an outage that has no
+    /// messages left.
+    pub(crate) fn wanted(&mut self, open: usize, now: Instant) -> Wanted {
+        if let Some(outage) = &self.outage {
+            let retries_at = outage.next_probe() + SEARCH_TIME;
+            if open > 0 || now < self.all_due_at.max(retries_at) + RETURN_TIME {
+                return Wanted {
+                    messages: (open < self.concurrency && outage.next_probe() <= now).into(),
+                    max_retries: (now < retries_at).then_some(0),
+                };
+            }
+            self.forget_failures();
+            self.end_outage(now);
+        }
+        // So few that the bad messages of a run do not begin the next outage.
+        let retries = growing(MANY_FAILURES - 1, self.outage_ended_at, now);
+        Wanted {
+            messages: self.limit(now).saturating_sub(open),
+            max_retries: retries.map(|it| it.saturating_sub(self.retries_since_success)),
         }
     }
 
     fn limit(&self, now: Instant) -> usize {
-        let seconds = self.recovered_at.map(|at| (now - at).as_secs().min(16));
-        seconds.map_or(self.concurrency, |it| self.concurrency.min(1 << it))
+        let limit = growing(1, self.recovered_at, now);
+        self.concurrency.min(limit.unwrap_or(usize::MAX))
     }
 
-    /// Decides about a message that was received. In an outage, the probe is a new message, or else
-    /// the one whose last failure is the oldest. Failed messages that are due come before new ones,
-    /// so the others of them are postponed.
-    pub(crate) fn admit(&mut self, id: Uuid, job: J, now: Instant) -> Admission<J> {
+    /// Returns whether to send a message that was received, and has failed this often. Otherwise it
+    /// goes back to the queue.
+    pub(crate) fn admit(&mut self, failures: u32, now: Instant) -> bool {
         let Some(outage) = &mut self.outage else {
-            return Admission::Send(job);
+            self.retries_since_success += usize::from(failures > 0);
+            return true;
         };
-        let mut other = (job, self.failing.get(&id).map(|known| known.failed_at));
-        let Some(candidate) = &mut outage.candidate else {
-            outage.candidate = Some(other);
-            return Admission::Nothing;
-        };
-        if other.1 < candidate.1 {
-            mem::swap(candidate, &mut other);
+        let is_sent = failures < u32::from(self.max_deliveries) || outage.repeat_at <= now;
+        // A probe that hangs does not stop the next one.
+        outage.probe_at = now + if is_sent { MAX_PROBE_PAUSE } else { SKIP_PAUSE };
+        is_sent
+    }
+
+    /// Returns when more is wanted, even if no request ends and no message comes.
+    pub(crate) fn wake_at(&self, now: Instant) -> Option<Instant> {
+        if let Some(at) = self.outage.as_ref().map(Outage::next_probe) {
+            return [at, at + SEARCH_TIME].into_iter().find(|at| now < *at);
         }
-        let (job, Some(_)) = other else {
-            return Admission::Nothing;
-        };
-        let delay = (now - outage.since).clamp(SEARCH_TIME, MAX_POSTPONEMENT);
-        let delay = Backoff::new(delay, delay).jittered_delay(1);
-        self.all_due_at = self.all_due_at.max(now + delay);
-        Admission::Postpone(job, delay)
-    }
-
-    pub(crate) fn candidate(&self) -> Option<&J> {
-        Some(&self.outage.as_ref()?.candidate.as_ref()?.0)
-    }
-
-    pub(crate) fn drop_candidate(&mut self) {
-        if let Some(outage) = &mut self.outage {
-            outage.candidate = None;
-        }
-    }
-
-    /// Drops a probe that is due, and expects it to be received again.
-    pub(crate) fn drop_due_probe(&mut self, open: usize, now: Instant) {
-        if self.probe_at(open).is_some_and(|at| at <= now) {
-            self.drop_candidate();
-            self.all_due_at = self.all_due_at.max(now);
-        }
-    }
-
-    /// Returns when more can be sent, even if no request ends and no message comes.
-    pub(crate) fn wake_at(&self, open: usize, now: Instant) -> Option<Instant> {
-        let recovered_at = self
-            .recovered_at
-            .filter(|_| self.limit(now) < self.concurrency);
-        let grows_at = recovered_at.map(|at| at + Duration::from_secs((now - at).as_secs() + 1));
-        self.probe_at(open).or(grows_at)
-    }
-
-    /// Returns when the next probe can be sent; `None` without a message or without room for it.
-    fn probe_at(&self, open: usize) -> Option<Instant> {
-        let outage = self.outage.as_ref().filter(|_| open < self.concurrency)?;
-        let (_, failed_at) = outage.candidate.as_ref()?;
-        let search_time = failed_at.map_or(Duration::ZERO, |_| SEARCH_TIME);
-        Some(outage.retry_after.max(outage.probe_at + search_time))
-    }
-
-    /// Returns the probe if it is to be sent now. Ends an outage that has no messages left.
-    pub(crate) fn next_probe(&mut self, open: usize, now: Instant) -> Option<J> {
-        let is_due = self.probe_at(open).is_some_and(|at| at <= now);
-        let outage = self.outage.as_mut()?;
-        if is_due {
-            // A probe that hangs does not stop the next one.
-            outage.probe_at = now + MAX_PROBE_PAUSE;
-            return outage.candidate.take().map(|(job, _)| job);
-        }
-        if open == 0 && outage.candidate.is_none() && self.all_due_at + RETURN_TIME <= now {
-            self.failing.clear();
-            self.unjudged.clear();
-            self.end_outage(now);
-        }
-        None
+        let at = self.outage_ended_at?;
+        let seconds = (now - at).as_secs();
+        (seconds < SLOW_START_SECONDS).then(|| at + Duration::from_secs(seconds + 1))
     }
 
     fn end_outage(&mut self, now: Instant) {
-        self.failures_in_a_row = 0;
-        if self.outage.take().is_some_and(|outage| outage.is_down) {
-            self.recovered_at = Some(now);
+        (self.failures_in_a_row, self.retries_since_success) = (0, 0);
+        if let Some(outage) = self.outage.take() {
+            self.outage_ended_at = Some(now);
+            if outage.is_down {
+                self.recovered_at = Some(now);
+            }
         }
+    }
+
+    fn forget_failures(&mut self) {
+        self.failing.clear();
+        self.unjudged.clear();
     }
 
     pub(crate) fn succeeded(&mut self, attempt: Attempt, now: Instant) {
@@ -280,7 +260,15 @@ impl<J> Health<J> {
         now: Instant,
     ) -> Retry {
         let known = self.failing.get(&attempt.id).copied();
-        let is_bad = known.is_some_and(|known| known.evidence >= ENOUGH_EVIDENCE);
+        let evidence = match known {
+            Some(known) => known.evidence,
+            // Its failures are forgotten, or were those of another node.
+            None if self.succeeded_at.is_some() && attempt.failures >= MANY_FAILURES as u32 => {
+                ENOUGH_EVIDENCE
+            }
+            None => 0,
+        };
+        let is_bad = evidence >= ENOUGH_EVIDENCE;
         // That a bad message fails once more says nothing about the endpoint.
         let is_repeat = is_bad && known.map(|known| known.failed_at) > self.succeeded_at;
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(match kind {
@@ -302,13 +290,14 @@ impl<J> Health<J> {
             self.all_due_at = self.all_due_at.max(now);
             return Retry::AtOnce;
         }
-        let uncounted = known.map_or(0, |known| known.uncounted);
-        let failures = uncounted.saturating_add(attempt.delivery_count.into());
-        let delay = self.backoff.jittered_delay(failures).max(retry_after);
+        let delay = self
+            .backoff
+            .jittered_delay(attempt.failures + 1)
+            .max(retry_after);
         if kind == FailureKind::Refused || (counts && is_last) {
             self.failing.remove(&attempt.id);
         } else {
-            self.remember(attempt.id, kind, counts, now);
+            self.remember(attempt.id, kind, evidence, now);
             self.all_due_at = self.all_due_at.max(now + delay);
         }
         match counts {
@@ -328,11 +317,10 @@ impl<J> Health<J> {
         let outage = self.outage.get_or_insert_with(|| Outage {
             since: now,
             is_down: false,
-            quick_probes: 0,
             slow_probes: 0,
             probe_at: now + PROBE_BACKOFF.jittered_delay(1),
             retry_after: now,
-            candidate: None,
+            repeat_at: now,
         });
         let asked = now + retry_after.min(MAX_RETRY_AFTER);
         outage.retry_after = outage.retry_after.max(asked);
@@ -340,13 +328,15 @@ impl<J> Health<J> {
             return false;
         }
         outage.is_down = outage.since + DOWN_AFTER <= now;
-        let is_new = !self.failing.contains_key(&attempt.id);
+        let was_sent = matches!(kind, FailureKind::Other | FailureKind::Unavailable);
+        if was_sent && attempt.failures >= u32::from(self.max_deliveries) {
+            // The messages take turns, so the pauses of each one double.
+            let pause = (now - outage.since) / self.failing.len().max(1) as u32;
+            outage.repeat_at = now + pause.clamp(MAX_PROBE_PAUSE, MAX_HOLD);
+        }
         let pause = match kind {
             FailureKind::Refused => Duration::ZERO,
-            FailureKind::Other if is_new && outage.quick_probes < QUICK_PROBES => {
-                outage.quick_probes += 1;
-                QUICK_PROBE_PAUSE
-            }
+            FailureKind::Other if attempt.failures == 0 => QUICK_PROBE_PAUSE,
             _ => {
                 outage.slow_probes = outage.slow_probes.saturating_add(1);
                 PROBE_BACKOFF.jittered_delay(outage.slow_probes.saturating_add(1))
@@ -356,23 +346,16 @@ impl<J> Health<J> {
         true
     }
 
-    fn remember(&mut self, id: Uuid, kind: FailureKind, counts: bool, now: Instant) {
+    fn remember(&mut self, id: Uuid, kind: FailureKind, evidence: u8, now: Instant) {
         if self.failing.len() >= MAX_FAILING && !self.failing.contains_key(&id) {
-            let failing = &mut self.failing;
-            failing.retain(|_, known| now < known.failed_at + FAILING_TTL);
-            if failing.len() >= MAX_FAILING {
-                return;
-            }
-            self.unjudged.retain(|(_, id)| failing.contains_key(id));
+            self.forget_failures();
         }
         let known = self.failing.entry(id).or_insert(FailingMessage {
             failed_at: now,
-            uncounted: 0,
-            evidence: 0,
+            evidence,
             is_unjudged: false,
         });
         known.failed_at = now;
-        known.uncounted = known.uncounted.saturating_add((!counts).into());
         if kind != FailureKind::Other {
             // This failure is no fault of the message, unless a success follows it too.
             known.evidence = known.evidence.min(ENOUGH_EVIDENCE - 1);
@@ -381,6 +364,12 @@ impl<J> Health<J> {
             self.unjudged.push_back((now, id));
         }
     }
+}
+
+/// Returns a limit that has doubled each second since a time; `None` if it has ended.
+fn growing(first: usize, since: Option<Instant>, now: Instant) -> Option<usize> {
+    let seconds = (now - since?).as_secs();
+    (seconds < SLOW_START_SECONDS).then(|| first << seconds)
 }
 
 #[cfg(test)]

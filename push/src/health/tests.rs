@@ -1,8 +1,6 @@
 //! Runs `Health` between a model of a queue and one of an endpoint, with concurrent requests.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::rc::Rc;
 
 use super::FailureKind::{NotConverted, Other, Refused, Unavailable, Unreachable};
 use super::*;
@@ -17,32 +15,24 @@ enum Body {
     Hangs,
 }
 
-/// The messages that went back to the queue, by the time when they are due.
-type Returned = Rc<RefCell<BTreeSet<(Instant, usize)>>>;
-
-struct Job {
-    number: usize,
-    /// `None` if the message has ended.
-    due_at: Option<Instant>,
-    returned: Returned,
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        let entry = self.due_at.map(|at| (at, self.number));
-        self.returned.borrow_mut().extend(entry);
-    }
+#[derive(Clone, Copy)]
+struct ModelMessage {
+    body: Body,
+    counted: u16,
+    failures: u32,
 }
 
 struct Model {
-    health: Health<Job>,
+    health: Health,
     now: Instant,
-    /// Each message with its counted deliveries. The first `fetched` were received.
-    messages: Vec<(Body, u16)>,
+    /// The first `fetched` were received.
+    messages: Vec<ModelMessage>,
     fetched: usize,
-    returned: Returned,
-    /// The open requests with their end and their failure.
-    open: Vec<(Instant, Job, Attempt, Option<FailureKind>)>,
+    /// The messages that went back to the queue, by the time when they are due: those that have not
+    /// failed, and the retries.
+    returned: [BTreeSet<(Instant, usize)>; 2],
+    /// The open requests with their end, their message and their failure.
+    open: Vec<(Instant, usize, Attempt, Option<FailureKind>)>,
     /// How the endpoint fails after it has accepted `accepts` more requests.
     outage: Option<FailureKind>,
     accepts: usize,
@@ -61,7 +51,7 @@ impl Model {
             now,
             messages: Vec::new(),
             fetched: 0,
-            returned: Returned::default(),
+            returned: Default::default(),
             open: Vec::new(),
             outage: None,
             accepts: 0,
@@ -84,28 +74,40 @@ impl Model {
     }
 
     fn write(&mut self, body: Body, count: usize) {
-        self.messages.extend(vec![(body, 0); count]);
+        let message = ModelMessage {
+            body,
+            counted: 0,
+            failures: 0,
+        };
+        self.messages.extend(vec![message; count]);
     }
 
     /// As in a queue, messages that are due come before new ones.
-    fn receive(&mut self) -> Option<Job> {
-        let mut returned = self.returned.borrow_mut();
-        let number = if returned.first().is_some_and(|it| it.0 <= self.now) {
-            returned.pop_first()?.1
-        } else {
-            self.messages.get(self.fetched)?;
-            self.fetched += 1;
-            self.fetched - 1
-        };
-        Some(Job {
-            number,
-            due_at: Some(self.now),
-            returned: Rc::clone(&self.returned),
-        })
+    fn receive(&mut self, takes_retries: bool) -> Option<usize> {
+        let returned = self
+            .returned
+            .iter_mut()
+            .take(1 + usize::from(takes_retries));
+        let due = returned.filter(|it| it.first().is_some_and(|it| it.0 <= self.now));
+        if let Some(due) = due.min_by_key(|it| it.first().copied()) {
+            return Some(due.pop_first()?.1);
+        }
+        self.messages.get(self.fetched)?;
+        self.fetched += 1;
+        Some(self.fetched - 1)
     }
 
-    fn send(&mut self, job: Job) {
-        let (body, counted) = self.messages[job.number];
+    fn give_back(&mut self, number: usize, delay: Duration) {
+        let is_retry = self.messages[number].failures > 0;
+        self.returned[usize::from(is_retry)].insert((self.now + delay, number));
+    }
+
+    fn send(&mut self, number: usize) {
+        let ModelMessage {
+            body,
+            counted,
+            failures,
+        } = self.messages[number];
         let failure = match (self.outage.filter(|_| self.accepts == 0), body) {
             (Some(kind), _) | (_, Body::Bad(kind)) => Some(kind),
             (_, Body::Hangs) => Some(Other),
@@ -117,57 +119,65 @@ impl Model {
             _ => TICK * fastrand::u32(1..4),
         };
         let attempt = Attempt {
-            id: Uuid::from_u128(job.number as u128),
+            id: Uuid::from_u128(number as u128),
             sent_at: self.now,
             delivery_count: counted + 1,
+            failures,
         };
         self.requests += 1;
-        self.open.push((self.now + time, job, attempt, failure));
+        self.open.push((self.now + time, number, attempt, failure));
         assert!(self.open.len() <= self.health.concurrency);
     }
 
-    fn end(&mut self, mut job: Job, attempt: Attempt, failure: Option<FailureKind>) {
-        let (now, (body, counted)) = (self.now, &mut self.messages[job.number]);
-        job.due_at = None;
+    fn end(&mut self, number: usize, attempt: Attempt, failure: Option<FailureKind>) {
+        let (now, message) = (self.now, &mut self.messages[number]);
         let Some(kind) = failure else {
             self.accepted += 1;
             return self.health.succeeded(attempt, now);
         };
         let delay = match self.health.failed(attempt, kind, self.retry_after, now) {
             Retry::Counted(delay) => {
-                *counted += 1;
+                message.counted += 1;
                 delay
             }
             Retry::Uncounted(delay) => delay,
-            Retry::AtOnce => Duration::ZERO,
+            Retry::AtOnce => return self.give_back(number, Duration::ZERO),
         };
-        match *counted == self.health.max_deliveries {
-            true => self.dead.push(*body),
-            false => job.due_at = Some(now + delay),
+        message.failures += 1;
+        match message.counted == self.health.max_deliveries {
+            true => self.dead.push(message.body),
+            false => self.give_back(number, delay),
         }
     }
 
     fn tick(&mut self) {
         self.now += TICK;
         let now = self.now;
-        for (_, job, attempt, failure) in Vec::from_iter(self.open.extract_if(.., |it| it.0 <= now))
+        for (_, number, attempt, failure) in
+            Vec::from_iter(self.open.extract_if(.., |it| it.0 <= now))
         {
             self.now += Duration::from_micros(1);
-            self.end(job, attempt, failure);
+            self.end(number, attempt, failure);
         }
         self.now += Duration::from_micros(1);
-        if let Some(job) = self.health.next_probe(self.open.len(), self.now) {
-            self.send(job);
-        }
-        let wanted = self.health.wanted(self.open.len(), usize::MAX, self.now);
-        for job in Vec::from_iter((0..wanted).map_while(|_| self.receive())) {
-            let id = Uuid::from_u128(job.number as u128);
-            match self.health.admit(id, job, self.now) {
-                Admission::Send(job) => self.send(job),
-                Admission::Postpone(mut job, delay) => job.due_at = Some(self.now + delay),
-                Admission::Nothing => {}
+        loop {
+            let wanted = self.health.wanted(self.open.len(), self.now);
+            let received =
+                (wanted.messages > 0).then(|| self.receive(wanted.max_retries != Some(0)));
+            let Some(number) = received.flatten() else {
+                return;
+            };
+            match self.health.admit(self.messages[number].failures, self.now) {
+                true => self.send(number),
+                false => self.give_back(number, Duration::ZERO),
             }
         }
+    }
+
+    /// Returns how often a message has failed at most, beyond `max_deliveries`.
+    fn most_extra_failures(&self) -> u32 {
+        let most = self.messages.iter().map(|it| it.failures).max().unwrap();
+        most.saturating_sub(self.health.max_deliveries.into())
     }
 
     fn run(&mut self, seconds: u64) {
@@ -205,7 +215,7 @@ fn an_outage_makes_no_dead_letter_although_it_begins_in_a_batch_and_pauses_twice
                 model.run(60);
                 assert!(model.requests - requests <= 12, "{kind:?}, {count}");
                 model.outage = None;
-                model.run_until(60, |it| it.accepted + it.dead.len() == 1 + count);
+                model.run_until(180, |it| it.accepted + it.dead.len() == 1 + count);
                 assert_eq!(model.dead, [], "{kind:?}, {count}");
             }
         }
@@ -230,6 +240,38 @@ fn a_run_of_bad_messages_ends_as_dead_letters_and_does_not_stop_good_ones() {
             let most = usize::from(model.health.max_deliveries) + 6;
             assert!(model.requests - model.accepted <= 1_100 * most);
         }
+    }
+}
+
+#[test]
+fn a_run_that_is_too_long_to_remember_ends_too() {
+    const BAD: usize = 2 * MAX_FAILING + 1;
+    for mut model in Model::all().step_by(4) {
+        model.write(Body::Bad(Other), BAD);
+        model.write(Body::Good, 1_000);
+        model.run_until(BAD as u64 / 8, |it| it.accepted > 0);
+        model.run_until(120, |it| it.accepted == 1_000);
+        while model.dead.len() < BAD {
+            model.write(Body::Good, 10);
+            model.run_until(15, |it| it.accepted + BAD == it.messages.len());
+            assert!(model.accepted < 10 * BAD);
+        }
+        assert!(model.most_extra_failures() <= 12);
+    }
+}
+
+#[test]
+fn a_message_that_fails_for_hours_is_sent_a_few_more_times() {
+    for kind in [Unavailable, Other] {
+        fastrand::seed(1);
+        let mut model = Model::new(8, 5);
+        model.outage = Some(kind);
+        model.write(Body::Good, 1);
+        model.run(6 * 3_600);
+        assert!(model.health.is_down() && model.most_extra_failures() <= 12);
+        model.outage = None;
+        model.write(Body::Good, 1);
+        model.run_until(5, |it| it.accepted == 2);
     }
 }
 
@@ -297,8 +339,8 @@ fn a_queue_that_was_emptied_is_not_down() {
         model.run(1);
         assert!(model.health.is_down());
     }
-    model.run_until(60, |it| !it.returned.borrow().is_empty());
-    model.returned.borrow_mut().clear();
+    model.run_until(60, |it| !it.returned[1].is_empty());
+    model.returned[1].clear();
     model.run_until(41, |it| !it.health.is_down());
 }
 
@@ -315,33 +357,4 @@ fn probes_obey_retry_after_up_to_a_limit() {
         model.run(2);
         assert_eq!(model.requests, 6);
     }
-}
-
-// INV-642
-#[test]
-fn the_rate_does_not_limit_the_search_for_a_probe() {
-    fastrand::seed(1);
-    let mut model = Model::new(8, 3);
-    assert_eq!(model.health.wanted(0, 1, model.now), 1);
-    model.write(Body::Bad(Other), 8);
-    model.run_until(60, |it| it.health.is_down());
-    model.health.drop_candidate();
-    assert!(model.health.wanted(0, 0, model.now) >= 8);
-}
-
-#[test]
-fn a_probe_that_is_received_again_does_not_end_the_outage() {
-    fastrand::seed(1);
-    let mut model = Model::new(8, 3);
-    model.outage = Some(Unreachable);
-    model.write(Body::Good, 1);
-    model.run_until(60, |it| {
-        it.health.is_down() && it.health.candidate().is_some()
-    });
-    model.now += MAX_RETRY_AFTER;
-    model.health.drop_due_probe(0, model.now);
-    assert!(model.health.next_probe(0, model.now).is_none());
-    assert!(model.health.is_down());
-    model.outage = None;
-    model.run_until(1, |it| it.accepted == 1);
 }

@@ -50,6 +50,7 @@ impl Entry {
             value: record.value,
             headers: record.headers,
             delivery_count: self.deliveries.saturating_add(1),
+            postponements: self.postponements,
             is_unreadable,
         }
     }

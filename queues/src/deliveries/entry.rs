@@ -25,6 +25,9 @@ pub(crate) struct Entry {
     pub(crate) user: Option<KafkaUserName>,
     /// How often workers have received the message.
     pub(crate) deliveries: u16,
+    /// How many further deliveries did not count.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) postponements: u16,
     /// The receipts that can still acknowledge the message, the newest last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) receipts: Vec<ReceiptNumber>,
@@ -38,6 +41,10 @@ pub(crate) struct Entry {
     /// When any node can take the message, to deliver it or to write its dead letter.
     pub(crate) due: Timestamp,
     pub(crate) state: EntryState,
+}
+
+fn is_zero(number: &u16) -> bool {
+    *number == 0
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -59,8 +66,14 @@ pub(crate) enum EntryState {
     /// The dead letter must be written.
     Dead(Box<Letter>),
     Acknowledged,
-    /// The dead letter is written or discarded, the message is purged, or its record is gone.
+    /// The dead letter is written or discarded, the message is purged or in a bundle, or its record
+    /// is gone.
     Closed,
+    /// Stands for this number of waiting messages. The rest of the entry describes the first one.
+    Bundle {
+        count: usize,
+        last_due: Timestamp,
+    },
     /// Not a message: the offsets of a partition with dead letters that a redrive has left to do.
     Redrive {
         next: i64,
@@ -68,6 +81,8 @@ pub(crate) enum EntryState {
     },
     /// Not a message: the offset of a partition before which all messages are purged.
     Purge(i64),
+    /// Not a message: the purge with this random number runs, until the entry is due.
+    Purging(u64),
     /// Not a message: the key with which the queue signs its dead letters.
     LetterKey(Box<LetterKey>),
 }
@@ -114,6 +129,13 @@ pub(crate) struct EntryRules {
     pub(crate) complete_since: Timestamp,
 }
 
+impl EntryRules {
+    /// Returns whether a message without an entry has had none for this time.
+    pub(crate) fn is_complete_for(&self, time: Duration) -> bool {
+        later(self.complete_since, time) < self.now
+    }
+}
+
 /// Holds the entry to write, or the outcome of a change that writes nothing.
 pub(crate) type Decision = Result<Entry, Outcome>;
 
@@ -125,6 +147,7 @@ impl Entry {
             origin: None,
             user: None,
             deliveries: 0,
+            postponements: 0,
             receipts: Vec::new(),
             detail: None,
             was_delayed: false,
@@ -150,6 +173,32 @@ impl Entry {
             self.state,
             EntryState::Waiting | EntryState::Claimed(_) | EntryState::Open(_)
         )
+    }
+
+    /// Returns whether a worker has had the message.
+    pub(crate) fn is_retry(&self) -> bool {
+        self.deliveries > 0 || self.postponements > 0
+    }
+
+    pub(crate) fn is_bundle(&self) -> bool {
+        matches!(self.state, EntryState::Bundle { .. })
+    }
+
+    /// Returns for how many waiting messages the entry stands that are due, and for how many that are
+    /// not. Those of a bundle are assumed to become due at an even pace.
+    pub(crate) fn due_and_delayed(&self, now: Timestamp) -> (usize, usize) {
+        let (count, last_due) = match self.state {
+            EntryState::Waiting => (1, self.due),
+            EntryState::Bundle { count, last_due } => (count, last_due),
+            _ => return (0, 0),
+        };
+        let due = if last_due <= now {
+            count
+        } else {
+            let (passed, all) = (between(self.due, now), between(self.due, last_due));
+            (count as u128 * passed.as_millis()).div_ceil(all.as_millis().max(1)) as usize
+        };
+        (due, count - due)
     }
 
     pub(crate) fn is_last_delivery(&self, max_deliveries: u16) -> bool {
@@ -211,13 +260,19 @@ impl Entry {
     }
 
     /// Applies an acknowledgement that the share group has not confirmed, to the entry that the
-    /// message has, if any. That entry comes from a later delivery, so it lacks the receipt.
+    /// message has, if any. That entry comes from a later delivery, so it lacks the receipt. `age`
+    /// says how long ago the share group has last confirmed the lock.
     pub(crate) fn acknowledge_unconfirmed(
         current: Option<&Self>,
         topic: &TopicName,
         receipt: ReceiptNumber,
+        age: Duration,
         rules: EntryRules,
     ) -> Decision {
+        // It may be in a bundle, and would come again.
+        if current.is_none() && !rules.is_complete_for(age) {
+            return Err(Outcome::Expired);
+        }
         let new = || Self::new(topic.clone(), rules.now);
         let mut entry = current.cloned().unwrap_or_else(new);
         if !entry.is_done() {
@@ -271,6 +326,7 @@ impl Entry {
                 entry.receipts.pop();
                 let is_uncounted = matches!(action, Action::Postpone(_));
                 entry.deliveries = entry.deliveries.saturating_sub(is_uncounted.into());
+                entry.postponements = entry.postponements.saturating_add(is_uncounted.into());
                 Ok(entry.with(EntryState::Waiting, later(now, MAX_HOLD.min(*delay))))
             }
             (Action::Extend(visibility), EntryState::Open(since))

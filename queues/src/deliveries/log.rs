@@ -1,9 +1,11 @@
 //! Reads and writes the delivery log of a queue, and deletes its old records.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use sluice_runtime::{Budget, Reservation, fair_share};
@@ -11,9 +13,10 @@ use sluice_types::{Clock, GroupId, QueueSpec, SystemClock, Timestamp, TopicId, T
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
+use super::bundles::MAX_WAITING;
 use super::entry::{Decision, Entry, EntryRules, EntryState, later};
 use super::letters::LAST_DELIVERY_GRACE;
-use super::view::{Schedule, View};
+use super::view::{Schedule, View, Write};
 use crate::kafka::{
     self, Fetched, KafkaClient, PartitionKey, PartitionLeader, ReadBudget, RecordContent,
     RecordMemory, Records,
@@ -28,9 +31,10 @@ use crate::{
 
 /// See [`View`]. 40 nodes can write [`MAX_BATCH`] records at the same time.
 const WINDOW: i64 = 10_000;
-/// The most records of one write.
+/// A write gets no further change when it has this number of records or of bytes.
 pub(super) const MAX_BATCH: usize = 250;
-/// A log is full with a number of unfinished entries in this range; see [`is_full`].
+const MAX_BATCH_BYTES: usize = 400_000;
+/// A log is full with a number of unfinished entries in this range; see [`is_full`]. A bundle is one.
 const MIN_ENTRIES: u64 = 10_000;
 const MAX_ENTRIES: u64 = 100_000;
 /// How long a change is tried for which no client waits.
@@ -96,7 +100,7 @@ pub(crate) enum Target {
     Delivery(RecordKey, ReceiptNumber),
 }
 
-type Decide = dyn Fn(Option<&Entry>, EntryRules) -> Decision + Send + Sync;
+type Decide = dyn Fn(&View, RecordKey, EntryRules) -> Result<Write, Outcome> + Send + Sync;
 
 struct Change {
     target: Target,
@@ -135,6 +139,7 @@ impl DeliveryLog {
             self.write_letters(),
             self.end_last_deliveries(),
             self.check_workers(),
+            self.manage_bundles(),
             self.forget_regularly(),
             self.truncate_regularly(),
         );
@@ -173,7 +178,9 @@ impl DeliveryLog {
         let view = self.view();
         // No worker can finish the entries of topics that were taken out. They have their own limit.
         let parked = (view.unfinished() - view.active()) as u64;
-        parked > 2 * MAX_ENTRIES || is_full(view.active() as u64, &self.memory.lock())
+        // These are not packed. Further ones count, so that the fetches wait for the packing.
+        let counted = view.active() - view.waiting().min(MAX_WAITING);
+        parked > 2 * MAX_ENTRIES || is_full(counted as u64, &self.memory.lock())
     }
 
     /// Counts the open messages that this node has delivered, and the unwritten letters.
@@ -277,9 +284,7 @@ impl DeliveryLog {
                     continue;
                 }
             };
-            // Only nodes write these records, and finishing messages must not wait for memory.
-            let mut budget = RecordMemory::new(Budget::new(u64::MAX, 0, None)).begin();
-            let records = Records::read(batches, from..=i64::MAX, |_| true, &mut budget);
+            let records = read_records(batches, from..=i64::MAX);
             if !records.unreadable.is_empty() || (records.end == from && from < end) {
                 let text = format!("the batch at offset {from} or after it cannot be read");
                 return Err(kafka::Error::Unreachable(text));
@@ -298,6 +303,29 @@ impl DeliveryLog {
         }
     }
 
+    /// Returns the content of a bundle; `None` if it is gone.
+    pub(super) async fn read_bundle(&self, key: RecordKey) -> Result<Option<Bytes>, Error> {
+        let found = self.sync_since(Instant::now()).await?;
+        let offset = {
+            let view = self.view();
+            let is_bundle = view.get(key).is_some_and(Entry::is_bundle);
+            view.offset_of(key).filter(|_| is_bundle)
+        };
+        let Some(((partition, leader), offset)) = found.zip(offset) else {
+            return Ok(None);
+        };
+        let fetched = self.client.fetch_up_to(partition, &leader, offset, 1).await;
+        let record = match fetched.map_err(|error| self.failed("read", error))? {
+            Fetched::Batches { batches, .. } => {
+                read_records(batches, offset..=offset).found.pop_front()
+            }
+            Fetched::OutOfRange { .. } => None,
+        };
+        let missing = || Error::KafkaUnavailable(format!("{} lacks offset {offset}", self.topic()));
+        let content = record.and_then(|(_, record)| record.key);
+        content.map(Some).ok_or_else(missing)
+    }
+
     /// Changes an entry atomically. `decide` gets the current entry, and is called again if another
     /// node is faster. `report` gets the written entry, the outcome from `decide`, or
     /// [`Outcome::NotConfirmed`] if it is not known at the deadline whether the change is stored.
@@ -306,6 +334,17 @@ impl DeliveryLog {
         target: Target,
         deadline: Instant,
         decide: impl Fn(Option<&Entry>, EntryRules) -> Decision + Send + Sync + 'static,
+        report: impl FnOnce(Decision) + Send + Sync + 'static,
+    ) {
+        let decide = move |view: &View, key, rules| decide(view.get(key), rules).map(Write::from);
+        self.enqueue(target, deadline, decide, report);
+    }
+
+    fn enqueue(
+        &self,
+        target: Target,
+        deadline: Instant,
+        decide: impl Fn(&View, RecordKey, EntryRules) -> Result<Write, Outcome> + Send + Sync + 'static,
         report: impl FnOnce(Decision) + Send + Sync + 'static,
     ) {
         self.changes.lock().push_back(Change {
@@ -329,11 +368,25 @@ impl DeliveryLog {
     where
         F: Fn(Option<&Entry>, EntryRules) -> Option<Entry> + Send + Sync + 'static,
     {
+        self.write(key, move |view, rules| {
+            decide(view.get(key), rules).map(Write::from)
+        })
+    }
+
+    /// Like [`update`](Self::update), for a change that can depend on other entries and change them.
+    pub(super) fn write<F>(
+        &self,
+        key: RecordKey,
+        decide: F,
+    ) -> impl Future<Output = Decision> + use<F>
+    where
+        F: Fn(&View, EntryRules) -> Option<Write> + Send + Sync + 'static,
+    {
         let (reply, decision) = oneshot::channel();
-        self.change(
+        self.enqueue(
             Target::Message(key),
             Instant::now() + CHANGE_TIMEOUT,
-            move |entry, rules| decide(entry, rules).ok_or(Outcome::Expired),
+            move |view, _, rules| decide(view, rules).ok_or(Outcome::Expired),
             move |decision| drop(reply.send(decision)),
         );
         async { decision.await.unwrap_or(Err(Outcome::NotConfirmed)) }
@@ -372,11 +425,14 @@ impl DeliveryLog {
             receipt,
             key,
             topic,
+            locked_at,
         } = ack;
         self.change(
             Target::Delivery(key, receipt),
             Instant::now() + CHANGE_TIMEOUT,
-            move |entry, rules| Entry::acknowledge_unconfirmed(entry, &topic, receipt, rules),
+            move |entry, rules| {
+                Entry::acknowledge_unconfirmed(entry, &topic, receipt, locked_at.elapsed(), rules)
+            },
             move |decision| report(decision.err().unwrap_or(Outcome::Confirmed)),
         );
     }
@@ -422,11 +478,12 @@ impl DeliveryLog {
         let found = self
             .sync_since(queued_at.unwrap_or_else(Instant::now))
             .await?;
-        let (mut written, mut records, mut refused) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut written, mut refused) = (Vec::new(), Vec::new());
+        let mut records: Vec<RecordContent> = Vec::new();
         {
             let (exists, view, started_at) = (self.exists(), self.view(), Instant::now());
             let (mut keys, mut receipts) = (HashSet::new(), HashSet::new());
-            let rules = view.rules(now());
+            let (rules, mut bytes) = (view.rules(now()), 0);
             for change in std::mem::take(batch) {
                 let (key, receipt) = match change.target {
                     Target::Message(key) => (Some(key), None),
@@ -435,21 +492,24 @@ impl DeliveryLog {
                 };
                 // A second record about the same message or receipt would be void.
                 if change.deadline <= started_at
+                    || records.len() >= MAX_BATCH
+                    || bytes >= MAX_BATCH_BYTES
                     || key.is_some_and(|key| keys.contains(&key))
                     || receipt.is_some_and(|receipt| receipts.contains(&receipt))
                 {
                     batch.push(change);
                     continue;
                 }
-                let decided = key.ok_or(Outcome::Expired).and_then(|key| {
-                    let entry = (change.decide)(view.get(key), rules)?;
-                    Ok((key, entry))
-                });
-                let (value, decision) = match (decided, receipt) {
-                    (Ok((key, entry)), _) => {
+                let decided = key
+                    .ok_or(Outcome::Expired)
+                    .and_then(|key| Ok((key, (change.decide)(&view, key, rules)?)));
+                let (value, content, padding, decision) = match (decided, receipt) {
+                    (Ok((key, write)), _) => {
                         keys.insert(key);
-                        receipts.extend(entry.receipts.iter().copied());
-                        (view.encode(key, &entry), Ok(entry))
+                        keys.extend(write.others.iter().map(|(other, _)| *other));
+                        receipts.extend(write.entry.receipts.iter().copied());
+                        let value = view.encode(key, &write.entry, &write.others);
+                        (value, write.content, write.others.len(), Ok(write.entry))
                     }
                     (Err(Outcome::Expired), _) if change.may_be_stored => {
                         refused.push((change, Outcome::NotConfirmed));
@@ -457,19 +517,22 @@ impl DeliveryLog {
                     }
                     (Err(Outcome::Expired), Some(receipt)) if exists => {
                         receipts.insert(receipt);
-                        (view.encode_refusal(receipt), Err(Outcome::Expired))
+                        (view.encode_refusal(receipt), None, 0, Err(Outcome::Expired))
                     }
                     (Err(outcome), _) => {
                         refused.push((change, outcome));
                         continue;
                     }
                 };
+                bytes += value.len() + content.as_ref().map_or(0, Bytes::len);
+                written.push((change, decision, records.len() as i64));
                 records.push(RecordContent {
                     timestamp: rules.now.as_millis(),
+                    key: content,
                     value: Some(value),
                     ..RecordContent::default()
                 });
-                written.push((change, decision));
+                records.extend(std::iter::repeat_n(RecordContent::default(), padding));
             }
         }
         for (change, outcome) in refused {
@@ -480,7 +543,7 @@ impl DeliveryLog {
         }
         let appended = self.append(found, records).await;
         let mut again = Vec::new();
-        for ((mut change, decision), index) in written.into_iter().zip(0..) {
+        for (mut change, decision, index) in written {
             let is_valid = match appended {
                 Ok(Some(first)) => self.view().is_valid(first + index),
                 Ok(None) => Some(false),
@@ -520,7 +583,7 @@ impl DeliveryLog {
         }
     }
 
-    fn topic(&self) -> TopicName {
+    pub(super) fn topic(&self) -> TopicName {
         super::topic_name(&self.queue)
     }
 
@@ -595,13 +658,13 @@ impl DeliveryLog {
     async fn truncate_regularly(&self) {
         let (mut changes, mut failures, mut copied) = (self.watch(), FailureCount::default(), 0);
         while changes.changed().await.is_ok() {
-            let unfinished = self.view().unfinished();
-            if !self.view().is_too_long(unfinished.max(copied)) {
+            let cost = self.view().copy_cost().max(copied);
+            if !self.view().is_too_long(cost) {
                 continue;
             }
             // Otherwise, all nodes would do this at the same time.
             sleep(TRUNCATION_PAUSE.mul_f64(fastrand::f64())).await;
-            match self.truncate(unfinished.max(copied)).await {
+            match self.truncate(cost).await {
                 Ok(count) => copied = count,
                 Err(error) => {
                     failures.add("cannot delete old records of the delivery log", &error);
@@ -625,7 +688,12 @@ impl DeliveryLog {
             let mut copies = Vec::new();
             for (key, offset) in part {
                 // Otherwise another node has copied or changed it meanwhile.
-                if self.view().offset_of(*key) == Some(*offset) {
+                if self.view().offset_of(*key) != Some(*offset) {
+                    continue;
+                }
+                if self.view().get(*key).is_some_and(Entry::is_bundle) {
+                    self.copy_bundle(*key).await?;
+                } else {
                     copies.push(self.update(*key, |entry, _| entry.cloned()));
                 }
             }
@@ -637,6 +705,12 @@ impl DeliveryLog {
         self.sync().await?;
         Ok(old.len())
     }
+}
+
+fn read_records(batches: Bytes, offsets: RangeInclusive<i64>) -> Records {
+    // Only nodes write these records, and finishing messages must not wait for memory.
+    let mut budget = RecordMemory::new(Budget::new(u64::MAX, 0, None)).begin();
+    Records::read(batches, offsets, |_| true, &mut budget)
 }
 
 /// Beyond their minimum, the logs of one creator can use only a fair share of the memory. A queue

@@ -17,12 +17,14 @@
 //!   entry.rs     an entry, and what workers can do with it
 //!   view.rs      which records of the log count; the entries that result
 //!   log.rs       reads, writes and truncates the log
+//!   bundles.rs   keeps most waiting messages out of memory
 //!   content.rs   reads the records to which entries point
 //!   letters.rs   writes dead letters, and redrives or discards them
 //!   purge.rs     ends all messages
 //!   signature.rs proves that a dead letter was written by its queue
 //! ```
 
+mod bundles;
 mod content;
 mod entry;
 mod letters;
@@ -53,7 +55,7 @@ pub(crate) use content::Content;
 pub(crate) use entry::{Decision, Entry, EntryRules, EntryState, LetterReason, between, later};
 pub use letters::{LetterAction, Redriven};
 pub(crate) use log::{CHANGE_TIMEOUT, DeliveryLog, LogResources, Target, now};
-pub(crate) use view::Schedule;
+pub(crate) use view::{Schedule, View};
 
 /// The settings of the topic of a delivery log. Only the nodes delete its records.
 pub(crate) const TOPIC_SETTINGS: [(&str, &str); 3] = [

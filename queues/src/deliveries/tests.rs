@@ -4,9 +4,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use sluice_types::{IsolationLevel, Partition, QueueStart, Timestamp, TopicId};
 
+use super::bundles::NewBundle;
 use super::entry::Letter;
 use super::letters::{letter_record, remove_letter_headers};
-use super::view::View;
+use super::view::Write;
 use super::*;
 use crate::kafka::RecordContent;
 use crate::state::RecordKey;
@@ -130,6 +131,7 @@ fn a_postponed_delivery_does_not_count_even_if_it_is_the_last() {
         ..open()
     };
     let entry = finish(&last, NEW, Action::Postpone(SECOND), 1).unwrap();
+    assert_eq!(entry.postponements, 1);
     assert_eq!(entry.state, EntryState::Waiting);
     assert_eq!((entry.deliveries, entry.due), (2, at(2)));
 }
@@ -186,7 +188,7 @@ fn the_logs_of_one_creator_have_one_share() {
 fn the_stored_format_does_not_change() {
     let stored = r#"{"key":{"message":{"topic_id":"AAAAAAAAAAAAAAAAAAAA_w","partition":2,"offset":4711}},"read":0,"entry":{"topic":"jobs","deliveries":2,"receipts":[1,2],"due":60000,"state":{"open":0}}}"#;
     let mut view = view(0);
-    assert_eq!(view.encode(key(4711), &open()), stored);
+    assert_eq!(view.encode(key(4711), &open(), &[]), stored);
     view.apply(0, stored.as_bytes());
     assert_eq!(view.get(key(4711)), Some(&open()));
     let letter_key = format!(r#"{{"letter_key":{:?}}}"#, [7; 32]).replace(' ', "");
@@ -211,10 +213,17 @@ fn the_stored_format_does_not_change() {
         let read = view.end();
         let stored = format!(r#"{{"key":{stored_key},"read":{read},"entry":{entry}}}"#);
         let entry: Entry = serde_json::from_str(&entry).unwrap();
-        assert_eq!(view.encode(key, &entry), stored);
+        assert_eq!(view.encode(key, &entry, &[]), stored);
         view.apply(read, stored.as_bytes());
         assert_eq!(view.get(key), Some(&entry));
     }
+    let bundle = r#"{"key":{"message":{"topic_id":"AAAAAAAAAAAAAAAAAAAA_w","partition":2,"offset":-300}},"read":4,"entry":{"topic":"jobs","deliveries":0,"postponements":1,"due":0,"state":{"bundle":{"count":1,"last_due":0}}},"others":[[2,7,{"topic":"jobs","deliveries":0,"due":0,"state":"closed"}]]}"#;
+    view.apply(4, bundle.as_bytes());
+    assert_eq!(view.get(key(7)), Some(&waiting().closed(at(0))));
+    assert!(
+        view.get(key(-300))
+            .is_some_and(|it| it.is_bundle() && it.is_retry())
+    );
     assert_eq!(
         topic_name(&"jobs".parse().unwrap()).as_str(),
         "__sluice-deliveries-jobs-d256d3bc"
@@ -224,9 +233,9 @@ fn the_stored_format_does_not_change() {
 #[test]
 fn messages_of_a_topic_that_was_taken_out_wait_until_it_is_back() {
     let mut view = view(0);
-    view.apply(0, &view.encode(key(1), &waiting()));
+    view.apply(0, &view.encode(key(1), &waiting(), &[]));
     let dead = open().dead(LetterReason::Rejected, at(0));
-    view.apply(1, &view.encode(key(2), &dead));
+    view.apply(1, &view.encode(key(2), &dead, &[]));
     for (topic, count) in [("images", 0), ("jobs", 1)] {
         view.configure(spec(topic));
         assert_eq!(view.due(Schedule::Deliverable, at(0)).count(), count);
@@ -237,7 +246,7 @@ fn messages_of_a_topic_that_was_taken_out_wait_until_it_is_back() {
 }
 
 fn append(view: &mut View, key: RecordKey, entry: &Entry) {
-    view.apply(view.end(), &view.encode(key, entry));
+    view.apply(view.end(), &view.encode(key, entry, &[]));
     view.advance(0, view.end());
 }
 
@@ -322,10 +331,111 @@ fn delayed_entries_are_seldom_copied_and_keep_no_finished_ones_in_memory() {
     assert!((1..=CHANGES * 35 / 100).contains(&copies), "{copies}");
 }
 
+/// Returns a record with its padding.
+fn encode(view: &View, key: RecordKey, write: &Write) -> Vec<Bytes> {
+    let mut values = vec![view.encode(key, &write.entry, &write.others)];
+    values.resize(1 + write.others.len(), Bytes::new());
+    values
+}
+
+fn apply_all(view: &mut View, values: &[Bytes]) {
+    values.iter().for_each(|it| view.apply(view.end(), it));
+    view.advance(0, view.end());
+}
+
+#[test]
+fn any_number_of_waiting_messages_needs_little_memory_and_comes_in_order() {
+    const COUNT: i64 = 40_000;
+    let (mut view, mut contents) = (View::new(spec("jobs"), 2_000, 0), HashMap::new());
+    let mut settle = |view: &mut View, now| loop {
+        let rules = view.rules(now);
+        for mut group in bundles::surplus(view) {
+            while let Some(bundle) = NewBundle::take_from(&mut group) {
+                let write = bundle.pack(view, rules).unwrap();
+                apply_all(view, &encode(view, bundle.key, &write));
+                contents.insert(bundle.key, write.content.unwrap());
+            }
+        }
+        if view.has_old_entries() {
+            view.forget_finished(|_| false);
+        }
+        assert!(view.unfinished() < 7_200 && view.bytes() < 14_000 * 400);
+        let Some(key) = bundles::next_bundle(view, now) else {
+            break;
+        };
+        let messages = bundles::decode(key, &contents.remove(&key).unwrap()).unwrap();
+        let write = bundles::unpack(view, key, &messages, rules).unwrap();
+        apply_all(view, &encode(view, key, &write));
+    };
+    let entry = |offset: i64| Entry {
+        deliveries: (offset % 3) as u16,
+        ..waiting().delayed(at(100 + offset * 7_919 % COUNT))
+    };
+    for offset in 0..COUNT {
+        append(&mut view, key(offset), &entry(offset));
+        settle(&mut view, at(0));
+    }
+    let counts = |view: &View, now| {
+        let delayed = view.status(now, |_| true).delayed;
+        [view.depth(now, |_| true) as i64, delayed as i64]
+    };
+    assert_eq!(counts(&view, at(0)), [0, COUNT]);
+    assert_eq!(counts(&view, at(100 + COUNT)), [COUNT, 0]);
+    for second in (0..COUNT).step_by(500) {
+        let now = at(100 + second + 499);
+        settle(&mut view, now);
+        let due = view.due(Schedule::Deliverable, now);
+        let due = Vec::from_iter(due.map(|(key, entry)| (key, entry.clone())));
+        assert_eq!(due.len(), 500);
+        for (key, found) in due {
+            assert_eq!(found, entry(key.offset));
+            append(&mut view, key, &found.closed(now));
+        }
+    }
+    assert_eq!(view.unfinished(), 0);
+}
+
+#[test]
+fn a_bundle_is_void_if_its_writer_has_missed_a_change_or_a_purge() {
+    let purge = waiting().with(EntryState::Purge(1), at(0));
+    for (changed, entry, depth, is_valid) in [
+        (key(3), waiting(), 3, true),
+        (key(2), waiting().closed(at(0)), 1, false),
+        (purge::purge_key(key(0).partition), purge, 2, false),
+    ] {
+        let (mut view, mut group) = (view(0), vec![(key(1), waiting()), (key(2), waiting())]);
+        group.iter().for_each(|it| append(&mut view, it.0, &it.1));
+        let bundle = NewBundle::take_from(&mut group).unwrap();
+        let write = bundle.pack(&view, view.rules(at(0))).unwrap();
+        let late = encode(&view, bundle.key, &write);
+        append(&mut view, changed, &entry);
+        apply_all(&mut view, &late);
+        assert_eq!(view.get(key(1)).unwrap().is_done(), is_valid);
+        assert_eq!(view.depth(at(0), |_| true), depth);
+        view.configure(spec("images"));
+        assert_eq!(bundles::next_bundle(&view, at(0)), None);
+    }
+}
+
+#[test]
+fn an_unconfirmed_acknowledgement_expires_if_its_message_can_be_in_a_bundle() {
+    let mut view = view(0);
+    view.reset(0, at(5));
+    let (topic, rules) = (waiting().topic, view.rules(at(7)));
+    let ack = |age| Entry::acknowledge_unconfirmed(None, &topic, NEW, age, rules).err();
+    assert_eq!(
+        [SECOND, 3 * SECOND].map(ack),
+        [None, Some(Outcome::Expired)]
+    );
+}
+
 // INV-571
 #[test]
 fn a_refusal_and_a_write_that_have_not_seen_each_other_do_not_both_count() {
-    let records = [view(0).encode_refusal(NEW), view(0).encode(key(1), &open())];
+    let records = [
+        view(0).encode_refusal(NEW),
+        view(0).encode(key(1), &open(), &[]),
+    ];
     for order in [[0, 1], [1, 0]] {
         let mut view = view(0);
         for (offset, index) in (0..).zip(order) {
@@ -417,7 +527,7 @@ proptest! {
                 NodeOp::Prepare(offset) => {
                     let mut entry = view.get(key(offset)).cloned().unwrap_or_else(waiting);
                     entry.deliveries += 1;
-                    *prepared = Some((offset, view.encode(key(offset), &entry)));
+                    *prepared = Some((offset, view.encode(key(offset), &entry, &[])));
                 }
                 NodeOp::Append => {
                     if let Some((offset, record)) = prepared.take() {

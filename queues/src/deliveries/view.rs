@@ -16,6 +16,9 @@
 //! A read can be outdated, and a write that has timed out can still arrive. So a node tells a worker
 //! that its receipt has expired only after it has written a valid record that says so. For this, the
 //! first rule also holds for records that name the same receipt.
+//!
+//! A record can change many entries, all or none. An empty record follows for each of the others, so
+//! that the window also limits the entries that a reader must remember.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -24,6 +27,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sluice_types::{Offset, Partition, QueueSpec, Timestamp, TopicId};
 
+use super::bundles::{StoredMessages, from_stored, to_stored};
 use super::entry::{Entry, EntryRules, EntryState, between};
 use super::letters::{redrive_key, redrive_progress};
 use super::purge::{purge_key, purged_before};
@@ -39,6 +43,28 @@ const ENTRY_BYTES: usize = 400;
 /// entries that wait for long cause one copy for every three other records at most.
 const RECORDS_PER_COPY: i64 = 4;
 
+/// The copy of a bundle counts as one more for this number of its messages.
+const PACKED_PER_COPY: usize = 20;
+
+/// Holds what one record changes.
+pub(super) struct Write {
+    pub(super) entry: Entry,
+    /// The messages that are packed or unpacked, if the entry is that of a bundle.
+    pub(super) others: Vec<(RecordKey, Entry)>,
+    /// The content of a bundle.
+    pub(super) content: Option<Bytes>,
+}
+
+impl From<Entry> for Write {
+    fn from(entry: Entry) -> Self {
+        Self {
+            entry,
+            others: Vec::new(),
+            content: None,
+        }
+    }
+}
+
 /// Is the value of a record in the log, as JSON. This format is stored: change it compatibly.
 #[derive(Serialize, Deserialize)]
 struct LogRecord {
@@ -46,12 +72,15 @@ struct LogRecord {
     /// The writer had read all records before this offset.
     read: i64,
     entry: Entry,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    others: StoredMessages,
 }
 
 /// Says what an entry is about.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum StoredKey {
+    /// Also a bundle and the lock for purges, with negative offsets.
     Message {
         topic_id: TopicId,
         partition: Partition,
@@ -104,6 +133,11 @@ struct Index {
     deliverable: BTreeSet<(Timestamp, RecordKey)>,
     last_deliveries: BTreeSet<(Timestamp, RecordKey)>,
     letters: BTreeSet<(Timestamp, RecordKey)>,
+    bundles: BTreeSet<(Timestamp, RecordKey)>,
+    /// How many of the deliverable entries are waiting.
+    waiting: usize,
+    /// The messages in all bundles.
+    packed: usize,
     unfinished: usize,
     /// The unfinished messages of the topics that the queue reads now.
     active: usize,
@@ -119,6 +153,8 @@ pub(crate) enum Schedule {
     LastDeliveries,
     /// Dead letters that must be written.
     Letters,
+    /// Bundles, which are due with their first message.
+    Bundles,
 }
 
 impl Index {
@@ -143,6 +179,8 @@ impl Index {
                 entry.due
             };
             Some((&mut self.letters, due))
+        } else if entry.is_bundle() {
+            Some((&mut self.bundles, entry.due))
         } else if entry.is_last_delivery(max_deliveries) {
             Some((&mut self.last_deliveries, entry.due))
         } else {
@@ -157,7 +195,13 @@ impl Index {
             .extend(receipts.map(|receipt| (*receipt, key)));
         self.detail_bytes += entry.detail.as_deref().map_or(0, str::len);
         self.unfinished += usize::from(!entry.is_done());
-        self.active += usize::from(!entry.is_done() && spec.topics.contains(entry.source()));
+        if !entry.is_done() && spec.topics.contains(entry.source()) {
+            self.active += 1;
+            self.waiting += usize::from(entry.state == EntryState::Waiting);
+        }
+        if let EntryState::Bundle { count, .. } = entry.state {
+            self.packed += count;
+        }
         if let Some((schedule, due)) = self.schedule(entry, spec) {
             schedule.insert((due, key));
         }
@@ -169,7 +213,13 @@ impl Index {
         }
         self.detail_bytes -= entry.detail.as_deref().map_or(0, str::len);
         self.unfinished -= usize::from(!entry.is_done());
-        self.active -= usize::from(!entry.is_done() && spec.topics.contains(entry.source()));
+        if !entry.is_done() && spec.topics.contains(entry.source()) {
+            self.active -= 1;
+            self.waiting -= usize::from(entry.state == EntryState::Waiting);
+        }
+        if let EntryState::Bundle { count, .. } = entry.state {
+            self.packed -= count;
+        }
         if let Some((schedule, due)) = self.schedule(entry, spec) {
             schedule.remove(&(due, key));
         }
@@ -227,7 +277,12 @@ impl View {
     }
 
     /// Returns the record that gives a message this entry, unless another writer is faster.
-    pub(super) fn encode(&self, key: RecordKey, entry: &Entry) -> Bytes {
+    pub(super) fn encode(
+        &self,
+        key: RecordKey,
+        entry: &Entry,
+        others: &[(RecordKey, Entry)],
+    ) -> Bytes {
         let (topic_id, partition) = (key.partition.topic, key.partition.partition);
         let key = match entry.state {
             EntryState::LetterKey(_) => StoredKey::LetterKey,
@@ -249,6 +304,7 @@ impl View {
             key,
             read: self.end,
             entry: entry.clone(),
+            others: to_stored(others),
         };
         // Only maps with keys of other types than text cannot be written.
         serde_json::to_vec(&record).unwrap_or_default().into()
@@ -265,20 +321,33 @@ impl View {
     /// Applies the next record. One that no node has written is void.
     pub(super) fn apply(&mut self, offset: i64, value: &[u8]) {
         self.end = offset + 1;
-        let Some((key, read, entry)) = decode(value) else {
+        if value.is_empty() {
+            return;
+        }
+        let Some((key, read, Write { entry, others, .. })) = decode(value) else {
             let refusal = serde_json::from_slice::<Refusal>(value);
             if !refusal.is_ok_and(|it| self.admit(offset, it.read, None, &[it.expired])) {
                 self.void.insert(offset);
             }
             return;
         };
-        if !self.admit(offset, read, Some(key), &entry.receipts) {
+        let mut is_valid = self.admit(offset, read, Some(key), &entry.receipts);
+        for (other, _) in &others {
+            // A bundle that a purge has not seen would count its purged messages.
+            let purge = self.last_offsets.get(&purge_key(other.partition));
+            is_valid &= purge.copied() < Some(read);
+            is_valid &= self.admit(offset, read, Some(*other), &[]);
+        }
+        if !is_valid {
             self.void.insert(offset);
             return;
         }
         let was_purged_before = self.purged_before(key.partition);
         self.insert(key, offset, entry);
         self.has_new_purge |= self.purged_before(key.partition) > was_purged_before;
+        for (key, entry) in others {
+            self.insert(key, offset, entry);
+        }
     }
 
     fn close_purged(&mut self) {
@@ -401,6 +470,7 @@ impl View {
             Schedule::Deliverable => &self.index.deliverable,
             Schedule::LastDeliveries => &self.index.last_deliveries,
             Schedule::Letters => &self.index.letters,
+            Schedule::Bundles => &self.index.bundles,
         };
         keys.iter().copied()
     }
@@ -423,6 +493,16 @@ impl View {
 
     pub(super) fn active(&self) -> usize {
         self.index.active
+    }
+
+    /// Counts the waiting messages that are not packed, of the topics that the queue reads now.
+    pub(super) fn waiting(&self) -> usize {
+        self.index.waiting
+    }
+
+    /// Returns what it costs to write all unfinished entries again, in copies of a plain one.
+    pub(super) fn copy_cost(&self) -> usize {
+        self.index.unfinished + self.index.packed / PACKED_PER_COPY
     }
 
     /// Estimates the memory of the entries.
@@ -477,16 +557,15 @@ impl View {
     /// Counts the messages that workers have or can get now. `exists` says whether a topic of the
     /// queue has this id.
     pub(crate) fn depth(&self, now: Timestamp, exists: impl Fn(TopicId) -> bool) -> u64 {
-        let entries = self.entries.iter().filter(|(key, (_, entry))| {
-            let is_counted = match entry.state {
-                EntryState::Waiting => entry.due <= now,
-                EntryState::Claimed(_) | EntryState::Open(_) => true,
-                _ => false,
-            };
+        let entries = self.entries().filter(|(key, entry)| {
             let has_record = entry.origin.is_some() || exists(key.partition.topic);
-            is_counted && has_record && self.spec.topics.contains(entry.source())
+            has_record && self.spec.topics.contains(entry.source())
         });
-        entries.count() as u64
+        let counts = entries.map(|(_, entry)| match entry.state {
+            EntryState::Claimed(_) | EntryState::Open(_) => 1,
+            _ => entry.due_and_delayed(now).0 as u64,
+        });
+        counts.sum()
     }
 
     /// Counts the delayed messages, the unwritten letters, and the open messages whose receipts
@@ -498,8 +577,8 @@ impl View {
     ) -> ShareMemberStatus {
         let mut status = ShareMemberStatus::default();
         for (key, (_, entry)) in &self.entries {
+            status.delayed += entry.due_and_delayed(now).1;
             match &entry.state {
-                EntryState::Waiting => status.delayed += usize::from(entry.due > now),
                 EntryState::Open(since)
                     if entry.due > now && entry.receipts.last().is_some_and(&matches) =>
                 {
@@ -537,7 +616,7 @@ pub(super) fn position(key: RecordKey, entry: &Entry) -> (Partition, Offset) {
     }
 }
 
-fn decode(value: &[u8]) -> Option<(RecordKey, i64, Entry)> {
+fn decode(value: &[u8]) -> Option<(RecordKey, i64, Write)> {
     let record: LogRecord = serde_json::from_slice(value).ok()?;
     let key = match record.key {
         StoredKey::Message {
@@ -558,5 +637,9 @@ fn decode(value: &[u8]) -> Option<(RecordKey, i64, Entry)> {
         } => purge_key(PartitionKey { topic, partition }),
         StoredKey::LetterKey => place_of_key(),
     };
-    Some((key, record.read, record.entry))
+    let write = Write {
+        others: from_stored(key, record.others),
+        ..record.entry.into()
+    };
+    Some((key, record.read, write))
 }

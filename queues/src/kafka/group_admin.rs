@@ -17,7 +17,7 @@ use kacrab_protocol::generated::{
     incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
 };
 use sluice_types::{GroupId, TopicName, TopicPartition};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::client::KafkaClient;
 use super::error::Error;
@@ -233,12 +233,14 @@ impl KafkaClient {
     }
 
     /// Moves a share group to these offsets, in the partitions in which it is far behind. Kafka
-    /// forgets all acknowledgements then, so the group must not be about to pass the offsets.
+    /// forgets all acknowledgements then, so the group must not be about to pass the offsets. It is
+    /// not moved after the time `until`.
     pub(crate) async fn skip_backlog(
         &self,
         group: &GroupId,
         partitions: &BTreeMap<PartitionKey, PartitionLeader>,
         ends: &BTreeMap<TopicPartition, i64>,
+        until: Instant,
     ) -> Result<(), crate::Error> {
         let firsts = self.offsets(partitions, EARLIEST).await?;
         let far_behind = |progress: BTreeMap<PartitionKey, GroupProgress>| {
@@ -252,8 +254,12 @@ impl KafkaClient {
         };
         while !far_behind(self.group_progress(group).await?).is_empty() {
             self.remove_members(group).await?;
-            // Read again now that the group stands still: another purge may have moved it.
+            // Read again: its members have gone on meanwhile.
             let far = far_behind(self.group_progress(group).await?);
+            if Instant::now() >= until {
+                let text = "the share group was not moved in time".to_owned();
+                return Err(crate::Error::KafkaUnavailable(text));
+            }
             if self.try_to_move_group(group, far).await? {
                 break;
             }

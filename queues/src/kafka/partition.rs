@@ -48,17 +48,28 @@ impl KafkaClient {
         leader: &PartitionLeader,
         offset: i64,
     ) -> Result<Fetched, Error> {
+        self.fetch_up_to(key, leader, offset, FETCH_BYTES).await
+    }
+
+    /// Like [`fetch`](Self::fetch). The first batch is returned even if it exceeds `max_bytes`.
+    pub(crate) async fn fetch_up_to(
+        &self,
+        key: PartitionKey,
+        leader: &PartitionLeader,
+        offset: i64,
+        max_bytes: i32,
+    ) -> Result<Fetched, Error> {
         let partition = FetchPartition {
             partition: key.partition.get(),
             current_leader_epoch: leader.epoch,
             fetch_offset: offset,
-            partition_max_bytes: FETCH_BYTES,
+            partition_max_bytes: max_bytes,
             ..FetchPartition::default()
         };
         let request = FetchRequestData {
             // The broker responds at once, unless it must read from remote storage.
             max_wait_ms: 0,
-            max_bytes: FETCH_BYTES,
+            max_bytes,
             topics: vec![FetchTopic {
                 topic_id: kafka_uuid(key.topic),
                 partitions: vec![partition],

@@ -18,6 +18,10 @@ use crate::retry::FailureCount;
 /// noticing it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The same while a partition has no leader or its leader is not connected. The failures of that
+/// connection also cause a lookup, but after up to 2 s.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(300);
+
 /// How long to wait between two requests for metadata at least.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -28,7 +32,7 @@ pub(super) async fn run(context: Arc<ShareMemberContext>, member_id: String) {
     let mut failures = FailureCount::default();
     loop {
         let interval = match find(&context).await {
-            Ok(brokers) => {
+            Ok((brokers, lacks_leaders)) => {
                 for broker in brokers {
                     if running.get(&broker).is_none_or(AbortHandle::is_finished) {
                         let task = broker::run(context.clone(), broker, member_id.clone());
@@ -36,7 +40,10 @@ pub(super) async fn run(context: Arc<ShareMemberContext>, member_id: String) {
                     }
                 }
                 failures.reset();
-                REFRESH_INTERVAL
+                match lacks_leaders || context.read(|state, _| state.has_offline_broker()) {
+                    true => SEARCH_INTERVAL,
+                    false => REFRESH_INTERVAL,
+                }
             }
             Err(error) => {
                 let delay = failures.add("cannot find the partitions", &error);
@@ -61,11 +68,12 @@ async fn wait_until_unwatched(context: &ShareMemberContext) {
     }
 }
 
-/// Finds the leaders. Returns the brokers that need a task.
-pub(super) async fn find(context: &ShareMemberContext) -> Result<Vec<BrokerId>, Error> {
+/// Finds the leaders. Returns the brokers that need a task, and whether a partition has no leader.
+pub(super) async fn find(context: &ShareMemberContext) -> Result<(Vec<BrokerId>, bool), Error> {
     let leaders = context.resources.client.leaders(context.topics()).await?;
     if leaders.missing.len() == context.topics().len() {
         return Err(Error::TopicNotFound(leaders.missing));
     }
-    Ok(context.update(|state, now| state.set_leaders(leaders.partitions, now)))
+    let brokers = context.update(|state, now| state.set_leaders(leaders.partitions, now));
+    Ok((brokers, leaders.lacks_leaders))
 }

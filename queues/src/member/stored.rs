@@ -14,7 +14,7 @@ use super::context::ShareMemberContext;
 use crate::Outcome;
 use crate::delay::delayed_until;
 use crate::deliveries::{
-    Content, Decision, Entry, EntryRules, EntryState, Schedule, Target, between, later, now,
+    Content, Decision, Entry, EntryRules, EntryState, Schedule, Target, View, between, later, now,
 };
 use crate::kafka::PartitionKey;
 use crate::retry::FailureCount;
@@ -89,16 +89,20 @@ impl Claimer<'_> {
             work.as_mut().enable();
             changes.mark_unchanged();
             self.paused.retain(|_, until| *until > Instant::now());
-            let is_read = |key: &RecordKey| !self.paused.contains_key(&key.partition);
-            let next = log
-                .view()
-                .scheduled(Schedule::Deliverable)
-                .find(|(_, key)| is_read(key));
-            let wait = next.map_or(SYNC_INTERVAL, |(due, _)| between(now(), due));
+            let takes_retries = context.read(|state, _| state.max_retries()) > 0;
+            let last = Timestamp::from_millis(i64::MAX);
+            let next = self
+                .claimable(&log.view(), last, takes_retries)
+                .next()
+                .map(|it| it.1.due);
+            let wait = next.map_or(SYNC_INTERVAL, |due| between(now(), due));
             let can_claim = wait.is_zero() && context.resources.memory.has_room();
             let wanted = context.update(|state, now| state.expect_claims(can_claim, now));
             if !wait.is_zero() {
-                let _ = timeout(wait.min(SYNC_INTERVAL), changes.changed()).await;
+                tokio::select! {
+                    _ = timeout(wait.min(SYNC_INTERVAL), changes.changed()) => {}
+                    () = work, if !takes_retries => {}
+                }
             } else if !*context.is_ready.borrow() {
                 let _ = timeout(SYNC_INTERVAL, context.wait_until_ready()).await;
             } else if wanted == 0 || !can_claim {
@@ -109,14 +113,31 @@ impl Claimer<'_> {
         }
     }
 
+    fn claimable<'a>(
+        &'a self,
+        view: &'a View,
+        until: Timestamp,
+        takes_retries: bool,
+    ) -> impl Iterator<Item = (RecordKey, &'a Entry)> {
+        view.due(Schedule::Deliverable, until)
+            .filter(move |(key, entry)| {
+                !self.paused.contains_key(&key.partition) && (takes_retries || !entry.is_retry())
+            })
+    }
+
     /// Returns up to `count` messages that are due, to be read as the member's Kafka user.
     fn choose(&self, count: usize) -> Vec<(RecordKey, Entry)> {
+        let max_retries = self.context.read(|state, _| state.max_retries());
         let view = self.context.resources.log.view();
-        let due = view.due(Schedule::Deliverable, now());
-        let due = due.filter(|(key, _)| !self.paused.contains_key(&key.partition));
+        let due = self.claimable(&view, now(), max_retries > 0);
         let due: Vec<_> = due.take(count * (1 + self.skipped_claims)).collect();
+        let mut retries = 0;
         let chosen = due[due.len().saturating_sub(count)..]
             .iter()
+            .filter(|(_, entry)| {
+                retries += usize::from(entry.is_retry());
+                !entry.is_retry() || retries <= max_retries
+            })
             .map(|(key, entry)| {
                 let user = self.context.queue.user.clone();
                 (
@@ -252,9 +273,7 @@ pub(crate) fn decide(
         (_, Some(entry)) if claimed.as_ref() == Some(&entry.state) => entry.clone(),
         (Source::Broker(_), None) => new(),
         // If another member had finished the message since, the view would have its entry.
-        (Source::Lost(since), None) if later(rules.complete_since, now - since) < rules.now => {
-            new()
-        }
+        (Source::Lost(since), None) if rules.is_complete_for(now - since) => new(),
         // Another member has got the message from the share group, and has not delivered it yet.
         (Source::Broker(_) | Source::Lost(_), Some(entry))
             if has_client && entry.state == EntryState::Waiting && entry.deliveries == 0 =>

@@ -281,6 +281,11 @@ impl<W, S> QueueState<W, S> {
         })
     }
 
+    pub(crate) fn has_offline_broker(&self) -> bool {
+        let mut brokers = self.brokers.values();
+        brokers.any(|broker| broker.activity == Activity::Offline)
+    }
+
     /// Returns whether a broker leads a partition. If not, it is forgotten.
     pub(crate) fn is_leader(&mut self, broker: BrokerId) -> bool {
         let is_leader = |state: &BrokerState| !state.partitions.is_empty();

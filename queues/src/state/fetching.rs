@@ -349,6 +349,7 @@ impl<W, S> QueueState<W, S> {
             value: content.value,
             headers: content.headers,
             delivery_count: 1,
+            postponements: 0,
             is_unreadable: false,
         };
         let stage = Stage::Spare(now + SPARE_TIME);

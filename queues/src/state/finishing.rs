@@ -23,6 +23,8 @@ pub(crate) struct LogAck {
     pub(crate) receipt: ReceiptNumber,
     pub(crate) key: RecordKey,
     pub(crate) topic: TopicName,
+    /// When the share group has last confirmed the lock.
+    pub(crate) locked_at: Instant,
 }
 
 /// Tracks a client's acknowledgement until the broker or the delivery log has decided about it.
@@ -75,6 +77,7 @@ impl<W, S> QueueState<W, S> {
                         receipt,
                         key,
                         topic,
+                        locked_at: held.lock.since,
                     },
                     replies: vec![reply],
                     is_sent_to_log: false,

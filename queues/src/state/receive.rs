@@ -69,6 +69,8 @@ pub(super) struct WaitingReceives<W> {
     next_id: u64,
     /// How many messages all of them want.
     wanted: usize,
+    /// How many of these can be retries.
+    retries: usize,
 }
 
 impl<W> Default for WaitingReceives<W> {
@@ -79,6 +81,7 @@ impl<W> Default for WaitingReceives<W> {
             extended: BTreeSet::new(),
             next_id: 0,
             wanted: 0,
+            retries: 0,
         }
     }
 }
@@ -89,6 +92,7 @@ impl<W> WaitingReceives<W> {
         let id = ReceiveId(self.next_id);
         self.next_id += 1;
         self.wanted += request.max_messages;
+        self.retries += request.retries();
         let timer = request.wait_until.max(now);
         self.in_time.insert((timer, id));
         let waiting = WaitingReceive {
@@ -107,6 +111,7 @@ impl<W> WaitingReceives<W> {
         self.in_time.remove(&(waiting.timer, id));
         self.extended.remove(&(waiting.timer, id));
         self.wanted -= waiting.request.max_messages;
+        self.retries -= waiting.request.retries();
         Some(waiting)
     }
 
@@ -213,6 +218,14 @@ impl<W, S> QueueState<W, S> {
             self.effects.has_work = true;
         }
         Ok(id)
+    }
+
+    /// Returns how many messages to claim at most that a worker has had before.
+    pub(crate) fn max_retries(&self) -> usize {
+        match self.waiting.retries < self.waiting.wanted {
+            true => self.waiting.retries,
+            false => usize::MAX,
+        }
     }
 
     /// Ends a request whose client does not wait any more.

@@ -166,8 +166,9 @@ impl PushWorkload {
         for letter in &letters {
             assert_eq!(letter.text(), "bad", "{letter:?}");
             let message = crate::queue_checker::original(letter).expect("it has its origin");
+            // When the endpoint closes its connections, it may not have read a request yet.
             assert!(
-                attempts[&message].len() >= MAX_DELIVERIES as usize,
+                attempts[&message].len() + 1 >= MAX_DELIVERIES as usize,
                 "{letter:?}"
             );
         }

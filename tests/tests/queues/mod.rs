@@ -42,6 +42,7 @@ mod waiting_messages;
 use std::time::Duration;
 
 use futures::future::join;
+use kacrab_protocol::crc::crc32c;
 use serde_json::{Value, json};
 use sluice_tests::kafka::StoredRecord;
 use sluice_tests::queue::{ReceiptOutcome, ReceivedMessage};
@@ -110,6 +111,14 @@ async fn reject_next(queue: &TestQueue, count: usize) -> Vec<ReceivedMessage> {
 /// Returns the name of the default topic for the dead letters of a queue.
 fn letter_topic(queue: &TestQueue) -> String {
     format!("{}.dead-letters", queue.name())
+}
+
+/// Returns the name of the topic with the delivery log of a queue.
+fn log_topic(queue: &str) -> String {
+    format!(
+        "__sluice-deliveries-{queue}-{:08x}",
+        crc32c(queue.as_bytes())
+    )
 }
 
 /// Waits until the topic `letters` has this number of dead letters, and returns them.

@@ -1,16 +1,21 @@
 //! Tests queues on several nodes, which are killed, frozen, cut off and stopped.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::json;
+use sluice_tests::kafka::TestRecord;
 use sluice_tests::queue::ReceiptOutcome::{Confirmed, Expired, NotConfirmed};
 use sluice_tests::queue::ReceivedMessage;
 use sluice_tests::{
     TestCluster, TestClusterBuilder, TestKafka, TestNetwork, TestQueue, eventually, unique,
 };
+use sluice_types::{Clock, SystemClock};
 use tokio::time::Instant;
 
-use super::{DEADLINE, delivery_counts, offsets, wait_for_description, wait_until_stored};
+use super::{
+    DEADLINE, delivery_counts, log_topic, offsets, wait_for_description, wait_until_stored,
+};
 
 /// Starts three nodes, and creates a topic with this number of messages. Returns its queue, once
 /// for each node.
@@ -159,4 +164,73 @@ async fn workers_keep_their_messages_when_their_node_stops() {
     assert_eq!(cluster.wait_for_exit(1, DEADLINE).await, Some(0));
     queues[2].ack(&[messages, others].concat()).await;
     wait_for_description(&queues[2], "depth", 0).await;
+}
+
+/// Writes records that are due within the time `spread`, then some that wait for hours, then one
+/// without a delay. With this memory, the delivery log is full at 17,000 entries. Returns its topic.
+async fn pass_waiting_messages(soon: i64, spread: Duration, late: i64) -> String {
+    let (cluster, queues) =
+        start_configured(0, |it| it.env("SLUICE_LIMITS__QUEUE_OPEN_BYTES", "4MiB")).await;
+    let (kafka, body) = (
+        TestKafka::shared().await,
+        queues[0].receive_body(&json!({})),
+    );
+    let now = || SystemClock.now().as_millis();
+    let (start, spread) = (now(), spread.as_millis() as i64);
+    let due = |offset: i64| match offset {
+        _ if offset < soon => start + spread / 2 + offset * 7_919 % (spread / 2),
+        _ if offset < soon + late => start + 40_000_000,
+        _ => 0,
+    };
+    for first in (0..=soon + late).step_by(1_000) {
+        let records = (first..=(soon + late).min(first + 999))
+            .map(|it| TestRecord::value("").header("sluice-deliver-at", due(it).to_string()));
+        let written = kafka.produce(body["topics"][0].as_str().unwrap(), records);
+        written.await.unwrap();
+    }
+    let work = async |queue: &TestQueue, done: &mut BTreeSet<i64>| {
+        let options = json!({"max_records": 1_000, "timeout_ms": 300_000});
+        let messages = queue.receive(options).await;
+        for message in &messages {
+            assert!(due(message.offset) <= now(), "{message:?} is early");
+            assert!(done.insert(message.offset), "{message:?} came again");
+        }
+        assert!(!messages.is_empty(), "only {} have come", done.len());
+        ack_until_known(queue, &messages).await;
+    };
+    let mut done = BTreeSet::new();
+    while !done.contains(&(soon + late)) {
+        work(&queues[0], &mut done).await;
+    }
+    cluster.kill(0).await;
+    while done.len() as i64 <= soon {
+        work(&queues[1 + done.len() % 2], &mut done).await;
+    }
+    eventually(DEADLINE, "only the late messages are left", async || {
+        // Kafka delivers the messages again that the killed node had not stored yet.
+        let passing = queues[1].post("receive", json!({"timeout_ms": 0})).await;
+        if passing.status() == Some(200) {
+            assert_eq!(ReceivedMessage::all_of(&passing.response()), []);
+        }
+        let shown = queues[1].describe().await.expect(200);
+        let counts = [shown["depth"].clone(), shown["delayed"].clone()];
+        (counts == [0, late]).then_some(()).ok_or(counts)
+    })
+    .await;
+    queues[2].post("purge", json!({})).await.expect(204);
+    wait_for_description(&queues[1], "delayed", 0).await;
+    log_topic(queues[0].name())
+}
+
+#[tokio::test]
+async fn more_delayed_messages_than_fit_into_memory_hold_up_no_other() {
+    pass_waiting_messages(3_000, Duration::from_secs(8), 17_000).await;
+}
+
+#[tokio::test]
+#[ignore = "takes four minutes: make soak"]
+async fn delayed_messages_survive_the_truncation_of_the_delivery_log() {
+    let log = pass_waiting_messages(20_000, Duration::from_secs(180), 100_000).await;
+    let watermarks = TestKafka::shared().await.watermarks(&log).await.unwrap();
+    assert!(watermarks[&0].0 > 0, "{watermarks:?}");
 }

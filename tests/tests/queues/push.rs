@@ -1,6 +1,8 @@
 //! Tests queues that deliver their messages to a URL.
 
 use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
@@ -8,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use reqwest::Method;
 use ring::hmac;
 use serde_json::{Value, json};
+use sluice_tests::certificates::{PortFiles, TestCa};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::{
     AccessFile, EndpointOutage, EndpointResponse, PushWorkload, PushedRequest, SeededRng,
@@ -362,6 +365,51 @@ async fn while_nothing_succeeds_there_is_no_dead_letter_and_probes_find_a_good_m
     })
     .await;
     setup.wait_for_push("state", "active").await;
+}
+
+#[tokio::test]
+async fn purged_messages_are_not_sent_when_the_endpoint_is_back() {
+    let status = Arc::new(AtomicU16::new(500));
+    let current = Arc::clone(&status);
+    let endpoint = TestEndpoint::start(move |_| current.load(Ordering::SeqCst).into());
+    let setup = Setup::start(TestNode::builder(), endpoint).await;
+    setup.write("old", 200).await;
+    setup.configure(5, json!({"backoff_ms": 1})).await;
+    setup.wait_for_push("state", "down").await;
+    setup.queue.post("purge", json!({})).await.expect(204);
+    setup.wait_for_push("open_requests", 0).await;
+    status.store(200, Ordering::SeqCst);
+    setup.write("new", 5).await;
+    setup.wait_for_requests(200, 5).await;
+    let shown = wait_for_description(&setup.queue, "depth", 0).await;
+    assert_eq!([&shown["delayed"], &shown["dead_letters"]], [0, 0]);
+    let accepted = setup.wait_for_requests(200, 5).await;
+    assert!(accepted.iter().all(|it| it.body == b"new"), "{accepted:?}");
+}
+
+#[tokio::test]
+async fn https_needs_a_trusted_certificate_for_the_host() {
+    let (files, endpoint) = (PortFiles::create(&TestCa::new()), accepting());
+    endpoint.set_certificate(&TestCa::new().issue());
+    let node = TestNode::builder().env("SSL_CERT_FILE", files.path("ca.crt").display());
+    let setup = Setup::start(node, endpoint).await;
+    setup.write("secret", 1).await;
+    setup.configure(1, json!({})).await;
+    let down = setup.wait_for_push("state", "down").await;
+    assert!(down["error"].to_string().contains("certificate"), "{down}");
+    let other_host = files.ca().issue_for(&["example.com"]);
+    setup.endpoint.set_certificate(&other_host);
+    eventually(DEADLINE, "the name is refused", async || {
+        let error = setup.queue.describe().await.expect(200)["push"]["error"].to_string();
+        error
+            .contains("not valid for name")
+            .then_some(())
+            .ok_or(error)
+    })
+    .await;
+    assert!(setup.endpoint.requests().is_empty());
+    setup.endpoint.set_certificate(&files.ca().issue());
+    assert_eq!(setup.wait_for_requests(200, 1).await[0].body, b"secret");
 }
 
 // INV-643

@@ -111,6 +111,7 @@ impl QueueFixture {
     fn request(&self, max_messages: usize) -> Receive {
         Receive {
             max_messages,
+            max_retries: None,
             response_limit: Arc::new(u64::MAX),
             wait_until: self.now + Duration::from_secs(20),
             visibility: MINUTE,
@@ -260,8 +261,13 @@ impl QueueFixture {
 
     fn apply_log_ack(&mut self, ack: &LogAck) -> Outcome {
         let current = self.log.get(&ack.key);
-        let decision =
-            Entry::acknowledge_unconfirmed(current, &ack.topic, ack.receipt, self.rules());
+        let decision = Entry::acknowledge_unconfirmed(
+            current,
+            &ack.topic,
+            ack.receipt,
+            self.now - ack.locked_at,
+            self.rules(),
+        );
         let written = decision.map(|entry| self.log.insert(ack.key, entry));
         written.err().unwrap_or(Outcome::Confirmed)
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kacrab_protocol::generated::{ErrorCode, FetchResponseData};
-use sluice_queues::{Action, Outcome};
+use sluice_queues::{Action, Error, Outcome};
 use sluice_tests::kafka::{ApiKey, RewritingProxy, TestRecord};
 use sluice_tests::{TestKafka, eventually};
 use tokio::time::Instant;
@@ -93,6 +93,31 @@ async fn a_repeated_acknowledgement_does_not_wait_for_a_held_connection() {
     client.acknowledge(&messages).await;
     held.deliver().await;
     client.expect_only_new_messages(kafka).await;
+}
+
+/// If the second purge moved the share group first, the first one would move it back.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_waits_for_another_one_whose_request_is_late() {
+    let kafka = TestKafka::shared().await;
+    let (slow, proxy) = QueueClient::behind_proxy(kafka).await;
+    let other = slow.other_node(kafka);
+    kafka.fill(slow.topic(), 25_000, 0).await.unwrap();
+    let purge = async |client: &QueueClient, time| {
+        let deadline = Instant::now() + time;
+        client.queues.purge(&client.queue, deadline).await
+    };
+    let held = proxy.hold_request(ApiKey::AlterShareGroupOffsets, "");
+    let second = async {
+        held.wait_until_held().await;
+        assert_eq!(purge(&other, 2 * SECOND).await, Err(Error::KafkaTimeout));
+        held.deliver().await;
+        purge(&other, DEADLINE).await
+    };
+    assert_eq!(
+        tokio::join!(purge(&slow, DEADLINE), second),
+        (Ok(()), Ok(()))
+    );
+    other.expect_only_new_messages(kafka).await;
 }
 
 /// A former leader responds like this for the offsets that only its successor has.

@@ -45,6 +45,6 @@ async fn tokens_need_the_right_secret_and_issuer_and_are_renewed_on_the_same_con
     let client = client(&issuer, "right");
     client.configure().await.unwrap();
     let time = TOKEN_LIFETIME + Duration::from_secs(2);
-    client.expect_same_connection(&kafka, time).await;
+    client.work_for(&kafka, time).await;
     assert!(issuer.requested_tokens() > 1);
 }

@@ -142,7 +142,6 @@ mod tests {
         assert_eq!(passing(&mut bucket, share, Duration::from_secs(60)), 200);
     }
 
-    // INV-260
     #[test]
     fn a_part_of_a_request_is_not_enough_for_a_whole_one() {
         let (mut bucket, share) = (Bucket::default(), share("3/s", 1));
@@ -154,7 +153,6 @@ mod tests {
         assert!(!passes(333) && passes(334));
     }
 
-    // INV-260
     #[test]
     fn each_node_allows_one_request_if_there_are_more_nodes_than_requests_per_second() {
         let (mut bucket, share) = (Bucket::default(), share("1/s", 5));
@@ -163,7 +161,6 @@ mod tests {
         assert_eq!(passing(&mut bucket, share, Duration::from_secs(5)), 1);
     }
 
-    // INV-261
     #[test]
     fn a_request_larger_than_the_allowance_of_a_second_passes_and_is_paid_for_afterwards() {
         let (mut bucket, share) = (Bucket::default(), share("1MiB/s", 1));
@@ -190,7 +187,6 @@ mod tests {
     }
 
     proptest! {
-        // INV-260
         #[test]
         fn no_interval_has_more_requests_than_its_allowance_and_that_of_a_second(
             (rate, nodes) in (1..20_u64, 1..6_u32),
@@ -212,7 +208,6 @@ mod tests {
             }
         }
 
-        // INV-260, INV-261
         #[test]
         fn only_the_last_request_of_an_interval_can_exceed_its_allowance_and_that_of_a_second(
             share in any_share(),
@@ -236,7 +231,6 @@ mod tests {
             }
         }
 
-        // INV-260
         #[test]
         fn a_refused_request_passes_after_exactly_the_time_that_it_was_told(
             share in any_share(),

@@ -437,7 +437,6 @@ mod tests {
         Caller::restricted(identity, CredentialKind::ApiKey, mode)
     }
 
-    // INV-272
     #[test]
     fn observed_rules_decide_but_refuse_nothing() {
         let (orders, payments) = ("orders".parse().unwrap(), "payments".parse().unwrap());
@@ -467,7 +466,6 @@ mod tests {
         assert_eq!(unknown.principal(), None);
     }
 
-    // INV-254
     #[test]
     fn only_enforced_rules_change_as_whom_kafka_sees_a_caller() {
         let enforced = billing(Mode::Enforce).kafka_identity();

@@ -170,7 +170,6 @@ mod tests {
         })
     }
 
-    // INV-462
     #[test]
     fn a_topic_is_allowed_only_under_a_filter_that_is_at_least_as_strict() {
         let alice = user(&json!({"sub": "alice", "teams": ["a", 7]}));
@@ -193,7 +192,6 @@ mod tests {
         assert!(!allows(&fewer, "own.teams", Some(&filter)));
     }
 
-    // INV-466
     #[test]
     fn a_claim_that_is_missing_or_ambiguous_allows_nothing() {
         for sub in [
@@ -209,7 +207,6 @@ mod tests {
         }
     }
 
-    // INV-466
     #[test]
     fn a_claim_does_not_match_the_null_in_a_value() {
         let template: Template = "{claim.to}".parse().unwrap();
@@ -219,7 +216,6 @@ mod tests {
         assert_eq!(texts, ["a"]);
     }
 
-    // INV-466
     #[test]
     fn a_rule_that_would_allow_too_much_is_a_mistake() {
         for (rule, mistake) in [

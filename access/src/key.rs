@@ -135,7 +135,6 @@ mod tests {
         assert!(!format!("{key:?}").contains(key.reveal()));
     }
 
-    // INV-32
     #[test]
     fn keys_are_hidden_and_names_that_begin_like_one_are_shown() {
         let new = ApiKey::generate().unwrap();

@@ -100,7 +100,6 @@ fn has(identity: &Identity, right: &Right) -> bool {
 }
 
 proptest! {
-    // INV-280
     #[test]
     fn a_denial_wins_whatever_the_order_of_the_roles(
         roles in roles(),
@@ -163,7 +162,6 @@ proptest! {
         prop_assert_eq!(missing, single);
     }
 
-    // INV-281
     #[test]
     fn an_explanation_says_what_the_node_decides(roles in roles(), right in right()) {
         let text = file(&roles);

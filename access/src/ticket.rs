@@ -82,7 +82,6 @@ mod tests {
         TicketKeys::from_secrets(cluster, secrets.iter().map(|secret| secret.as_bytes()))
     }
 
-    // INV-465
     #[test]
     fn a_ticket_opens_only_unchanged_and_with_a_secret_of_its_cluster() {
         let grant = Caller::for_tests("alice", "").grant();

@@ -124,7 +124,6 @@ fn assert_fit_for_generators(schema: &Value, path: &str) {
     }
 }
 
-// INV-502
 #[test]
 fn the_openapi_schemas_have_nothing_that_client_generators_misread() {
     for port in [PortKind::Client, PortKind::Admin] {

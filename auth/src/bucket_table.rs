@@ -68,7 +68,6 @@ impl BucketTable {
 mod tests {
     use super::*;
 
-    // INV-262
     #[test]
     fn the_number_of_buckets_is_limited_and_idle_principals_are_forgotten() {
         let mut table = BucketTable::default();

@@ -388,7 +388,6 @@ mod tests {
         found.is_some_and(|found| *found == key_set(key))
     }
 
-    // INV-226
     #[tokio::test(start_paused = true)]
     async fn unknown_keys_have_them_fetched_at_most_once_in_30_seconds() {
         let issuer = TestIssuer::default();
@@ -410,7 +409,6 @@ mod tests {
         assert_eq!(issuer.fetches(), 3);
     }
 
-    // INV-227
     #[tokio::test(start_paused = true)]
     async fn keys_stay_valid_for_a_day_while_the_issuer_is_away() {
         let issuer = TestIssuer::default();

@@ -290,7 +290,6 @@ mod tests {
         counts.map(|metric| metric.get_counter().get_value()).sum()
     }
 
-    // INV-260
     #[tokio::test(start_paused = true)]
     async fn each_principal_has_its_own_limit_and_others_cost_nothing() {
         let (limits, metrics) = limits();
@@ -308,7 +307,6 @@ mod tests {
         assert_eq!(passing(&limits, &caller("shop")), 5);
     }
 
-    // INV-261
     #[tokio::test(start_paused = true)]
     async fn records_above_the_limit_pass_once_and_delay_the_following_ones() {
         let (limits, _) = limits();
@@ -356,7 +354,6 @@ mod tests {
         );
     }
 
-    // INV-260
     #[tokio::test(start_paused = true)]
     async fn a_node_allows_its_share_and_follows_the_number_of_living_nodes() {
         let registry = NodeInfo::single_node_registry(&node_id("a"), &SystemClock);

@@ -97,7 +97,6 @@ mod tests {
 
     use super::*;
 
-    // INV-26
     #[tokio::test(start_paused = true)]
     async fn a_request_waits_for_the_keys_of_an_issuer_only_until_its_deadline() {
         // It accepts connections, but does not respond.

@@ -126,7 +126,6 @@ mod tests {
         assert!(!identity.may_open(&other));
     }
 
-    // INV-74
     #[tokio::test]
     async fn sessions_of_an_ended_incarnation_are_not_opened() {
         let (sender, receiver) = watch::channel(NodeStatus::new(name()));

@@ -65,7 +65,6 @@ fn budgets_must_fit_into_the_memory() {
     assert!(errors.contains(expected), "{errors}");
 }
 
-// INV-31
 #[test]
 fn all_errors_are_reported_together_with_key_value_and_remedy() {
     let file = "[http]\nbind = 'nowhere'\nport = 1\n[limits]\nbody_bytes = 'much'\n\
@@ -200,7 +199,6 @@ fn a_secret_with_a_trailing_line_break_is_refused_with_the_remedy() {
     assert!(!errors.contains("hunter2"), "{errors}");
 }
 
-// INV-32
 #[test]
 fn a_secret_is_never_shown() {
     let dir = tempfile::tempdir().unwrap();
@@ -341,7 +339,6 @@ fn checks_across_keys_name_both_values() {
     assert!(errors.contains("5s") && errors.contains("6s"), "{errors}");
 }
 
-// INV-32
 #[test]
 fn a_toml_error_reports_the_position_but_not_the_content() {
     let errors = parse_errors("[kafka]\npassword = hunter2 2\n", &[KAFKA]);

@@ -26,7 +26,6 @@ async fn read_partition(consumer: &Consumer, partition: i32) {
     assert_eq!(timeout(Duration::from_secs(60), reading).await, Ok(5));
 }
 
-// INV-113
 #[tokio::test]
 async fn a_leaderless_partition_does_not_block_the_others() {
     let read_both = async |group: Option<&str>| {

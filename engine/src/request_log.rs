@@ -203,7 +203,6 @@ mod tests {
         );
     }
 
-    // INV-71
     #[tokio::test(start_paused = true)]
     async fn a_result_is_kept_for_half_an_hour() {
         let log = request_log(LIMIT);
@@ -246,7 +245,6 @@ mod tests {
         log.add(4, &Caller::UNRESTRICTED, 2).unwrap();
     }
 
-    // INV-98
     #[tokio::test(start_paused = true)]
     async fn error_texts_count_against_the_limit() {
         let log = request_log(4 * LIMIT);
@@ -262,7 +260,6 @@ mod tests {
         assert_eq!(log.budget.used(), LIMIT / 2);
     }
 
-    // INV-231
     #[test]
     fn a_request_of_another_principal_is_unknown() {
         let log = request_log(LIMIT);
@@ -273,7 +270,6 @@ mod tests {
         assert_eq!(log.status(2, &other), None);
     }
 
-    // INV-282
     #[test]
     fn the_results_of_one_principal_leave_room_for_those_of_others() {
         let log = request_log(5 * LIMIT);

@@ -133,7 +133,6 @@ pub(crate) async fn fetch(
     (id, schemas)
 }
 
-// INV-386, INV-382
 #[tokio::test]
 async fn the_records_of_real_serializers_are_read_and_written() {
     let corpus: Value = serde_json::from_str(include_str!("../tests/corpus.json")).unwrap();
@@ -211,7 +210,6 @@ async fn the_records_of_real_serializers_are_read_and_written() {
     }
 }
 
-// INV-383
 #[tokio::test]
 async fn what_cannot_be_decoded_says_why() {
     let document = |id, schema_type, schema: &str| json!({"subject": "s", "id": id, "schemaType": schema_type, "schema": schema});
@@ -254,7 +252,6 @@ async fn what_cannot_be_decoded_says_why() {
     }
 }
 
-// INV-590
 #[tokio::test]
 async fn every_format_asks_for_the_memory_of_its_trees_before_it_builds_them() {
     let document = |id, schema_type, schema: &str| json!({"subject": "s", "id": id, "schemaType": schema_type, "schema": schema});
@@ -300,7 +297,6 @@ impl Codec for Failing {
     }
 }
 
-// INV-383
 #[tokio::test]
 async fn a_format_that_panics_ends_nothing() {
     static FAILING: SchemaType = SchemaType {
@@ -366,7 +362,6 @@ fn any_bytes() -> impl Strategy<Value = Option<Vec<u8>>> {
 }
 
 proptest! {
-    // INV-382
     #[test]
     fn what_is_returned_is_written_back_to_the_same_bytes(
         value in any_bytes(),

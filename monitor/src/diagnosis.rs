@@ -145,7 +145,6 @@ pub(crate) fn rounded(time: Duration) -> String {
 mod tests {
     use super::*;
 
-    // INV-532
     #[test]
     fn the_cause_that_explains_the_others_is_named() {
         let mut seen = Symptoms {

@@ -219,7 +219,6 @@ mod tests {
         Arc::new(Event::for_tests(number, principal, kind))
     }
 
-    // INV-531
     #[test]
     fn a_flood_displaces_neither_the_events_of_other_principals_nor_ends() {
         let log = EventLog::default();

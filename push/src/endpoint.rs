@@ -254,7 +254,6 @@ fn excerpt(body: &[u8], token: Option<&str>) -> String {
 mod tests {
     use super::*;
 
-    // INV-645
     #[test]
     fn an_excerpt_has_no_token_even_if_it_is_escaped() {
         let excerpt = |body: &str| excerpt(body.as_bytes(), Some("c2VjcmV0/dG9r+ZW4="));

@@ -90,7 +90,6 @@ mod tests {
         keep_allowed(host, found, &["10.1.0.0/16".parse().unwrap()]).is_ok()
     }
 
-    // INV-644
     #[test]
     fn a_name_resolves_only_to_public_and_listed_addresses() {
         for address in ["203.0.113.1", "2001:db8::1", "10.1.2.3", "::ffff:10.1.2.3"] {
@@ -105,7 +104,6 @@ mod tests {
         assert!(is_allowed("localhost", "::1") && !is_allowed("localhost", "10.2.0.1"));
     }
 
-    // INV-644
     #[tokio::test]
     async fn the_resolver_checks_what_the_system_returns() {
         // The system resolves this name without a name server.

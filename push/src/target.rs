@@ -155,7 +155,6 @@ fn listed(items: &[impl Display]) -> String {
 mod tests {
     use super::*;
 
-    // INV-644
     #[test]
     fn a_url_is_compared_as_the_endpoint_will_see_it() {
         let allowed = ["https://example.com/hooks", "http://*.shop.example:8080"];
@@ -189,7 +188,6 @@ mod tests {
         }
     }
 
-    // INV-645
     #[test]
     fn a_secret_is_only_for_its_urls_and_no_error_quotes_it() {
         let folder = tempfile::tempdir().unwrap();

@@ -39,7 +39,6 @@ pub(crate) fn delayed_until(
 mod tests {
     use super::*;
 
-    // INV-647
     #[test]
     fn the_last_header_counts_and_delays_for_twelve_hours_at_most() {
         for (values, expected) in [

@@ -526,7 +526,6 @@ mod tests {
         assert!(started_at.elapsed() < limit + Duration::from_secs(1));
     }
 
-    // INV-305
     #[tokio::test]
     async fn only_other_topics_need_a_new_member() {
         let (queues, request) = start();
@@ -542,7 +541,6 @@ mod tests {
         assert_eq!(waiting.await, Ok(Vec::new()));
     }
 
-    // INV-282
     #[tokio::test]
     async fn the_members_of_one_principal_leave_room_for_those_of_others() {
         let (queues, request) = (start_with(Arc::new(NodeWithoutKafka), 4), start().1);
@@ -567,7 +565,6 @@ mod tests {
         }
     }
 
-    // INV-135
     #[tokio::test]
     async fn a_node_has_a_limited_number_of_members() {
         let (queues, request) = start();

@@ -170,7 +170,6 @@ mod tests {
         assert_eq!(grants.grant(&node("a"), at(10_000)), Some(ms(2_000)));
     }
 
-    // INV-36
     #[test]
     fn every_lease_ends_a_lease_after_the_quorum_time_at_the_latest() {
         let mut grants = GrantedLeases::new(LEASE, at(0));

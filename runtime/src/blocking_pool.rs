@@ -112,7 +112,6 @@ mod tests {
 
     use super::*;
 
-    // INV-282
     #[test]
     fn calls_of_one_share_that_block_leave_threads_for_others() {
         let pool = BlockingPool::new().unwrap();

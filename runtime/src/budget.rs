@@ -344,7 +344,6 @@ mod tests {
         assert_eq!((budget.used(), gauge.get()), (0, 0));
     }
 
-    // INV-282
     #[test]
     fn a_principal_leaves_room_for_others_however_much_it_wants() {
         let (budget, _) = budget(120, 0);
@@ -365,7 +364,6 @@ mod tests {
         assert_eq!(fill(&budget, "one").len(), 60);
     }
 
-    // INV-282
     #[test]
     fn the_largest_request_fits_if_there_is_room() {
         let (budget, _) = budget(100, 80);

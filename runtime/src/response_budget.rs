@@ -296,7 +296,6 @@ mod tests {
         assert_eq!(budget.max_response_bytes().get(), 10);
     }
 
-    // INV-172
     #[test]
     fn large_responses_that_nobody_takes_leave_room_for_others() {
         const MIB: u64 = 1 << 20;
@@ -312,7 +311,6 @@ mod tests {
         }
     }
 
-    // INV-282
     #[test]
     fn the_responses_of_one_principal_leave_half_for_others_however_large_they_are() {
         let budget = ResponseBudget::new(1600);
@@ -327,7 +325,6 @@ mod tests {
         assert_eq!(slow.max_response_bytes().get(), 200);
     }
 
-    // INV-592
     #[tokio::test]
     async fn a_conversion_waits_for_its_memory_and_leaves_room_for_others() {
         const MIB: u64 = 1 << 20;
@@ -351,7 +348,6 @@ mod tests {
         assert_eq!(waiting.await.bytes(), 4 * MIB);
     }
 
-    // INV-67
     #[test]
     fn a_response_is_admitted_when_there_is_room_for_it() {
         let budget = ResponseBudget::new(10);

@@ -302,7 +302,6 @@ mod tests {
 
     use super::*;
 
-    // INV-590
     #[test]
     fn work_beyond_its_allowance_has_no_result() {
         let mut inline = Allowance::INLINE;
@@ -329,7 +328,6 @@ mod tests {
         assert_eq!(timed.run(|| spend(1)), Err(Stop::Time), "none is left");
     }
 
-    // INV-591
     #[tokio::test]
     async fn endless_work_leaves_threads_for_others_and_stops_when_nobody_waits() {
         let [greedy, other] = ["greedy", "other"].map(|name| name.parse().unwrap());

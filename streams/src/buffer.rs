@@ -336,7 +336,6 @@ mod tests {
         assert!(buffer.partitions[0].by_key.is_empty());
     }
 
-    // INV-446
     #[test]
     fn a_client_with_keys_is_not_woken_for_others_and_does_not_fall_behind_them() {
         let (mut buffer, keyed) = buffer_with(0, Some(&["a", "b"]));

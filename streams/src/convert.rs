@@ -186,7 +186,6 @@ mod tests {
 
     use super::*;
 
-    // INV-593
     #[test]
     fn large_json_counts_once_for_each_principal_until_its_last_part_is_sent() {
         const SIZE: usize = 2 * MIN_COUNTED_BYTES;

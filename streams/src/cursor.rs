@@ -234,7 +234,6 @@ mod tests {
         );
     }
 
-    // INV-442
     #[test]
     fn a_damaged_or_foreign_text_is_refused() {
         let (both, mut cursor) = example();

@@ -252,7 +252,6 @@ mod tests {
         }
     }
 
-    // INV-4
     #[test]
     fn topics_are_compared_as_a_set() {
         assert_eq!(spec(&["a", "b"]), spec(&["b", "a"]));
@@ -268,7 +267,6 @@ mod tests {
         assert_ne!(spec(&["a"]), other);
     }
 
-    // INV-250
     #[test]
     fn the_kafka_user_is_not_compared() {
         let other = SessionSpec {

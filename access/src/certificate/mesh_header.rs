@@ -284,7 +284,6 @@ mod tests {
             prop_assert_eq!(read(&text), names(&[&uri], &[&dns]));
         }
 
-        // INV-224
         #[test]
         fn nothing_before_the_last_element_changes_its_names(
             forged in r#"([a-zA-Z]{0,3}[=";,\\ ]?){0,12}"#,

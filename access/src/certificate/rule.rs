@@ -97,7 +97,6 @@ mod tests {
         find_principal([&rule].into_iter(), &names).map(String::from)
     }
 
-    // INV-223
     #[test]
     fn only_names_under_the_configured_one_are_principals() {
         let spiffe = || NamePattern::UrisUnder("spiffe://prod.example.com/".to_owned());

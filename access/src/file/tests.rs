@@ -142,7 +142,6 @@ fn an_api_key_in_the_place_of_its_hash_is_not_shown() {
     }
 }
 
-// INV-32
 #[test]
 fn an_api_key_anywhere_in_the_file_is_reported_and_not_shown() {
     let new = ApiKey::generate().unwrap();
@@ -267,7 +266,6 @@ fn issuers_and_certificates_are_read() {
     );
 }
 
-// INV-225
 #[test]
 fn the_header_of_a_sidecar_is_refused_from_anybody_else() {
     let rules = Rules::parse(
@@ -362,7 +360,6 @@ fn mistakes_in_issuers_and_certificates_are_reported() {
     }
 }
 
-// INV-514
 #[test]
 fn names_and_keys_that_could_match_too_much_are_mistakes() {
     let issuer = "[issuer.corp]\nurl = 'corp'\naudience = 's'\nkeys_url = 'http://id/keys'\n";
@@ -388,7 +385,6 @@ fn names_and_keys_that_could_match_too_much_are_mistakes() {
     }
 }
 
-// INV-514
 #[test]
 fn a_common_name_counts_if_no_other_name_does_and_as_long_as_its_rule_exists() {
     let dns = "[certificate.hosts]\nname = 'dns'\nunder = 'example.com'\n";
@@ -422,7 +418,6 @@ fn a_common_name_counts_if_no_other_name_does_and_as_long_as_its_rule_exists() {
     assert!(Rules::parse(dns).unwrap().renew(&grant, now).is_none());
 }
 
-// INV-634
 #[test]
 fn a_signature_needs_a_scheme_a_file_and_one_principal() {
     let valid = "signature = 'github'\nsecret_file = '/secret'";

@@ -92,7 +92,6 @@ fn a_token_names_its_principal_and_roles() {
     assert_eq!(end, Timestamp::from_millis((NOW + 600 + leeway) * 1000));
 }
 
-// INV-221
 #[test]
 fn issuer_audience_and_end_are_required_and_compared() {
     let signer = Signer::new();
@@ -137,7 +136,6 @@ fn the_times_of_a_token_have_a_leeway_for_clocks() {
     assert_eq!(check_at(NOW, NOW - leeway), Err(InvalidToken::Expired));
 }
 
-// INV-222
 #[test]
 fn only_signatures_by_a_key_of_the_issuer_count() {
     let (signer, other) = (Signer::new(), Signer::new());
@@ -234,7 +232,6 @@ fn roles_of(settings: &str, mut claims: Value) -> Result<String, InvalidToken> {
     Ok(roles.iter().map(|role| role.as_str()).collect())
 }
 
-// INV-513
 #[test]
 fn the_audience_can_be_in_another_claim_and_further_claims_can_be_required() {
     let cognito = "audience = ['web', 'batch']\naudience_claim = 'client_id'\n\
@@ -254,7 +251,6 @@ fn the_audience_can_be_in_another_claim_and_further_claims_can_be_required() {
     }
 }
 
-// INV-513
 #[test]
 fn with_a_role_map_only_its_values_give_roles() {
     let settings = "audience = 's'\nroles = ['scope', 'groups']\n[issuer.corp.role_map]\n\
@@ -273,7 +269,6 @@ fn with_a_role_map_only_its_values_give_roles() {
     }
 }
 
-// INV-514
 #[test]
 fn a_principal_with_a_star_gives_its_roles_to_all_names_that_begin_like_it() {
     let settings = "audience = 's'\n[principal.'corp/sa:shop:*']\nroles = ['a']\n\

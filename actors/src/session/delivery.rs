@@ -457,7 +457,6 @@ mod tests {
         }
     }
 
-    // INV-171
     #[tokio::test(start_paused = true)]
     async fn a_client_gets_as_much_as_it_takes_in_two_seconds() {
         let mut limit = ResponseSizeLimit::default();
@@ -487,7 +486,6 @@ mod tests {
         assert_eq!(limit.max_bytes(), u64::MAX);
     }
 
-    // INV-171
     #[tokio::test(start_paused = true)]
     async fn a_response_that_was_lost_is_followed_by_smaller_ones() {
         let mut limit = ResponseSizeLimit::default();

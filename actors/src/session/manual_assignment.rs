@@ -288,7 +288,6 @@ mod tests {
         }
     }
 
-    // INV-51
     #[test]
     fn the_lease_is_read_anew_at_each_check() {
         let stub = Arc::new(LeaseStub(Mutex::new(Duration::from_secs(3))));

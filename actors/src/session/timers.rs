@@ -433,7 +433,6 @@ mod tests {
         assert_eq!(ticks.len(), 20);
     }
 
-    // INV-102
     #[tokio::test(start_paused = true)]
     async fn time_while_the_process_is_suspended_does_not_count() {
         let second = Duration::from_secs(1);

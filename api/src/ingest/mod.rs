@@ -306,7 +306,6 @@ mod tests {
         }
     }
 
-    // INV-510
     #[test]
     fn the_code_says_whether_to_send_again_and_never_hides_a_written_record() {
         let written = Ok(RecordMetadata {

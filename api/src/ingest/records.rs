@@ -184,7 +184,6 @@ mod tests {
         Ok([first].into_iter().chain(others).map(values).collect())
     }
 
-    // INV-511
     #[test]
     fn a_body_is_checked_as_a_whole_and_split_in_parts() {
         let lines = parts("split=lines", "\n a\r\n \n\nb\nc").unwrap();

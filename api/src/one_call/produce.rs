@@ -343,7 +343,6 @@ mod tests {
         }
     }
 
-    // INV-351
     #[test]
     fn the_value_has_two_names_of_which_one_may_be_sent() {
         let [value, message] = ["value", "message"]

@@ -107,7 +107,6 @@ mod tests {
         assert_ne!(session_id("g.t", "u"), session_id("g", "t.u"));
     }
 
-    // INV-251
     #[test]
     fn callers_with_different_kafka_users_share_no_session() {
         let request = consume_request("g", "t");
@@ -118,7 +117,6 @@ mod tests {
         assert_eq!(spec.client_id, "billing");
     }
 
-    // INV-254
     #[test]
     fn a_principal_with_kafka_clients_of_its_own_shares_no_session() {
         let request = consume_request("g", "t");

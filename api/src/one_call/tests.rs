@@ -41,7 +41,6 @@ fn defaults_are_filled_in() {
     assert_eq!(consume.format, format);
 }
 
-// INV-351
 #[test]
 fn fields_with_two_names_mean_the_same() {
     let short = json!({"topic": "t", "ack": "none", "max_records": 7, "timeout_ms": 1500,
@@ -58,7 +57,6 @@ fn fields_with_two_names_mean_the_same() {
     assert_eq!(fields(Value::Object(both)), expected);
 }
 
-// INV-351
 #[test]
 fn the_number_of_newest_messages_has_two_names() {
     let parse = |text| messages::parse(text, FieldErrors::default());

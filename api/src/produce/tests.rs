@@ -69,7 +69,6 @@ fn the_body_is_described_with_the_fields_that_are_parsed() {
     }
 }
 
-// INV-120
 #[test]
 fn at_most_a_hundred_field_errors_of_records_are_reported() {
     let parse = |body: String| parse(&body.into(), 10_000, FieldErrors::default());

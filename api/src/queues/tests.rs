@@ -120,7 +120,6 @@ fn receipts_are_parsed_with_the_parameters_of_their_action() {
     assert_eq!(error_fields(finish::<ReceiptsRequest>(none)), ["receipts"]);
 }
 
-// INV-324
 #[test]
 fn dead_letters_are_not_written_to_a_topic_of_their_queue() {
     let spec = configuration(json!({"topics": ["a", "b"]})).unwrap();
@@ -139,7 +138,6 @@ fn dead_letters_are_not_written_to_a_topic_of_their_queue() {
     assert!(known.is_ok());
 }
 
-// INV-328
 #[test]
 fn dead_letters_are_not_written_to_an_internal_topic() {
     let with = |letters| configuration(json!({"topics": ["a"], "dead_letter_topic": letters}));

@@ -27,7 +27,6 @@ fn the_reference_lists_every_route() {
     assert_eq!(listed, routes.collect());
 }
 
-// INV-550
 #[test]
 fn a_json_key_is_written_as_the_other_servers_write_it() {
     for (sent, stored) in [

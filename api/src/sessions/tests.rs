@@ -245,7 +245,6 @@ fn an_assignment_is_not_empty() {
     assert_eq!(found, ["topics...", "topics.orders[0]", "topics.orders[1]"]);
 }
 
-// INV-134
 /// A topic takes many times the memory of its name, and Kafka is asked about each one.
 #[test]
 fn the_number_of_topics_and_partitions_in_a_request_is_limited() {

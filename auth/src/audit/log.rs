@@ -350,7 +350,6 @@ mod tests {
         assert_eq!(written[0]["action"], "produce");
     }
 
-    // INV-270
     #[tokio::test]
     async fn lines_that_cannot_be_written_are_counted_and_reported_in_their_place() {
         let dir = tempfile::tempdir().unwrap();

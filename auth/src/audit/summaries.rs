@@ -172,7 +172,6 @@ mod tests {
         assert_eq!(ended.operations, [(read, joined)]);
     }
 
-    // INV-271
     #[test]
     fn too_many_different_operations_are_joined_as_others() {
         let mut summaries = Summaries::new(Timestamp::from_millis(0));
@@ -197,7 +196,6 @@ mod tests {
         assert_eq!(ended.operations.len(), MAX_NAME_BYTES / (255 + 249));
     }
 
-    // INV-271
     #[test]
     fn the_number_of_single_refusals_is_limited_in_each_interval() {
         let mut summaries = Summaries::new(Timestamp::from_millis(0));
@@ -209,7 +207,6 @@ mod tests {
         }
     }
 
-    // INV-282
     #[test]
     fn the_operations_of_one_principal_leave_room_for_those_of_others() {
         for length in [5, 249] {

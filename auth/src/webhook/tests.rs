@@ -122,7 +122,6 @@ impl Node {
     }
 }
 
-// INV-633
 #[test]
 fn a_signature_is_valid_for_its_body_within_five_minutes() {
     let mismatch = Err(InvalidCredential::Signature.into());
@@ -139,7 +138,6 @@ fn a_signature_is_valid_for_its_body_within_five_minutes() {
     }
 }
 
-// INV-633
 #[test]
 fn headers_can_have_several_signatures_but_cannot_be_changed() {
     let node = Node::new("enforce", SIGNED_AT);
@@ -170,7 +168,6 @@ fn headers_can_have_several_signatures_but_cannot_be_changed() {
     assert!(node.sender(&headers, "c").is_err());
 }
 
-// INV-633
 #[test]
 fn a_signature_counts_only_for_the_topics_of_its_principal_and_without_a_key() {
     let node = Node::new("enforce", SIGNED_AT);
@@ -185,7 +182,6 @@ fn a_signature_counts_only_for_the_topics_of_its_principal_and_without_a_key() {
     assert_eq!(observing.sender(GITHUB, "forged"), Ok(String::new()));
 }
 
-// INV-272, INV-634
 #[test]
 fn a_signature_is_a_credential_only_for_its_topics_and_under_enforced_rules() {
     for (mode, topic, expected) in [

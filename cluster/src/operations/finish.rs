@@ -240,7 +240,6 @@ mod tests {
         nodes.iter().map(receipt).collect()
     }
 
-    // INV-321
     #[test]
     fn receipts_are_divided_by_node_and_their_results_keep_their_order() {
         let receipts = receipts(&["b", "a", "b", "c"]);

@@ -243,7 +243,6 @@ mod tests {
         session.handover.is_some()
     }
 
-    // INV-40
     #[tokio::test]
     async fn a_pending_handover_is_used_before_the_claim_is_confirmed() {
         let owner = node();

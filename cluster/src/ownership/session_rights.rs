@@ -200,7 +200,6 @@ mod tests {
         assert_eq!(current.check(&shared, time(1)), SessionAccess::Allowed);
     }
 
-    // INV-240
     #[test]
     fn a_session_that_is_newer_than_the_rules_waits_for_newer_rules() {
         let without_orders = BILLING.replace("orders", "events");
@@ -232,7 +231,6 @@ mod tests {
         assert!(!is_denied(rules.as_deref(), &session));
     }
 
-    // INV-283
     #[test]
     fn a_session_ends_when_its_kafka_user_is_removed() {
         let with_user = format!(

@@ -368,7 +368,6 @@ mod tests {
         Deadline::after(Duration::from_secs(60))
     }
 
-    // INV-325
     #[tokio::test]
     async fn without_a_majority_known_queues_work_and_no_queue_is_missing() {
         let (queues, jobs) = ClusterQueues::for_tests().await;
@@ -385,7 +384,6 @@ mod tests {
         assert_eq!(find(&jobs).await, Ok(()));
     }
 
-    // INV-326
     #[tokio::test]
     async fn working_viewing_and_managing_need_their_own_rights() {
         use QueueAccess::{Manage, View, Work};
@@ -419,7 +417,6 @@ mod tests {
     }
 
     /// The node has no Kafka, so any request to it would end with another error.
-    // INV-282
     #[tokio::test]
     async fn a_queue_beyond_the_share_is_refused_before_kafka_creates_anything() {
         let (queues, jobs) = ClusterQueues::for_tests().await;

@@ -47,7 +47,6 @@ mod tests {
     use crate::queues::ClusterQueues;
     use crate::queues::cluster_queues::as_node;
 
-    // INV-325, INV-327
     #[tokio::test]
     async fn a_member_learns_that_its_queue_is_deleted_and_needs_no_majority() {
         let (queues, name) = ClusterQueues::for_tests().await;

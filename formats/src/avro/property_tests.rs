@@ -158,7 +158,6 @@ fn any_value_of(of: &Value) -> BoxedStrategy<Value> {
 }
 
 proptest! {
-    // INV-81
     /// The crate of the Avro project can read what is written here, and the other way round.
     #[test]
     fn encoding_is_compatible_with_apache_avro((of, json) in schema_and_value()) {

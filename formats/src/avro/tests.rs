@@ -343,7 +343,6 @@ fn numbers_are_stored_exactly_or_refused() {
     );
 }
 
-// INV-81
 #[test]
 fn data_that_ends_too_soon_or_goes_on_is_not_read() {
     let of = json!({"type": "record", "name": "R", "fields": [
@@ -359,7 +358,6 @@ fn data_that_ends_too_soon_or_goes_on_is_not_read() {
     assert_eq!(decoded(&schema, &longer), None);
 }
 
-// INV-81
 #[test]
 fn hostile_data_takes_neither_the_stack_nor_the_memory() {
     let list = schema(&json!({"type": "record", "name": "L", "fields": [
@@ -405,7 +403,6 @@ fn item_blocks_may_have_a_byte_size() {
     );
 }
 
-// INV-594
 #[test]
 fn defaults_are_expanded_only_up_to_the_size_of_a_record() {
     let field = |name, of: Value, default| json!({"name": name, "type": of, "default": default});
@@ -447,7 +444,6 @@ fn defaults_are_expanded_only_up_to_the_size_of_a_record() {
     );
 }
 
-// INV-590
 #[test]
 fn the_json_of_a_value_is_reported_while_it_grows_and_has_a_limit() {
     let item = json!({"type": "record", "name": "R", "fields": [{"name": "n".repeat(2_000), "type": "boolean"}]});
@@ -466,7 +462,6 @@ fn the_json_of_a_value_is_reported_while_it_grows_and_has_a_limit() {
 }
 
 /// The texts of times are those of Python's `avro` 1.12 with `orjson`, which Karapace uses.
-// INV-552
 #[test]
 fn the_dialect_of_karapace_has_no_branches_and_times_as_text() {
     let convert = |of: Value, json: Value| {

@@ -280,7 +280,6 @@ mod tests {
             .into_owned()
     }
 
-    // INV-73
     #[test]
     fn json_is_kept_byte_for_byte() {
         for text in [

@@ -261,7 +261,6 @@ mod tests {
         assert_eq!(got, expected);
     }
 
-    // INV-18
     #[test]
     fn what_is_not_utf8_comes_as_marked_base64() {
         let got = encode(
@@ -300,7 +299,6 @@ mod tests {
         }
     }
 
-    // INV-18
     #[test]
     fn json_keeps_its_digits_and_a_poison_record_does_not_fail() {
         let mut out = Vec::new();
@@ -346,7 +344,6 @@ mod tests {
     }
 
     proptest! {
-        // INV-18
         #[test]
         fn any_record_is_valid_json(
             key in bytes(),

@@ -295,7 +295,6 @@ mod tests {
         results[0]
     }
 
-    // INV-460
     #[test]
     fn texts_of_one_field_mean_or_and_fields_mean_and() {
         let cases: &[(&[(&str, &str)], bool)] = &[
@@ -323,7 +322,6 @@ mod tests {
         }
     }
 
-    // INV-590
     #[test]
     fn ten_fields_cost_no_more_than_one_and_a_large_value_is_not_compared_inline() {
         let names: Vec<String> = (0..10).map(|n| format!("/a/{n}")).collect();
@@ -347,7 +345,6 @@ mod tests {
         assert!(!matches(&by_key(r#""alice""#), Some(r#""alice""#), None));
     }
 
-    // INV-460, INV-461
     #[test]
     fn a_record_with_a_schema_id_is_compared_only_when_it_is_decoded() {
         let mut schemas = KnownSchemas::default();
@@ -383,7 +380,6 @@ mod tests {
         );
     }
 
-    // INV-461
     #[test]
     fn what_cannot_be_decoded_passes_the_conditions_of_a_client_but_not_of_a_role() {
         let mut schemas = KnownSchemas::default();
@@ -413,7 +409,6 @@ mod tests {
         }
     }
 
-    // INV-461
     #[tokio::test]
     async fn a_value_that_is_too_long_only_with_its_defaults_is_compared_without_them() {
         let text = format!(

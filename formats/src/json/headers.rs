@@ -171,7 +171,6 @@ mod tests {
         assert_eq!(written(&headers, write_headers_list)["headers"], expected);
     }
 
-    // INV-134
     /// If each name were compared with all others, this would take minutes.
     #[test]
     fn many_headers_are_written_as_few_are() {

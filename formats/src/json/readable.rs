@@ -236,7 +236,6 @@ mod tests {
         assert_eq!(is_readable(json), expected, "{json:.100}");
     }
 
-    // INV-18
     #[test]
     fn half_of_a_surrogate_pair_is_not_readable() {
         for whole in [
@@ -261,7 +260,6 @@ mod tests {
         }
     }
 
-    // INV-18
     #[test]
     fn numbers_are_readable_that_a_double_holds_in_a_thousand_characters() {
         let digits = |count: usize| "1".repeat(count);
@@ -301,7 +299,6 @@ mod tests {
         }
     }
 
-    // INV-18
     #[test]
     fn names_are_readable_up_to_a_length_and_texts_at_any() {
         for (filler, count) in [

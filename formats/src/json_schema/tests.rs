@@ -176,7 +176,6 @@ fn a_schema_that_cannot_be_compiled_says_why() {
     }
 }
 
-// INV-384
 #[test]
 fn a_value_that_does_not_fit_is_refused_with_its_path() {
     let order = json!({
@@ -242,7 +241,6 @@ fn the_rules_of_older_drafts_apply() {
     }
 }
 
-// INV-384
 #[test]
 fn no_url_and_no_file_is_fetched_and_records_are_read_all_the_same() {
     let file = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/tests/corpus.json");
@@ -260,7 +258,6 @@ fn no_url_and_no_file_is_fetched_and_records_are_read_all_the_same() {
     }
 }
 
-// INV-383
 #[test]
 fn every_limit_ends_a_validation() {
     let nested = documents(&[("", json!({"items": {"$ref": "#"}}), &[])]);
@@ -280,7 +277,6 @@ fn every_limit_ends_a_validation() {
     );
 }
 
-// INV-591
 #[test]
 fn a_large_pattern_is_not_applied_to_a_long_text() {
     let (large, long) = ("^x.{0,300}y$", "x".repeat(200_000));
@@ -324,7 +320,6 @@ fn ordinary_patterns_with_backtracking_work() {
     }
 }
 
-// INV-591
 #[test]
 fn a_match_with_backtracking_ends_at_its_limit_and_with_its_allowance() {
     let (pattern, text) = ("^((?!x).)*$", "a".repeat(100));

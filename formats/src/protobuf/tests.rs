@@ -64,7 +64,6 @@ fn names_and_defaults_are_options() {
     assert_eq!(read(ProtobufNames::Original, true), all);
 }
 
-// INV-384
 #[test]
 fn a_value_that_does_not_fit_is_refused_with_its_path() {
     let order = schema(ORDER);
@@ -127,7 +126,6 @@ fn the_largest_numbers_are_written_as_they_are_read() {
     assert_eq!(read, serde_json::from_str::<Value>(largest).unwrap());
 }
 
-// INV-383
 #[test]
 fn depth_and_memory_are_limited_and_every_failure_has_a_reason() {
     let order = schema(ORDER);

@@ -167,7 +167,6 @@ mod tests {
         );
     }
 
-    // INV-98
     #[test]
     fn names_of_any_length_take_little_room() {
         let long = "ä".repeat(100_000);

@@ -237,7 +237,6 @@ mod tests {
         }
     }
 
-    // INV-386
     #[test]
     fn the_last_header_comes_before_a_prefix() {
         let id = |headers: &[(&[u8], &[u8])]| {

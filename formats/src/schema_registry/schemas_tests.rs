@@ -63,7 +63,6 @@ fn enum_of(symbols: usize) -> String {
     json!({"type": "enum", "name": "E", "symbols": symbols}).to_string()
 }
 
-// INV-600
 #[tokio::test]
 async fn a_subject_of_another_context_is_refused_and_changes_no_schema() {
     let (cents, age) = (record_with("cents", "int"), record_with("age", "int"));
@@ -109,7 +108,6 @@ async fn a_subject_of_another_context_is_refused_and_changes_no_schema() {
     }
 }
 
-// INV-600
 #[tokio::test]
 async fn the_references_of_another_context_stay_in_that_context() {
     let refers = |name, subject| json!([{"name": name, "subject": subject, "version": 1}]);
@@ -220,7 +218,6 @@ fn schemas_of(size: usize) -> Vec<(&'static str, String)> {
     ]
 }
 
-// INV-601
 #[tokio::test]
 async fn a_schema_above_the_limit_is_refused_with_the_limit() {
     let start = async |name: &str, text: &str| {
@@ -265,7 +262,6 @@ async fn a_schema_above_the_limit_is_refused_with_the_limit() {
     }
 }
 
-// INV-602
 #[tokio::test]
 async fn readers_keep_no_schema_beyond_the_bytes_of_the_cache() {
     let registry = serve_copies(20, &enum_of(1300)).await;
@@ -303,7 +299,6 @@ async fn readers_keep_no_schema_beyond_the_bytes_of_the_cache() {
     assert_eq!(record["value"], "S0");
 }
 
-// INV-602
 #[tokio::test]
 async fn schemas_in_use_leave_room_for_other_principals() {
     let registry = serve_copies(3, &enum_of(1300)).await;
@@ -317,7 +312,6 @@ async fn schemas_in_use_leave_room_for_other_principals() {
     get(&of(&registry, "other"), 3).await.unwrap();
 }
 
-// INV-603
 #[tokio::test]
 async fn waiting_schemas_delay_no_other_principal_and_abandoned_ones_are_not_compiled() {
     let registry = serve_copies(61, "\"string\"").await;
@@ -337,7 +331,6 @@ async fn waiting_schemas_delay_no_other_principal_and_abandoned_ones_are_not_com
     assert!((1..60).all(|id| inner.by_id.get(SchemaId::Number(id)).is_none()));
 }
 
-// INV-613
 #[tokio::test]
 async fn only_as_many_schemas_are_fetched_at_once_as_their_texts_have_memory() {
     let config = SchemaRegistryConfig {

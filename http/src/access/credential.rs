@@ -146,7 +146,6 @@ mod tests {
         }
     }
 
-    // INV-220
     #[test]
     fn contradictory_credentials_are_invalid() {
         let same = secret(&["authorization: Bearer a", "x-api-key: a"]);

@@ -121,7 +121,6 @@ mod tests {
         )
     }
 
-    // INV-230
     #[actix_web::test]
     async fn a_handler_reaches_only_topics_that_the_caller_may_use() {
         let request = request_of("read = [\"orders\"]\nwrite = [\"invoices\"]");

@@ -387,7 +387,6 @@ mod tests {
         tokio::join!(ca.connect(address, None), accepting)
     }
 
-    // INV-170
     #[tokio::test]
     async fn a_client_that_reads_nothing_cannot_delay_the_end_of_tls() {
         let (_client, mut connection) = connect_with_tls().await;

@@ -138,14 +138,12 @@ mod tests {
         })
     }
 
-    // INV-170
     #[tokio::test(start_paused = true)]
     async fn a_client_that_receives_a_little_every_few_seconds_has_not_stalled() {
         assert_eq!(stalled_at(|second| received(1 + second)).await, None);
         assert_eq!(stalled_at(|second| received(1 + second / 4)).await, None);
     }
 
-    // INV-170
     /// Its system accepts more only when the whole buffer has been read.
     #[tokio::test(start_paused = true)]
     async fn a_program_that_reads_8_kb_per_second_has_not_stalled() {
@@ -156,7 +154,6 @@ mod tests {
         }
     }
 
-    // INV-170
     #[tokio::test(start_paused = true)]
     async fn a_client_that_receives_nothing_has_stalled() {
         let unknown = stalled_at(|_| None).await.unwrap();

@@ -299,7 +299,6 @@ impl MessageBody for BodyWithPlace {
 mod tests {
     use super::*;
 
-    // INV-613
     #[test]
     fn large_read_buffers_are_kept_only_while_half_of_the_memory_is_free() {
         let memory = Budget::new(1 << 20, 0, None);

@@ -12,7 +12,6 @@ use super::code::SECTIONS;
 use super::*;
 use crate::api_types::ProducedRecord;
 
-// INV-30
 #[test]
 fn every_code_is_listed_once_and_has_an_error_status() {
     let codes: BTreeSet<&str> = Code::ALL.iter().map(|code| code.info().code).collect();
@@ -96,7 +95,6 @@ fn describe(page: &mut String, (code, [cause, retry, action]): Entry) {
     }
 }
 
-// INV-30
 #[test]
 fn the_docs_page_is_up_to_date() {
     const MARK: &str =

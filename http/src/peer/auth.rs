@@ -195,7 +195,6 @@ mod tests {
         assert_eq!(receiver.check(&open), Err(PeerRejection::WrongSecret));
     }
 
-    // INV-46
     #[test]
     fn a_node_of_another_cluster_is_rejected() {
         let (a, b) = (node("a"), node("b"));
@@ -230,7 +229,6 @@ mod tests {
         assert_eq!(PeerCredentials::sender(&HeaderMap::new()), "unknown");
     }
 
-    // INV-213
     #[test]
     fn the_secret_is_not_sent_and_its_proof_is_valid_for_one_receiver() {
         let (a, b, c) = (node("a"), node("b"), node("c"));
@@ -259,7 +257,6 @@ mod tests {
         assert_eq!(receiver.check(&headers), Err(PeerRejection::OtherReceiver));
     }
 
-    // INV-308
     #[test]
     fn a_request_to_a_process_is_valid_for_each_of_its_incarnations_and_for_no_other_node() {
         let (a, earlier, later) = (node("a"), node("b"), node("b"));

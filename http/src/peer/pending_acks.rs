@@ -163,7 +163,6 @@ mod tests {
         apply(&pending_acks, response_id, AckStatus::Delivered);
     }
 
-    // INV-43
     #[tokio::test(start_paused = true)]
     async fn a_dead_node_loses_only_the_responses_that_go_through_it() {
         let pending_acks = PendingAcks::new();
@@ -174,7 +173,6 @@ mod tests {
         assert_eq!(pending.try_recv(), Err(TryRecvError::Empty));
     }
 
-    // INV-43
     #[tokio::test(start_paused = true)]
     async fn a_response_is_lost_if_the_entry_node_says_so_or_is_silent() {
         let pending_acks = PendingAcks::new();

@@ -170,7 +170,6 @@ mod tests {
         assert_eq!(outcome.get(), 1);
     }
 
-    // INV-14
     #[actix_web::test]
     async fn a_response_whose_connection_is_gone_is_lost() {
         let (mut body, outcome) = tracked_body(10);
@@ -182,7 +181,6 @@ mod tests {
         assert_eq!(outcome.get(), -1);
     }
 
-    // INV-14
     /// Actix does this when it finds a connection closed while it polls the body: it polls as far
     /// as it can, and then drops the body.
     #[actix_web::test]

@@ -123,7 +123,6 @@ impl BodyReservation {
 mod tests {
     use super::*;
 
-    // INV-173, INV-282, INV-431
     #[test]
     fn large_bodies_leave_room_for_small_ones_for_acknowledgements_and_for_other_principals() {
         let memory = RequestMemory::new(&sluice_config::Config::for_tests().limits);
@@ -149,7 +148,6 @@ mod tests {
         assert_eq!(memory.bodies.used(), 0);
     }
 
-    // INV-635
     #[test]
     fn unverified_bodies_of_one_address_leave_room_for_other_addresses() {
         let memory = RequestMemory::new(&sluice_config::Config::for_tests().limits);

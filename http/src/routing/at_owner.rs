@@ -328,7 +328,6 @@ mod tests {
         serve(route, (port, "dead"), Duration::ZERO, here).await
     }
 
-    // INV-122
     #[actix_web::test]
     async fn a_request_that_a_lost_owner_may_have_applied_is_outcome_unknown() {
         let no_quorum = || Problem::from(ownership::Error::NoQuorum);
@@ -345,14 +344,12 @@ mod tests {
         assert_eq!(deleted.status(), 204);
     }
 
-    // INV-122
     #[actix_web::test]
     async fn a_write_that_must_not_be_repeated_ends_when_its_owner_is_lost() {
         let result = after_lost_response(&WRITE_ONCE, Ok(Reply::no_content())).await;
         assert_eq!(result.unwrap_err().code, Code::OutcomeUnknown);
     }
 
-    // INV-100
     #[actix_web::test]
     async fn a_poll_whose_session_moves_after_a_long_wait_is_routed_again() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

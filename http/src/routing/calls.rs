@@ -207,7 +207,6 @@ mod tests {
     use crate::api_definition::Dialect;
     use crate::peer::PendingAcks;
 
-    // INV-308
     #[actix_web::test]
     async fn a_message_of_a_dead_node_is_expired_only_if_its_process_has_ended() {
         let state = AppState::for_tests();

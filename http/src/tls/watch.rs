@@ -160,7 +160,6 @@ mod tests {
         (watched, metrics)
     }
 
-    // INV-211
     #[tokio::test(start_paused = true)]
     async fn a_renewed_certificate_is_used_within_ten_seconds_and_a_broken_one_never() {
         let ca = CertificateIssuer::new();

@@ -86,7 +86,6 @@ async fn other_clients_log_in_with_the_same_credentials() {
     assert_eq!(of_user["security.protocol"], "sasl_plaintext");
 }
 
-// INV-252
 #[tokio::test]
 async fn the_number_of_accounts_is_limited_and_idle_ones_are_closed_for_others() {
     let (accounts, _) = accounts(2);
@@ -104,7 +103,6 @@ async fn the_number_of_accounts_is_limited_and_idle_ones_are_closed_for_others()
     assert_eq!(client_ids(&accounts), ["a", "c"]);
 }
 
-// INV-252
 #[tokio::test]
 async fn principals_leave_room_for_kafka_users() {
     let (accounts, _) = accounts(4);
@@ -128,7 +126,6 @@ async fn principals_leave_room_for_kafka_users() {
     assert_eq!(client_ids(&accounts), ["a", "b", "q", "r"]);
 }
 
-// INV-254
 #[tokio::test]
 async fn a_principal_can_have_clients_that_it_shares_with_nobody() {
     let (accounts, _) = accounts(4);

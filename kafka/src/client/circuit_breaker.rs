@@ -143,7 +143,6 @@ mod tests {
         KafkaCluster::new(&config, &login, Arc::clone(breaker), closer).unwrap()
     }
 
-    // INV-264
     #[test]
     fn only_the_loss_of_all_brokers_raises_a_doubt() {
         let (long, short) = (Duration::from_secs(20), Duration::from_millis(200));
@@ -172,7 +171,6 @@ mod tests {
         assert!(!breaker.is_in_doubt());
     }
 
-    // INV-263
     #[test]
     fn requests_are_refused_only_after_some_time_without_a_response_and_until_the_first_one() {
         let (breaker, start) = (CircuitBreaker::new().unwrap(), Instant::now());
@@ -187,7 +185,6 @@ mod tests {
         assert!(!breaker.is_in_doubt());
     }
 
-    // INV-263
     #[test]
     fn a_response_in_between_starts_the_time_again() {
         let (breaker, start) = (CircuitBreaker::new().unwrap(), Instant::now());
@@ -199,7 +196,6 @@ mod tests {
         assert!(breaker.check().is_err());
     }
 
-    // INV-350
     #[test]
     fn in_doubt_one_session_at_a_time_checks_its_connection() {
         let breaker = CircuitBreaker::new().unwrap();

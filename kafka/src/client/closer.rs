@@ -192,7 +192,6 @@ mod tests {
         }
     }
 
-    // INV-28
     #[tokio::test]
     async fn handles_are_closed_side_by_side() {
         let closer = Closer::new(Duration::from_secs(60));
@@ -216,7 +215,6 @@ mod tests {
         );
     }
 
-    // INV-28
     #[tokio::test]
     async fn a_handle_that_cannot_be_closed_is_given_up() {
         let closer = Closer::new(Duration::from_millis(50));

@@ -196,7 +196,6 @@ mod tests {
         assert_eq!(client.get("ssl.certificate.pem"), Some("C"));
     }
 
-    // INV-251
     #[test]
     fn a_client_never_logs_in_as_the_node_instead() {
         for properties in [
@@ -217,7 +216,6 @@ mod tests {
         }
     }
 
-    // INV-32
     #[test]
     fn debug_output_has_no_secret() {
         for login in [password(), certificate()] {

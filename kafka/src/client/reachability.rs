@@ -99,7 +99,6 @@ mod tests {
 
     use super::*;
 
-    // INV-114
     #[tokio::test(start_paused = true)]
     async fn many_callers_cause_one_request() {
         let (reach, asked) = (ReachabilityCache::default(), Arc::new(AtomicUsize::new(0)));
@@ -119,7 +118,6 @@ mod tests {
         assert_eq!(asked.load(Ordering::Relaxed), 2);
     }
 
-    // INV-142
     #[test]
     fn one_report_counts_until_a_broker_responds() {
         let (outage, start) = (Outage::default(), Instant::now());

@@ -590,7 +590,6 @@ mod tests {
         }
     }
 
-    // INV-130
     #[test]
     fn only_another_topic_id_in_the_same_cluster_replaces_a_topic() {
         let current = origin("a", 2);

@@ -281,7 +281,6 @@ mod tests {
         }
     }
 
-    // INV-16
     #[test]
     fn another_sessions_cursor_is_refused() {
         let text = cursor(vec![position(0, 0, 5)]).encode(&id());
@@ -350,13 +349,11 @@ mod tests {
             prop_assert_eq!(Cursor::decode(&written.encode(&id()), &id()), Ok(written));
         }
 
-        // INV-27
         #[test]
         fn any_text_is_read_or_refused(text in ".{0,200}") {
             let _ = Cursor::decode(&text, &id());
         }
 
-        // INV-27
         #[test]
         fn any_content_under_a_right_checksum_is_read_or_refused(
             mut bytes in prop::collection::vec(any::<u8>(), 0..200),

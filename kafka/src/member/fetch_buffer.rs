@@ -437,7 +437,6 @@ mod tests {
 
     use super::*;
 
-    // INV-614
     #[tokio::test(start_paused = true)]
     async fn a_record_that_was_fetched_again_is_kept_for_a_limited_time() {
         let at = TopicPartition {

@@ -381,7 +381,6 @@ mod tests {
         assert_eq!(starts_in("other"), offsets([]));
     }
 
-    // INV-130
     #[test]
     fn a_seek_in_the_old_topic_is_replaced_even_if_the_new_start_is_not_known() {
         // Partition 1 has no leader, and 2 belongs to another member.

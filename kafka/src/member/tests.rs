@@ -192,7 +192,6 @@ async fn the_start_in_a_recreated_topic_replaces_the_old_commit() {
     assert!(member.recreated_topics.is_empty());
 }
 
-// INV-130
 #[tokio::test]
 async fn a_recreated_topic_is_remembered_until_its_partitions_are_assigned() {
     let mut member = member(OffsetReset::Earliest, &offsets([]));

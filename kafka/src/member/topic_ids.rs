@@ -190,7 +190,6 @@ mod tests {
         assert_eq!(recorded_topic_ids(&partitions, &known), ids(&[("a", 1)]));
     }
 
-    // INV-130
     #[test]
     fn a_topic_of_another_id_was_created_again() {
         let mut known = KnownTopics::with_partition_counts(&[("a".parse().unwrap(), 3)].into());

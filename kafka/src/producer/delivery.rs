@@ -243,7 +243,6 @@ mod tests {
         );
     }
 
-    // INV-58
     #[tokio::test(start_paused = true)]
     async fn at_the_deadline_what_is_not_acknowledged_is_unknown() {
         let (tracker, budget) = tracker(2);

@@ -142,7 +142,6 @@ fn is_retriable(code: Code) -> bool {
 mod tests {
     use super::*;
 
-    // INV-58
     #[test]
     fn records_that_may_be_written_have_an_unknown_outcome() {
         for code in [

@@ -102,7 +102,6 @@ fn offsets(outcomes: &[RecordOutcome]) -> Vec<Option<Offset>> {
     written.map(|written| written.offset).collect()
 }
 
-// INV-72
 #[tokio::test]
 async fn records_of_a_request_are_written_in_order_however_many() {
     let broker = broker();
@@ -129,7 +128,6 @@ async fn writing_adds_little_to_the_future_of_a_request() {
     assert!(bytes < 4096, "{bytes}");
 }
 
-// INV-69
 #[tokio::test]
 async fn a_request_without_room_is_refused_at_once_and_completely() {
     let broker = broker();
@@ -167,7 +165,6 @@ fn refuse_a_batch(broker: &MockBrokers) {
     broker.request_errors(RDKafkaApiKey::Produce, &[error]);
 }
 
-// INV-97
 #[tokio::test]
 async fn records_that_are_refused_with_their_batch_are_sent_alone_and_counted_once() {
     let broker = broker();

@@ -166,7 +166,6 @@ mod tests {
     }
 
     proptest! {
-        // INV-77
         #[test]
         fn the_newest_are_those_of_all_logs_merged_from_their_ends(
             logs in prop::collection::vec(log(), 0..6),

@@ -267,7 +267,6 @@ mod tests {
 
     use super::*;
 
-    // INV-431
     #[test]
     fn a_full_port_closes_the_oldest_unused_connection_of_the_client_that_has_most() {
         let port = ConnectionMetrics::register(&Registry::new()).unwrap().port(
@@ -303,7 +302,6 @@ mod tests {
         assert_eq!(closed, [(3, true), (4, true)]);
     }
 
-    // INV-613
     #[test]
     fn a_port_without_memory_closes_the_slow_connections_of_the_client_that_has_most() {
         let metrics = ConnectionMetrics::register(&Registry::new()).unwrap();
@@ -333,7 +331,6 @@ mod tests {
         assert_eq!(port.0.memory.used(), (2 * 16 + 3 * 176) << 10);
     }
 
-    // INV-613
     #[test]
     fn a_backlog_is_closed_before_the_buffer_of_an_earlier_request() {
         let metrics = ConnectionMetrics::register(&Registry::new()).unwrap();
@@ -356,7 +353,6 @@ mod tests {
         assert!(earlier.now_or_never().is_none());
     }
 
-    // INV-613
     #[test]
     fn a_backlog_is_not_closed_for_the_buffers_of_another_client() {
         let metrics = ConnectionMetrics::register(&Registry::new()).unwrap();

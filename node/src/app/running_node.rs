@@ -196,7 +196,6 @@ mod tests {
 
     use super::*;
 
-    // INV-65
     /// Like a node that was frozen for a long time and gets SIGTERM when it continues.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_node_that_was_declared_dead_drains_after_it_registers_again() {

@@ -198,7 +198,6 @@ impl Model {
     }
 }
 
-// INV-641
 #[test]
 fn an_outage_makes_no_dead_letter_although_it_begins_in_a_batch_and_pauses_twice() {
     for kind in [Unreachable, NotConverted, Unavailable, Other] {
@@ -222,7 +221,6 @@ fn an_outage_makes_no_dead_letter_although_it_begins_in_a_batch_and_pauses_twice
     }
 }
 
-// INV-642
 #[test]
 fn a_run_of_bad_messages_ends_as_dead_letters_and_does_not_stop_good_ones() {
     for kind in [Refused, Other] {
@@ -275,7 +273,6 @@ fn a_message_that_fails_for_hours_is_sent_a_few_more_times() {
     }
 }
 
-// INV-642
 #[test]
 fn one_later_success_ends_a_few_bad_messages() {
     for count in [1, 4] {
@@ -290,7 +287,6 @@ fn one_later_success_ends_a_few_bad_messages() {
     }
 }
 
-// INV-642
 #[test]
 fn bad_messages_among_good_ones_get_few_attempts() {
     for kind in [Refused, Unavailable, Other] {

@@ -155,7 +155,6 @@ fn a_job_ends_after_twelve_hours() {
     assert_eq!(extend(43_200), Err(Outcome::Expired));
 }
 
-// INV-282
 #[test]
 fn a_log_grows_only_while_others_have_room() {
     let is_full = |entries, own, free| {
@@ -169,7 +168,6 @@ fn a_log_grows_only_while_others_have_room() {
     assert!(is_full(100_000, 0, u64::MAX));
 }
 
-// INV-282
 #[test]
 fn the_logs_of_one_creator_have_one_share() {
     let budget = sluice_runtime::Budget::new(100, 0, None);
@@ -250,7 +248,6 @@ fn append(view: &mut View, key: RecordKey, entry: &Entry) {
     view.advance(0, view.end());
 }
 
-// INV-648
 #[test]
 fn a_purge_closes_older_messages_wherever_their_entries_are_in_the_log() {
     let mut view = view(0);
@@ -269,7 +266,6 @@ fn a_purge_closes_older_messages_wherever_their_entries_are_in_the_log() {
     assert_eq!(view.key_of(NEW), None);
 }
 
-// INV-648
 #[test]
 fn a_purge_finds_the_messages_of_an_earlier_topic_with_the_same_name() {
     let mut view = view(0);
@@ -278,7 +274,6 @@ fn a_purge_finds_the_messages_of_an_earlier_topic_with_the_same_name() {
     assert_eq!([outside(255), outside(256)], [vec![], vec![key(1)]]);
 }
 
-// INV-649
 #[test]
 fn the_entry_of_a_discarded_letter_stays_until_a_redrive_has_passed_it() {
     let mut view = view(0);
@@ -297,7 +292,6 @@ fn the_entry_of_a_discarded_letter_stays_until_a_redrive_has_passed_it() {
     }
 }
 
-// INV-652
 #[test]
 fn delayed_entries_are_seldom_copied_and_keep_no_finished_ones_in_memory() {
     const DELAYED: usize = 90;
@@ -429,7 +423,6 @@ fn an_unconfirmed_acknowledgement_expires_if_its_message_can_be_in_a_bundle() {
     );
 }
 
-// INV-571
 #[test]
 fn a_refusal_and_a_write_that_have_not_seen_each_other_do_not_both_count() {
     let records = [
@@ -509,7 +502,6 @@ fn read(view: &mut View, log: &[Bytes], start: i64) {
 
 proptest! {
     /// If two writers could win with the same entry, an increment would be missing.
-    // INV-301
     #[test]
     fn all_nodes_agree_and_no_change_is_lost(ops in prop::collection::vec((0..3_usize, any_op()), 1..600)) {
         let (mut log, mut start, mut complete, mut counts) = (Vec::new(), 0, view(0), [0; 3]);

@@ -289,7 +289,6 @@ mod tests {
 
     use super::*;
 
-    // INV-651
     #[tokio::test]
     async fn only_a_large_response_waits_for_others_to_arrive() {
         let frame = |length: u32| [&length.to_be_bytes()[..], &vec![7; length as usize]].concat();

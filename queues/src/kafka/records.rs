@@ -307,7 +307,6 @@ mod tests {
         }
     }
 
-    // INV-651
     #[tokio::test]
     async fn records_that_do_not_fit_take_turns() {
         const SNAPPY: i16 = 2;
@@ -330,7 +329,6 @@ mod tests {
         }
     }
 
-    // INV-651
     #[test]
     fn a_record_that_is_larger_than_the_memory_is_never_allocated() {
         let batches = [batch(0, 4, &[(0, &"x".repeat(16 << 20)), (1, "b")])];

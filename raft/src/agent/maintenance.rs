@@ -62,7 +62,6 @@ mod tests {
         due_commands(registry, &members, Duration::from_secs(600), at)
     }
 
-    // INV-55
     #[test]
     fn dead_nodes_are_removed_when_they_have_no_session_and_no_member() {
         let mut registry = registry_with_a_dead_node();

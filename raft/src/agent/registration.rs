@@ -258,7 +258,6 @@ mod tests {
         }
     }
 
-    // INV-138
     #[test]
     fn the_name_of_a_process_that_has_ended_is_free_at_once() {
         assert_availability(&[(NameHolder::Ended, NameAvailability::Free)]);
@@ -279,7 +278,6 @@ mod tests {
         ]);
     }
 
-    // INV-138
     #[test]
     fn a_live_process_keeps_its_name_over_a_restart() {
         assert_availability(&[

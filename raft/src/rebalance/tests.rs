@@ -137,7 +137,6 @@ fn requested_moves_stay_the_same_until_they_are_done() {
     assert!(then.len() <= 5);
 }
 
-// INV-54
 #[test]
 fn nothing_is_requested_while_something_is_more_urgent() {
     let unbalanced = [(12, 100), (0, 100), (2, 100)];
@@ -211,7 +210,6 @@ fn nobody_is_asked_to_hand_over_to_a_node_that_ends_or_drains() {
 }
 
 proptest! {
-    // INV-54
     /// However long owners take, and even if some sessions are never handed over: few sessions move
     /// at a time, none moves twice, and rebalancing ends. If all owners do what is requested, the
     /// load is then about even.

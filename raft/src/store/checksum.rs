@@ -40,7 +40,6 @@ mod tests {
     use crate::store::codec::records::EncodedLogId;
     use crate::store::codec::tests::{assert_golden, log_id};
 
-    // INV-430
     #[test]
     fn a_flipped_bit_in_a_stored_value_or_its_key_is_found() {
         let id = EncodedLogId::from(log_id(3, 40));

@@ -40,7 +40,6 @@ fn is_exhausted(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    // INV-136
     #[test]
     fn a_file_is_opened_when_there_is_a_descriptor_again() {
         let mut responses = [Err(Errno::EMFILE), Err(Errno::ENFILE), Ok(7)].into_iter();

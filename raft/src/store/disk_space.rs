@@ -63,7 +63,6 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    // INV-56
     #[test]
     fn as_much_space_must_be_free_as_is_used_and_at_least_64_mib() {
         let dir = tempfile::tempdir().unwrap();

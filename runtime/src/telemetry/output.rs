@@ -357,7 +357,6 @@ mod tests {
         read.recv_timeout(TEST_TIMEOUT).unwrap()
     }
 
-    // INV-137
     #[test]
     fn logging_never_blocks_and_gaps_are_reported_in_place() {
         let (output, count, read, _fail) = output(10);

@@ -147,7 +147,6 @@ mod tests {
         }
     }
 
-    // INV-137
     #[test]
     fn repeated_warnings_are_limited_and_counted() {
         static COUNTED: LazyLock<RepeatLimiter> = LazyLock::new(RepeatLimiter::default);

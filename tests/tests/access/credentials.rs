@@ -149,7 +149,6 @@ async fn a_key_counts_before_the_name_in_a_client_certificate() {
     }
 }
 
-// INV-514
 #[tokio::test]
 async fn a_common_name_and_an_issuer_with_keys_at_another_address_identify_principals() {
     let (files, issuer) = (
@@ -222,7 +221,6 @@ impl SessionClient<'_> {
     }
 }
 
-// INV-228
 #[tokio::test]
 async fn a_session_outlives_the_tokens_of_its_client_and_the_keys_of_their_issuer() {
     let (issuer, key) = (TestTokenIssuer::start().await.unwrap(), unique("key"));

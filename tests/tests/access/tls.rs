@@ -31,7 +31,6 @@ async fn is_served(client: &ApiClient) -> bool {
     response.status().is_some()
 }
 
-// INV-211
 /// Kubernetes renews mounted files by replacing a link to the folder that they are in.
 #[tokio::test]
 async fn a_certificate_is_renewed_while_the_node_runs() {
@@ -124,7 +123,6 @@ async fn read_through_all_nodes(cluster: &TestCluster) {
     }
 }
 
-// INV-46, INV-212
 #[tokio::test]
 async fn nodes_serve_each_other_over_tls_and_nobody_without_a_certificate() {
     let (ca, foreign_ca) = (TestCa::new(), TestCa::new());

@@ -87,7 +87,6 @@ async fn create_session_on(cluster: &LocalCluster, number: usize, topic: &str) -
     panic!("no session was placed on node {number}");
 }
 
-// INV-42
 #[tokio::test]
 async fn every_node_serves_every_request_of_every_session() {
     let kafka = TestKafka::shared().await;
@@ -140,7 +139,6 @@ async fn every_node_serves_every_request_of_every_session() {
     );
 }
 
-// INV-43
 #[tokio::test]
 async fn no_record_is_lost_or_repeated_on_the_way_over_other_nodes() {
     let kafka = TestKafka::shared().await;
@@ -184,7 +182,6 @@ async fn an_unknown_consumer_is_404_on_every_node() {
     }
 }
 
-// INV-44
 #[tokio::test]
 async fn sessions_go_on_when_all_nodes_were_killed_at_once() {
     let kafka = TestKafka::shared().await;
@@ -285,7 +282,6 @@ async fn a_node_that_stops_hands_its_sessions_over_with_exact_positions() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-46
 #[tokio::test]
 async fn a_request_without_the_cluster_secret_is_refused_on_the_internal_port() {
     let kafka = TestKafka::shared().await;

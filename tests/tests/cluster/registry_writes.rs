@@ -212,7 +212,6 @@ fn spec(group: &str, topic: &TopicName) -> SessionSpec {
     }
 }
 
-// INV-34
 #[tokio::test(flavor = "multi_thread")]
 async fn an_assignment_that_is_being_written_continues_through_a_rebalance() {
     let fixture = RegistryWriteFixture::start().await;
@@ -251,7 +250,6 @@ async fn an_assignment_that_is_being_written_continues_through_a_rebalance() {
         .await;
 }
 
-// INV-34
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seek_that_blocks_a_rebalance_reopens_the_session() {
     let mut fixture = RegistryWriteFixture::start().await;
@@ -280,7 +278,6 @@ async fn a_seek_that_blocks_a_rebalance_reopens_the_session() {
         .await;
 }
 
-// INV-34
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registry_write_with_unknown_outcome_reopens_the_session() {
     let mut fixture = RegistryWriteFixture::start().await;

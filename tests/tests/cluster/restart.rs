@@ -104,13 +104,11 @@ async fn check_session_survives(stop_kind: StopKind) {
     after.delete().await;
 }
 
-// INV-44
 #[tokio::test]
 async fn a_session_goes_on_after_its_node_was_killed() {
     check_session_survives(StopKind::Killed).await;
 }
 
-// INV-44
 #[tokio::test]
 async fn a_session_goes_on_after_its_node_was_stopped() {
     check_session_survives(StopKind::Stopped).await;
@@ -235,7 +233,6 @@ async fn a_second_process_is_refused_on_a_volume_in_use() {
         .expect(200);
 }
 
-// INV-90
 #[tokio::test]
 async fn an_unreadable_volume_has_its_own_exit_code() {
     let kafka = TestKafka::shared().await;
@@ -250,7 +247,6 @@ async fn an_unreadable_volume_has_its_own_exit_code() {
     assert!(log.contains("log.redb"), "{log}");
 }
 
-// INV-150
 #[tokio::test]
 async fn a_node_that_waits_for_peers_notices_when_they_are_removed_from_its_config() {
     let peers = |peers: &str| format!("[cluster]\npeers = [{peers}]\n");

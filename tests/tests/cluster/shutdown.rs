@@ -75,7 +75,6 @@ async fn check_clean_exit(node: &TestNode, since: Instant) {
     assert!(took < DRAIN_TIMEOUT + TIME_TOLERANCE, "{took:?}");
 }
 
-// INV-29
 #[tokio::test]
 async fn polls_return_empty_groups_are_left_and_the_node_ends_with_0() {
     let kafka = TestKafka::shared().await;
@@ -107,7 +106,6 @@ async fn polls_return_empty_groups_are_left_and_the_node_ends_with_0() {
     }
 }
 
-// INV-29
 #[tokio::test]
 async fn a_stopping_node_commits_acknowledged_records_and_not_the_latest_response() {
     let kafka = TestKafka::shared().await;
@@ -153,7 +151,6 @@ async fn a_member_elsewhere_gets_the_partitions_of_a_node_that_ends() {
     stays.delete().await;
 }
 
-// INV-132
 #[tokio::test]
 async fn a_stopping_node_takes_no_new_sessions_and_ends_at_once_after_a_second_ctrl_c() {
     let kafka = TestKafka::start().await;
@@ -193,7 +190,6 @@ async fn a_stopping_node_takes_no_new_sessions_and_ends_at_once_after_a_second_c
     kafka.unfreeze().unwrap();
 }
 
-// INV-29
 #[tokio::test]
 async fn a_node_ends_in_time_although_kafka_does_not_respond() {
     check_exit_without_kafka(|kafka| kafka.freeze().unwrap()).await;
@@ -250,7 +246,6 @@ async fn an_idle_node_ends_at_once() {
     assert!(stopped.elapsed() < DRAIN_TIMEOUT, "{:?}", stopped.elapsed());
 }
 
-// INV-132
 /// By default, each of these signals ends a process at once, without a handover.
 #[tokio::test]
 async fn signals_of_other_meanings_end_no_node_and_a_closed_terminal_stops_it_gracefully() {

@@ -30,7 +30,6 @@ async fn another_consumer_resumes_where_the_group_has_committed() {
     second.close().await.unwrap();
 }
 
-// INV-131
 #[tokio::test]
 async fn after_a_transaction_the_end_of_the_log_is_committed() {
     let kafka = TestKafka::shared().await;
@@ -238,7 +237,6 @@ async fn a_fenced_consumer_returns_an_error() {
     second.close().await.unwrap();
 }
 
-// INV-21
 #[tokio::test]
 async fn a_commit_whose_response_was_lost_is_not_reported_as_failed() {
     let kafka = TestKafka::builder().through_proxy().start().await;

@@ -21,7 +21,6 @@ async fn read_from_beginning(consumer: &Consumer, count: i64) {
     }
 }
 
-// INV-130
 #[tokio::test]
 async fn a_topic_that_was_created_again_is_read_from_its_beginning() {
     let kafka = TestKafka::shared().await;
@@ -43,7 +42,6 @@ async fn a_topic_that_was_created_again_is_read_from_its_beginning() {
     member.close().await.unwrap();
 }
 
-// INV-130
 #[tokio::test]
 async fn a_topic_that_is_created_again_during_the_join_is_read_from_its_beginning() {
     // The delay keeps the consumer in its join while the topic is replaced.
@@ -64,7 +62,6 @@ async fn a_topic_that_is_created_again_during_the_join_is_read_from_its_beginnin
     consumer.close().await.unwrap();
 }
 
-// INV-130
 #[tokio::test]
 async fn a_new_topic_is_read_even_if_the_first_search_for_its_partitions_fails() {
     /// Longer than the consumer waits for the number of partitions.
@@ -98,7 +95,6 @@ async fn a_new_topic_is_read_even_if_the_first_search_for_its_partitions_fails()
     read_from_beginning(&consumer, 3).await;
 }
 
-// INV-130
 #[tokio::test]
 async fn without_a_group_the_other_topics_continue_at_their_positions() {
     let kafka = TestKafka::shared().await;
@@ -124,7 +120,6 @@ async fn without_a_group_the_other_topics_continue_at_their_positions() {
     assert_eq!(partition_offsets(&records), [(0, 2), (0, 3)]);
 }
 
-// INV-130
 #[tokio::test]
 async fn a_committed_position_of_the_old_topic_does_not_count_in_the_new_one() {
     let kafka = TestKafka::shared().await;
@@ -151,7 +146,6 @@ async fn a_committed_position_of_the_old_topic_does_not_count_in_the_new_one() {
     next.close().await.unwrap();
 }
 
-// INV-130
 #[tokio::test]
 async fn a_consumer_that_is_closed_before_it_notices_makes_its_group_skip_nothing() {
     let kafka = TestKafka::shared().await;

@@ -15,7 +15,6 @@ async fn copies(consumer: &Consumer, output: &str) -> Vec<TransactionRecord> {
         .collect()
 }
 
-// INV-471
 #[tokio::test]
 async fn output_and_offsets_are_committed_together_or_not_at_all() {
     let (kafka, group) = (TestKafka::shared().await, unique("g"));

@@ -41,7 +41,6 @@ fn collect_expected(source: &str, found: &mut BTreeSet<(u16, String)>) {
     }
 }
 
-// INV-30
 #[test]
 fn every_code_is_provoked_by_a_test() {
     let provoked = expected_by_tests();

@@ -221,7 +221,6 @@ async fn requests_with_an_invalid_id_are_404() {
     }
 }
 
-// INV-26
 #[tokio::test]
 async fn a_timeout_header_lowers_the_deadline_of_a_poll_and_never_raises_it() {
     let client = client().await;

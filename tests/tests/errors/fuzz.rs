@@ -43,7 +43,6 @@ async fn check_response(node: &TestNode, request: &[u8]) -> Result<u16, String> 
     Ok(status)
 }
 
-// INV-27
 #[test]
 fn odd_requests_get_a_response_and_never_an_internal_error() {
     let runtime = Runtime::new().unwrap();

@@ -87,7 +87,6 @@ async fn a_manual_session_cannot_commit_beside_members() {
     client.delete(&manual).await.expect(204);
 }
 
-// INV-26
 #[tokio::test]
 async fn a_commit_that_meets_a_lasting_rebalance_ends_at_its_deadline() {
     let client = client().await;

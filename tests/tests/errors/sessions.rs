@@ -44,7 +44,6 @@ async fn a_partition_that_is_not_there_is_named() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-3
 #[tokio::test]
 async fn every_request_to_a_deleted_session_is_404() {
     let client = client().await;

@@ -49,7 +49,6 @@ const OTHER_PAGES: [&[(&str, &str)]; 6] = [
     &[("origin", "null")],
 ];
 
-// INV-174
 #[tokio::test]
 async fn a_page_of_another_origin_can_neither_write_nor_read() {
     let node = node().await;
@@ -205,7 +204,6 @@ async fn a_configured_origin_has_the_whole_api() {
     }
 }
 
-// INV-175
 #[tokio::test]
 async fn a_private_port_responds_only_to_names_that_nobody_else_can_have() {
     let kafka = TestKafka::shared().await;

@@ -4,7 +4,6 @@ use sluice_tests::{AllowedErrors, SeededRng, TestKafka};
 
 use crate::failover::{follower_with_sessions, start_three, start_traffic};
 
-// INV-59
 /// The killed broker is the group coordinator, which the new owners need to join the group.
 #[tokio::test]
 async fn sessions_get_new_owners_while_a_broker_is_killed() {

@@ -106,7 +106,6 @@ async fn subscribe_and_delete(cluster: &TestCluster, id: &str, spec: &serde_json
     }
 }
 
-// INV-66
 #[tokio::test]
 async fn clients_that_come_and_go_while_nodes_are_killed_leave_nothing_behind() {
     let kafka = TestKafka::shared().await;

@@ -72,7 +72,6 @@ impl ManualReader {
     }
 }
 
-// INV-65
 #[tokio::test]
 async fn nodes_that_drain_in_turn_cost_no_request_and_no_record_and_repeat_none() {
     let kafka = TestKafka::shared().await;
@@ -115,7 +114,6 @@ async fn nodes_that_drain_in_turn_cost_no_request_and_no_record_and_repeat_none(
         .await;
 }
 
-// INV-65
 /// An operator drains a node and undrains it. The process continues to run.
 #[tokio::test]
 async fn a_node_that_drains_hands_over_all_sessions_unnoticed() {
@@ -145,7 +143,6 @@ async fn a_node_that_drains_hands_over_all_sessions_unnoticed() {
         .await;
 }
 
-// INV-65
 #[tokio::test]
 async fn two_of_five_that_drain_at_once_under_clients_that_go_round_all_cost_no_record() {
     let kafka = TestKafka::shared().await;
@@ -169,7 +166,6 @@ async fn two_of_five_that_drain_at_once_under_clients_that_go_round_all_cost_no_
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-// INV-65
 /// The poll waits at its owner, which does not drain. There are no records until the drain is over.
 #[tokio::test]
 async fn a_long_poll_through_a_draining_node_gets_a_response() {
@@ -227,7 +223,6 @@ async fn nothing_is_lost_when_all_nodes_are_stopped_at_once_and_start_again() {
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-// INV-65
 /// Records that arrive while no client waits are returned to the next poll, at the next owner.
 #[tokio::test]
 async fn a_poll_of_a_disconnected_client_loses_no_record_during_a_drain() {
@@ -307,7 +302,6 @@ fn errors_of_stop_and_kill() -> AllowedErrors {
     AllowedErrors::owner_lost().allow(503, "shutting_down")
 }
 
-// INV-59
 #[tokio::test]
 async fn nothing_is_lost_when_a_new_owner_is_killed_while_a_node_drains() {
     let kafka = TestKafka::shared().await;
@@ -322,7 +316,6 @@ async fn nothing_is_lost_when_a_new_owner_is_killed_while_a_node_drains() {
         .await;
 }
 
-// INV-59
 #[tokio::test]
 async fn nothing_is_lost_when_the_leader_is_killed_while_a_node_drains() {
     let kafka = TestKafka::shared().await;

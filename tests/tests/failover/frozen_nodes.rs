@@ -20,7 +20,6 @@ fn errors_of_frozen_node() -> AllowedErrors {
         .allow(504, "outcome_unknown")
 }
 
-// INV-59
 #[tokio::test]
 async fn a_frozen_owner_is_replaced_and_does_not_take_its_sessions_back() {
     let kafka = TestKafka::shared().await;
@@ -43,7 +42,6 @@ async fn a_frozen_owner_is_replaced_and_does_not_take_its_sessions_back() {
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-// INV-63
 #[tokio::test]
 async fn a_frozen_leader_is_replaced() {
     let kafka = TestKafka::shared().await;
@@ -65,7 +63,6 @@ async fn a_frozen_leader_is_replaced() {
         .await;
 }
 
-// INV-64
 /// Kafka fences no member here, so only the lease keeps the former owner from responding.
 #[tokio::test]
 async fn a_former_owner_that_was_frozen_does_not_respond_for_an_assigned_session() {
@@ -126,7 +123,6 @@ async fn a_former_owner_that_was_frozen_does_not_respond_for_an_assigned_session
     cluster.client(next_owner).delete(&id).await.expect(204);
 }
 
-// INV-63
 /// Another node freezes at some moment of the takeover that follows a kill.
 #[tokio::test]
 async fn a_new_owner_that_freezes_during_the_takeover_is_replaced() {
@@ -159,7 +155,6 @@ async fn a_new_owner_that_freezes_during_the_takeover_is_replaced() {
         .await;
 }
 
-// INV-99
 /// When the follower continues, it has had no contact with the leader for several election
 /// timeouts.
 #[tokio::test]

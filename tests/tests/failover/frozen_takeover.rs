@@ -72,7 +72,6 @@ async fn unfreeze_new_owner(cluster: &TestCluster, kafka: &TestKafka) {
     cluster.node(NEW_OWNER).wait_for_log("declared dead").await;
 }
 
-// INV-59
 #[tokio::test]
 async fn a_late_join_takes_no_session_from_its_present_owner() {
     let kafka = TestKafka::builder().through_proxy().start().await;
@@ -100,7 +99,6 @@ async fn a_late_join_takes_no_session_from_its_present_owner() {
     traffic.finish(&cluster, &kafka, &allowed_errors).await;
 }
 
-// INV-36
 /// Kafka fences no member here, so only the leases ensure that each record comes once.
 #[tokio::test]
 async fn a_new_owner_that_was_frozen_does_not_serve_an_assigned_session_that_moved_on() {

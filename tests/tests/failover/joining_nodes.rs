@@ -46,7 +46,6 @@ async fn wait_for_rebalanced(cluster: &TestCluster, least: u64) {
     .await;
 }
 
-// INV-54
 #[tokio::test]
 async fn a_fourth_node_is_given_its_share_and_nobody_notices() {
     let kafka = TestKafka::shared().await;
@@ -72,7 +71,6 @@ async fn a_fourth_node_is_given_its_share_and_nobody_notices() {
         .await;
 }
 
-// INV-54
 /// The node had no sessions when it ended.
 #[tokio::test]
 async fn a_node_that_comes_back_is_given_its_share_and_nobody_notices() {

@@ -39,7 +39,6 @@ async fn while_nothing_happens_nothing_is_lost_or_repeated() {
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-// INV-62
 #[tokio::test]
 async fn sessions_go_on_when_all_nodes_are_killed_and_start_again() {
     let kafka = TestKafka::shared().await;
@@ -76,7 +75,6 @@ async fn kill_and_restart(cluster: &TestCluster, traffic: &Traffic, node: usize)
     cluster.restart(node).await;
 }
 
-// INV-59
 #[tokio::test]
 async fn sessions_of_a_killed_node_go_on_at_others() {
     let kafka = TestKafka::shared().await;
@@ -92,7 +90,6 @@ async fn sessions_of_a_killed_node_go_on_at_others() {
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-// INV-59
 #[tokio::test]
 async fn sessions_of_a_killed_leader_go_on_at_others() {
     let kafka = TestKafka::shared().await;
@@ -147,7 +144,6 @@ async fn a_node_that_restarts_at_once_delays_no_client_and_gets_sessions_again()
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-// INV-59
 /// The new owner is killed as soon as the former one is back, before the sessions were read there.
 #[tokio::test]
 async fn sessions_that_lose_two_owners_in_a_row_go_on() {
@@ -188,7 +184,6 @@ async fn sessions_continue_with_an_initial_rebalance_delay() {
     traffic.finish(&cluster, &kafka, &allowed_errors).await;
 }
 
-// INV-60
 /// Each kill hits responses on their way from the owner through the entry node to the client.
 #[tokio::test]
 async fn responses_on_their_way_over_killed_nodes_are_not_lost() {

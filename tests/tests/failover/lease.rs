@@ -138,13 +138,11 @@ async fn freeze_the_leader(refuses_connections: bool) {
     }
 }
 
-// INV-94
 #[tokio::test]
 async fn sessions_of_a_frozen_leader_go_on_when_it_is_dead() {
     freeze_the_leader(false).await;
 }
 
-// INV-36
 /// Connections to the leader are refused, as by a firewall. So it is declared dead at once,
 /// although it could still respond.
 #[tokio::test]

@@ -20,7 +20,6 @@ fn errors_of_cut_off_node() -> AllowedErrors {
         .allow(504, "outcome_unknown")
 }
 
-// INV-59
 #[tokio::test]
 async fn an_owner_that_is_cut_off_from_the_others_is_replaced() {
     let kafka = TestKafka::shared().await;
@@ -94,7 +93,6 @@ async fn an_owner_whose_incoming_traffic_is_lost_loses_no_records() {
         .await;
 }
 
-// INV-59
 /// The requests between the owner and the leader arrive, but their responses are lost.
 #[tokio::test]
 async fn nothing_is_lost_while_two_nodes_get_no_responses_of_each_other() {
@@ -142,7 +140,6 @@ async fn a_running_node_that_refuses_connections_is_replaced() {
         .await;
 }
 
-// INV-59
 #[tokio::test]
 async fn a_minority_with_the_leader_is_replaced_and_comes_back() {
     let kafka = TestKafka::shared().await;
@@ -211,7 +208,6 @@ async fn an_owner_continues_when_it_reaches_kafka_again() {
     traffic.finish(&cluster, &kafka, &allowed_errors).await;
 }
 
-// INV-59
 /// The other nodes reach the owner, so it keeps its sessions. Kafka gives their partitions to other
 /// members.
 #[tokio::test]

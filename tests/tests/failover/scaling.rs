@@ -49,7 +49,6 @@ async fn wait_for_quorum(cluster: &TestCluster, count: usize) {
     unknown.expect_problem(404, "consumer_not_found");
 }
 
-// INV-53
 #[tokio::test]
 async fn sessions_go_on_from_five_nodes_to_one_and_back_to_five() {
     let kafka = TestKafka::shared().await;
@@ -84,7 +83,6 @@ async fn sessions_go_on_from_five_nodes_to_one_and_back_to_five() {
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-// INV-53
 /// Each new node knows one running node. The running nodes do not know the new ones.
 #[tokio::test]
 async fn sessions_go_on_from_one_fresh_node_to_three_and_to_five() {
@@ -140,7 +138,6 @@ async fn read_without_gaps(session: TestSession, responses: watch::Sender<()>) {
     assert!(!next_offsets.is_empty(), "{id} has read nothing");
 }
 
-// INV-53
 /// Kubernetes adds and removes the last nodes, and the first three remain the configured peers. If
 /// an upgrade also changes the pods, the last of the remaining nodes restarts at the same time.
 #[tokio::test]
@@ -196,7 +193,6 @@ async fn wait_for_change_to_four(cluster: &TestCluster) -> usize {
     eventually(DEADLINE, reason, async || (0..3).find(has_started)).await
 }
 
-// INV-53
 /// The leader may be killed before, between or after the two steps of the change. Only a test in
 /// the `raft` crate can stop it between them every time.
 #[tokio::test]

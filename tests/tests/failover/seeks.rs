@@ -83,7 +83,6 @@ impl<'a> SeekSession<'a> {
     }
 }
 
-// INV-61
 #[tokio::test]
 async fn a_seek_outlives_the_owner_that_did_it() {
     let kafka = TestKafka::shared().await;
@@ -112,7 +111,6 @@ async fn a_seek_outlives_the_owner_that_did_it() {
     }
 }
 
-// INV-61
 /// Kafka has the automatic commit, but its response is delayed when the client seeks. The owner
 /// waits for this response, and the next owner starts at the sought offset.
 #[tokio::test]
@@ -141,7 +139,6 @@ async fn a_seek_that_meets_an_automatic_commit_on_its_way_outlives_the_owner_too
     session.delete().await;
 }
 
-// INV-95
 /// The owner has no majority, but the other nodes do. A seek that arrives through one of them waits
 /// for the next owner.
 #[tokio::test]
@@ -172,7 +169,6 @@ async fn a_seek_at_an_owner_that_is_cut_off_from_the_leader_is_done_by_the_next(
     session.delete().await;
 }
 
-// INV-61
 /// Another member had the partition and has committed. So the earlier seek is no longer valid.
 #[tokio::test]
 async fn a_seek_does_not_outlive_the_commit_of_another_member() {
@@ -216,7 +212,6 @@ async fn wait_until_assigned(session: &SeekSession<'_>, id: &str) {
     .await;
 }
 
-// INV-61
 #[tokio::test]
 async fn with_latest_nothing_is_missed_when_the_owner_is_lost_before_the_first_poll() {
     let kafka = TestKafka::shared().await;
@@ -242,7 +237,6 @@ async fn with_latest_nothing_is_missed_when_the_owner_is_lost_before_the_first_p
     session.delete().await;
 }
 
-// INV-61
 /// The next owner joins as the same member, so there is no rebalance. It must find the new
 /// partitions by itself.
 #[tokio::test]

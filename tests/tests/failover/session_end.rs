@@ -81,7 +81,6 @@ impl SessionPair {
     }
 }
 
-// INV-66
 #[tokio::test]
 async fn a_session_that_is_deleted_while_its_owner_is_cut_off_leaves_nobody_behind() {
     let kafka = TestKafka::shared().await;
@@ -95,7 +94,6 @@ async fn a_session_that_is_deleted_while_its_owner_is_cut_off_leaves_nobody_behi
     pair.check_first_is_gone(&cluster, kafka).await;
 }
 
-// INV-66
 #[tokio::test]
 async fn a_session_that_expires_while_its_owner_is_cut_off_leaves_nobody_behind() {
     let kafka = TestKafka::shared().await;
@@ -111,7 +109,6 @@ async fn a_session_that_expires_while_its_owner_is_cut_off_leaves_nobody_behind(
     pair.check_first_is_gone(&cluster, kafka).await;
 }
 
-// INV-66
 #[tokio::test]
 async fn a_session_that_is_deleted_while_its_owner_is_frozen_leaves_nobody_behind() {
     let kafka = TestKafka::shared().await;

@@ -51,7 +51,6 @@ impl RegistryWriter {
     }
 }
 
-// INV-90
 /// The data on the volume stays valid, and other nodes take over the sessions. With free space, the
 /// node works again.
 #[tokio::test]
@@ -94,7 +93,6 @@ async fn a_node_whose_disk_is_full_ends_with_74_and_others_go_on() {
     traffic.finish(&cluster, kafka, &allowed_errors).await;
 }
 
-// INV-53
 /// The node comes back as a new member. At no time can the cluster tolerate fewer failures than
 /// before.
 #[tokio::test]
@@ -158,7 +156,6 @@ async fn raft_gauge(cluster: &TestCluster, node: usize, name: &str) -> u64 {
     value.unwrap().parse().unwrap()
 }
 
-// INV-59
 /// The entries that the node misses are no longer in any log.
 #[tokio::test]
 async fn a_node_that_was_away_for_long_is_sent_a_snapshot_and_serves_every_session() {

@@ -36,7 +36,6 @@ async fn register_items(topic: &TestTopic, field: Value) -> u32 {
     registry.register(&subject, &schema).await
 }
 
-// INV-594
 #[tokio::test]
 async fn a_write_that_can_never_fit_is_refused_with_its_limit() {
     let (_node, topic) = start_node().await;
@@ -81,7 +80,6 @@ async fn a_write_that_can_never_fit_is_refused_with_its_limit() {
     assert_eq!(topic.kafka().read_all(name).await.unwrap().len(), 1);
 }
 
-// INV-592
 #[tokio::test]
 async fn every_api_filters_and_returns_records_whose_json_exceeds_the_budget() {
     const ITEMS: usize = 24_576;
@@ -143,7 +141,6 @@ async fn every_api_filters_and_returns_records_whose_json_exceeds_the_budget() {
     assert!(messages.iter().all(|it| it["delivery_count"] == 1));
 }
 
-// INV-461
 #[tokio::test]
 async fn a_record_beyond_the_limits_passes_the_filter_of_a_client_but_not_of_a_role() {
     let (kafka, registry) = (
@@ -204,7 +201,6 @@ async fn a_record_beyond_the_limits_passes_the_filter_of_a_client_but_not_of_a_r
         .await;
 }
 
-// INV-593
 #[tokio::test]
 async fn streams_that_wait_for_memory_miss_no_record() {
     let (_node, topic) = start_node().await;

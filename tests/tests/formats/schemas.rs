@@ -61,7 +61,6 @@ fn all(records: &[Value], member: &str) -> Value {
     records.iter().map(|it| it[member].clone()).collect()
 }
 
-// INV-383
 #[tokio::test]
 async fn every_api_reads_a_topic_that_has_changed_its_format() {
     let (client, kafka) = (node().await.client(), TestKafka::shared().await);
@@ -149,7 +148,6 @@ async fn every_api_reads_a_topic_that_has_changed_its_format() {
     queue.delete().await.expect(204);
 }
 
-// INV-384
 #[tokio::test]
 async fn schemas_are_registered_once_looked_up_and_enforced() {
     let (client, topic) = (node().await.client(), create_topic("orders").await);
@@ -198,7 +196,6 @@ async fn schemas_are_registered_once_looked_up_and_enforced() {
     assert_eq!(all(&read, "value"), json!([{"cents": "1"}, null]));
 }
 
-// INV-386, INV-382
 #[tokio::test]
 async fn records_with_ids_in_headers_are_read_and_copied() {
     let (client, kafka) = (node().await.client(), TestKafka::shared().await);
@@ -259,7 +256,6 @@ async fn records_with_ids_in_headers_are_read_and_copied() {
     assert_eq!(stored(&one_by_one).await, original);
 }
 
-// INV-468
 #[tokio::test]
 async fn a_session_keeps_its_format_when_its_node_is_killed() {
     let (kafka, registry) = (
@@ -284,7 +280,6 @@ async fn a_session_keeps_its_format_when_its_node_is_killed() {
     );
 }
 
-// INV-385
 #[tokio::test]
 async fn registering_and_looking_up_need_their_rights() {
     let rules = r#"

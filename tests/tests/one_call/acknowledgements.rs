@@ -21,7 +21,6 @@ async fn committed(kafka: &TestKafka, body: &Value) -> i64 {
     committed.unwrap().values().sum()
 }
 
-// INV-140
 #[tokio::test]
 async fn messages_that_are_not_acknowledged_in_time_come_again() {
     let topic = TestTopic::create(1).await;

@@ -65,7 +65,6 @@ async fn values_and_keys_are_shown_as_what_they_are() {
     assert_eq!(shown, expected);
 }
 
-// INV-18
 #[tokio::test]
 async fn one_unreadable_message_leaves_the_response_readable() {
     let topic = TestTopic::create(1).await;
@@ -127,7 +126,6 @@ async fn one_unreadable_message_leaves_the_response_readable() {
     }
 }
 
-// INV-78
 #[tokio::test]
 async fn what_was_delivered_is_committed_within_a_second() {
     let topic = TestTopic::create(1).await;
@@ -151,7 +149,6 @@ async fn what_was_delivered_is_committed_within_a_second() {
     }
 }
 
-// INV-131
 #[tokio::test]
 async fn after_a_transaction_the_end_of_the_log_is_committed() {
     let topic = TestTopic::create(1).await;
@@ -171,7 +168,6 @@ async fn after_a_transaction_the_end_of_the_log_is_committed() {
     .await;
 }
 
-// INV-76, INV-78
 #[tokio::test]
 async fn the_next_call_gets_the_messages_of_one_whose_client_has_gone() {
     let topic = TestTopic::create(1).await;

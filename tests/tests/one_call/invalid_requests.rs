@@ -9,7 +9,6 @@ use sluice_tests::{NativeMember, TestKafka, TestNode, TestTopic, eventually, uni
 use crate::errors::invalid_fields;
 use crate::one_call::{DEADLINE, consume, messages};
 
-// INV-351
 #[tokio::test]
 async fn all_errors_are_reported_at_once() {
     let client = TestNode::shared().await.client();
@@ -119,7 +118,6 @@ async fn a_topic_that_was_deleted_is_missing_until_it_comes_again() {
     .await;
 }
 
-// INV-231
 /// Otherwise a client without any right for the topic could keep all others from reading it, or make
 /// them read another topic.
 #[tokio::test]
@@ -180,7 +178,6 @@ async fn a_group_with_another_strategy_is_reported() {
     refused.expect_problem(409, "inconsistent_group_protocol");
 }
 
-// INV-431
 #[tokio::test]
 async fn more_calls_than_may_wait_are_refused_unless_they_only_acknowledge() {
     let topic = TestTopic::create(1).await;

@@ -43,7 +43,6 @@ fn expected_latest(read: &[StoredRecord], limit: usize) -> Vec<(i64, i64)> {
     chosen
 }
 
-// INV-77
 #[tokio::test]
 async fn the_latest_of_many_messages_are_found_at_once() {
     let topic = TestTopic::create(12).await;
@@ -149,7 +148,6 @@ async fn an_empty_topic_has_no_messages() {
     assert!(response_offsets(&latest_messages(topic.client(), topic.name(), 10).await).is_empty());
 }
 
-// INV-77
 #[tokio::test]
 async fn reading_the_latest_messages_joins_no_group() {
     // No other test uses this Kafka now. But earlier ones may have left their groups.
@@ -209,7 +207,6 @@ async fn many_readers_at_once_are_served_or_refused_with_429() {
     .await;
 }
 
-// INV-172
 #[tokio::test]
 async fn slow_readers_of_a_topic_leave_room_for_responses_of_sessions() {
     let topic = TestTopic::create(1).await;

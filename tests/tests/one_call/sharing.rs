@@ -51,7 +51,6 @@ async fn read_all_in_group(
     join_all(calling).await
 }
 
-// INV-76
 #[tokio::test]
 async fn calls_on_all_nodes_share_the_messages() {
     let kafka = TestKafka::shared().await;

@@ -59,7 +59,6 @@ fn request_id(response: &ApiResponse) -> &str {
     response.header("x-request-id").unwrap()
 }
 
-// INV-273
 #[tokio::test]
 async fn every_request_is_recorded_once_on_the_node_that_got_it() {
     let access = AccessFile::create(&[BILLING, SHOP], RULES).unwrap();
@@ -191,7 +190,6 @@ async fn change_something(node: &TestNode, requests: usize) {
     }
 }
 
-// INV-270
 #[tokio::test]
 async fn an_audit_log_that_nobody_reads_stops_neither_requests_nor_the_end() {
     let node = TestNode::builder()
@@ -210,7 +208,6 @@ async fn an_audit_log_that_nobody_reads_stops_neither_requests_nor_the_end() {
     assert_eq!(status.code(), Some(0));
 }
 
-// INV-270
 #[tokio::test]
 async fn a_full_disk_stops_nobody_and_the_missing_lines_are_reported() {
     let node = TestNode::builder()
@@ -273,7 +270,6 @@ async fn a_session_that_ends_because_a_right_is_lost_is_recorded() {
     assert_eq!(ended["missing"], json!([format!("read topic {topic}")]));
 }
 
-// INV-272
 #[tokio::test]
 async fn observed_rules_serve_everybody_and_record_what_they_would_refuse() {
     let observed = format!("mode = \"observe\"\n{RULES}");
@@ -331,7 +327,6 @@ async fn observed_rules_serve_everybody_and_record_what_they_would_refuse() {
     .await;
 }
 
-// INV-272
 #[tokio::test]
 async fn requests_above_an_observed_limit_are_served_and_recorded() {
     let rules = "mode = \"observe\"\n[role.billing]\nrequests = \"1/s\"";

@@ -55,7 +55,6 @@ fn check_reported(log: &str) {
     );
 }
 
-// INV-31
 #[tokio::test]
 async fn all_errors_are_reported_before_a_port_is_opened() {
     // This port is in use: a node that tried to open it would fail in another way.

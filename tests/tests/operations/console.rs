@@ -50,7 +50,6 @@ async fn run_sessions(url: &str, arguments: &[&str]) -> (Option<i32>, String) {
     (status.code(), printed)
 }
 
-// INV-530
 #[tokio::test]
 async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
     let access = AccessFile::create(&["app", "twin", "operator"], RULES).unwrap();
@@ -139,7 +138,6 @@ async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
     assert_eq!(foreign.expect(404).text, unknown.expect(404).text);
 }
 
-// INV-533
 #[tokio::test]
 async fn a_group_has_lag_while_it_does_not_commit_and_after_its_session_has_expired() {
     let node = TestNode::builder().kafka(TestKafka::shared().await);
@@ -326,7 +324,6 @@ async fn the_demo_has_sessions_and_groups_to_look_at() {
     .await;
 }
 
-// INV-534
 #[tokio::test]
 async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configured() {
     let (kafka, topic) = (TestKafka::shared().await, topic(1).await);
@@ -355,7 +352,6 @@ async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configur
     }
 }
 
-// INV-462
 #[tokio::test]
 async fn the_filter_of_a_role_applies_on_the_admin_port() {
     let rules = "[role.alice]\nadmin = 'read'\nread_where = [{ topics = ['*'], key = '{name}' }]";
@@ -381,7 +377,6 @@ async fn the_filter_of_a_role_applies_on_the_admin_port() {
     }
 }
 
-// INV-610
 #[tokio::test]
 async fn streams_of_the_admin_port_end_with_the_admin_right() {
     let rules = |admin| format!("[role.alice]\nadmin = '{admin}'\nread = ['*']");

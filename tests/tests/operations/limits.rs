@@ -197,7 +197,6 @@ async fn sessions_for_which_a_node_has_no_descriptors_go_to_another() {
     expect_live(cluster.node(1)).await;
 }
 
-// INV-136
 /// A missing descriptor must not be taken for a failure of the volume.
 #[tokio::test]
 async fn a_snapshot_waits_for_a_descriptor() {

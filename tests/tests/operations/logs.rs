@@ -258,7 +258,6 @@ async fn node_with_full_log() -> TestNode {
     node
 }
 
-// INV-137
 #[tokio::test]
 async fn a_log_that_nobody_reads_stops_neither_requests_nor_the_end() {
     let node = node_with_full_log().await;
@@ -269,7 +268,6 @@ async fn a_log_that_nobody_reads_stops_neither_requests_nor_the_end() {
     assert_eq!(status.code(), Some(0));
 }
 
-// INV-137
 #[tokio::test]
 async fn a_log_reports_its_missing_lines_when_it_is_read_again() {
     let node = node_with_full_log().await;

@@ -165,7 +165,6 @@ async fn read_slowly(client: &ApiClient, topic: &str, sessions: &[String]) -> Ve
     join_all(requests.into_iter().map(read)).await
 }
 
-// INV-613
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_worst_load_on_all_routes_at_once_fits_into_the_memory_of_the_node() {
     let (kafka, registry) = tokio::join!(TestKafka::start(), TestSchemaRegistry::shared());
@@ -216,7 +215,6 @@ async fn the_worst_load_on_all_routes_at_once_fits_into_the_memory_of_the_node()
     assert!(peak < MEMORY_BYTES, "{} MiB", peak >> 20);
 }
 
-// INV-613
 #[tokio::test]
 async fn connections_with_large_headers_are_closed_when_they_have_used_up_their_memory() {
     // The client port has 32 MiB, and each connection counts with up to 200 KiB.

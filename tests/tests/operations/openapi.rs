@@ -166,7 +166,6 @@ async fn send_example(
     client.send(request).await.response()
 }
 
-// INV-352
 #[tokio::test]
 async fn the_examples_in_the_description_work_one_after_another() {
     let node = dev::start().await;

@@ -78,7 +78,6 @@ async fn open_sessions_with_few_connections(count: usize) {
     assert!(attempts <= 3 * (count + 2) * (seconds as usize + 6));
 }
 
-// INV-621
 #[tokio::test]
 async fn clients_back_off_if_a_broker_limits_new_connections() {
     open_sessions_with_few_connections(5).await;
@@ -90,7 +89,6 @@ async fn many_sessions_open_although_a_broker_limits_new_connections() {
     open_sessions_with_few_connections(30).await;
 }
 
-// INV-93
 #[tokio::test]
 async fn all_clients_find_a_broker_at_its_new_address() {
     let (old, new, topic) = (proxy().await, proxy().await, topic(0).await);
@@ -136,7 +134,6 @@ async fn all_clients_find_a_broker_at_its_new_address() {
     }
 }
 
-// INV-622
 #[tokio::test]
 async fn a_session_that_kafka_does_not_admit_gets_the_reason() {
     let kafka = TestKafka::builder().property("group.max.size", 1);
@@ -158,7 +155,6 @@ async fn a_session_that_kafka_does_not_admit_gets_the_reason() {
     .await;
 }
 
-// INV-622
 #[tokio::test]
 async fn a_kafka_without_idempotent_producers_is_named() {
     let proxy = proxy_with(&[(ApiKey::InitProducerId, -1)]).await;
@@ -173,7 +169,6 @@ async fn a_kafka_without_idempotent_producers_is_named() {
     assert!(refused.str_field("detail").contains("idempotent producers"));
 }
 
-// INV-622
 #[tokio::test]
 async fn missing_transactions_static_members_and_share_requests_are_named() {
     let proxy = proxy_with(&[
@@ -210,7 +205,6 @@ async fn missing_transactions_static_members_and_share_requests_are_named() {
     assert_eq!(status, Some(1));
 }
 
-// INV-623
 #[tokio::test]
 async fn the_check_names_missing_acls_and_settings_and_changes_nothing() {
     let kafka = TestKafka::builder().sasl();
@@ -277,7 +271,6 @@ async fn the_check_names_missing_acls_and_settings_and_changes_nothing() {
     assert_eq!(&other_topics() - &topics_before, BTreeSet::new());
 }
 
-// INV-328
 #[tokio::test]
 async fn internal_topics_have_the_configured_prefix_and_are_hidden() {
     let (kafka, topic) = (TestKafka::shared().await, topic(1).await);

@@ -113,7 +113,6 @@ impl Clock for BlockingClock {
     }
 }
 
-// INV-612
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_client_port_is_blocked_is_not_ready() {
     let access = AccessFile::create(&["alice"], "[role.alice]\nread = ['*']").unwrap();

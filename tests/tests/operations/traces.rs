@@ -134,7 +134,6 @@ async fn stored_parents(topic: &str) -> Vec<String> {
     parents.collect()
 }
 
-// INV-515
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers() {
     let (collector, url) = Collector::start().await;
@@ -219,7 +218,6 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
     assert!(all.iter().all(|span| span.trace != format!("{:032x}", 3)));
 }
 
-// INV-515
 #[tokio::test]
 async fn without_export_records_are_unchanged() {
     let topic = topic(0).await;
@@ -237,7 +235,6 @@ async fn without_export_records_are_unchanged() {
     assert_eq!(stored_parents(&topic).await, [""]);
 }
 
-// INV-516
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_collector_delays_no_request_and_the_last_spans_are_sent_at_the_end() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -4,7 +4,6 @@ use serde_json::json;
 
 use crate::produce::{error_codes, post, read_all, shared_topic};
 
-// INV-73
 #[tokio::test]
 async fn json_is_stored_byte_for_byte() {
     let (kafka, client, topic) = shared_topic(1).await;

@@ -51,7 +51,6 @@ async fn stored(kafka: &TestKafka, topic: &str) -> Vec<String> {
     read_all(kafka, topic).await.iter().map(line).collect()
 }
 
-// INV-511
 #[tokio::test]
 async fn a_body_is_stored_unchanged_with_key_and_headers_from_the_request() {
     let (kafka, client, topic) = shared_topic(1).await;
@@ -127,7 +126,6 @@ async fn lines_and_arrays_become_records_also_if_they_are_compressed() {
     assert_eq!(stored(kafka, &topic).await, expected);
 }
 
-// INV-510
 #[tokio::test]
 async fn the_status_is_200_only_if_every_record_is_written() {
     let (kafka, client, topic) = shared_topic(1).await;
@@ -144,7 +142,6 @@ async fn the_status_is_200_only_if_every_record_is_written() {
     assert_eq!(stored(kafka, &topic).await, ["-||a", "-||b"]);
 }
 
-// INV-511
 #[tokio::test]
 async fn a_wrong_request_writes_nothing() {
     let (kafka, client, topic) = shared_topic(1).await;
@@ -184,7 +181,6 @@ async fn a_wrong_request_writes_nothing() {
     assert_eq!(stored(kafka, &topic).await, [""; 0]);
 }
 
-// INV-512
 #[tokio::test]
 async fn the_limits_count_what_a_body_becomes() {
     let rules = "[role.slow]\nwrite = ['*']\nproduce = '10KiB/s'\n[role.shop]\nwrite = ['*']";
@@ -220,7 +216,6 @@ async fn the_limits_count_what_a_body_becomes() {
     ingest(&shop, &topic, "", &[], "x").await.expect(200);
 }
 
-// INV-510
 #[tokio::test]
 async fn a_body_can_have_more_records_and_headers_than_a_produce_request() {
     let (kafka, client, topic) = shared_topic(1).await;
@@ -241,7 +236,6 @@ async fn a_body_can_have_more_records_and_headers_than_a_produce_request() {
     assert!(stored.iter().map(StoredRecord::text).eq(&expected));
 }
 
-// INV-636
 #[tokio::test]
 async fn senders_can_check_the_url_and_nothing_is_written() {
     let (kafka, client, topic) = shared_topic(1).await;
@@ -286,7 +280,6 @@ fn sign(secret: &str, body: &[u8]) -> String {
     format!("sha256={}", String::from_iter(digits))
 }
 
-// INV-633, INV-634, INV-635
 #[tokio::test]
 async fn a_signature_stands_in_for_a_key_but_only_to_ingest() {
     const SIGNATURE: &str = "x-hub-signature-256";

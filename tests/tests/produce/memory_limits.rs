@@ -21,7 +21,6 @@ async fn metric(node: &TestNode, name: &str) -> Option<f64> {
         .find_map(|(found, value)| (found == name).then(|| value.parse().ok()))?
 }
 
-// INV-69
 #[tokio::test]
 async fn a_flood_is_refused_at_once_and_takes_no_more_memory_than_it_may() {
     let kafka = TestKafka::start().await;
@@ -98,7 +97,6 @@ async fn a_flood_is_refused_at_once_and_takes_no_more_memory_than_it_may() {
     client.produce(&topic, &[], &small).await.expect(200);
 }
 
-// INV-120
 /// Error messages and parsed JSON values can need a hundred times the size of the body.
 #[tokio::test]
 async fn a_request_that_is_wrong_in_a_million_places_takes_little_memory() {
@@ -141,7 +139,6 @@ async fn a_request_that_is_wrong_in_a_million_places_takes_little_memory() {
     assert!(grown < 100 * MIB as u64, "{grown} bytes more");
 }
 
-// INV-173
 /// The clients never send the rest of their bodies.
 #[tokio::test]
 async fn bodies_that_do_not_come_to_an_end_take_a_bounded_memory_and_keep_nobody_out() {

@@ -106,7 +106,6 @@ async fn produce_within(
     client.send(request).await
 }
 
-// INV-57
 #[tokio::test]
 async fn a_broker_that_is_killed_under_load_costs_no_record_and_no_order() {
     let kafka = TestKafka::start().await;
@@ -142,7 +141,6 @@ async fn a_broker_that_is_killed_under_load_costs_no_record_and_no_order() {
     check_stored(&kafka, &topic, &acknowledged).await;
 }
 
-// INV-57
 #[tokio::test]
 async fn a_node_that_is_killed_loses_nothing_that_it_has_acknowledged() {
     let kafka = TestKafka::shared().await;
@@ -162,7 +160,6 @@ async fn a_node_that_is_killed_loses_nothing_that_it_has_acknowledged() {
     check_stored(kafka, &topic, &acknowledged).await;
 }
 
-// INV-70
 #[tokio::test]
 async fn accepted_records_are_written_before_sigterm_ends_the_node() {
     let kafka = TestKafka::start().await;
@@ -194,7 +191,6 @@ async fn accepted_records_are_written_before_sigterm_ends_the_node() {
     assert_eq!(read_all(&kafka, &topic).await.len(), 11);
 }
 
-// INV-58
 #[tokio::test]
 async fn without_kafka_the_response_says_which_records_may_have_been_written() {
     let kafka = TestKafka::start().await;
@@ -298,7 +294,6 @@ async fn a_broker_that_is_back_in_time_costs_only_time() {
     assert_eq!(read_all(&kafka, &topic).await.len(), 3);
 }
 
-// INV-381
 #[tokio::test]
 async fn a_node_does_not_busy_wait_for_an_acknowledgement() {
     let kafka = TestKafka::builder().through_proxy().start().await;

@@ -45,7 +45,6 @@ async fn a_response_has_the_offset_of_each_record() {
     }
 }
 
-// INV-72
 #[tokio::test]
 async fn the_records_of_a_partition_keep_the_requests_order() {
     let (kafka, client, topic) = shared_topic(2).await;

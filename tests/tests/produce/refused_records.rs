@@ -34,7 +34,6 @@ fn values(records: &[StoredRecord]) -> Vec<&str> {
     records.iter().map(StoredRecord::text).collect()
 }
 
-// INV-97, INV-501
 #[tokio::test]
 async fn on_a_compacted_topic_only_records_without_a_key_are_refused() {
     let (kafka, client, topic) = strict_topic(&[("cleanup.policy", "compact")]).await;
@@ -70,7 +69,6 @@ async fn on_a_compacted_topic_only_records_without_a_key_are_refused() {
     assert_eq!(found[2].value, None);
 }
 
-// INV-97
 #[tokio::test]
 async fn a_refused_timestamp_fails_only_its_own_record() {
     let (kafka, client, topic) = strict_topic(MAX_ONE_HOUR_AHEAD).await;
@@ -109,7 +107,6 @@ async fn each_record_that_kafka_refuses_is_reported() {
     assert_eq!(read_all(kafka, &topic).await.len(), 50);
 }
 
-// INV-97
 #[tokio::test]
 async fn bad_records_of_one_client_do_not_affect_other_clients() {
     let kafka = TestKafka::shared().await;

@@ -55,7 +55,6 @@ async fn all_errors_of_a_request_are_reported_at_once() {
     assert_eq!(invalid_fields(&refused), expected);
 }
 
-// INV-351
 #[tokio::test]
 async fn formats_and_schemas_have_two_names_of_which_one_may_be_sent() {
     let client = client().await;

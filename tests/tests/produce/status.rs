@@ -167,7 +167,6 @@ async fn a_request_is_pending_while_kafka_is_frozen_and_results_have_a_limit() {
         .expect(200);
 }
 
-// INV-70
 #[tokio::test]
 async fn a_request_that_was_taken_is_written_before_the_node_stops() {
     let kafka = TestKafka::shared().await;
@@ -211,7 +210,6 @@ async fn start_cluster(kafka: &TestKafka) -> (Vec<TestNode>, Vec<ReservedPort>) 
     (nodes, ports)
 }
 
-// INV-71
 #[tokio::test]
 async fn any_node_returns_the_status_of_a_request_and_reports_the_loss_of_its_node() {
     let kafka = TestKafka::shared().await;

@@ -115,7 +115,6 @@ async fn a_message_comes_again_when_its_time_is_over_unless_it_is_extended() {
     assert_eq!(results, [Confirmed, Expired]);
 }
 
-// INV-301
 /// Kafka locks a message for 15 s.
 #[tokio::test]
 async fn a_message_can_be_held_longer_than_kafka_locks_it() {

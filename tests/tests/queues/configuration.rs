@@ -41,7 +41,6 @@ async fn a_queue_is_configured_and_described() {
     assert_eq!(oldest["delivery_count"], 1);
 }
 
-// INV-305
 #[tokio::test]
 async fn workers_keep_their_messages_when_the_queue_is_changed() {
     let (topic, queue) = new_queue(1).await;
@@ -120,7 +119,6 @@ async fn a_queue_can_start_with_new_messages() {
     assert_eq!(offsets(&messages), [3, 0]);
 }
 
-// INV-330
 #[tokio::test]
 async fn the_start_latest_skips_nothing_of_a_topic_that_is_created_again() {
     let (topic, queue) = new_queue(1).await;
@@ -134,7 +132,6 @@ async fn the_start_latest_skips_nothing_of_a_topic_that_is_created_again() {
     assert_eq!(offsets(&queue.receive_count(2, json!({})).await), [0, 1]);
 }
 
-// INV-330
 #[tokio::test]
 async fn the_start_latest_begins_in_an_added_topic_with_the_response() {
     let (topic, queue) = new_queue(1).await;
@@ -164,7 +161,6 @@ async fn the_start_latest_begins_in_an_added_topic_with_the_response() {
     assert_eq!(offsets(&both.receive_count(1, json!({})).await), [4]);
 }
 
-// INV-329
 #[tokio::test]
 async fn no_consumer_group_takes_the_name_of_a_queue_without_workers() {
     for start in ["earliest", "latest"] {
@@ -176,7 +172,6 @@ async fn no_consumer_group_takes_the_name_of_a_queue_without_workers() {
     }
 }
 
-// INV-328
 #[tokio::test]
 async fn the_topics_of_sluice_do_not_exist_for_clients() {
     let (topic, _) = new_queue(1).await;

@@ -40,7 +40,6 @@ fn text_headers(letter: &StoredRecord) -> Vec<(&str, &str)> {
         .collect()
 }
 
-// INV-323
 #[tokio::test]
 async fn a_rejected_message_becomes_a_dead_letter_with_all_its_parts() {
     let (topic, queue) = new_queue(1).await;
@@ -92,7 +91,6 @@ async fn expect_whole_letter(topic: &TestTopic, queue: &TestQueue, letters: &str
     assert!(letter.value == original.value, "the value has changed");
 }
 
-// INV-323
 #[tokio::test]
 async fn a_message_that_fits_its_topic_only_compressed_fits_as_a_dead_letter() {
     let (topic, queue) = new_queue(1).await;
@@ -101,7 +99,6 @@ async fn a_message_that_fits_its_topic_only_compressed_fits_as_a_dead_letter() {
     expect_whole_letter(&topic, &queue, &letter_topic(&queue)).await;
 }
 
-// INV-323
 #[tokio::test]
 async fn a_message_with_the_largest_key_fits_as_a_dead_letter() {
     let (topic, queue) = new_queue(1).await;
@@ -110,7 +107,6 @@ async fn a_message_with_the_largest_key_fits_as_a_dead_letter() {
     expect_whole_letter(&topic, &queue, &letter_topic(&queue)).await;
 }
 
-// INV-323
 #[tokio::test]
 async fn a_message_of_a_topic_with_a_raised_limit_fits_as_a_dead_letter() {
     let limit = ("max.message.bytes", "10000000");
@@ -181,7 +177,6 @@ async fn a_deleted_topic_for_dead_letters_is_created_again() {
     assert_eq!(first_letter(&topic, &letters).await.text(), "value 0");
 }
 
-// INV-302, INV-305, INV-309
 #[tokio::test]
 async fn a_dead_letter_that_cannot_be_written_stops_nothing_and_waits_for_another_topic() {
     let (topic, queue) = new_queue(1).await;

@@ -29,7 +29,6 @@ async fn expect_one_delivery_each(queue: &TestQueue, count: usize) {
     wait_for_description(queue, "dead_letters", 0).await;
 }
 
-// INV-306
 #[tokio::test]
 async fn compressed_messages_that_do_not_fit_into_a_response_count_no_delivery() {
     let (topic, queue) = new_queue(1).await;
@@ -39,7 +38,6 @@ async fn compressed_messages_that_do_not_fit_into_a_response_count_no_delivery()
     expect_one_delivery_each(&queue, 100).await;
 }
 
-// INV-306
 #[tokio::test]
 async fn slow_workers_of_another_principal_use_up_no_delivery() {
     let rules = "
@@ -73,7 +71,6 @@ async fn slow_workers_of_another_principal_use_up_no_delivery() {
     expect_one_delivery_each(&queue, 30).await;
 }
 
-// INV-306
 #[tokio::test]
 async fn an_aborted_request_counts_no_delivery() {
     let (topic, queue) = new_queue(1).await;

@@ -7,7 +7,6 @@ use sluice_tests::{TestNode, TestQueue};
 use super::new_queue;
 use crate::errors::invalid_fields;
 
-// INV-324
 #[tokio::test]
 async fn all_errors_are_reported_at_once() {
     let client = TestNode::shared().await.client();

@@ -50,7 +50,6 @@ async fn ack_until_known(queue: &TestQueue, messages: &[ReceivedMessage]) {
     assert_eq!(results, vec![Confirmed; messages.len()]);
 }
 
-// INV-321
 #[tokio::test]
 async fn every_node_takes_every_receipt() {
     let (_cluster, queues) = start_with_queue(2).await;
@@ -68,7 +67,6 @@ async fn every_node_takes_every_receipt() {
     .await;
 }
 
-// INV-303
 #[tokio::test]
 async fn delays_and_long_jobs_survive_the_loss_of_their_node() {
     const DELAY_MS: u64 = 10_000;
@@ -108,7 +106,6 @@ async fn messages_of_a_frozen_node_come_again_soon() {
     cluster.unfreeze(0);
 }
 
-// INV-308
 /// The cluster declares the frozen node dead. But when it continues, it still holds its messages,
 /// because Kafka's locks last for at least ten more seconds after the start of the freeze.
 #[tokio::test]
@@ -134,7 +131,6 @@ async fn workers_keep_the_messages_of_a_node_that_is_frozen_for_a_few_seconds() 
     wait_for_description(other, "depth", 0).await;
 }
 
-// INV-321
 #[tokio::test]
 async fn workers_finish_the_messages_of_a_node_that_is_cut_off_at_another_one() {
     let (cluster, queues) = start_with_queue(2).await;
@@ -151,7 +147,6 @@ async fn workers_finish_the_messages_of_a_node_that_is_cut_off_at_another_one() 
     wait_for_description(other, "depth", 0).await;
 }
 
-// INV-304
 #[tokio::test]
 async fn workers_keep_their_messages_when_their_node_stops() {
     let (cluster, queues) = start_with_queue(10).await;

@@ -11,7 +11,6 @@ async fn purge(queue: &TestQueue) {
     assert_eq!([&shown["depth"], &shown["delayed"]], [0, 0]);
 }
 
-// INV-648
 #[tokio::test]
 async fn a_purge_ends_new_open_delayed_and_redriven_messages() {
     let (topic, queue) = new_queue(1).await;
@@ -37,7 +36,6 @@ async fn a_purge_ends_new_open_delayed_and_redriven_messages() {
     other.receive_count(8, json!({})).await;
 }
 
-// INV-648
 #[tokio::test]
 async fn a_purge_moves_a_share_group_with_members_past_a_long_backlog() {
     const BACKLOG: i64 = 25_000;

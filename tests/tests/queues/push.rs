@@ -138,7 +138,6 @@ fn assert_headers(request: &PushedRequest, expected: &[(&str, &str)]) {
     }
 }
 
-// INV-640, INV-645
 #[tokio::test]
 async fn messages_arrive_as_signed_cloud_events_and_cannot_set_other_headers() {
     let setup = Setup::start(TestNode::builder(), accepting()).await;
@@ -292,7 +291,6 @@ async fn avro_is_sent_as_json_and_what_cannot_be_sent_is_a_dead_letter() {
     assert_eq!(setup.endpoint.requests().len(), 1);
 }
 
-// INV-642, INV-644, INV-645
 #[tokio::test]
 async fn a_bad_message_among_good_ones_becomes_a_dead_letter_with_its_last_response() {
     let endpoint = TestEndpoint::start(|request| match &request.body[..] {
@@ -339,7 +337,6 @@ async fn a_bad_message_among_good_ones_becomes_a_dead_letter_with_its_last_respo
     assert!(!setup.node.log_contains(TOKEN));
 }
 
-// INV-641, INV-642
 #[tokio::test]
 async fn while_nothing_succeeds_there_is_no_dead_letter_and_probes_find_a_good_message() {
     let endpoint = TestEndpoint::start(|it| if it.body == b"bad" { 500 } else { 200 }.into());
@@ -412,7 +409,6 @@ async fn https_needs_a_trusted_certificate_for_the_host() {
     assert_eq!(setup.wait_for_requests(200, 1).await[0].body, b"secret");
 }
 
-// INV-643
 #[tokio::test]
 async fn a_slow_endpoint_leaves_memory_for_other_queues_and_the_rate_is_kept() {
     let endpoint = TestEndpoint::start(|request| match request.body.len() {
@@ -447,7 +443,6 @@ async fn a_slow_endpoint_leaves_memory_for_other_queues_and_the_rate_is_kept() {
     assert!(setup.endpoint.count(202) <= 14);
 }
 
-// INV-644, INV-645
 #[tokio::test]
 async fn what_is_not_allowed_is_refused_before_the_queue_exists() {
     let setup = Setup::start(TestNode::builder(), accepting()).await;
@@ -483,7 +478,6 @@ async fn what_is_not_allowed_is_refused_before_the_queue_exists() {
     }
 }
 
-// INV-646
 #[tokio::test]
 async fn push_sends_nothing_while_it_is_paused_or_its_principal_lacks_a_right() {
     let rules = |read: &str| {
@@ -556,7 +550,6 @@ async fn kill_pushing_node(workload: &PushWorkload) {
     workload.wait_for_progress().await;
 }
 
-// INV-640, INV-641, INV-643
 #[tokio::test]
 async fn each_message_arrives_or_is_an_earned_dead_letter_after_an_outage_and_a_lost_node() {
     let kafka = TestKafka::shared().await;

@@ -105,7 +105,6 @@ async fn inject_fault(
     workload.wait_for_progress().await;
 }
 
-// INV-300, INV-301, INV-302, INV-303, INV-306
 #[tokio::test]
 async fn every_message_is_done_or_a_dead_letter_through_all_faults() {
     let kafka = TestKafka::start().await;
@@ -136,7 +135,6 @@ async fn hundreds_of_workers_lose_nothing_for_ten_minutes() {
     workload.finish(&kafka, problems).await;
 }
 
-// INV-570, INV-571, INV-572
 #[tokio::test]
 #[ignore = "takes ten minutes: make soak"]
 async fn late_requests_and_outdated_brokers_lose_no_message() {

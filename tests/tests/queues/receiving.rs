@@ -39,7 +39,6 @@ async fn the_first_receive_creates_a_queue_that_begins_with_the_oldest_message()
     assert_eq!(again.expect(200).json, json!({"messages": []}));
 }
 
-// INV-582
 #[tokio::test]
 async fn a_worker_that_acknowledges_each_message_gets_all_partitions() {
     const MAX_RECEIVES: usize = 300;

@@ -16,7 +16,6 @@ async fn redrive(queue: &TestQueue) -> Value {
     response["redriven"].clone()
 }
 
-// INV-311
 #[tokio::test]
 async fn a_redriven_message_comes_as_it_was_and_only_to_its_queue() {
     let (topic, queue) = new_queue(1).await;
@@ -45,7 +44,6 @@ async fn a_redriven_message_comes_as_it_was_and_only_to_its_queue() {
     assert_eq!(redrive(&queue).await, 0);
 }
 
-// INV-311
 #[tokio::test]
 async fn a_redrive_ends_although_workers_reject_its_messages_again() {
     let (topic, queue) = new_queue(1).await;
@@ -64,7 +62,6 @@ async fn a_redrive_ends_although_workers_reject_its_messages_again() {
     assert_eq!(letters[2].headers, first.headers);
 }
 
-// INV-573
 #[tokio::test]
 async fn a_redrive_skips_records_that_the_queue_has_not_written() {
     let (topic, queue) = new_queue(1).await;
@@ -104,7 +101,6 @@ async fn a_redrive_skips_records_that_the_queue_has_not_written() {
     assert_eq!(messages[0].value.as_deref(), Some("v"));
 }
 
-// INV-311
 #[tokio::test]
 async fn a_redrive_takes_only_the_dead_letters_of_its_queue() {
     let (topic, queue) = new_queue(1).await;
@@ -134,7 +130,6 @@ async fn a_redrive_takes_only_the_dead_letters_of_its_queue() {
     }
 }
 
-// INV-649
 #[tokio::test]
 async fn one_dead_letter_is_redriven_or_discarded_once() {
     let (topic, queue) = new_queue(1).await;

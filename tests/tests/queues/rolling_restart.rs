@@ -97,7 +97,6 @@ async fn write(client: &ApiClient, topic: &str, start: Instant) {
     bodies.for_each_concurrent(None, send).await;
 }
 
-// INV-650
 #[tokio::test]
 #[ignore = "takes three minutes: make soak"]
 async fn a_rolling_restart_of_the_brokers_repeats_no_job() {

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep};
 
 use super::new_queue;
 
-// INV-301
 /// Otherwise, another worker would get the message before the first one has it, until it is a dead
 /// letter that no worker has seen.
 #[tokio::test]
@@ -42,7 +41,6 @@ async fn the_time_of_a_worker_is_not_over_before_it_has_received_its_response() 
     assert_eq!(done.expect(200)["results"], json!(["confirmed"]));
 }
 
-// INV-172
 #[tokio::test]
 async fn workers_that_receive_slowly_leave_room_for_responses_of_sessions() {
     let topic = TestTopic::create(1).await;

@@ -30,7 +30,6 @@ async fn finish_many(queue: &TestQueue, action: &str, options: Value) {
     }
 }
 
-// INV-309
 #[tokio::test]
 async fn thousands_of_delayed_messages_do_not_stop_their_partition() {
     let (topic, queue) = new_queue(1).await;
@@ -43,7 +42,6 @@ async fn thousands_of_delayed_messages_do_not_stop_their_partition() {
     assert_eq!(shown["oldest_open"], json!(null));
 }
 
-// INV-647
 #[tokio::test]
 async fn delayed_records_hold_up_no_other_and_cost_no_delivery() {
     let (topic, queue) = new_queue(1).await;
@@ -78,7 +76,6 @@ async fn delayed_records_hold_up_no_other_and_cost_no_delivery() {
     assert_eq!((due.value.as_deref(), due.delivery_count), (Some("2"), 1));
 }
 
-// INV-647
 #[tokio::test]
 async fn a_delay_also_holds_for_records_that_do_not_fit_into_a_fetch() {
     let (topic, queue) = new_queue(1).await;
@@ -91,7 +88,6 @@ async fn a_delay_also_holds_for_records_that_do_not_fit_into_a_fetch() {
     wait_for_description(&queue, "delayed", 12).await;
 }
 
-// INV-309
 #[tokio::test]
 async fn a_long_job_does_not_stop_its_partition() {
     let (topic, queue) = new_queue(1).await;
@@ -104,7 +100,6 @@ async fn a_long_job_does_not_stop_its_partition() {
     wait_for_description(&queue, "depth", 0).await;
 }
 
-// INV-309
 #[tokio::test]
 async fn a_worker_that_receives_its_response_slowly_does_not_stop_the_partition() {
     let (topic, queue) = new_queue(1).await;
@@ -149,7 +144,6 @@ async fn jobs_and_delays_can_last_twelve_hours() {
     wait_for_description(&queue, "delayed", 1).await;
 }
 
-// INV-310
 #[tokio::test]
 async fn a_late_acknowledgement_counts_if_nobody_else_has_the_message() {
     let (topic, queue) = new_queue(1).await;
@@ -170,7 +164,6 @@ async fn a_late_acknowledgement_counts_if_nobody_else_has_the_message() {
     wait_for_description(&queue, "depth", 0).await;
 }
 
-// INV-310
 #[tokio::test]
 async fn a_late_acknowledgement_of_the_last_delivery_prevents_the_dead_letter() {
     let (topic, queue) = new_queue(1).await;

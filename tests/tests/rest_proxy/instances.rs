@@ -103,7 +103,6 @@ async fn an_instance_exists_from_its_creation_to_its_deletion() {
     Instance::create_in(client, &instance.group, settings).await;
 }
 
-// INV-554
 #[tokio::test]
 async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
     let topic = TestTopic::create(1).await;
@@ -151,7 +150,6 @@ async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
     .await;
 }
 
-// INV-555, INV-556
 #[tokio::test]
 async fn a_subscription_changes_and_finds_topics_that_come_later() {
     let topic = TestTopic::create(1).await;
@@ -190,7 +188,6 @@ async fn a_subscription_changes_and_finds_topics_that_come_later() {
     assert_eq!(instance.read_values(1).await, json!(["e"]));
 }
 
-// INV-557
 #[tokio::test]
 async fn every_node_serves_an_instance_and_it_survives_its_owner() {
     let (kafka, topic, group) = (TestKafka::shared().await, unique("orders"), unique("group"));
@@ -221,7 +218,6 @@ async fn every_node_serves_an_instance_and_it_survives_its_owner() {
     assert_eq!(waiting.read_values(2).await, json!(["a", "b"]));
 }
 
-// INV-558
 #[tokio::test]
 async fn a_forgotten_instance_gives_its_partitions_to_one_that_sends_any_request() {
     let topic = TestTopic::create(2).await;
@@ -266,7 +262,6 @@ async fn another_assignment_keeps_the_positions_in_the_partitions_that_stay() {
     assert_eq!(instance.read(2).await[0]["offset"], 0);
 }
 
-// INV-556
 #[tokio::test]
 async fn every_change_of_what_an_instance_reads_applies_the_filter_of_its_role() {
     let (kafka, prefix) = (TestKafka::shared().await, unique("filtered"));

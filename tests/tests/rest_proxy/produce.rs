@@ -12,7 +12,6 @@ use tokio::net::TcpStream;
 
 use super::{DEADLINE, Instance, expect_error, produce};
 
-// INV-551
 #[tokio::test]
 async fn a_request_is_refused_as_a_whole_or_has_an_entry_for_each_record() {
     let topic = TestTopic::create_with(2, &[("max.message.bytes", "2000")]).await;
@@ -67,7 +66,6 @@ async fn a_request_is_refused_as_a_whole_or_has_an_entry_for_each_record() {
     assert_eq!(stored[1].timestamp, Some(1_700_000_000_000));
 }
 
-// INV-551
 #[tokio::test]
 async fn a_fault_that_can_pass_does_not_get_200() {
     let node = TestNode::builder().bootstrap("127.0.0.1:1").start().await;
@@ -79,7 +77,6 @@ async fn a_fault_that_can_pass_does_not_get_200() {
     expect_error(client.send(request).await, 500, 50003);
 }
 
-// INV-550
 #[tokio::test]
 async fn a_key_lands_in_the_partition_that_the_replaced_server_chose() {
     let topic = TestTopic::create(12).await;
@@ -110,7 +107,6 @@ async fn a_key_lands_in_the_partition_that_the_replaced_server_chose() {
     );
 }
 
-// INV-552
 #[tokio::test]
 async fn schemas_come_in_the_request_or_by_id() {
     let (kafka, registry) = (
@@ -254,7 +250,6 @@ async fn schemas_come_in_the_request_or_by_id() {
     }
 }
 
-// INV-552
 #[tokio::test]
 async fn in_place_of_karapace_records_have_its_json() {
     let (kafka, registry) = (
@@ -297,7 +292,6 @@ async fn in_place_of_karapace_records_have_its_json() {
     futures::future::join_all(formats.map(check)).await;
 }
 
-// INV-553
 #[tokio::test]
 async fn by_default_a_chunked_request_gets_no_response_before_its_end() {
     let topic = TestTopic::create(1).await;
@@ -316,7 +310,6 @@ async fn by_default_a_chunked_request_gets_no_response_before_its_end() {
     assert_eq!(topic.kafka().read_all(topic.name()).await.unwrap().len(), 2);
 }
 
-// INV-553
 #[tokio::test]
 async fn a_stream_of_records_gets_a_response_while_it_is_sent() {
     let topic = TestTopic::create(1).await;

@@ -137,7 +137,6 @@ async fn gerrit_seeks_right_after_it_has_subscribed() {
     );
 }
 
-// INV-553
 #[tokio::test]
 async fn http4k_gets_one_line_for_each_record() {
     let topic = TestTopic::create(1).await;

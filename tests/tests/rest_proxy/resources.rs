@@ -138,7 +138,6 @@ async fn groups_are_described_with_their_lag() {
     );
 }
 
-// INV-559
 #[tokio::test]
 async fn topics_are_created_and_deleted_only_if_that_is_allowed() {
     let (kafka, closed) = (TestKafka::shared().await, TestNode::shared().await.client());

@@ -170,7 +170,6 @@ async fn commits_of_a_manual_session_are_taken_only_while_the_group_has_no_membe
     session.delete().await;
 }
 
-// INV-110
 #[tokio::test]
 async fn a_failed_commit_names_only_the_deleted_topic() {
     let session = AssignmentSession::start("earliest").await;

@@ -127,7 +127,6 @@ async fn a_response_holds_at_most_max_bytes_of_keys_values_and_headers() {
     assert!(counts.contains(&3), "{counts:?}");
 }
 
-// INV-19
 #[tokio::test]
 async fn an_oversize_record_does_not_block_the_session() {
     let topic = TestTopic::create_with(1, &[("max.message.bytes", "4000000")]).await;
@@ -149,7 +148,6 @@ async fn an_oversize_record_does_not_block_the_session() {
     assert_eq!(read, sizes);
 }
 
-// INV-13
 #[tokio::test]
 async fn partitions_keep_their_order_whatever_the_limits() {
     let topic = TestTopic::create(4).await;
@@ -226,7 +224,6 @@ async fn a_client_that_closes_right_after_the_response_has_received_it() {
     }
 }
 
-// INV-17
 #[tokio::test]
 async fn a_newer_poll_ends_the_older_at_once() {
     let topic = TestTopic::create(1).await;
@@ -247,7 +244,6 @@ async fn a_newer_poll_ends_the_older_at_once() {
     assert_eq!(partition_offsets(&read), [(0, 0), (0, 1)]);
 }
 
-// INV-17
 #[tokio::test]
 async fn polls_that_race_lose_and_repeat_nothing() {
     const RECORDS: usize = 1_500;
@@ -297,7 +293,6 @@ async fn polls_that_race_lose_and_repeat_nothing() {
     assert_eq!(read, all);
 }
 
-// INV-102
 /// The session timeout starts when a poll ends, even if its connection has broken.
 #[tokio::test]
 async fn the_session_timeout_starts_when_a_broken_long_poll_ends() {

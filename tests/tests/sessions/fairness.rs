@@ -40,7 +40,6 @@ async fn read_backlog(topic: &TestTopic, max_records: usize, max_lead: usize) {
     assert!(violations.is_none(), "{}", violations.unwrap_or_default());
 }
 
-// INV-581
 #[tokio::test]
 async fn partitions_take_turns_in_polls_of_one_record() {
     // A partition that starts later than the others waits for the fetch in flight.
@@ -55,7 +54,6 @@ async fn partitions_take_turns_in_polls_of_one_record() {
     read_backlog(&topic, 1, 100).await;
 }
 
-// INV-581
 #[tokio::test]
 async fn partitions_advance_evenly_through_a_backlog_that_does_not_fit_into_memory() {
     const PARTITIONS: i32 = 6;

@@ -9,7 +9,6 @@ use sluice_tests::{NativeMember, TestKafka, TestNode, eventually, unique};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-// INV-20
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fenced_session_rejoins_its_group_and_loses_nothing() {
     let kafka = TestKafka::shared().await;

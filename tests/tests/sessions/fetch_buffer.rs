@@ -131,7 +131,6 @@ async fn a_lost_response_comes_again_while_the_buffer_is_full() {
     assert_eq!(end.records(), [] as [Value; 0]);
 }
 
-// INV-141
 /// The decompressed size of the records counts, not the size that librdkafka has fetched.
 #[tokio::test]
 async fn a_backlog_that_nobody_reads_takes_little_memory() {
@@ -162,7 +161,6 @@ async fn a_backlog_that_nobody_reads_takes_little_memory() {
     assert_eq!(first.read(BACKLOG).await.len(), BACKLOG);
 }
 
-// INV-141
 #[tokio::test]
 async fn records_that_compress_well_take_little_memory_while_they_are_read() {
     const PARTITIONS: i32 = 3;
@@ -211,7 +209,6 @@ async fn records_that_compress_well_take_little_memory_while_they_are_read() {
     expect_little("GET /messages");
 }
 
-// INV-614
 #[tokio::test]
 async fn sessions_take_turns_with_records_that_do_not_all_fit_into_memory() {
     const BYTES: usize = 9_000_000;

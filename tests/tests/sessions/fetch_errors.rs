@@ -130,7 +130,6 @@ async fn a_failing_offset_lookup_is_named_too() {
     session.seek(&target).await.expect(200);
 }
 
-// INV-141
 #[tokio::test]
 async fn a_batch_that_is_too_large_when_decompressed_is_not_read() {
     let node = TestNode::builder()

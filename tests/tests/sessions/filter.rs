@@ -23,7 +23,6 @@ fn numbers(records: &[Value]) -> Vec<&Value> {
     values.map(|value| &value["number"]).collect()
 }
 
-// INV-461
 #[tokio::test]
 async fn filtered_records_move_cursor_position_and_commit() {
     let topic = TestTopic::create(2).await;
@@ -64,7 +63,6 @@ async fn filtered_records_move_cursor_position_and_commit() {
     assert_eq!(session.positions().await, ends);
 }
 
-// INV-461
 #[tokio::test]
 async fn a_commit_never_passes_a_match_that_the_client_has_not_acknowledged() {
     let topic = TestTopic::create(1).await;
@@ -104,7 +102,6 @@ async fn the_filter_is_checked_and_belongs_to_the_specification() {
     topic.client().subscribe(&body).await.expect(200);
 }
 
-// INV-460
 #[tokio::test]
 async fn the_newest_messages_are_the_newest_that_match() {
     let topic = TestTopic::create(2).await;

@@ -89,7 +89,6 @@ impl PanicTestNode {
     }
 }
 
-// INV-7
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_fails_the_sessions_own_poll_and_nobody_elses() {
     let fixture = PanicTestNode::start(1).await;
@@ -121,7 +120,6 @@ async fn a_panic_fails_the_sessions_own_poll_and_nobody_elses() {
     fixture.node.shutdown().await;
 }
 
-// INV-7
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_comes_back_by_itself_from_panic_after_panic() {
     let fixture = PanicTestNode::start(2).await;

@@ -249,7 +249,6 @@ async fn a_seek_right_behind_the_subscribe_holds() {
     }
 }
 
-// INV-24
 #[tokio::test]
 async fn every_poll_after_a_seek_starts_at_the_sought_offset() {
     let topic = TestTopic::create(1).await;

@@ -13,7 +13,6 @@ fn numbers(numbers: std::ops::Range<i32>) -> impl Iterator<Item = TestRecord> {
     numbers.map(|number| TestRecord::value(format!("[\n{number}]")))
 }
 
-// INV-467
 #[tokio::test]
 async fn a_stream_resumes_at_its_event_id_and_ends_the_older_one() {
     let topic = TestTopic::create(1).await;
@@ -50,7 +49,6 @@ async fn a_stream_resumes_at_its_event_id_and_ends_the_older_one() {
     gone.expect_problem(404, "consumer_not_found");
 }
 
-// INV-580
 #[tokio::test]
 async fn lost_events_of_a_gained_partition_come_again() {
     let topic = TestTopic::create(2).await;
@@ -79,7 +77,6 @@ async fn lost_events_of_a_gained_partition_come_again() {
     assert_eq!(resumed.session_values(1).await.0, [json!([0])]);
 }
 
-// INV-580
 #[tokio::test]
 async fn records_of_a_stream_count_as_received_only_if_the_client_commits_them() {
     let topic = TestTopic::create(1).await;

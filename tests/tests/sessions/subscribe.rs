@@ -150,7 +150,6 @@ async fn an_id_is_generated_if_none_is_given() {
     assert_ne!(first.id(), second.id());
 }
 
-// INV-5
 #[tokio::test]
 async fn missing_topics_are_listed_and_nothing_is_left_behind() {
     let topic = TestTopic::create(1).await;
@@ -202,7 +201,6 @@ async fn a_topic_that_is_deleted_takes_no_other_with_it() {
     assert_eq!(partition_offsets(&session.read(1).await), [(0, 0)]);
 }
 
-// INV-5
 #[tokio::test]
 async fn reset_none_with_nothing_committed_leaves_nothing_behind() {
     let topic = TestTopic::create(2).await;
@@ -255,7 +253,6 @@ async fn a_member_beyond_the_partitions_gets_none() {
     assert_eq!(polled.records(), [] as [Value; 0]);
 }
 
-// INV-5
 #[tokio::test]
 async fn a_client_that_disconnects_during_a_subscribe_leaves_nothing_behind() {
     let topic = TestTopic::create(1).await;

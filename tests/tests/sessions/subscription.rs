@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::{AccessFile, TestKafka, TestNode, TestTopic, eventually, unique};
 
-// INV-555
 #[tokio::test]
 async fn a_response_that_was_lost_before_a_change_of_topics_is_repeated() {
     let (topic, other) = (TestTopic::create(1).await, TestTopic::create(1).await);
@@ -58,7 +57,6 @@ async fn a_response_that_was_lost_before_a_change_of_topics_is_repeated() {
     );
 }
 
-// INV-556
 #[tokio::test]
 async fn a_pattern_finds_new_topics_as_far_as_its_principal_may_read_them() {
     let (kafka, prefix) = (TestKafka::shared().await, unique("pattern"));
@@ -111,7 +109,6 @@ async fn a_pattern_finds_new_topics_as_far_as_its_principal_may_read_them() {
     );
 }
 
-// INV-556
 #[tokio::test]
 async fn a_new_topic_is_read_from_its_beginning_also_if_the_client_repeats_its_pattern() {
     let (kafka, topic) = (TestKafka::shared().await, unique("late"));

@@ -5,7 +5,6 @@ use sluice_tests::{EventReader, TestNode, TestTopic};
 
 use super::{next, number, open, request, values};
 
-// INV-441
 #[tokio::test]
 async fn removed_records_are_reported_as_a_gap() {
     let topic = TestTopic::create(1).await;
@@ -27,7 +26,6 @@ async fn removed_records_are_reported_as_a_gap() {
     assert_eq!(values(&mut behind_gap, 2).await.0, [3, 4]);
 }
 
-// INV-441
 #[tokio::test]
 async fn records_that_are_removed_while_a_client_reads_are_reported_too() {
     let topic = TestTopic::create(1).await;
@@ -57,7 +55,6 @@ async fn records_that_are_removed_while_a_client_reads_are_reported_too() {
     topic.kafka().delete_topic(topic.name()).await.unwrap();
 }
 
-// INV-441
 #[tokio::test]
 async fn a_topic_that_is_created_again_is_reported_and_read_from_its_beginning() {
     let topic = TestTopic::create(2).await;
@@ -77,7 +74,6 @@ async fn a_topic_that_is_created_again_is_reported_and_read_from_its_beginning()
     assert_eq!(values(&mut resumed, 3).await.0, [1, 2, 3]);
 }
 
-// INV-443
 #[tokio::test]
 async fn new_partitions_are_read_from_their_beginning() {
     let topic = TestTopic::create(1).await;
@@ -97,7 +93,6 @@ async fn new_partitions_are_read_from_their_beginning() {
     assert_eq!(values(&mut limited, 1).await.0, [2]);
 }
 
-// INV-448
 #[tokio::test]
 async fn an_error_that_is_worth_a_retry_is_an_event_for_browsers() {
     let node = TestNode::builder().bootstrap("127.0.0.1:1").start().await;

@@ -253,7 +253,6 @@ async fn start_cluster(cluster: TestClusterBuilder) -> TestCluster {
     cluster.env("SLUICE_DRAIN__LINGER", "2s").start().await
 }
 
-// INV-440
 #[tokio::test]
 async fn each_client_gets_exactly_its_records() {
     let kafka = TestKafka::shared().await;
@@ -262,7 +261,6 @@ async fn each_client_gets_exactly_its_records() {
     check_oracle(kafka, &cluster, &entries, break_nodes).await;
 }
 
-// INV-440
 #[tokio::test]
 #[ignore = "takes minutes: make soak"]
 async fn each_client_gets_exactly_its_records_despite_late_requests_and_outdated_brokers() {

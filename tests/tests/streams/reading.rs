@@ -7,7 +7,6 @@ use sluice_tests::{EventReader, TestNode, TestTopic};
 
 use super::{export, next, number, open, request, values};
 
-// INV-440
 #[tokio::test]
 async fn a_stream_begins_at_the_end_and_resumes_on_another_node() {
     let (topic, other) = (TestTopic::create(2).await, TestTopic::create(1).await);
@@ -78,7 +77,6 @@ async fn a_stream_can_begin_anywhere_and_stop_at_the_end() {
     assert_eq!(export(client, name, &after).await, [7]);
 }
 
-// INV-446
 #[tokio::test]
 async fn records_that_are_filtered_out_move_the_cursor() {
     let topic = TestTopic::create(2).await;
@@ -125,7 +123,6 @@ async fn the_response_is_not_held_back_and_repeats_the_id_of_the_client() {
         .expect(200);
 }
 
-// INV-442
 #[tokio::test]
 async fn bad_input_is_refused_before_the_stream_begins() {
     let (topic, other) = (TestTopic::create(1).await, TestTopic::create(1).await);

@@ -15,7 +15,6 @@ use super::{DEADLINE, metric, next, number, open, request, values};
 const SHARED: &str = "sluice_stream_fetched_records_total{reader=\"shared\"}";
 const CATCH_UP: &str = "sluice_stream_fetched_records_total{reader=\"catch_up\"}";
 
-// INV-445
 #[tokio::test]
 async fn a_record_is_fetched_once_and_encoded_once_for_each_format() {
     let node = TestNode::builder().kafka(TestKafka::shared().await);
@@ -46,7 +45,6 @@ async fn a_record_is_fetched_once_and_encoded_once_for_each_format() {
     .await;
 }
 
-// INV-445
 #[tokio::test]
 async fn silent_clients_hold_no_reader_and_large_records_pass_a_small_buffer() {
     let node = TestNode::builder().kafka(TestKafka::shared().await);
@@ -77,7 +75,6 @@ async fn silent_clients_hold_no_reader_and_large_records_pass_a_small_buffer() {
     .await;
 }
 
-// INV-447, INV-465
 #[tokio::test]
 async fn a_principal_has_its_own_records_and_a_share_of_the_streams() {
     let rules = |topics: &str| {
@@ -126,7 +123,6 @@ async fn a_principal_has_its_own_records_and_a_share_of_the_streams() {
     );
 }
 
-// INV-444
 #[tokio::test]
 async fn a_node_that_stops_ends_its_streams_one_after_another() {
     let cluster = TestCluster::builder(TestKafka::shared().await.bootstrap());

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::{DEADLINE, transaction, values};
 
-// INV-473
 #[tokio::test]
 async fn readers_continue_when_another_node_has_fenced_a_killed_one() {
     let (kafka, topic) = (TestKafka::shared().await, unique("orders"));

@@ -7,7 +7,6 @@ use sluice_tests::{TestKafka, TestNode, TestSchemaRegistry, TestTopic, eventuall
 
 use super::{DEADLINE, expect_values, transaction, values};
 
-// INV-470
 #[tokio::test]
 async fn records_for_several_topics_are_written_with_their_offsets() {
     let (a, b) = (TestTopic::create(2).await, TestTopic::create(1).await);
@@ -75,7 +74,6 @@ async fn each_topic_has_its_own_schema() {
     assert_eq!(stored.await.value.unwrap()[5..], *b"\x02a");
 }
 
-// INV-470
 #[tokio::test]
 async fn a_wrong_record_is_named_before_anything_is_sent() {
     let topic = TestTopic::create(1).await;
@@ -118,7 +116,6 @@ async fn a_wrong_record_is_named_before_anything_is_sent() {
     );
 }
 
-// INV-470, INV-474
 #[tokio::test]
 async fn a_record_that_kafka_refuses_is_named_and_fails_no_other_request() {
     let small = TestTopic::create_with(1, &[("max.message.bytes", "2000")]).await;

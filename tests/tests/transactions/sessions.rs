@@ -77,7 +77,6 @@ impl Copying {
     }
 }
 
-// INV-471
 #[tokio::test]
 async fn a_repeated_request_writes_nothing() {
     let copying = Copying::start(json!({})).await;
@@ -104,7 +103,6 @@ async fn a_repeated_request_writes_nothing() {
     copying.expect(&["0", "2"], 3).await;
 }
 
-// INV-471
 #[tokio::test]
 async fn two_clients_of_one_session_write_each_output_once() {
     let copying = Copying::start(json!({})).await;
@@ -122,7 +120,6 @@ async fn two_clients_of_one_session_write_each_output_once() {
     copying.expect(&["0", "1"], 2).await;
 }
 
-// INV-471
 #[tokio::test]
 async fn a_client_that_polls_ahead_cannot_commit_past_a_response_without_output() {
     let copying = Copying::start(json!({})).await;
@@ -152,7 +149,6 @@ async fn records_are_processed_again_after_a_seek() {
     copying.expect(&["0", "0"], 1).await;
 }
 
-// INV-471
 #[tokio::test]
 async fn input_from_before_a_rebalance_is_read_again() {
     let copying = Copying::start(json!({"assignment_strategy": "range"})).await;
@@ -168,7 +164,6 @@ async fn input_from_before_a_rebalance_is_read_again() {
     copying.expect(&["0"], 1).await;
 }
 
-// INV-471
 #[tokio::test]
 async fn a_refused_record_commits_nothing() {
     let mut copying = Copying::start(json!({})).await;
@@ -217,7 +212,6 @@ async fn what_could_break_the_promise_is_refused_with_the_setting() {
     }
 }
 
-// INV-560
 #[tokio::test]
 async fn a_late_request_does_not_touch_the_next_transaction() {
     let (node, proxy) = node_behind_proxy().await;
@@ -235,7 +229,6 @@ async fn a_late_request_does_not_touch_the_next_transaction() {
     }
 }
 
-// INV-560
 #[tokio::test]
 async fn a_late_plain_commit_does_not_undo_a_transaction() {
     let (node, proxy) = node_behind_proxy().await;

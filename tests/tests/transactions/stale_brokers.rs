@@ -212,7 +212,6 @@ async fn a_cached_coordinator_may_leave(kafka: &TestKafka, node: &TestNode) {
 }
 
 /// This is one test, because starting the brokers takes most of its CPU time.
-// INV-561, INV-562, INV-563, INV-564
 #[tokio::test]
 async fn a_broker_that_was_replaced_misleads_nobody() {
     let kafka = TestKafka::builder().brokers(2).single_controller();

@@ -345,7 +345,6 @@ async fn run_bank(faults: Faults, duration: Duration) {
     }
 }
 
-// INV-471, INV-472
 #[tokio::test]
 async fn each_transfer_is_booked_once_and_in_order() {
     run_bank(Faults::Processes, fault_duration(0.0)).await;
@@ -357,7 +356,6 @@ async fn soak_each_transfer_is_booked_once_and_in_order() {
     run_bank(Faults::Processes, fault_duration(10.0)).await;
 }
 
-// INV-560, INV-561
 #[tokio::test]
 #[ignore = "takes ten minutes: make soak"]
 async fn soak_each_transfer_is_booked_once_while_the_network_around_kafka_fails() {

@@ -29,7 +29,6 @@ async fn last_sequence(client: &ApiClient, writer: &str) -> Value {
     response.expect(200)["sequence"].clone()
 }
 
-// INV-472
 #[tokio::test]
 async fn only_the_next_sequence_number_is_written() {
     let (topic, writer) = (TestTopic::create(1).await, unique("writer"));
@@ -64,7 +63,6 @@ async fn only_the_next_sequence_number_is_written() {
 }
 
 /// These nodes know nothing of each other, and keep nothing when they end.
-// INV-472
 #[tokio::test]
 async fn kafka_alone_recognises_a_repetition() {
     let (kafka, prefix) = (TestKafka::shared().await, unique("sluice"));
@@ -100,7 +98,6 @@ async fn kafka_alone_recognises_a_repetition() {
     expect_values(kafka, topic.name(), &["1", "2", "3", "4"]).await;
 }
 
-// INV-560
 #[tokio::test]
 async fn a_late_request_does_not_touch_the_next_transaction() {
     let (node, proxy) = node_behind_proxy().await;
@@ -157,7 +154,6 @@ async fn a_writer_begins_again_when_the_topic_of_the_writers_is_deleted() {
     expect_values(&kafka, &topic, &["1", "2"]).await;
 }
 
-// INV-474
 #[tokio::test]
 async fn each_principal_has_its_own_writers_and_is_audited() {
     let rules = "[role.a]\nwrite = [\"*\"]\n[role.b]\nwrite = [\"*\"]";

@@ -35,7 +35,6 @@ impl SessionFixture {
     }
 }
 
-// INV-111
 #[tokio::test]
 async fn a_commit_waits_until_a_lost_member_has_rejoined() {
     let node = SessionFixture::start(false).await;
@@ -55,7 +54,6 @@ async fn a_commit_waits_until_a_lost_member_has_rejoined() {
     node.stop().await;
 }
 
-// INV-112
 #[tokio::test]
 async fn a_delete_waits_for_the_delivery_ack_and_commits() {
     let node = SessionFixture::start(true).await;
@@ -72,7 +70,6 @@ async fn a_delete_waits_for_the_delivery_ack_and_commits() {
     node.stop().await;
 }
 
-// INV-240
 #[tokio::test]
 async fn a_session_that_has_lost_its_rights_commits_nothing() {
     let node = SessionFixture::start(true).await;
@@ -83,7 +80,6 @@ async fn a_session_that_has_lost_its_rights_commits_nothing() {
     node.stop().await;
 }
 
-// INV-21
 #[tokio::test]
 async fn a_refused_topic_is_not_reported_while_other_offsets_are_not_committed() {
     let broker = mock_broker(1);

@@ -258,7 +258,6 @@ fn test_deadline() -> Deadline {
     Deadline::after(Duration::from_secs(30))
 }
 
-// INV-113
 #[tokio::test]
 async fn a_leaderless_partition_does_not_block_the_others() {
     let broker = mock_broker(2);
@@ -377,7 +376,6 @@ async fn a_member_without_partitions_waits_for_them_only_once() {
     node.stop().await;
 }
 
-// INV-250
 #[tokio::test]
 async fn a_session_waits_for_its_kafka_user_and_reports_that_it_is_missing() {
     let spec = SessionSpec {

@@ -4,7 +4,6 @@ use sluice_types::TopicId;
 
 use super::*;
 
-// INV-130
 #[tokio::test]
 async fn the_next_owner_reads_a_recreated_topic_from_its_beginning() {
     // The former owner has recorded the new id. It has stored no start, because the partition had

@@ -86,7 +86,6 @@ impl NodeFixture {
     }
 }
 
-// INV-240
 #[tokio::test(start_paused = true)]
 async fn a_session_ends_when_its_principal_loses_a_right_and_no_other_does() {
     let node = node();
@@ -135,7 +134,6 @@ async fn the_client_is_told_which_right_its_session_has_lost() {
     assert_eq!(node.request_as(&billing).await, Ok(3));
 }
 
-// INV-240
 /// As after the loss of the owner while the rules changed.
 #[tokio::test(start_paused = true)]
 async fn rights_are_checked_before_a_session_is_opened() {
@@ -163,7 +161,6 @@ async fn rights_are_checked_before_a_session_is_opened() {
     assert_eq!(node.request_as(&billing).await, Err(lost_orders()));
 }
 
-// INV-240
 /// As after a restart, when the new access file has not reached this node yet.
 #[tokio::test(start_paused = true)]
 async fn the_rules_with_which_a_node_starts_end_no_new_session() {
@@ -207,7 +204,6 @@ async fn rules_that_are_only_observed_end_and_refuse_nothing() {
     node.subscribe_as("billing", "second").await.unwrap();
 }
 
-// INV-241
 #[tokio::test(start_paused = true)]
 async fn a_principal_at_its_limit_gets_a_session_when_another_one_ends() {
     let node = node();
@@ -230,7 +226,6 @@ async fn a_principal_at_its_limit_gets_a_session_when_another_one_ends() {
     node.subscribe_as("billing", "second").await.unwrap();
 }
 
-// INV-241
 #[tokio::test(start_paused = true)]
 async fn a_shared_session_counts_for_the_principal_that_has_created_it() {
     let node = node();
@@ -248,7 +243,6 @@ async fn a_shared_session_counts_for_the_principal_that_has_created_it() {
     assert_eq!(node.host.claims().len(), 2);
 }
 
-// INV-283
 #[tokio::test(start_paused = true)]
 async fn a_session_whose_kafka_user_was_removed_ends_and_can_be_subscribed_again() {
     let node = node();

@@ -89,7 +89,6 @@ async fn a_delete_during_the_subscribe_wins() {
     assert_eq!(node.host.epochs(&id(), FakeAction::LeftGroup), [1]);
 }
 
-// INV-6
 #[tokio::test(start_paused = true)]
 async fn a_delete_at_any_moment_ends_what_the_subscribe_before_it_makes() {
     for delay in 1..80 {
@@ -244,7 +243,6 @@ async fn a_delete_at_any_moment_of_a_restart_ends_the_session() {
     }
 }
 
-// INV-64
 /// As on a node that was frozen for longer than the timeout. Meanwhile another node owned the
 /// session and served its clients.
 #[tokio::test(start_paused = true)]
@@ -327,7 +325,6 @@ async fn an_id_whose_group_could_not_be_left_is_free_when_its_member_has_timed_o
     assert!(began.elapsed() >= Duration::from_secs(70));
 }
 
-// INV-6
 #[tokio::test(start_paused = true)]
 async fn a_member_does_not_time_out_while_kafka_is_away() {
     let away = FakeBehavior {
@@ -352,7 +349,6 @@ async fn a_member_does_not_time_out_while_kafka_is_away() {
     assert!(back.elapsed() >= Duration::from_secs(59));
 }
 
-// INV-6
 #[tokio::test(start_paused = true)]
 async fn an_id_whose_member_cannot_be_taken_over_is_free_when_that_has_timed_out() {
     let node = node();
@@ -372,7 +368,6 @@ async fn an_id_whose_member_cannot_be_taken_over_is_free_when_that_has_timed_out
     assert_eq!(node.host.openings(), 1);
 }
 
-// INV-6
 /// The next owner of the session leaves the group and then frees the id.
 #[tokio::test(start_paused = true)]
 async fn an_id_whose_group_was_not_left_stays_taken_when_the_node_stops() {

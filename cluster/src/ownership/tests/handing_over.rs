@@ -107,7 +107,6 @@ async fn a_node_that_drains_gives_its_sessions_away_with_what_they_have_delivere
     );
 }
 
-// INV-75
 #[tokio::test(start_paused = true)]
 async fn a_session_whose_taker_is_gone_goes_on_where_it_is() {
     let node = node();
@@ -126,7 +125,6 @@ async fn a_session_whose_taker_is_gone_goes_on_where_it_is() {
     assert_eq!(node.owner(), node.id);
 }
 
-// INV-75
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_nothing_moves() {
     let node = node();
@@ -143,7 +141,6 @@ async fn without_a_quorum_nothing_moves() {
     );
 }
 
-// INV-75
 #[tokio::test(start_paused = true)]
 async fn a_session_with_an_unknown_move_outcome_resumes_after_a_timeout() {
     let node = node();
@@ -163,7 +160,6 @@ async fn a_session_with_an_unknown_move_outcome_resumes_after_a_timeout() {
     assert!(began.elapsed() < Duration::from_secs(10));
 }
 
-// INV-75
 #[tokio::test(start_paused = true)]
 async fn a_delete_and_a_move_of_one_session_do_not_undo_each_other() {
     for first in [0, 10, 25] {
@@ -191,7 +187,6 @@ async fn a_delete_and_a_move_of_one_session_do_not_undo_each_other() {
     }
 }
 
-// INV-6
 /// The owner that gets the delete has just handed the session over.
 #[tokio::test(start_paused = true)]
 async fn an_id_that_is_deleted_as_it_moves_is_free_when_its_taker_has_left_the_group() {

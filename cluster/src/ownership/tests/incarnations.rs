@@ -58,7 +58,6 @@ impl NodeFixture {
     }
 }
 
-// INV-74
 #[tokio::test(start_paused = true)]
 async fn an_ended_incarnation_drops_what_it_runs_and_the_next_opens_what_it_is_given() {
     let mut node = node();
@@ -94,7 +93,6 @@ async fn an_ended_incarnation_drops_what_it_runs_and_the_next_opens_what_it_is_g
     assert!(node.ownership.awaited_sessions(9).is_empty());
 }
 
-// INV-74
 #[tokio::test(start_paused = true)]
 async fn a_subscribe_waits_for_the_lease_and_leaves_nothing_without_one() {
     let mut node = node();
@@ -108,7 +106,6 @@ async fn a_subscribe_waits_for_the_lease_and_leaves_nothing_without_one() {
     assert_eq!(node.host.openings(), 1);
 }
 
-// INV-91
 #[tokio::test(start_paused = true)]
 async fn a_subscribe_at_a_process_that_was_declared_dead_goes_to_another_at_once() {
     let mut node = node();
@@ -121,7 +118,6 @@ async fn a_subscribe_at_a_process_that_was_declared_dead_goes_to_another_at_once
     assert_eq!(began.elapsed(), Duration::ZERO);
 }
 
-// INV-91
 #[tokio::test(start_paused = true)]
 async fn a_subscribe_waits_for_the_only_node_to_come_back() {
     let mut node = node();

@@ -2,7 +2,6 @@
 
 use super::*;
 
-// INV-48
 #[tokio::test(start_paused = true)]
 async fn a_request_waits_for_a_move_that_fails_and_is_served_where_the_session_goes_on() {
     let node = node();
@@ -18,7 +17,6 @@ async fn a_request_waits_for_a_move_that_fails_and_is_served_where_the_session_g
     assert_eq!(node.host.epochs(&id(), FakeAction::Opened), [1]);
 }
 
-// INV-48
 #[tokio::test(start_paused = true)]
 async fn a_request_goes_where_the_session_is_moved() {
     let node = node();

@@ -4,7 +4,6 @@ use sluice_raft::NodeState;
 
 use super::*;
 
-// INV-308
 #[tokio::test(start_paused = true)]
 async fn the_process_of_a_dead_node_may_still_run_until_the_node_is_removed() {
     let node = node();

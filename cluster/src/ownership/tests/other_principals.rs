@@ -30,7 +30,6 @@ async fn subscribe_as(
         .await
 }
 
-// INV-231
 #[tokio::test(start_paused = true)]
 async fn a_delete_of_another_principal_ends_neither_a_subscribe_nor_its_session() {
     for delay in 0..80 {
@@ -49,7 +48,6 @@ async fn a_delete_of_another_principal_ends_neither_a_subscribe_nor_its_session(
     }
 }
 
-// INV-6
 #[tokio::test(start_paused = true)]
 async fn a_delete_ends_the_subscribe_of_a_session_that_will_belong_to_nobody() {
     for delay in 1..80 {
@@ -68,7 +66,6 @@ async fn a_delete_ends_the_subscribe_of_a_session_that_will_belong_to_nobody() {
     }
 }
 
-// INV-232
 #[tokio::test(start_paused = true)]
 async fn a_session_without_an_owner_goes_on_for_a_principal_with_its_rights() {
     let (node, id) = (node(), id());
@@ -85,7 +82,6 @@ async fn a_session_without_an_owner_goes_on_for_a_principal_with_its_rights() {
     assert_eq!(deleted.await, Err(Error::ConsumerNotFound));
 }
 
-// INV-272
 /// As if the access file was removed. Observed rules refuse nothing either.
 #[tokio::test(start_paused = true)]
 async fn without_enforced_rules_the_session_of_a_principal_goes_on_for_everybody() {
@@ -96,7 +92,6 @@ async fn without_enforced_rules_the_session_of_a_principal_goes_on_for_everybody
     assert_eq!(node.host.openings(), 1);
 }
 
-// INV-254
 /// Otherwise, others could use up the quota of the principal in Kafka.
 #[tokio::test(start_paused = true)]
 async fn a_shared_session_with_the_name_of_a_principal_exists_only_for_this_principal() {

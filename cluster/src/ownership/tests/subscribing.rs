@@ -65,7 +65,6 @@ async fn the_same_subscribe_finds_the_living_session() {
     assert_eq!(node.host.epochs(&id(), FakeAction::Rewound), [1]);
 }
 
-// INV-133
 #[tokio::test(start_paused = true)]
 async fn a_subscribe_of_a_disconnected_client_does_not_rewind_the_session() {
     let node = node();

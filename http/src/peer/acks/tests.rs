@@ -85,7 +85,6 @@ fn updates(count: usize) -> Vec<AckUpdate> {
         .collect()
 }
 
-// INV-96
 #[actix_web::test]
 async fn acks_queued_during_a_request_go_with_the_next() {
     let (test_owner, acks) = (TestOwner::prepare(), ack_sender());
@@ -107,7 +106,6 @@ async fn acks_queued_during_a_request_go_with_the_next() {
     assert_eq!(received.recv().await.unwrap().0, updates[..1]);
 }
 
-// INV-96
 #[actix_web::test]
 async fn undelivered_acks_are_sent_again_in_order() {
     let (test_owner, acks) = (TestOwner::prepare(), ack_sender());
@@ -174,7 +172,6 @@ async fn piggybacked_acks_are_sent_again_if_the_request_fails() {
     assert_eq!(again, Ok(updates[..1].to_vec()));
 }
 
-// INV-96
 #[actix_web::test]
 async fn acks_are_sent_again_if_the_owner_did_not_read_them() {
     let (test_owner, acks) = (TestOwner::prepare(), ack_sender());
@@ -223,7 +220,6 @@ async fn take_updates(acks: &AckSender, owner: &Owner) -> Vec<AckUpdate> {
     header.map_or_else(Vec::new, |header| serde_json::from_str(&header).unwrap())
 }
 
-// INV-43
 #[tokio::test(start_paused = true)]
 async fn progress_is_reported_until_the_client_has_the_response() {
     let (acks, owner) = (ack_sender(), TestOwner::prepare().owner);

@@ -381,7 +381,6 @@ mod tests {
         }
     }
 
-    // INV-614
     #[test]
     fn a_large_batch_waits_until_an_idle_consumer_has_given_its_own_up() {
         let cluster = MockCluster::new(1).unwrap();

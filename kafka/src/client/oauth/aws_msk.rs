@@ -153,7 +153,6 @@ mod tests {
 
     use super::*;
 
-    // INV-517
     #[test]
     fn the_signature_is_that_of_the_signer_of_aws() {
         // Made with aws-msk-iam-sasl-signer-python 1.0.2.
@@ -223,7 +222,6 @@ mod tests {
         url
     }
 
-    // INV-517
     #[tokio::test]
     async fn a_pod_has_its_own_credentials_or_none_and_never_those_of_its_machine() {
         let url = start_aws().await;

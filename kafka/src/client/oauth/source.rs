@@ -320,7 +320,6 @@ mod tests {
         Ok(format!("n,,\x01auth=Bearer {number}\x01\x01"))
     }
 
-    // INV-380
     #[tokio::test(start_paused = true)]
     async fn any_number_of_clients_cause_one_request_and_get_each_token_in_time() {
         let provider = TestProvider::default();
@@ -346,7 +345,6 @@ mod tests {
         assert_eq!(provider.requests(), 2, "nobody needs a token");
     }
 
-    // INV-380
     #[tokio::test(start_paused = true)]
     async fn a_token_is_used_until_it_expires_if_it_cannot_be_renewed() {
         let provider = TestProvider::default();

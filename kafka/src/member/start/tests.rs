@@ -67,7 +67,6 @@ fn check(inputs: StartInputs<'_>, expected: StartPosition) {
     );
 }
 
-// INV-8
 #[test]
 fn without_an_override_the_groups_commit_counts() {
     check(
@@ -76,7 +75,6 @@ fn without_an_override_the_groups_commit_counts() {
     );
 }
 
-// INV-8
 #[test]
 fn without_a_commit_the_policy_counts() {
     let nothing = inputs(None, None);
@@ -89,7 +87,6 @@ fn without_a_commit_the_policy_counts() {
     }
 }
 
-// INV-11
 #[test]
 fn a_partition_newer_than_the_session_starts_at_its_beginning() {
     check(
@@ -109,7 +106,6 @@ fn a_partition_newer_than_the_session_starts_at_its_beginning() {
     );
 }
 
-// INV-130
 #[test]
 fn an_override_at_offset_zero_starts_a_new_partition_at_its_oldest_record() {
     let start_override = seek_override(0, 1, None);
@@ -126,7 +122,6 @@ fn an_override_at_offset_zero_starts_a_new_partition_at_its_oldest_record() {
     assert_eq!(start(false, OffsetReset::Latest), at_zero);
 }
 
-// INV-10
 #[test]
 fn an_override_is_valid_until_the_next_commit() {
     let commit_at_write = commit(5, "other");
@@ -159,7 +154,6 @@ fn an_override_that_saw_no_commit_is_valid_until_the_first() {
     );
 }
 
-// INV-10
 #[test]
 fn a_late_commit_from_before_the_seek_does_not_void_the_override() {
     let start_override = seek_override(100, 2, Some(commit(5, "")));
@@ -214,7 +208,6 @@ fn a_handover_takes_precedence_over_an_override() {
     check(inputs, StartPosition::HandedOver(offset(100)));
 }
 
-// INV-47
 #[test]
 fn a_handover_is_valid_until_the_next_commit() {
     let (commit_at_write, later) = (commit(5, ""), commit(6, ""));
@@ -264,7 +257,6 @@ fn a_position_outside_the_log_follows_the_policy() {
     }
 }
 
-// INV-13
 #[test]
 fn a_cursor_outside_the_log_restarts_at_the_last_start() {
     let bounds = LogBounds {
@@ -284,7 +276,6 @@ fn a_cursor_outside_the_log_restarts_at_the_last_start() {
     assert_eq!(from(25, 15, 25), ResetTarget::AfterCommit(offset(20)));
 }
 
-// INV-133
 #[test]
 fn a_deleted_offset_restarts_at_the_first_record_left() {
     let bounds = LogBounds {

@@ -327,7 +327,6 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    // INV-13, INV-76, INV-131, INV-133
     #[test]
     fn a_client_sees_each_record_once_and_in_order(
         steps in prop::collection::vec(step(), 0..60),

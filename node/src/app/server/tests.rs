@@ -110,7 +110,6 @@ async fn read_response(client: &mut (impl AsyncRead + Unpin), body_bytes: usize)
     String::from_utf8(response).unwrap()
 }
 
-// INV-135
 #[actix_web::test]
 async fn the_headers_of_every_request_must_arrive_in_time() {
     let address = start_server(None, |_| HttpResponse::Ok().finish());
@@ -133,7 +132,6 @@ async fn the_headers_of_every_request_must_arrive_in_time() {
     futures::future::join_all((0..3).map(stop_in_the_headers)).await;
 }
 
-// INV-613
 #[actix_web::test]
 async fn a_connection_with_too_many_pipelined_requests_is_closed() {
     let state = AppState::for_tests();
@@ -156,7 +154,6 @@ async fn a_connection_with_too_many_pipelined_requests_is_closed() {
     assert!(count_responses(1_000).await < 1_000);
 }
 
-// INV-360
 #[actix_web::test]
 async fn a_request_after_the_last_one_of_a_connection_is_not_served() {
     let ca = CertificateIssuer::new();
@@ -183,7 +180,6 @@ async fn a_request_after_the_last_one_of_a_connection_is_not_served() {
     }
 }
 
-// INV-121
 #[actix_web::test]
 async fn idle_connections_get_tcp_keepalive_probes() {
     let ca = CertificateIssuer::new();
@@ -256,13 +252,11 @@ async fn read_body_part(client: &mut (impl AsyncRead + Unpin)) -> usize {
     buffer[..count].iter().filter(|byte| **byte == b'x').count()
 }
 
-// INV-14, INV-210
 #[actix_web::test]
 async fn a_delivered_response_arrives_even_if_the_server_stops() {
     read_from_server_that_stops(false).await;
 }
 
-// INV-14, INV-210
 #[actix_web::test]
 async fn a_delivered_response_arrives_over_tls_even_if_the_server_stops() {
     read_from_server_that_stops(true).await;
@@ -317,7 +311,6 @@ async fn read_from_server_that_stops(uses_tls: bool) {
     drop(resume);
 }
 
-// INV-170
 #[actix_web::test]
 async fn a_client_that_reads_nothing_is_disconnected_and_its_response_is_lost() {
     const BYTES: usize = 2_000_000;
@@ -346,7 +339,6 @@ async fn a_client_that_reads_nothing_is_disconnected_and_its_response_is_lost() 
     }
 }
 
-// INV-210
 #[actix_web::test]
 async fn a_client_that_closes_abruptly_after_its_response_has_received_it() {
     let ca = CertificateIssuer::new();
@@ -364,7 +356,6 @@ async fn a_client_that_closes_abruptly_after_its_response_has_received_it() {
     }
 }
 
-// INV-212
 #[actix_web::test]
 async fn only_clients_with_a_certificate_of_the_ca_are_served_if_it_is_required() {
     let (ca, other_ca) = (CertificateIssuer::new(), CertificateIssuer::new());
@@ -407,7 +398,6 @@ impl Clock for FarFuture {
     }
 }
 
-// INV-212
 #[actix_web::test]
 async fn another_node_must_connect_again_when_its_certificate_is_outdated() {
     let ca = CertificateIssuer::new();

@@ -3,7 +3,6 @@
 use super::*;
 use crate::kafka::PartitionFault;
 
-// INV-303
 #[test]
 fn a_lost_connection_takes_no_message_from_its_client() {
     let mut queue = QueueFixture::new(2);
@@ -20,7 +19,6 @@ fn a_lost_connection_takes_no_message_from_its_client() {
     assert_eq!(queue.state.held_bytes(), 0);
 }
 
-// INV-650
 #[test]
 fn a_client_keeps_its_message_unless_another_member_was_faster() {
     let mut queue = QueueFixture::new(1);
@@ -45,7 +43,6 @@ fn a_client_keeps_its_message_unless_another_member_was_faster() {
     }
 }
 
-// INV-300, INV-650
 #[test]
 fn a_message_that_comes_back_to_its_member_is_accepted_only_after_its_claim() {
     let mut queue = QueueFixture::new(1);
@@ -99,7 +96,6 @@ fn a_partition_that_moves_is_read_from_its_new_leader() {
     assert_eq!(partitions.len(), 2);
 }
 
-// INV-620
 #[test]
 fn a_connection_is_drained_without_waiting_for_clients() {
     let mut queue = QueueFixture::new(1);

@@ -2,7 +2,6 @@
 
 use super::*;
 
-// INV-304
 #[test]
 fn a_queue_that_ends_stores_its_messages() {
     let mut queue = QueueFixture::new(1);
@@ -26,7 +25,6 @@ fn a_queue_that_ends_stores_its_messages() {
     assert!(queue.log[&key(3)].is_open_with(receipts[2]));
 }
 
-// INV-304
 #[test]
 fn a_queue_that_ends_delivers_what_is_on_its_way() {
     let mut queue = QueueFixture::new(1);
@@ -48,7 +46,6 @@ fn a_queue_that_ends_delivers_what_is_on_its_way() {
     assert!(queue.state.is_drained());
 }
 
-// INV-571
 #[test]
 fn a_queue_that_ends_waits_for_acknowledgements_in_the_log() {
     let mut queue = QueueFixture::new(1);

@@ -69,7 +69,6 @@ fn few_messages_are_delivered_in_vain() {
     assert!(matches!(queue.step(0), BrokerStep::Wait(Some(_))));
 }
 
-// INV-307
 #[test]
 fn the_response_of_a_broker_comes_before_the_last_request_ends() {
     let mut queue = QueueFixture::new(1);

@@ -2,7 +2,6 @@
 
 use super::*;
 
-// INV-300
 #[test]
 fn a_message_is_done_when_kafka_has_confirmed_it() {
     let mut queue = QueueFixture::new(1);
@@ -85,7 +84,6 @@ fn an_acknowledgement_that_fails_is_sent_again() {
     assert_eq!(queue.outcomes(), [Outcome::Confirmed]);
 }
 
-// INV-571
 #[test]
 fn an_acknowledgement_that_may_be_stored_is_not_reported_as_expired() {
     let mut queue = QueueFixture::new(1);

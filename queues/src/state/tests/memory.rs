@@ -21,7 +21,6 @@ fn receive_only_message(queue: &mut QueueFixture) -> (Receive, ReceiptNumber) {
     (request, messages.unwrap()[0].0)
 }
 
-// INV-282
 #[test]
 fn nothing_is_fetched_for_a_client_without_memory() {
     let mut queue = QueueFixture::new(1);
@@ -37,7 +36,6 @@ fn nothing_is_fetched_for_a_client_without_memory() {
     assert!(request.has_room());
 }
 
-// INV-282
 #[test]
 fn a_client_with_memory_does_not_wait_for_one_without() {
     let mut queue = QueueFixture::new(1);
@@ -64,7 +62,6 @@ impl ResponseLimit for FreeBytes {
     }
 }
 
-// INV-172
 #[test]
 fn the_free_memory_counts_when_messages_come() {
     let mut queue = QueueFixture::new(1);

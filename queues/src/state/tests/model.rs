@@ -323,7 +323,6 @@ fn any_op() -> impl Strategy<Value = QueueOp> {
 }
 
 proptest! {
-    // INV-300, INV-301, INV-302, INV-303, INV-304, INV-306
     #[test]
     fn no_message_is_lost_or_given_to_two_clients(ops in prop::collection::vec(any_op(), 1..400)) {
         let mut partition = SharedPartition::new();

@@ -34,7 +34,6 @@ fn a_response_has_at_least_one_message_and_not_too_many_bytes() {
     assert_eq!(queue.responses(), [(3, vec![3, 4, 5])]);
 }
 
-// INV-306
 #[test]
 fn unread_messages_go_to_the_next_request() {
     let mut queue = QueueFixture::new(1);
@@ -84,7 +83,6 @@ fn a_request_that_does_not_wait_is_not_delayed_by_one_that_does() {
     assert_eq!(queue.responses(), [(3, vec![])]);
 }
 
-// INV-307
 #[test]
 fn a_request_waits_a_moment_for_a_late_response() {
     let mut queue = QueueFixture::new(1);
@@ -131,7 +129,6 @@ fn a_request_without_a_broker_ends_with_the_reason() {
     );
 }
 
-// INV-301
 #[test]
 fn a_frozen_node_does_not_deliver_messages_of_others() {
     let mut queue = QueueFixture::new(1);

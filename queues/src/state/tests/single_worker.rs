@@ -33,7 +33,6 @@ impl PunctualBroker {
 }
 
 proptest! {
-    // INV-307
     #[test]
     fn the_only_worker_waits_until_the_broker_has_responded(
         polls in prop::collection::vec((0..2_000_u64, 0..2_000_u64, 1..4_usize), 1..8),

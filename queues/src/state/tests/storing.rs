@@ -2,7 +2,6 @@
 
 use super::*;
 
-// INV-301
 #[test]
 fn a_long_job_leaves_the_share_group_and_stays_with_its_client() {
     let mut queue = QueueFixture::new(1);
@@ -20,7 +19,6 @@ fn a_long_job_leaves_the_share_group_and_stays_with_its_client() {
     assert_eq!(queue.state.held_bytes(), 0);
 }
 
-// INV-309
 #[test]
 fn a_message_leaves_the_share_group_while_a_slow_client_receives_it() {
     let mut queue = QueueFixture::new(1);
@@ -43,7 +41,6 @@ fn a_message_leaves_the_share_group_while_a_slow_client_receives_it() {
     assert_eq!(queue.log[&key(4)].state, EntryState::Acknowledged);
 }
 
-// INV-300
 #[test]
 fn a_message_stays_in_the_share_group_until_its_entry_is_written() {
     let mut queue = QueueFixture::new(1);
@@ -88,7 +85,6 @@ fn an_action_that_comes_while_the_entry_is_written_goes_to_the_log() {
     );
 }
 
-// INV-306
 #[test]
 fn deliveries_by_kafka_do_not_count() {
     let mut queue = QueueFixture::new(1);
@@ -116,7 +112,6 @@ fn due_messages_come_before_new_ones_but_do_not_stop_them() {
     queue.expect_fetch(0);
 }
 
-// INV-300
 #[test]
 fn the_log_decides_about_messages_that_an_earlier_leader_may_have_delivered() {
     let mut queue = QueueFixture::new(1);
@@ -137,7 +132,6 @@ fn the_log_decides_about_messages_that_an_earlier_leader_may_have_delivered() {
     assert_eq!(queue.responses(), [(2, vec![4])]);
 }
 
-// INV-647
 #[test]
 fn fetches_grow_while_they_return_only_delayed_messages() {
     let mut queue = QueueFixture::new(1);
@@ -168,7 +162,6 @@ fn fetches_grow_while_they_return_only_delayed_messages() {
     assert_eq!(queue.state.brokers[&BrokerId(0)].read_ahead, 0);
 }
 
-// INV-648
 #[test]
 fn a_purge_takes_held_and_returned_messages_away() {
     let mut queue = QueueFixture::new(1);

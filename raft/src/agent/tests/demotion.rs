@@ -36,7 +36,6 @@ async fn drain_and_stop(nodes: &mut TestNodes, numbers: &[usize]) -> Vec<Demotio
     results
 }
 
-// INV-53
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_nodes_can_stop_at_once_and_the_rest_keeps_a_majority() {
     let mut nodes = with_membership(5).await;
@@ -62,7 +61,6 @@ async fn several_nodes_can_stop_at_once_and_the_rest_keeps_a_majority() {
     nodes.wait_until_all_live().await;
 }
 
-// INV-53
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_nodes_but_the_last_candidate_can_stop_at_once() {
     let mut nodes = with_membership(3).await;
@@ -75,7 +73,6 @@ async fn all_nodes_but_the_last_candidate_can_stop_at_once() {
     nodes.create_session(2, "after").await;
 }
 
-// INV-53
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_survives_a_stop_of_all_nodes() {
     let mut nodes = with_membership(3).await;
@@ -167,7 +164,6 @@ async fn a_drained_node_has_left_and_a_failed_one_is_dead() {
     assert!(status.voters.contains(&failed.consensus.raft_id()));
 }
 
-// INV-53
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_draining_sole_voter_hands_over_to_a_new_voter() {
     let mut nodes = with_membership(2).await;
@@ -220,7 +216,6 @@ async fn assert_draining_node_leads(is_restarted: bool) {
     assert_eq!(nodes.leader_among(&[drains, lags]).await, drains);
 }
 
-// INV-53
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_draining_node_leads_if_no_other_can() {
     assert_draining_node_leads(false).await;

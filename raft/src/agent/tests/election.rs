@@ -28,7 +28,6 @@ async fn wait_for_successor(nodes: &TestNodes, former: usize) -> Duration {
     start.elapsed()
 }
 
-// INV-92
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_process_is_gone_is_replaced_by_an_early_election() {
     let timing = slow_elections();
@@ -40,7 +39,6 @@ async fn a_leader_whose_process_is_gone_is_replaced_by_an_early_election() {
     assert!(took < 2 * timing.election_timeout_min, "{took:?}");
 }
 
-// INV-92
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_steps_down_is_replaced_by_an_early_election() {
     let timing = slow_elections();
@@ -54,7 +52,6 @@ async fn a_leader_that_steps_down_is_replaced_by_an_early_election() {
     assert!(took < 2 * timing.election_timeout_min, "{took:?}");
 }
 
-// INV-92
 /// An unreachable leader may still run and lead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unreachable_leader_has_the_full_election_timeout() {
@@ -76,7 +73,6 @@ fn term(nodes: &TestNodes, number: usize) -> u64 {
     nodes.process(number).consensus.status().term
 }
 
-// INV-99
 /// Without pre-votes, the node would start many elections while it is cut off.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_was_cut_off_deposes_nobody() {
@@ -99,7 +95,6 @@ async fn a_follower_that_was_cut_off_deposes_nobody() {
     .await;
 }
 
-// INV-99
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_leader_does_not_depose_its_successor() {
     let mut nodes = TestNodes::of(3).await;

@@ -65,7 +65,6 @@ async fn a_node_behind_a_refusing_firewall_keeps_assigned_sessions_during_its_le
     assert!(start.elapsed() >= lease, "{lease:?}");
 }
 
-// INV-38
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_node_is_declared_dead_and_registers_again() {
     let nodes = TestNodes::of(3).await;
@@ -144,7 +143,6 @@ async fn a_new_leader_counts_refusals_at_once_and_silence_from_its_election() {
     assert!((secs(5)..secs(12)).contains(&took), "{took:?}");
 }
 
-// INV-94
 /// Its followers know since when it has been silent, so the time for the election is not added.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_silence_of_a_lost_leader_counts_from_its_last_contact() {
@@ -193,7 +191,6 @@ async fn cut_a_leader_off() -> (Duration, Duration) {
     (elected, took)
 }
 
-// INV-39
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_suspended_leader_does_not_declare_others_dead() {
     let nodes = TestNodes::of(3).await;
@@ -213,7 +210,6 @@ async fn a_suspended_leader_does_not_declare_others_dead() {
     }
 }
 
-// INV-37
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restart_of_all_nodes_every_session_has_a_live_owner() {
     let mut nodes = TestNodes::of(3).await;

@@ -113,7 +113,6 @@ async fn after_a_version_raise_an_old_release_cannot_register() {
     assert_eq!(nodes.agent(0).renew_incarnation().phase, NodePhase::TooOld);
 }
 
-// INV-55
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_node_is_removed_and_a_failed_voter_is_not() {
     let timing = crate::ConsensusTiming {

@@ -7,7 +7,6 @@ use nodes::TestNodes;
 use super::*;
 use crate::{Error, NodeState};
 
-// INV-39
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minority_declares_nobody_dead_and_grants_nothing() {
     let nodes = TestNodes::of(5).await;

@@ -35,7 +35,6 @@ async fn hand_over_requested(agent: Arc<NodeAgent>, registry: RegistryHandle) {
     }
 }
 
-// INV-54
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_rebalanced_until_they_are_about_even() {
     let nodes = TestNodes::of(3).await;

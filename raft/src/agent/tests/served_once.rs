@@ -145,7 +145,6 @@ async fn run_with_faults(seed: u64) {
     );
 }
 
-// INV-36
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_assigned_session_is_served_by_one_process_whatever_happens() {
     // The seed can be set, as for the tests with real processes.

@@ -74,7 +74,6 @@ fn a_joint_configuration_is_completed_before_anything_else() {
     assert_voters(&joint.draining(2), &[1, 2]);
 }
 
-// INV-53
 #[test]
 fn a_leader_stays_a_voter_when_an_unfinished_change_is_completed() {
     let mut joint = view(3, 3);
@@ -228,7 +227,6 @@ fn any_view() -> impl Strategy<Value = MembershipView> {
 }
 
 proptest! {
-    // INV-53
     #[test]
     fn no_change_loses_the_majority(view in any_view()) {
         let mut view = view;

@@ -72,7 +72,6 @@ fn leader_and_term(contact: Option<LeaderContact>) -> Option<(RaftId, u64)> {
     contact.map(|contact| (contact.leader, contact.term))
 }
 
-// INV-92
 /// openraft answers a snapshot chunk of a replaced leader with the higher vote, and not with an
 /// error. Such a chunk must not delay the election if the new leader is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,7 +126,6 @@ async fn a_snapshot_is_a_leader_contact() {
     assert_eq!(leader_and_term(heard), Some((leader, 3)));
 }
 
-// INV-99
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_denies_pre_votes_while_it_hears_its_leader() {
     let follower = Follower {

@@ -21,7 +21,6 @@ async fn wait_until_confirmed(member: &Consensus) {
     .await;
 }
 
-// INV-62
 /// In its old term, the leader would not know which entries were committed, and would serve an old
 /// state. After all nodes had been killed, existing sessions were reported as unknown for a moment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -60,7 +60,6 @@ async fn assert_one_cluster_forms(order: [usize; 3]) {
     cluster.create_session(1, "c").await;
 }
 
-// INV-150
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiting_member_uses_the_latest_peer_list() {
     let mut cluster = InProcessCluster::without_bootstrap(1, short_intervals()).await;
@@ -223,7 +222,6 @@ async fn wait_for_voter_sets(
     .await;
 }
 
-// INV-53
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_leader_completes_a_joint_configuration() {
     // With long election timeouts, a busy machine does not change the leader.

@@ -15,7 +15,6 @@ fn member(number: usize) -> RaftMember {
     }
 }
 
-// INV-68
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_member_recovers_and_the_former_ones_are_refused() {
     let timing = ConsensusTiming {
@@ -105,7 +104,6 @@ async fn a_recovery_can_be_repeated() {
     assert!(read(&cluster, 0, "c").await.unwrap().is_some());
 }
 
-// INV-68
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_recovery_can_be_repeated() {
     let mut cluster = InProcessCluster::of(1).await;

@@ -101,7 +101,6 @@ async fn read(cluster: &InProcessCluster, member: usize, name: &str) -> Vec<u8> 
     text.chars().map(|byte| byte as u8).collect()
 }
 
-// INV-468
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_field_is_written_only_when_all_nodes_can_read_it() {
     let timing = ConsensusTiming {

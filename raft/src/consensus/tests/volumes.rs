@@ -92,7 +92,6 @@ async fn a_member_that_was_away_for_long_is_sent_a_snapshot() {
     assert!(session_names(&cluster.registry(away)).len() >= 60);
 }
 
-// INV-370
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_behind_a_slow_link_catches_up() {
     let mut cluster = InProcessCluster::of(3).await;
@@ -114,7 +113,6 @@ async fn a_member_behind_a_slow_link_catches_up() {
     .await;
 }
 
-// INV-56
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_reports_the_free_space_of_its_volume() {
     let mut cluster = InProcessCluster::of(1).await;

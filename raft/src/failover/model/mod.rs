@@ -75,7 +75,6 @@ fn any_action() -> impl Strategy<Value = ModelAction> {
 }
 
 proptest! {
-    // INV-36, INV-37
     /// An epoch is opened once and by one owner. An assigned session is never opened while another
     /// process may still serve it under a lease. A repeated command changes nothing. After the
     /// faults have ended, every session runs somewhere.

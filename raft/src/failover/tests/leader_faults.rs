@@ -53,7 +53,6 @@ fn a_leader_without_a_quorum_decides_nothing() {
     cluster.run_for(ms(10_000), |plan| panic!("{plan:?}"));
 }
 
-// INV-39
 #[test]
 fn a_leader_that_was_cut_off_gives_everybody_time_to_be_heard_again() {
     let mut cluster = FailoverCluster::new();
@@ -66,7 +65,6 @@ fn a_leader_that_was_cut_off_gives_everybody_time_to_be_heard_again() {
     cluster.run_for(ms(10_000), |plan| panic!("{plan:?}"));
 }
 
-// INV-39
 #[test]
 fn a_leader_that_was_frozen_does_not_take_its_own_sleep_for_the_silence_of_others() {
     let mut cluster = FailoverCluster::new();

@@ -12,7 +12,6 @@ fn a_process_that_is_gone_is_replaced_at_once_where_kafka_fences() {
     assert!(is_dead(&cluster.registry, "a"));
 }
 
-// INV-36
 #[test]
 fn an_assigned_session_waits_for_the_last_lease_whatever_a_probe_says() {
     let mut cluster = FailoverCluster::new();
@@ -57,7 +56,6 @@ fn a_restarted_node_that_is_not_ready_does_not_get_them() {
     cluster.time_until(|registry| *owner(registry, "g") == node("b"));
 }
 
-// INV-37
 #[test]
 fn without_any_node_that_reaches_kafka_sessions_have_owners_all_the_same() {
     let mut cluster = FailoverCluster::new();

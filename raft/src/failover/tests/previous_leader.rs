@@ -23,7 +23,6 @@ fn declared_dead_at(cluster: &mut FailoverCluster, name: &str) -> u64 {
     cluster.now
 }
 
-// INV-94
 #[test]
 fn a_leader_that_freezes_is_dead_five_seconds_after_its_last_heartbeat() {
     for election in [0, 700, 1_400, 2_000] {
@@ -55,7 +54,6 @@ fn others_are_given_the_whole_time_from_the_election() {
     assert_eq!(declared_dead_at(&mut cluster, "b"), 95_250);
 }
 
-// INV-39
 #[test]
 fn after_an_election_that_took_long_the_old_leader_is_not_dead_if_it_lives() {
     let mut cluster = with_previous_leader_a(84_000);
@@ -66,7 +64,6 @@ fn after_an_election_that_took_long_the_old_leader_is_not_dead_if_it_lives() {
     assert_eq!(declared_dead_at(&mut cluster, "a") - last_heartbeat, 5_000);
 }
 
-// INV-39
 #[test]
 fn a_leader_that_was_frozen_when_it_followed_gives_the_old_one_the_time_of_a_lease() {
     let mut cluster = with_previous_leader_a(84_000);
@@ -90,7 +87,6 @@ fn a_later_run_of_the_old_leader_is_a_node_like_others() {
     assert_eq!(cluster.now, 95_250);
 }
 
-// INV-39
 #[test]
 fn a_new_leader_that_freezes_or_is_cut_off_takes_the_old_one_for_a_node_like_others() {
     let mut frozen = with_previous_leader_a(88_500);

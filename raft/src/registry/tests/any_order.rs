@@ -141,7 +141,6 @@ fn start() -> Registry {
 }
 
 proptest! {
-    // INV-1
     /// Commands may come late, twice or in another order. An epoch always has one owner and one
     /// session, and is never used again. A removed session stays removed. A repeated command
     /// changes nothing.
@@ -192,7 +191,6 @@ proptest! {
         prop_assert_eq!(run(), run());
     }
 
-    // INV-2
     /// A command that took effect has no effect when it comes again, however late.
     #[test]
     fn a_command_that_comes_again_late_changes_nothing(
@@ -216,7 +214,6 @@ proptest! {
         }
     }
 
-    // INV-38
     /// An incarnation that has ended never takes part again.
     #[test]
     fn dead_is_final(commands in prop::collection::vec(any_command(), 0..80)) {

@@ -32,7 +32,6 @@ fn the_new_owner_finds_the_positions_above_the_points() {
     assert_eq!(session(&registry).start_overrides, seek_overrides());
 }
 
-// INV-40
 #[test]
 fn an_unused_one_goes_on_to_the_next_opening_and_the_next_owner() {
     let mut registry = registry_with_handover();
@@ -42,7 +41,6 @@ fn an_unused_one_goes_on_to_the_next_opening_and_the_next_owner() {
     assert_eq!(session_handover(&registry), Some(handover()));
 }
 
-// INV-40
 #[test]
 fn a_used_one_serves_no_later_opening_and_no_later_owner() {
     for next in [

@@ -15,7 +15,6 @@ fn a_new_session_is_active_under_the_first_epoch() {
     );
 }
 
-// INV-4
 #[test]
 fn an_id_has_one_session() {
     let mut registry = registry_after([create("c", 1)]);
@@ -68,7 +67,6 @@ fn a_removed_session_does_not_come_back() {
     assert_stale(&mut registry, delete(1));
 }
 
-// INV-1
 #[test]
 fn a_new_session_with_a_used_id_gets_a_higher_epoch() {
     let mut registry = registry_after([create("c", 1), delete(1), remove(2), create("c", 2)]);

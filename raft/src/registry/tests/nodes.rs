@@ -64,7 +64,6 @@ fn a_new_incarnation_ends_the_old_one_and_leaves_its_sessions_to_be_found() {
     );
 }
 
-// INV-38
 #[test]
 fn a_late_registration_does_not_end_a_younger_incarnation() {
     let mut registry = registry_of(&["a"]);
@@ -166,7 +165,6 @@ fn a_session_begins_only_on_a_node_that_is_alive_and_does_not_drain() {
     apply_done(&mut registry, create("c", 1));
 }
 
-// INV-91
 #[test]
 fn a_node_begins_no_more_sessions_than_it_may_have_and_may_be_given_more() {
     let mut registry = registry_of(&["b"]);
@@ -204,7 +202,6 @@ fn a_node_that_drains_may_still_open_and_a_dead_one_may_not() {
     );
 }
 
-// INV-36
 #[test]
 fn a_session_of_an_ended_owner_does_not_become_an_assigned_one() {
     let mut registry = registry_after([create("c", 1)]);
@@ -256,7 +253,6 @@ fn a_new_generation_ends_every_ownership_and_forgets_every_node() {
     );
 }
 
-// INV-41
 #[test]
 fn the_active_version_is_never_above_what_some_node_knows() {
     let knows = |name: &str, version: u32| {

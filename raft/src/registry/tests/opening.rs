@@ -2,7 +2,6 @@
 
 use super::*;
 
-// INV-1
 #[test]
 fn each_opening_takes_a_new_epoch_and_only_the_owner_gets_one() {
     let mut registry = registry_after([create("c", 1)]);
@@ -25,7 +24,6 @@ fn a_batch_opens_what_it_can() {
     assert_eq!(registry.session(&id("d")).unwrap().epoch, Epoch::FIRST);
 }
 
-// INV-2
 #[test]
 fn a_claim_of_an_earlier_epoch_changes_nothing() {
     let mut registry = registry_after([create("c", 1), reopen("a", &[claim("c", 1)])]);

@@ -109,7 +109,6 @@ fn lost_rights_outlive_the_tombstone_of_an_earlier_session() {
 }
 
 proptest! {
-    // INV-241
     /// No accepted session exceeds the limit that came with it, whatever happened before. The
     /// counts are those of the active sessions, also after encoding and decoding.
     #[test]

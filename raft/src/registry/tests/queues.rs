@@ -10,7 +10,6 @@ fn change(registry: &mut Registry, command: Command) -> QueueEntry {
     }
 }
 
-// INV-320
 #[test]
 fn two_nodes_that_create_a_queue_at_once_agree() {
     let mut registry = Registry::default();
@@ -26,7 +25,6 @@ fn two_nodes_that_create_a_queue_at_once_agree() {
     assert_stale(&mut registry, put_queue("q", first.revision, 5));
 }
 
-// INV-320
 #[test]
 fn a_late_command_does_not_change_a_later_queue_with_the_same_name() {
     let mut registry = Registry::default();
@@ -65,7 +63,6 @@ fn the_number_of_queues_is_limited() {
     change(&mut registry, put_queue("q7", revision, 5));
 }
 
-// INV-282
 #[test]
 fn the_queues_of_one_principal_leave_room_for_those_of_others() {
     let mut registry = Registry::default();

@@ -19,7 +19,6 @@ fn a_seek_replaces_the_points_of_its_partitions() {
     assert_eq!(session.seek_seq, SeekSeq::from_number(2));
 }
 
-// INV-2
 #[test]
 fn a_repeated_seek_is_done_and_another_of_its_number_is_not() {
     let mine = start_overrides([(0, seek_override(5, 2))]);

@@ -232,7 +232,6 @@ async fn writes_that_share_a_sync_keep_the_order_of_their_requests() {
     closed.wait().await;
 }
 
-// INV-430
 #[tokio::test]
 async fn a_log_with_a_flipped_bit_is_refused_or_has_what_was_written() {
     use LogOp::{Append, Committed, Identity, Purge, Vote};

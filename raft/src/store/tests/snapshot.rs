@@ -217,7 +217,6 @@ async fn snapshot_of_another_member() -> Snapshot<TypeConfig> {
     other.machine.get_current_snapshot().await.unwrap().unwrap()
 }
 
-// INV-44
 #[tokio::test]
 async fn the_log_is_kept_until_a_snapshot_from_another_member_is_written() {
     let snapshot = snapshot_of_another_member().await;
@@ -254,7 +253,6 @@ async fn a_snapshot_from_another_member_that_cannot_be_written_costs_nothing() {
     assert_eq!(entries.len(), 2);
 }
 
-// INV-90
 #[tokio::test]
 async fn a_snapshot_that_cannot_be_written_ends_the_store() {
     let dir = tempfile::tempdir().unwrap();

@@ -61,7 +61,6 @@ fn a_log_that_was_never_finished_is_made_anew() {
     Volume::open(dir.path()).unwrap();
 }
 
-// INV-430
 #[tokio::test]
 async fn a_damaged_log_is_refused_with_the_remedy() {
     let dir = tempfile::tempdir().unwrap();

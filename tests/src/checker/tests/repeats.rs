@@ -18,7 +18,6 @@ fn the_cursor_of_a_former_owner_may_go_back() {
     history.expect_violations(&[rewound(6, 0)]);
 }
 
-// INV-60
 #[test]
 fn with_a_cursor_nothing_comes_twice_in_a_generation() {
     let history = || HistoryBuilder::default().poll_with_cursor("a", 1, 0, 4);
@@ -73,7 +72,6 @@ fn a_commit_after_the_loss_of_an_owner_does_not_move_the_next_one() {
         .expect_violations(&[rewound(5, 3)]);
 }
 
-// INV-59
 #[test]
 fn what_was_committed_does_not_come_again() {
     let history = |sure| {

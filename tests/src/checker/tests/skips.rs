@@ -2,7 +2,6 @@
 
 use super::*;
 
-// INV-59
 #[test]
 fn a_record_that_nobody_got_is_missing() {
     HistoryBuilder::default()
@@ -11,7 +10,6 @@ fn a_record_that_nobody_got_is_missing() {
     HistoryBuilder::default().expect_violations(&[missing(0, 10)]);
 }
 
-// INV-59
 #[test]
 fn a_gap_is_skipped_although_another_member_got_it() {
     let history = HistoryBuilder::default()

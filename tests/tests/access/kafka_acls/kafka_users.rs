@@ -228,7 +228,6 @@ async fn member_client_id(kafka: &TestKafka, group: &str) -> String {
 }
 
 /// The role allows everything, and Sluice's own user may do everything.
-// INV-326
 #[tokio::test]
 async fn kafka_decides_what_the_user_of_a_role_does_with_queues() {
     use AclOperation::{Create, Describe};
@@ -301,7 +300,6 @@ async fn kafka_decides_what_the_user_of_a_role_does_with_queues() {
     queue.delete().await.expect(204);
 }
 
-// INV-326
 #[tokio::test]
 async fn a_redriven_message_needs_the_acl_for_its_topic() {
     use AclOperation::{Describe, Read};
@@ -332,7 +330,6 @@ async fn a_redriven_message_needs_the_acl_for_its_topic() {
 
 /// Sluice itself is `admin`, who may do everything. So a refusal shows that Kafka was asked as the
 /// user of the role.
-// INV-32, INV-251, INV-253
 #[tokio::test]
 async fn kafka_sees_and_checks_the_user_of_the_role() {
     let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
@@ -378,7 +375,6 @@ async fn kafka_sees_and_checks_the_user_of_the_role() {
 }
 
 /// The nodes themselves are `bob`, who may do nothing. So the session can go on only as `alice`.
-// INV-250
 #[tokio::test]
 async fn a_session_keeps_its_kafka_user_when_its_owner_is_killed() {
     let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
@@ -409,7 +405,6 @@ async fn a_session_keeps_its_kafka_user_when_its_owner_is_killed() {
     assert_eq!(member_client_id(kafka, &group).await, "billing");
 }
 
-// INV-250
 #[tokio::test]
 async fn a_missing_password_is_reported_until_it_is_there() {
     let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
@@ -427,7 +422,6 @@ async fn a_missing_password_is_reported_until_it_is_there() {
     .await;
 }
 
-// INV-283
 #[tokio::test]
 async fn a_session_whose_kafka_user_was_removed_ends_and_can_be_subscribed_again() {
     let (kafka, folder) = (kafka().await, KafkaUserFolder::create());

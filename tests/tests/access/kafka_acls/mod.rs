@@ -268,7 +268,6 @@ async fn a_group_whose_right_is_taken_back_refuses_commits_and_takes_them_again(
     client.delete(&id).await.expect(204);
 }
 
-// INV-32
 #[tokio::test]
 async fn a_password_is_in_no_log_at_any_level() {
     let place = AclFixture::new().await;

@@ -47,7 +47,6 @@ fn node_builder(kafka: &TestKafka, issuer: &TestTokenIssuer, secret: &str) -> Te
     builder
 }
 
-// INV-380, INV-32
 #[tokio::test(flavor = "multi_thread")]
 async fn all_clients_of_a_node_share_a_token_and_outlive_it() {
     let issuer = TestTokenIssuer::start().await.unwrap();
@@ -93,7 +92,6 @@ async fn all_clients_of_a_node_share_a_token_and_outlive_it() {
     assert!(!node.log_contains(SECRET));
 }
 
-// INV-620
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_notices_that_each_token_names_another_principal() {
     let issuer = TestTokenIssuer::start().await.unwrap();

@@ -34,7 +34,6 @@ async fn a_topic_without_a_right_is_refused_until_it_is_granted() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-9
 #[tokio::test]
 async fn a_poll_of_a_topic_that_may_only_be_described_is_refused() {
     let place = AclFixture::new().await;
@@ -68,7 +67,6 @@ async fn a_poll_of_a_topic_that_may_only_be_described_is_refused() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-110
 #[tokio::test]
 async fn a_forbidden_topic_does_not_block_other_topics() {
     let (place, other) = (AclFixture::new().await, AclFixture::new().await);

@@ -8,7 +8,6 @@ use sluice_tests::{AccessFile, unique};
 use super::{PASSWORD, expect_denied, kafka, node_builder};
 use crate::transactions::{expect_values, transaction};
 
-// INV-474
 #[tokio::test]
 async fn each_missing_acl_is_named() {
     let (kafka, prefix, topic) = (kafka().await, unique("sluice"), unique("orders"));

@@ -46,7 +46,6 @@ async fn status(access: &AccessFile, node: &TestNode) -> String {
     command.run(DEADLINE).await.unwrap().1
 }
 
-// INV-231, INV-234
 #[tokio::test]
 async fn every_node_knows_who_asks_and_shows_which_rules_it_has() {
     let access = AccessFile::create(&PRINCIPALS, RULES).unwrap();

@@ -320,21 +320,18 @@ async fn check_every_route(anonymous: &ApiClient, client: impl Fn(&str) -> ApiCl
     file.expect(200);
 }
 
-// INV-230, INV-231, INV-326
 #[tokio::test]
 async fn every_route_of_the_client_port_is_open_to_the_right_principal_only() {
     let node = NodeWithRules::shared().await;
     check_every_route(&node.node.client(), |principal| node.client(principal)).await;
 }
 
-// INV-230, INV-534
 #[tokio::test]
 async fn every_route_of_the_admin_port_needs_the_right_for_it() {
     let node = NodeWithRules::shared().await;
     check_every_route(&node.node.admin(), |principal| node.admin(principal)).await;
 }
 
-// INV-462
 #[tokio::test]
 async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     let (node, topic) = (
@@ -410,7 +407,6 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
     assert_eq!(polled.records()[0]["value"], "hers");
 }
 
-// INV-230, INV-231, INV-462, INV-559
 /// The document does not have these routes. A unit test keeps the page equal to the route table.
 #[tokio::test]
 async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {

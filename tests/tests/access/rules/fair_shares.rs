@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use super::{DEADLINE, PRINCIPALS, RULES, billing_session, create_topic, subscribe};
 
-// INV-282, INV-431
 #[tokio::test]
 async fn probes_commits_and_other_principals_get_through_whatever_one_client_holds() {
     let access = AccessFile::create(&PRINCIPALS, RULES).unwrap();
@@ -84,7 +83,6 @@ fn padded(body: &Value) -> String {
     text + &padding
 }
 
-// INV-431
 #[tokio::test]
 async fn an_ack_gets_through_while_waiting_requests_use_all_memory_for_bodies() {
     let topic = create_topic("billing", 1).await;
@@ -114,7 +112,6 @@ async fn an_ack_gets_through_while_waiting_requests_use_all_memory_for_bodies() 
     assert_eq!(acked.unwrap().expect(200)["results"], json!(["confirmed"]));
 }
 
-// INV-172, INV-282
 #[tokio::test]
 async fn the_slow_workers_of_one_principal_do_not_shrink_the_responses_of_another() {
     let kafka = TestKafka::shared().await;

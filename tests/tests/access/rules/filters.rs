@@ -24,7 +24,6 @@ fn user_rules(issuer: &TestTokenIssuer, key: &str) -> String {
     )
 }
 
-// INV-462, INV-463, INV-464, INV-465, INV-467
 #[tokio::test]
 async fn the_stream_of_a_user_has_only_her_records_also_after_the_owner_is_killed() {
     let (kafka, issuer) = (
@@ -79,7 +78,6 @@ async fn the_stream_of_a_user_has_only_her_records_also_after_the_owner_is_kille
     assert_eq!(cluster.log_lines_with(&ticket[10..40]), [""; 0]);
 }
 
-// INV-464, INV-465
 #[tokio::test]
 async fn a_ticket_opens_only_streams_and_they_end_with_it_or_with_its_key() {
     let (kafka, topic) = (TestKafka::shared().await, create_topic("billing", 0).await);
@@ -130,7 +128,6 @@ async fn a_ticket_opens_only_streams_and_they_end_with_it_or_with_its_key() {
         .expect_problem(401, "unauthorized");
 }
 
-// INV-465
 #[tokio::test]
 async fn a_short_cluster_secret_makes_no_tickets() {
     let access = AccessFile::create(&["billing"], "[role.billing]").unwrap();

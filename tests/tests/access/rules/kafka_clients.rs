@@ -27,7 +27,6 @@ pub(super) fn access_file(with_own_clients: &[&str], others: &[&str]) -> AccessF
 }
 
 /// Each principal sends one kind of request, so its name in Kafka's log comes from this request.
-// INV-254
 #[tokio::test]
 async fn kafka_sees_the_requests_of_a_principal_under_its_name() {
     let kafka = TestKafka::start().await;
@@ -92,7 +91,6 @@ fn collector_file(folder: &TempDir) -> AccessFile {
 
 /// The nodes themselves are `bob`, who may do nothing in Kafka. So they can read only as the user
 /// of the role.
-// INV-250, INV-254
 #[tokio::test]
 async fn kafka_sees_the_same_principal_and_user_when_calls_go_on_at_another_node() {
     let (kafka, folder) = (
@@ -149,7 +147,6 @@ async fn kafka_sees_the_same_principal_and_user_when_calls_go_on_at_another_node
     .await;
 }
 
-// INV-252
 #[tokio::test]
 async fn a_principal_is_refused_if_the_node_can_have_no_further_kafka_clients() {
     let teams: Vec<_> = (0..50).map(|number| format!("team-{number}")).collect();

@@ -73,7 +73,6 @@ impl QuotaFixture {
     }
 }
 
-// INV-254
 #[tokio::test]
 async fn kafka_delays_the_writes_of_one_principal_and_not_those_of_others() {
     let fixture = QuotaFixture::start("producer_byte_rate", TestNode::builder()).await;

@@ -73,7 +73,6 @@ async fn metrics(node: &TestNode) -> String {
     response.expect(200).text
 }
 
-// INV-260
 #[tokio::test]
 async fn a_principal_above_its_limit_is_refused_until_the_time_that_it_is_told() {
     // A busy machine needs some seconds for the 200 requests of a burst.
@@ -102,7 +101,6 @@ async fn a_principal_above_its_limit_is_refused_until_the_time_that_it_is_told()
     served.expect_problem(404, "consumer_not_found");
 }
 
-// INV-260
 #[tokio::test]
 async fn requests_without_the_right_for_the_admin_port_count_too() {
     let rules = "[role.billing]\nrequests = \"10/s\"";
@@ -114,7 +112,6 @@ async fn requests_without_the_right_for_the_admin_port_count_too() {
     assert!(passed >= 10 && !refused.is_empty(), "{passed}");
 }
 
-// INV-261
 #[tokio::test]
 async fn records_above_the_limit_are_written_and_delay_the_next_ones() {
     let kafka = TestKafka::shared().await;
@@ -145,7 +142,6 @@ async fn records_above_the_limit_are_written_and_delay_the_next_ones() {
     assert_eq!(kafka.read_all(&topic).await.unwrap().len(), 2);
 }
 
-// INV-260
 #[tokio::test]
 async fn only_the_entry_node_counts_a_request_and_allows_its_share() {
     let kafka = TestKafka::shared().await;
@@ -175,7 +171,6 @@ async fn only_the_entry_node_counts_a_request_and_allows_its_share() {
     assert!(passed >= 15, "{passed}");
 }
 
-// INV-282
 #[tokio::test]
 async fn the_results_of_one_principal_leave_room_for_those_of_others() {
     let kafka = TestKafka::shared().await;
@@ -258,7 +253,6 @@ async fn receive_at_once(queue: &TestQueue) -> ApiResult {
     queue.post("receive", body).await
 }
 
-// INV-282
 #[tokio::test]
 async fn the_open_messages_of_one_principal_leave_room_for_those_of_others() {
     let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
@@ -290,7 +284,6 @@ async fn start_waiting(queue: &TestQueue, requests: usize) {
     .await;
 }
 
-// INV-282
 #[tokio::test]
 async fn the_waiting_requests_of_one_principal_leave_room_for_those_of_others() {
     let (kafka, topic) = (TestKafka::shared().await, unique("orders"));

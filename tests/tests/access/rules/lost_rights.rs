@@ -11,7 +11,6 @@ fn rules(leaving: &str) -> String {
     format!("[role.staying]\n{staying}\n[role.leaving]\n{leaving}")
 }
 
-// INV-312
 #[tokio::test]
 async fn a_principal_that_loses_a_right_gives_its_open_messages_back() {
     let (kafka, topic) = (TestKafka::shared().await, create_topic("billing", 3).await);
@@ -44,7 +43,6 @@ async fn a_principal_that_loses_a_right_gives_its_open_messages_back() {
     staying.ack(&kept).await;
 }
 
-// INV-312
 #[tokio::test]
 async fn a_worker_gives_its_last_delivery_back_if_the_queue_gets_a_topic_that_it_may_not_read() {
     let (kafka, topic) = (TestKafka::shared().await, create_topic("billing", 1).await);

@@ -6,7 +6,6 @@ use sluice_tests::{AccessFile, TestKafka, TestNode};
 
 use super::{PRINCIPALS, RULES, billing_session, create_topic, subscribe};
 
-// INV-232
 #[tokio::test]
 async fn a_session_from_before_access_control_goes_on_for_principals_with_its_rights() {
     let topic = create_topic("billing", 0).await;

@@ -46,7 +46,6 @@ async fn a_node_says_that_it_has_no_access_control() {
     assert_eq!(modes_in(&metrics.text), expected);
 }
 
-// INV-272
 #[tokio::test]
 async fn rules_that_are_only_observed_refuse_nothing_until_they_are_enforced() {
     let topic = create_topic("billing", 1).await;

@@ -6,7 +6,6 @@ use sluice_tests::{AccessFile, TestKafka, TestNode, TestQueue, eventually, uniqu
 
 use super::{DEADLINE, NodeWithRules, create_topic};
 
-// INV-326
 #[tokio::test]
 async fn without_the_right_for_its_name_nobody_learns_whether_a_queue_exists() {
     let node = NodeWithRules::shared().await;
@@ -31,7 +30,6 @@ async fn without_the_right_for_its_name_nobody_learns_whether_a_queue_exists() {
     }
 }
 
-// INV-326
 #[tokio::test]
 async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters() {
     let (kafka, topic) = (TestKafka::shared().await, create_topic("billing", 1).await);

@@ -6,7 +6,6 @@ use sluice_tests::{ApiClient, unique};
 
 use super::{NodeWithRules, billing_session, create_topic, subscribe};
 
-// INV-230, INV-231
 #[tokio::test]
 async fn a_path_with_encoded_letters_needs_the_same_rights() {
     let node = NodeWithRules::shared().await;
@@ -28,7 +27,6 @@ async fn a_path_with_encoded_letters_needs_the_same_rights() {
     hidden.expect_problem(404, "consumer_not_found");
 }
 
-// INV-230
 #[tokio::test]
 async fn a_client_cannot_name_its_principal_as_nodes_do() {
     let node = NodeWithRules::shared().await;

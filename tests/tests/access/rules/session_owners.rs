@@ -8,7 +8,6 @@ use sluice_tests::{
 
 use super::{DEADLINE, NodeWithRules, RULES, billing_session, create_topic, subscribe};
 
-// INV-231
 #[tokio::test]
 async fn requests_of_another_principal_do_not_keep_a_session_alive() {
     let node = NodeWithRules::shared().await;
@@ -71,7 +70,6 @@ async fn consume_one(client: &ApiClient, topic: &str, group: &str) -> i64 {
     response["messages"][0]["offset"].as_i64().unwrap()
 }
 
-// INV-232
 #[tokio::test]
 async fn principals_with_the_rights_share_the_session_of_one_call_reading() {
     let node = NodeWithRules::shared().await;
@@ -84,7 +82,6 @@ async fn principals_with_the_rights_share_the_session_of_one_call_reading() {
     assert_eq!(listed(node, &json!(group)).await["principal"], "billing");
 }
 
-// INV-232
 #[tokio::test]
 async fn a_waiting_call_gets_no_message_after_its_principal_has_lost_the_right() {
     let kafka = TestKafka::shared().await;
@@ -112,7 +109,6 @@ async fn a_waiting_call_gets_no_message_after_its_principal_has_lost_the_right()
     assert_eq!(consume_one(&twin, &topic, &group).await, 0);
 }
 
-// INV-231
 #[tokio::test]
 async fn a_poll_that_began_under_observed_rules_gets_no_record_of_another_principal() {
     let kafka = TestKafka::shared().await;

@@ -135,7 +135,6 @@ impl RulesFixture {
     }
 }
 
-// INV-240
 #[tokio::test]
 async fn a_session_that_loses_a_right_ends_and_the_others_notice_nothing() {
     let fixture = RulesFixture::start("").await;
@@ -192,7 +191,6 @@ async fn a_session_that_loses_a_right_ends_and_the_others_notice_nothing() {
     assert_eq!(offsets, (0..60).collect::<Vec<i64>>());
 }
 
-// INV-241
 #[tokio::test]
 async fn simultaneous_subscribes_never_exceed_the_limit_of_a_principal() {
     const LIMIT: usize = 5;

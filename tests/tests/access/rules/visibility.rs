@@ -69,7 +69,6 @@ async fn the_list_of_queues_has_those_that_the_principal_may_view() {
     assert_eq!(listed("prometheus").await, [""; 0]);
 }
 
-// INV-231
 #[tokio::test]
 async fn every_principal_gets_the_same_response_about_a_request_whose_node_was_lost() {
     let access = AccessFile::create(&["billing", "twin"], RULES).unwrap();
@@ -156,7 +155,6 @@ async fn without_access_control_everybody_may_do_everything() {
     assert_eq!(whoami(&node.client()).await, expected);
 }
 
-// INV-611
 #[tokio::test]
 async fn no_client_sees_or_joins_the_group_of_a_writer() {
     let (topic, writer) = (create_topic("billing", 0).await, unique("writer"));

@@ -47,7 +47,6 @@ async fn wait_for_registrations(node: &TestNode, expected: usize) {
     .await;
 }
 
-// INV-138
 #[tokio::test]
 async fn a_second_process_cannot_take_the_name_of_a_running_node() {
     let cluster = start(NO_KAFKA, &[]).await;
@@ -79,7 +78,6 @@ async fn a_second_process_cannot_take_the_name_of_a_running_node() {
     .await;
 }
 
-// INV-138
 #[tokio::test]
 async fn a_process_on_a_copy_of_a_volume_that_is_in_use_does_not_start() {
     let cluster = start(NO_KAFKA, &[]).await;

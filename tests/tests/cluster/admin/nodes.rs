@@ -275,7 +275,6 @@ async fn a_node_without_a_volume_shows_itself_and_cannot_drain() {
         .expect_problem(404, "node_not_found");
 }
 
-// INV-46
 /// Each side logs the problem once, however often the other one tries.
 #[tokio::test]
 async fn a_node_of_another_cluster_or_without_the_secret_stays_outside() {

@@ -34,7 +34,6 @@ async fn run_recover(
     (status.code(), printed)
 }
 
-// INV-68
 #[tokio::test]
 async fn one_node_goes_on_with_the_sessions_and_others_join_it_with_empty_volumes() {
     let kafka = TestKafka::shared().await;

@@ -97,7 +97,6 @@ fn offsets(records: &[Value]) -> Vec<i64> {
     records.iter().map(offset).collect()
 }
 
-// INV-67
 #[tokio::test]
 async fn forwarded_polls_get_smaller_responses_when_the_budget_is_used_up() {
     let cluster = start(TestKafka::shared().await.bootstrap(), &[BUDGET]).await;
@@ -138,7 +137,6 @@ async fn forwarded_polls_get_smaller_responses_when_the_budget_is_used_up() {
     .await;
 }
 
-// INV-67
 #[tokio::test]
 async fn a_response_that_has_no_room_any_more_stays_with_its_owner() {
     let cluster = start(TestKafka::shared().await.bootstrap(), &[BUDGET]).await;

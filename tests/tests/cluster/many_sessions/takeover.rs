@@ -58,7 +58,6 @@ async fn for_each_concurrently(
     all.for_each_concurrent(at_once, |one| each(one)).await;
 }
 
-// INV-91
 /// During a takeover, nodes may exceed their limit by half, because a session without an owner is
 /// worse than a full node.
 #[tokio::test]

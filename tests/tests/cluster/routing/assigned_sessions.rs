@@ -73,7 +73,6 @@ impl ManualSession {
     }
 }
 
-// INV-51
 #[tokio::test]
 async fn an_assigned_session_is_served_while_the_lease_lasts_and_no_longer() {
     let kafka = TestKafka::shared().await;
@@ -112,7 +111,6 @@ async fn an_assigned_session_is_served_while_the_lease_lasts_and_no_longer() {
     session.check_continues(&client).await;
 }
 
-// INV-51
 /// The records arrive after the end of the lease, so the poll must not return them.
 #[tokio::test]
 async fn a_poll_of_an_assigned_session_that_outlasts_the_lease_gets_no_records() {

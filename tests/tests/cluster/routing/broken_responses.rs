@@ -9,13 +9,11 @@ use crate::cluster::routing::{DEADLINE, forwarded_requests, start_three};
 /// How many responses break off in a test. The owner notices each loss only after some seconds.
 const BROKEN_RESPONSES: usize = 3;
 
-// INV-60
 #[tokio::test]
 async fn a_large_response_that_breaks_off_between_the_nodes_comes_whole() {
     read_with_broken_responses(false).await;
 }
 
-// INV-60
 #[tokio::test]
 async fn a_large_response_to_a_poll_with_a_cursor_comes_whole_too() {
     read_with_broken_responses(true).await;

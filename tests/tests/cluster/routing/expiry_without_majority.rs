@@ -9,7 +9,6 @@ use sluice_tests::{NativeMember, TestKafka, eventually, partition_offsets, uniqu
 use crate::cluster::routing::no_majority::{MajorityLoss, wait_until_lease_ends};
 use crate::cluster::routing::{DEADLINE, poll_body, spec, start_three};
 
-// INV-6
 /// The partitions of the session go to other members of its group at once. The end of the session
 /// is written to the registry when this is possible, and before a new session with its id is
 /// served.

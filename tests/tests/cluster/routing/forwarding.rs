@@ -43,7 +43,6 @@ async fn send_every_request(client: &ApiClient, id: &str, subscribe: &Value) -> 
     replies.len() + 2
 }
 
-// INV-42
 #[tokio::test]
 async fn a_request_is_forwarded_once_to_the_owner_and_never_by_the_owner() {
     let kafka = TestKafka::shared().await;
@@ -108,7 +107,6 @@ pub(super) async fn create_session_with_entry(
     (id, owner, entry)
 }
 
-// INV-101
 /// Both nodes log the request: the entry node because it could not reach the owner at first, and
 /// the owner because it has refused the request.
 #[tokio::test]
@@ -168,7 +166,6 @@ async fn send_within(
     client.send(request).await
 }
 
-// INV-26
 /// Requests at a frozen owner end at their deadline, even if the owner is not declared dead yet.
 #[tokio::test]
 async fn a_frozen_owner_keeps_no_request_beyond_its_deadline() {
@@ -211,7 +208,6 @@ async fn a_frozen_owner_keeps_no_request_beyond_its_deadline() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-26
 /// The time that a request has spent at the entry node counts for its deadline at the owner.
 #[tokio::test]
 async fn the_owner_counts_the_time_that_a_request_has_had() {
@@ -248,7 +244,6 @@ async fn the_owner_counts_the_time_that_a_request_has_had() {
     cluster.client(entry).delete(&id).await.expect(204);
 }
 
-// INV-43
 /// A client disconnects while its poll waits at the owner, through another node.
 #[tokio::test]
 async fn a_poll_whose_client_leaves_the_entry_node_ends_at_the_owner() {
@@ -285,7 +280,6 @@ async fn a_poll_whose_client_leaves_the_entry_node_ends_at_the_owner() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-60
 /// The client has only the beginning of a response. The complete response is at the node that is
 /// killed.
 #[tokio::test]
@@ -331,7 +325,6 @@ async fn wait_until_idle(owner: &ApiClient, id: &str) {
     .await;
 }
 
-// INV-42
 /// In this case the owner has done nothing. Its response has no problem document, so it must not
 /// reach the client.
 #[tokio::test]

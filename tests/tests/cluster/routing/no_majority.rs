@@ -145,25 +145,21 @@ async fn check_nothing_is_decided(loss: MajorityLoss, leader_is_left: bool) {
     client.delete(&id).await.expect(204);
 }
 
-// INV-45
 #[tokio::test]
 async fn a_leader_that_is_left_alone_decides_nothing_and_its_sessions_go_on() {
     check_nothing_is_decided(MajorityLoss::Killed, true).await;
 }
 
-// INV-45
 #[tokio::test]
 async fn a_leader_that_is_cut_off_decides_nothing_and_its_sessions_go_on() {
     check_nothing_is_decided(MajorityLoss::CutOff, true).await;
 }
 
-// INV-45
 #[tokio::test]
 async fn a_node_that_is_left_alone_decides_nothing_and_its_sessions_go_on() {
     check_nothing_is_decided(MajorityLoss::Killed, false).await;
 }
 
-// INV-45
 /// The member stays the same, so the registry need not confirm the owner.
 #[tokio::test]
 async fn a_session_goes_on_through_a_rebalance_without_a_majority() {
@@ -212,7 +208,6 @@ async fn a_session_goes_on_through_a_rebalance_without_a_majority() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-45
 /// Another member has fenced the session. The session joins again only when the registry can
 /// confirm the owner. It is not served before that.
 #[tokio::test]
@@ -266,7 +261,6 @@ async fn a_session_that_was_fenced_waits_for_a_majority() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-45
 /// The group has removed the member while its node was frozen, and librdkafka joins again by
 /// itself. Meanwhile, another node could have become the owner.
 #[tokio::test]
@@ -312,7 +306,6 @@ async fn a_session_whose_member_had_to_join_again_waits_for_a_majority() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-45
 /// Without a majority, there can be no new owner.
 #[tokio::test]
 async fn a_session_of_a_node_that_is_gone_waits_for_a_majority() {

@@ -99,20 +99,17 @@ async fn check_requests_wait_for_next_owner(is_manual: bool, poll_age: Duration)
     others[1].delete(id).await.expect(204);
 }
 
-// INV-100
 /// The poll is older than the time limit of other requests when it reaches the next owner.
 #[tokio::test]
 async fn requests_under_way_when_an_owner_is_killed_wait_for_the_next() {
     check_requests_wait_for_next_owner(false, Duration::from_secs(31)).await;
 }
 
-// INV-100
 #[tokio::test]
 async fn requests_of_an_assigned_session_wait_until_it_may_be_served_again() {
     check_requests_wait_for_next_owner(true, Duration::ZERO).await;
 }
 
-// INV-100
 /// Some requests are at the killed node, some are on their way to it, and some come later.
 #[tokio::test]
 async fn of_requests_that_go_on_while_an_owner_is_killed_none_fails() {
@@ -150,7 +147,6 @@ async fn of_requests_that_go_on_while_an_owner_is_killed_none_fails() {
         .expect(204);
 }
 
-// INV-100
 /// An assigned session has no owner until the former owner's lease must have ended.
 #[tokio::test]
 async fn a_poll_whose_time_is_over_before_there_is_an_owner_is_empty() {

@@ -39,7 +39,6 @@ async fn start_large_response(cluster: &TestCluster, entry: usize) -> (String, R
     (id, connection)
 }
 
-// INV-170
 #[tokio::test]
 async fn a_client_may_read_its_response_slowly_but_must_not_stop() {
     let cluster = start_three(TestKafka::shared().await).await;
@@ -87,7 +86,6 @@ async fn a_client_may_read_its_response_slowly_but_must_not_stop() {
     futures::future::join(slow, still).await;
 }
 
-// INV-43
 #[tokio::test]
 async fn a_session_does_not_wait_for_the_report_of_a_dead_entry_node() {
     let cluster = start_three(TestKafka::shared().await).await;
@@ -150,7 +148,6 @@ async fn read_steadily(topic: &TestTopic, has_small_buffer: bool) {
     );
 }
 
-// INV-170
 /// With a receive buffer of the usual size, the client's system accepts nothing for about ten
 /// seconds at a time: until the client has read the whole buffer.
 #[tokio::test]

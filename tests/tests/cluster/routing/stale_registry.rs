@@ -50,7 +50,6 @@ async fn wait_for_misdirected(lagging: &LaggingCluster, before: f64) {
     .await;
 }
 
-// INV-42
 /// The session has moved. Only the former owner can report this to the entry node, and it does not
 /// forward the request itself.
 #[tokio::test]
@@ -118,7 +117,6 @@ async fn a_stale_route_is_corrected_within_the_request() {
     leader.delete(&id).await.expect(204);
 }
 
-// INV-3
 /// The session is newer than the entry node's copy of the registry.
 #[tokio::test]
 async fn a_lagging_node_does_not_return_404_for_an_existing_session() {
@@ -164,7 +162,6 @@ async fn a_lagging_node_does_not_return_404_for_an_existing_session() {
     behind.delete(&id).await.expect(204);
 }
 
-// INV-3
 /// The session was deleted or created again after the last update of the entry node.
 #[tokio::test]
 async fn a_lagging_node_does_not_serve_a_deleted_session() {

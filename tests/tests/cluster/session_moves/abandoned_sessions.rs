@@ -10,7 +10,6 @@ use super::fixture::{
     DEADLINE, MoveFixture, SHORT_POLL, deadline, offsets_from, poll, poll_request,
 };
 
-// INV-50
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_sessions_keep_their_group_members_and_end_waiting_polls() {
     let fixture = MoveFixture::start(1).await;
@@ -48,7 +47,6 @@ async fn abandoned_sessions_keep_their_group_members_and_end_waiting_polls() {
     node.stop().await;
 }
 
-// INV-50
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_session_makes_no_final_auto_commit() {
     let mut fixture = MoveFixture::start(1).await;
@@ -71,7 +69,6 @@ async fn an_abandoned_session_makes_no_final_auto_commit() {
 /// Longer than the time that a new consumer has to join its group.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(4);
 
-// INV-6
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_member_can_leave_only_after_the_next_owner_has_joined() {
     let mut fixture = MoveFixture::start(2).await;

@@ -22,7 +22,6 @@ async fn move_session(
     fixture.open_ready(to).await
 }
 
-// INV-49
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_is_valid_at_the_next_owner() {
     for is_planned in [true, false] {
@@ -50,7 +49,6 @@ async fn a_cursor_is_valid_at_the_next_owner() {
     }
 }
 
-// INV-47
 #[tokio::test(flavor = "multi_thread")]
 async fn the_latest_response_counts_as_delivered_at_the_next_owner() {
     let fixture = MoveFixture::start(1).await;
@@ -69,7 +67,6 @@ async fn the_latest_response_counts_as_delivered_at_the_next_owner() {
     other.stop().await;
 }
 
-// INV-49
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_from_before_a_seek_is_ignored_by_the_next_owner() {
     for is_planned in [true, false] {
@@ -92,7 +89,6 @@ async fn a_cursor_from_before_a_seek_is_ignored_by_the_next_owner() {
     }
 }
 
-// INV-133
 /// The client may subscribe again before the session moves, or before the next owner has the
 /// partitions.
 #[tokio::test(flavor = "multi_thread")]

@@ -26,7 +26,6 @@ async fn wait_for_lease_loss(node: &mut FakeNode, session: &SessionHandle) {
     assert_eq!(event.reason, EndReason::LeaseLost);
 }
 
-// INV-51
 #[tokio::test(flavor = "multi_thread")]
 async fn at_the_leases_end_nothing_is_returned_or_committed() {
     let fixture = MoveFixture::start(1).await;
@@ -75,7 +74,6 @@ async fn at_the_leases_end_nothing_is_returned_or_committed() {
     node.stop().await;
 }
 
-// INV-51
 #[tokio::test(flavor = "multi_thread")]
 async fn an_assigned_session_ends_with_the_lease_without_any_request() {
     let fixture = MoveFixture::start(1).await;
@@ -95,7 +93,6 @@ async fn an_assigned_session_ends_with_the_lease_without_any_request() {
     );
 }
 
-// INV-51
 #[tokio::test(flavor = "multi_thread")]
 async fn an_assigned_session_makes_no_final_auto_commit_without_a_lease() {
     let mut fixture = MoveFixture::start(1).await;
@@ -116,7 +113,6 @@ async fn an_assigned_session_makes_no_final_auto_commit_without_a_lease() {
     assert_eq!(committed.unwrap(), [].into());
 }
 
-// INV-51
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscribed_session_works_without_a_lease_but_cannot_be_assigned() {
     let fixture = MoveFixture::start(1).await;

@@ -37,7 +37,6 @@ async fn move_session(
     fixture.open_ready(to).await
 }
 
-// INV-47
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_owner_continues_after_the_last_delivered_record() {
     let fixture = MoveFixture::start(1).await;
@@ -82,7 +81,6 @@ async fn the_next_owner_continues_after_the_last_delivered_record() {
     other.stop().await;
 }
 
-// INV-131
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handed_over_position_is_after_the_transaction_marker() {
     let fixture = MoveFixture::start(1).await;
@@ -101,7 +99,6 @@ async fn a_handed_over_position_is_after_the_transaction_marker() {
     node.stop().await;
 }
 
-// INV-40
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handed_over_position_is_used_for_the_first_assignment_only() {
     let fixture = MoveFixture::start(2).await;
@@ -143,7 +140,6 @@ async fn a_handed_over_position_is_used_for_the_first_assignment_only() {
     other.stop().await;
 }
 
-// INV-48
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_move_that_failed_the_session_serves_as_before() {
     let fixture = MoveFixture::start(1).await;
@@ -170,7 +166,6 @@ async fn after_a_move_that_failed_the_session_serves_as_before() {
     node.stop().await;
 }
 
-// INV-47
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handover_waits_for_the_delivery_ack_of_the_last_response() {
     let fixture = MoveFixture::start(1).await;
@@ -233,7 +228,6 @@ async fn a_handover_ends_a_waiting_poll_with_an_empty_response() {
     node.stop().await;
 }
 
-// INV-47
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_records_are_committed_before_a_handover() {
     let mut fixture = MoveFixture::start(1).await;

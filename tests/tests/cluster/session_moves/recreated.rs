@@ -6,7 +6,6 @@ use sluice_types::OffsetReset;
 
 use super::fixture::{MoveFixture, deadline, offset, offsets_from, poll_after, poll_records};
 
-// INV-130
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
     // If it did not notice the new topic, the next owner would continue at the former position, at
@@ -61,7 +60,6 @@ async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
     }
 }
 
-// INV-130
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_of_the_old_topic_does_not_start_a_partition_that_waits_for_a_seek() {
     let mut fixture = MoveFixture::start(1).await;

@@ -60,7 +60,6 @@ async fn check_all_refused(reader: &OutageReader, group: &str) {
     }
 }
 
-// INV-263
 #[tokio::test]
 async fn after_some_time_without_a_broker_requests_are_refused_at_once_until_one_responds() {
     let kafka = TestKafka::start().await;
@@ -98,7 +97,6 @@ async fn after_some_time_without_a_broker_requests_are_refused_at_once_until_one
     }
 }
 
-// INV-263
 #[tokio::test]
 async fn a_request_that_comes_soon_after_the_loss_of_the_broker_waits_for_it() {
     let kafka = TestKafka::builder().through_proxy().start().await;
@@ -123,7 +121,6 @@ async fn a_request_that_comes_soon_after_the_loss_of_the_broker_waits_for_it() {
     written.expect(200);
 }
 
-// INV-350
 #[tokio::test]
 async fn a_session_or_a_producer_that_is_still_connected_keeps_its_node_open() {
     let kafka = TestKafka::builder().through_proxy().start().await;
@@ -155,7 +152,6 @@ async fn a_session_or_a_producer_that_is_still_connected_keeps_its_node_open() {
     }
 }
 
-// INV-264
 #[tokio::test]
 async fn a_node_that_alone_has_lost_kafka_still_forwards_requests_to_the_others() {
     let kafka = TestKafka::builder().through_proxy().start().await;

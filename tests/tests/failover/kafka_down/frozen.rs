@@ -79,7 +79,6 @@ async fn a_seek_that_kafka_does_not_confirm_has_changed_nothing() {
     assert_eq!(reader.position().await, 3);
 }
 
-// INV-93
 #[tokio::test]
 async fn a_poll_of_a_frozen_kafka_ends_as_unavailable_and_the_session_goes_on() {
     let kafka = TestKafka::start().await;

@@ -149,7 +149,6 @@ async fn a_poll_goes_on_when_the_broker_is_back_in_time() {
     assert_eq!(polled.expect(200).records().len(), 1);
 }
 
-// INV-24
 #[tokio::test]
 async fn a_commit_without_kafka_is_not_called_done_and_a_later_one_counts() {
     let kafka = TestKafka::start().await;
@@ -225,7 +224,6 @@ async fn all_sessions_of_a_node_survive_a_restart_of_kafka() {
     }
 }
 
-// INV-53
 #[tokio::test]
 async fn a_leader_that_ends_without_kafka_leaves_a_majority_to_the_other_node() {
     let kafka = TestKafka::start().await;
@@ -268,7 +266,6 @@ async fn a_leader_that_ends_without_kafka_leaves_a_majority_to_the_other_node() 
     .await;
 }
 
-// INV-142
 #[tokio::test]
 async fn without_kafka_many_requests_at_once_all_fail_fast() {
     let node = TestNode::builder().bootstrap("127.0.0.1:1").start().await;

@@ -88,7 +88,6 @@ async fn a_stalled_network_leaves_a_commit_unknown_and_a_repetition_settles_it()
     reader.check_complete(25);
 }
 
-// INV-21
 #[tokio::test]
 async fn a_lost_acknowledgement_is_not_taken_for_a_failure() {
     let (kafka, node) = start().await;

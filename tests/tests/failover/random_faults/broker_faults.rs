@@ -93,7 +93,6 @@ async fn inject_faults(
     }
 }
 
-// INV-59
 #[tokio::test]
 async fn random_faults_of_nodes_and_brokers_lose_nothing() {
     let kafka = TestKafka::start_cluster(3).await;

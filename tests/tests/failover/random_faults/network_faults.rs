@@ -33,7 +33,6 @@ async fn move_to_outdated_leader(kafka: &TestKafka, cluster: &TestCluster, traff
     kafka.reconnect(stale).await;
 }
 
-// INV-59
 #[tokio::test]
 #[ignore = "takes minutes: make soak"]
 async fn late_requests_and_outdated_brokers_lose_no_record() {

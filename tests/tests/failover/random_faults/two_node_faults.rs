@@ -125,7 +125,6 @@ fn choose_two(rng: &mut SeededRng) -> [usize; 2] {
     [one, two]
 }
 
-// INV-45, INV-59
 #[tokio::test]
 async fn random_faults_of_two_nodes_at_once_lose_nothing() {
     let kafka = TestKafka::shared().await;

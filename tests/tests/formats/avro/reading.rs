@@ -85,7 +85,6 @@ async fn the_one_call_api_reads_and_writes_avro() {
     assert_eq!(values(&consumed.expect(200)["messages"]), expected);
 }
 
-// INV-81
 #[tokio::test]
 async fn bytes_that_are_not_avro_come_as_base64_and_block_nothing() {
     let topic = AvroTopic::create().await;
@@ -153,7 +152,6 @@ async fn records_of_many_schemas_come_in_order() {
     }
 }
 
-// INV-460
 #[tokio::test]
 async fn filters_see_keys_and_values_as_they_are_decoded() {
     let topic = AvroTopic::create().await;

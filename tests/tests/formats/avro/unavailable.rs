@@ -46,7 +46,6 @@ async fn wait_until_blocked(session: &AvroSession) {
     .await;
 }
 
-// INV-80
 #[tokio::test]
 async fn without_a_registry_nothing_is_written() {
     let (node, proxy) = node_behind_proxy("1s").await;
@@ -156,7 +155,6 @@ async fn a_deadline_is_kept_while_the_registry_is_silent() {
     known.expect(200);
 }
 
-// INV-80
 #[tokio::test]
 async fn records_wait_for_a_registry_that_comes_back() {
     let (node, proxy) = node_behind_proxy("1s").await;
@@ -238,7 +236,6 @@ async fn polls_with_zero_timeout_succeed_with_a_slow_registry() {
     assert_eq!(read, json!({"text": "a"}));
 }
 
-// INV-80
 #[tokio::test]
 async fn a_session_rebalances_and_ends_while_it_waits_for_a_schema() {
     let (node, proxy) = node_behind_proxy("1s").await;
@@ -267,7 +264,6 @@ async fn a_session_rebalances_and_ends_while_it_waits_for_a_schema() {
     assert_eq!(second.values(1).await, [json!({"text": "a"})]);
 }
 
-// INV-306
 #[tokio::test]
 async fn a_message_whose_schema_is_missing_counts_no_delivery() {
     let (node, proxy) = node_behind_proxy("1s").await;
@@ -297,7 +293,6 @@ async fn a_message_whose_schema_is_missing_counts_no_delivery() {
     assert_eq!(message["delivery_count"], 1);
 }
 
-// INV-440
 #[tokio::test]
 async fn a_stream_ends_before_a_record_whose_schema_it_cannot_get() {
     let (node, proxy) = node_behind_proxy("1s").await;

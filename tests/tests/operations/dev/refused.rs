@@ -76,7 +76,6 @@ async fn what_the_embedded_broker_cannot_do_is_refused_before_it_is_asked() {
     check_node_works(&client).await;
 }
 
-// INV-175
 #[tokio::test]
 async fn the_dev_node_is_not_found_under_other_names() {
     let client = node().await.client();
@@ -123,7 +122,6 @@ async fn missing_topics_and_partitions_are_reported_here_too() {
     client.delete(&id).await.expect(204);
 }
 
-// INV-27
 #[tokio::test]
 async fn no_client_request_ends_the_dev_node() {
     let node = start().await;

@@ -11,7 +11,6 @@ use super::{DEADLINE, QueueClient, VISIBILITY, values};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-// INV-303, INV-306
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_survives_nodes_that_are_lost_before_they_store_it() {
     let kafka = TestKafka::shared().await;
@@ -26,7 +25,6 @@ async fn a_message_survives_nodes_that_are_lost_before_they_store_it() {
     client.acknowledge(&client.receive(1).await).await;
 }
 
-// INV-303
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_job_survives_the_restart_of_the_broker() {
     let kafka = TestKafka::start().await;

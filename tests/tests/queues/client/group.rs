@@ -75,7 +75,6 @@ impl QueueRegistry for ChangingRegistry {
     }
 }
 
-// INV-327
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_joins_too_early_does_not_decide_where_the_queue_starts() {
     let kafka = TestKafka::shared().await;
@@ -145,7 +144,6 @@ async fn what_kafka_lacks_or_has_otherwise_is_named() {
     assert_eq!(received.map(drop), expected);
 }
 
-// INV-329
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deletion_leaves_a_consumer_group_with_the_same_name_alone() {
     let kafka = TestKafka::shared().await;

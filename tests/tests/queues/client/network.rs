@@ -66,7 +66,6 @@ impl QueueClient {
     }
 }
 
-// INV-571
 #[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledgement_is_confirmed_although_its_connection_is_reset() {
     let kafka = TestKafka::shared().await;
@@ -80,7 +79,6 @@ async fn an_acknowledgement_is_confirmed_although_its_connection_is_reset() {
     client.expect_only_new_messages(kafka).await;
 }
 
-// INV-571
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeated_acknowledgement_does_not_wait_for_a_held_connection() {
     let kafka = TestKafka::shared().await;
@@ -121,7 +119,6 @@ async fn a_purge_waits_for_another_one_whose_request_is_late() {
 }
 
 /// A former leader responds like this for the offsets that only its successor has.
-// INV-570
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_beyond_the_end_of_a_broker_does_not_count_as_deleted() {
     let kafka = TestKafka::shared().await;
@@ -162,7 +159,6 @@ async fn a_record_beyond_the_end_of_a_broker_does_not_count_as_deleted() {
     assert_eq!(values(&client.receive(1).await), ["first"]);
 }
 
-// INV-571
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outdated_delivery_log_does_not_make_a_receipt_expired() {
     let kafka = TestKafka::shared().await;
@@ -182,7 +178,6 @@ async fn an_outdated_delivery_log_does_not_make_a_receipt_expired() {
     assert!(!is_behind.load(Ordering::SeqCst));
 }
 
-// INV-572
 #[tokio::test(flavor = "multi_thread")]
 async fn a_queue_leaves_a_broker_that_is_cut_off_from_the_controller() {
     let kafka = TestKafka::builder().brokers(2).single_controller();

@@ -56,7 +56,6 @@ fn offsets<const N: usize>(offsets: [(i32, i64); N]) -> BTreeMap<i32, i64> {
     offsets.into()
 }
 
-// INV-500
 #[tokio::test]
 async fn a_poll_commits_the_cursor_that_it_continues_from() {
     let (_topic, session) = session_of_one_partition(json!({})).await;
@@ -78,7 +77,6 @@ async fn a_poll_commits_the_cursor_that_it_continues_from() {
     }
 }
 
-// INV-21
 #[tokio::test]
 async fn named_offsets_are_committed_and_move_no_position() {
     let (topic, session) = session_of_two_partitions(json!({})).await;
@@ -150,7 +148,6 @@ async fn what_no_poll_has_shown_is_not_delivered() {
     assert_eq!(session.committed().await, offsets([(shown.0, 1)]));
 }
 
-// INV-24
 #[tokio::test]
 async fn a_commit_after_a_seek_commits_the_sought_offset() {
     let (topic, session) = session_of_two_partitions(json!({})).await;
@@ -181,7 +178,6 @@ async fn empty_offsets_commit_nothing() {
     }
 }
 
-// INV-22
 #[tokio::test]
 async fn what_the_session_does_not_hold_is_listed_and_not_committed() {
     let (topic, session) = session_of_two_partitions(json!({})).await;
@@ -361,7 +357,6 @@ async fn without_auto_commit_nothing_is_committed_by_itself() {
     assert_eq!(deleted.committed().await, offsets([]));
 }
 
-// INV-9
 #[tokio::test]
 async fn a_start_at_the_end_is_committed_before_the_session_is_shown() {
     let topic = TestTopic::create(3).await;
@@ -382,7 +377,6 @@ async fn a_start_at_the_end_is_committed_before_the_session_is_shown() {
     assert_eq!(partition_offsets(&next.read(2).await), [(0, 4), (0, 5)]);
 }
 
-// INV-59
 #[tokio::test]
 async fn a_late_commit_undoes_no_later_one_and_the_session_keeps_its_positions() {
     let kafka = TestKafka::shared().await;
@@ -415,7 +409,6 @@ async fn a_late_commit_undoes_no_later_one_and_the_session_keeps_its_positions()
     }
 }
 
-// INV-112
 #[tokio::test]
 async fn a_delete_commits_after_a_slow_replacement_of_the_member() {
     let kafka = TestKafka::shared().await;

@@ -31,7 +31,6 @@ async fn lag(topic: &TestTopic, session: &TestSession) -> Value {
     described["lag"][topic.name()]["0"].clone()
 }
 
-// INV-131
 #[tokio::test]
 async fn after_a_transaction_every_commit_reaches_the_end_of_the_log() {
     let end = offsets([(0, 4)]);
@@ -57,7 +56,6 @@ async fn after_a_transaction_every_commit_reaches_the_end_of_the_log() {
     }
 }
 
-// INV-131
 #[tokio::test]
 async fn aborted_records_are_not_lag_and_are_committed_automatically() {
     let topic = TestTopic::create(1).await;
@@ -75,7 +73,6 @@ async fn aborted_records_are_not_lag_and_are_committed_automatically() {
     session.wait_for_commits([(0, 523)]).await;
 }
 
-// INV-131
 #[tokio::test]
 async fn a_commit_after_a_transaction_stays_valid_when_its_records_are_deleted() {
     let topic = TestTopic::create(1).await;

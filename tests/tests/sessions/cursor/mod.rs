@@ -213,7 +213,6 @@ async fn a_client_that_is_gone_before_the_response_gets_its_records_with_the_nex
     }
 }
 
-// INV-14
 /// The node notices the closed connection and the new records at the same time.
 #[tokio::test]
 async fn no_record_is_lost_when_a_client_leaves_a_frozen_node() {

@@ -31,7 +31,6 @@ fn offsets_from(start: i64, count: i64) -> Vec<(i32, i64)> {
     (start..start + count).map(|offset| (0, offset)).collect()
 }
 
-// INV-133
 #[tokio::test]
 async fn uncommitted_records_come_again_when_a_client_subscribes_again() {
     let topic = TestTopic::create(1).await;
@@ -80,7 +79,6 @@ async fn a_poll_of_the_former_client_is_superseded_and_takes_no_records() {
     assert_eq!(partition_offsets(&back.read(3).await), offsets_from(0, 3));
 }
 
-// INV-133
 #[tokio::test]
 async fn records_in_an_unread_response_of_the_former_client_come_again() {
     let topic = TestTopic::create_with(1, &[("max.message.bytes", "10000000")]).await;
@@ -99,7 +97,6 @@ async fn records_in_an_unread_response_of_the_former_client_come_again() {
     assert_eq!(back.positions().await, BTreeMap::from([(0, 1)]));
 }
 
-// INV-133
 #[tokio::test]
 async fn a_late_repeated_subscribe_does_not_disturb_a_client_with_cursors() {
     let topic = TestTopic::create(2).await;
@@ -123,7 +120,6 @@ async fn a_late_repeated_subscribe_does_not_disturb_a_client_with_cursors() {
     session.wait_for_commits([(0, 20), (1, 20)]).await;
 }
 
-// INV-133
 #[tokio::test]
 async fn what_was_acknowledged_is_committed_before_the_next_client_begins() {
     let topic = TestTopic::create(1).await;

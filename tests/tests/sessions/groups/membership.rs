@@ -15,7 +15,6 @@ use super::{DEADLINE, new_topic, spec, wait_for_shares};
 /// Kafka's session timeout in this test. The clients below are silent for much longer.
 const SESSION_TIMEOUT_MS: u64 = 8000;
 
-// INV-25
 #[tokio::test]
 async fn a_slow_client_never_makes_the_group_rebalance() {
     let kafka = TestKafka::shared().await;

@@ -31,7 +31,6 @@ async fn read_until(session: &TestSession, expected: std::ops::Range<i64>, by_cu
     .await;
 }
 
-// INV-130
 #[tokio::test]
 async fn a_topic_that_was_created_again_is_read_from_its_beginning() {
     let topic = TestTopic::create(1).await;
@@ -84,7 +83,6 @@ async fn group_at_five(topic: &TestTopic, metadata: &str) -> String {
     group
 }
 
-// INV-130
 #[tokio::test]
 async fn a_session_that_commits_and_ends_before_it_notices_makes_its_group_skip_nothing() {
     let topic = TestTopic::create(1).await;
@@ -102,7 +100,6 @@ async fn a_session_that_commits_and_ends_before_it_notices_makes_its_group_skip_
     assert_eq!(next.positions().await[&0], 0);
 }
 
-// INV-130
 #[tokio::test]
 async fn a_commit_for_the_deleted_topic_is_ignored_and_replaced() {
     let topic = TestTopic::create(1).await;
@@ -121,7 +118,6 @@ async fn a_commit_for_the_deleted_topic_is_ignored_and_replaced() {
     refused.expect_problem(422, "no_committed_offset");
 }
 
-// INV-130
 #[tokio::test]
 async fn a_manual_assignment_ignores_a_commit_for_the_deleted_topic() {
     let topic = TestTopic::create(1).await;
@@ -136,7 +132,6 @@ async fn a_manual_assignment_ignores_a_commit_for_the_deleted_topic() {
     assert_eq!(partition_offsets(&session.read(1).await), [(0, 0)]);
 }
 
-// INV-130
 #[tokio::test]
 async fn a_commit_that_was_copied_from_another_cluster_is_used() {
     let topic = TestTopic::create(1).await;
@@ -154,7 +149,6 @@ async fn a_commit_that_was_copied_from_another_cluster_is_used() {
     }
 }
 
-// INV-130
 #[tokio::test]
 async fn a_manually_assigned_topic_that_was_created_again_is_read_from_its_beginning() {
     let (subscribed, topic) = (TestTopic::create(1).await, TestTopic::create(1).await);

@@ -35,7 +35,6 @@ async fn two_sessions_of_a_group_share_its_partitions_and_read_everything_once()
     second.delete().await;
 }
 
-// INV-13
 #[tokio::test]
 async fn members_that_come_and_go_while_records_flow_cost_none() {
     let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
@@ -168,13 +167,11 @@ fn with_id(group: &str, topic: &str, id: &str) -> serde_json::Value {
     spec
 }
 
-// INV-35
 #[tokio::test]
 async fn one_generation_never_means_two_assignments() {
     check_generations("cooperative-sticky").await;
 }
 
-// INV-35
 /// With an eager strategy, members give up all partitions during a rebalance.
 #[tokio::test]
 async fn one_generation_never_means_two_assignments_under_an_eager_strategy() {

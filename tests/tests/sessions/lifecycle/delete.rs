@@ -14,7 +14,6 @@ use super::{DEADLINE, SessionNames};
 /// heartbeat interval.
 const NOT_BY_TIMEOUT: Duration = Duration::from_secs(15);
 
-// INV-6
 #[tokio::test]
 async fn a_deleted_session_is_gone_for_clients_and_for_kafka() {
     let names = SessionNames::new(2).await;
@@ -63,7 +62,6 @@ async fn a_delete_ends_the_pending_poll_at_once_and_empty() {
     assert!(polled["cursor"].is_string(), "{}", polled.json);
 }
 
-// INV-6
 #[tokio::test]
 async fn others_get_the_partitions_of_a_deleted_session_without_waiting_for_a_timeout() {
     let names = SessionNames::new(4).await;
@@ -84,7 +82,6 @@ async fn others_get_the_partitions_of_a_deleted_session_without_waiting_for_a_ti
     other.delete().await;
 }
 
-// INV-6
 #[tokio::test]
 async fn an_id_can_be_subscribed_again_right_after_its_delete() {
     let names = SessionNames::new(2).await;

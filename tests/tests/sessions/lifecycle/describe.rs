@@ -89,7 +89,6 @@ async fn a_session_shows_all_that_is_known_of_it() {
     client.delete(&names.id).await.expect(204);
 }
 
-// INV-3
 #[tokio::test]
 async fn unknown_and_invalid_ids_are_404() {
     let client = TestNode::shared().await.client();

@@ -47,7 +47,6 @@ fn a_response_counts_as_unacknowledged_until_its_time_is_over() {
     assert_eq!(callers.state.count_unacknowledged(callers.now), 0);
 }
 
-// INV-140
 #[test]
 fn the_time_to_acknowledge_begins_when_the_caller_has_the_response() {
     let mut callers = Callers::new();
@@ -222,7 +221,6 @@ impl Callers {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    // INV-140
     #[test]
     fn no_record_is_lost_or_acquired_twice(
         steps in prop::collection::vec(step(), 0..40),

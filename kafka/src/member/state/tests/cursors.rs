@@ -15,7 +15,6 @@ fn the_cursor_of_the_response_in_flight_acknowledges_it_without_a_seek() {
     assert!(!state.has_response_in_flight());
 }
 
-// INV-15
 #[test]
 fn the_cursor_before_a_lost_response_returns_it_again() {
     let mut state = state();
@@ -40,7 +39,6 @@ fn buffered_records_stay_when_the_cursor_is_at_the_position() {
     );
 }
 
-// INV-15
 #[test]
 fn a_cursor_does_not_count_where_the_session_was_interrupted() {
     let mut state = state();
@@ -53,7 +51,6 @@ fn a_cursor_does_not_count_where_the_session_was_interrupted() {
     check_position(&state, 40);
 }
 
-// INV-15
 #[test]
 fn a_cursor_does_not_count_where_the_session_has_sought_since() {
     let mut state = state();
@@ -108,7 +105,6 @@ fn stream_up_to(state: &mut SubscriptionState, end: i64) -> Cursor {
     cursor
 }
 
-// INV-580
 #[test]
 fn a_late_poll_of_an_old_stream_confirms_nothing() {
     let mut state = state();
@@ -122,7 +118,6 @@ fn a_late_poll_of_an_old_stream_confirms_nothing() {
     assert_eq!(state.resume_after(&before_gain), offsets(&[(0, 10)]));
 }
 
-// INV-580
 #[test]
 fn a_stream_is_handed_over_at_what_its_client_has_committed() {
     let mut state = state();
@@ -151,7 +146,6 @@ fn a_client_that_begins_to_send_cursors_does_not_go_back() {
     check_position(&state, 15);
 }
 
-// INV-16
 #[test]
 fn a_cursor_of_an_earlier_session_is_ignored() {
     let mut state = state();
@@ -163,7 +157,6 @@ fn a_cursor_of_an_earlier_session_is_ignored() {
     assert!(state.resume_after(&cursor).is_empty());
 }
 
-// INV-13
 #[test]
 fn a_cursor_from_before_a_reset_does_not_move_the_position_out_of_the_log() {
     let mut state = state();
@@ -244,7 +237,6 @@ fn next_owner(state: &SubscriptionState, generation: i32) -> SubscriptionState {
     next
 }
 
-// INV-47
 #[test]
 fn the_handover_has_the_position_after_the_delivered_records() {
     let mut state = state();
@@ -283,7 +275,6 @@ fn a_response_that_may_be_lost_can_be_read_again_from_the_next_owner() {
     check_position(&second, 10);
 }
 
-// INV-49
 #[test]
 fn a_partition_in_no_cursor_yet_keeps_its_client_position() {
     let mut state = state();
@@ -301,7 +292,6 @@ fn a_partition_in_no_cursor_yet_keeps_its_client_position() {
     assert!(state.client_positions().is_empty());
 }
 
-// INV-49
 #[test]
 fn a_cursor_from_before_a_rebalance_returns_the_lost_response_from_the_next_owner() {
     let mut state = state();
@@ -319,7 +309,6 @@ fn a_cursor_from_before_a_rebalance_returns_the_lost_response_from_the_next_owne
     }
 }
 
-// INV-49
 #[test]
 fn a_rebalance_before_the_next_owner_joins_skips_no_response_that_was_lost() {
     let mut state = state();
@@ -367,7 +356,6 @@ fn a_cursor_of_before_a_seek_does_not_count_under_the_next_owner() {
     assert_eq!(state.valid_positions(&cursor), offsets(&[(1, 10)]));
 }
 
-// INV-130
 #[test]
 fn a_cursor_of_a_deleted_topic_does_not_count_even_without_a_start_override() {
     let mut state = state();

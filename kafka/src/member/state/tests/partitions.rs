@@ -44,7 +44,6 @@ fn a_partition_out_of_range_stays_paused() {
     );
 }
 
-// INV-35
 #[test]
 fn while_no_assignment_stands_the_generation_is_zero() {
     let mut state = state();
@@ -67,7 +66,6 @@ fn while_no_assignment_stands_the_generation_is_zero() {
     assert_eq!(state.generation(), generation + 1);
 }
 
-// INV-12
 #[test]
 fn a_response_on_its_way_does_not_undo_a_seek() {
     let mut state = state();
@@ -78,7 +76,6 @@ fn a_response_on_its_way_does_not_undo_a_seek() {
     assert_eq!(state.delivered_offsets(), offsets(&[(0, 5)]));
 }
 
-// INV-12
 #[test]
 fn a_record_of_before_a_seek_is_not_taken() {
     let mut state = state();
@@ -88,7 +85,6 @@ fn a_record_of_before_a_seek_is_not_taken() {
     assert!(state.accept_record(index, offset(50)));
 }
 
-// INV-9
 #[test]
 fn after_a_reset_nothing_of_before_is_committed() {
     let mut state = state();
@@ -107,7 +103,6 @@ fn after_a_reset_nothing_of_before_is_committed() {
     );
 }
 
-// INV-23
 #[test]
 fn a_seek_clears_what_is_acknowledged() {
     let mut state = state();

@@ -4,7 +4,6 @@
 
 use super::*;
 
-// INV-14
 #[test]
 fn the_position_advances_when_the_response_was_handed_over() {
     let mut state = state();
@@ -15,7 +14,6 @@ fn the_position_advances_when_the_response_was_handed_over() {
     assert_eq!(state.delivered_offsets(), offsets(&[(0, 15)]));
 }
 
-// INV-14
 #[test]
 fn a_lost_response_is_read_again() {
     let mut state = state();
@@ -27,7 +25,6 @@ fn a_lost_response_is_read_again() {
     assert!(state.accept_record(index, offset(10)));
 }
 
-// INV-14
 #[test]
 fn records_committed_from_a_response_in_flight_are_not_read_again() {
     for (committed, again) in [(12, 12), (15, 15), (10, 10), (9, 10), (16, 10)] {
@@ -61,7 +58,6 @@ fn a_late_delivery_ack_changes_nothing() {
     check_position(&state, 12);
 }
 
-// INV-23
 #[test]
 fn asking_for_more_acknowledges_what_was_delivered() {
     let mut state = state();
@@ -81,7 +77,6 @@ fn asking_for_more_acknowledges_what_was_delivered() {
     assert_eq!(state.uncommitted_delivered(), offsets(&[(0, 20)]));
 }
 
-// INV-131
 #[test]
 fn a_position_before_a_gap_moves_behind_it() {
     let mut state = state();

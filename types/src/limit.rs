@@ -35,7 +35,7 @@ limits! {
     WaitingCalls = "waiting_calls", "too many calls wait for messages of this topic and group";
     QueueReceives = "limits.queue_receives", "too many requests wait for messages of queues on this node";
     QueuesPerNode = "queues_per_node", "this node receives from as many queues as it can, in all or for this principal";
-    ShareGroupSize = "group.share.max.size", "the brokers accept no more nodes as a member of the queue's share group";
+    ShareGroupSize = "group.share.max.size", "the brokers accept no more nodes as members of the queue's share group";
     KafkaClients = "kafka_clients", "the caller's role needs its own Kafka clients, and this node has as many as it can have";
     UnacknowledgedResponses = "unacknowledged_responses", "too many responses of this topic and group are not acknowledged";
     QueueOpenBytes = "limits.queue_open_bytes", "messages that were received from this node and are not finished leave no memory for more";

@@ -60,6 +60,9 @@ class Incidents:
     def commit(self, name, offset):
         return self.clients.ask(f"consumers/{name}/commit", {"offsets": {"claims": {"0": offset}}})
 
+    def delete(self, name):
+        live.wait(f"{name} is deleted", lambda: self.request("DELETE", f"consumers/{name}")[0] in (204, 404), 90)
+
     def fail_jobs(self):
         for queue in ("renders", "mails"):
             spec = {"topics": [queue], "start": "earliest"}
@@ -69,8 +72,8 @@ class Incidents:
             body = {"max_records": 30, "timeout_ms": 5000, "visibility_ms": 600_000}
             response = self.clients.ask("queues/mails/receive", body) or {"messages": []}
             receipts += [it["receipt"] for it in response["messages"]]
-        self.clients.ask("queues/mails/reject", {"receipts": receipts[:18]})
-        self.clients.ask("queues/mails/ack", {"receipts": receipts[18:]})
+        live.wait("jobs are rejected", lambda: self.clients.ask("queues/mails/reject", {"receipts": receipts[:18]}), 90)
+        live.wait("jobs are done", lambda: self.clients.ask("queues/mails/ack", {"receipts": receipts[18:]}), 90)
 
     def wait_for_commit(self):
         self.clients.subscribe("audit-1", "audit", "transfers")
@@ -95,7 +98,7 @@ class Incidents:
             self.clients.subscribe(name, "importer", "claims")
             self.poll(name)
             live.wait("the commit succeeds", lambda name=name: self.commit(name, 17), 90)
-            self.request("DELETE", f"consumers/{name}")
+            self.delete(name)
 
     def crash_with_one_id(self):
         """A process that is killed subscribes again under its id."""
@@ -135,7 +138,7 @@ class Incidents:
         page.use(".troubles button", "more")
         page.sees(*(sentence for *_, sentence in EXPECTED), within=".troubles", without="steady")
         for name in FULL:
-            self.request("DELETE", f"consumers/{name}")
+            self.delete(name)
 
         # Skipping the record ends the trouble.
         page.open("groups/indexer", CRASH)

@@ -20,6 +20,8 @@ groups:
       - alert: SluiceTrouble
         expr: max by (namespace, job, kind, node_name, group, queue) (sluice_trouble{severity="warning"})
         for: 5m
+        # A session that moves to another node is observed anew. This needs Prometheus 2.42.
+        keep_firing_for: 5m
         labels: {severity: warning}
         annotations: *trouble
 

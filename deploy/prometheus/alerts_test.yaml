@@ -25,6 +25,14 @@ tests:
               description: The overview of the console has the details, and so has GET /api/troubles on the admin port.
               runbook: docs/operate/runbook.md#no_workers
 
+  - name: SluiceTrouble continues through a short gap, and ends later
+    interval: 1m
+    input_series:
+      - {series: 'sluice_trouble{job="sluice",kind="hanging",severity="warning",group="g"}', values: '1x6 stale 1 stale'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 7m30s, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'count(ALERTS{alertstate="firing"})', eval_time: 15m, exp_samples: []}
+
   - name: SluiceNodeDown, only for nodes of Sluice
     interval: 15s
     input_series:

@@ -75,18 +75,34 @@ impl Backlogs {
         });
     }
 
-    /// Returns whether a backlog has been [`LARGE`] for [`SHRINK_TIME`], and is not smaller than it
-    /// was before.
+    /// Returns whether a backlog has been [`LARGE`] for [`SHRINK_TIME`], and its minimum in the
+    /// second half of that time is not below that in the first. Single samples vary too much.
     pub(crate) fn is_not_shrinking(&self, backlog: &Backlog) -> bool {
         let newest = || self.0.get(backlog).into_iter().flatten().rev();
         let Some(last) = newest().next() else {
             return false;
         };
-        let start = last.at - millis(SHRINK_TIME).cast_signed();
-        let known = newest().filter(|it| it.records.is_some());
-        let mut large = known.take_while(|it| it.records > Some(LARGE));
-        let before = large.find(|it| it.at <= start);
-        before.is_some_and(|before| last.records >= before.records)
+        let (time, mut minima) = (millis(SHRINK_TIME).cast_signed(), [u64::MAX; 2]);
+        let known = newest().filter_map(|it| Some((last.at - it.at, it.records?)));
+        for (age, records) in known.take_while(|(_, records)| *records > LARGE) {
+            let minimum = &mut minima[usize::from(age < time / 2)];
+            *minimum = records.min(*minimum);
+            if age >= time {
+                return (minima[0]..u64::MAX).contains(&minima[1]);
+            }
+        }
+        false
+    }
+
+    /// Returns the samples that [`is_not_shrinking`](Self::is_not_shrinking) needs on another node.
+    pub(crate) fn large(&self) -> Vec<(Backlog, VecDeque<BacklogSample>)> {
+        let all = self.0.iter();
+        let large = all.filter(|(_, samples)| samples.iter().any(|it| it.records > Some(LARGE)));
+        Vec::from_iter(large.map(|(backlog, samples)| (backlog.clone(), samples.clone())))
+    }
+
+    pub(crate) fn replace(&mut self, copied: Vec<(Backlog, VecDeque<BacklogSample>)>) {
+        self.0.extend(copied);
     }
 }
 
@@ -105,6 +121,7 @@ impl Monitor {
         let at = self.now().as_millis();
         samples.retain(|it| it.at > at - RETENTION_MS - STEP_MS);
         samples.sort_by_key(|it| it.at);
+        samples.dedup();
         let max_age = self.parts.max_age_ms();
         if samples
             .last()
@@ -142,6 +159,15 @@ mod tests {
         assert!(!found(measured(60, Some)));
         let with_recovery = |it| Some(if it == 110 { 0 } else { 2_000 });
         assert!(!found(measured(60, with_recovery)));
+        for minutes in 20..30 {
+            let noise = |round| round % 7 * 1_000;
+            assert!(found(measured(minutes, |it| Some(5_000 + it + noise(it)))));
+            assert!(!found(measured(minutes, |it| Some(5_000 - it + noise(it)))));
+        }
+        let mut successor = Backlogs::default();
+        successor.replace(measured(14, |_| Some(2_000)).large());
+        successor.add(15 * 60_000, [(Backlog::AllGroups, Some(2_000))]);
+        assert!(found(successor));
     }
 
     #[test]

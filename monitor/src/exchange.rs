@@ -24,7 +24,7 @@ const RECENT_MS: i64 = 30_000;
 const INTERVAL: Duration = Duration::from_millis(1_500);
 /// The pause before each round. In this time, an owner records the event for a change.
 const PAUSE: Duration = Duration::from_millis(250);
-const TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 const TIMEOUT_FOR_ALL: Duration = Duration::from_secs(5);
 
 /// Asks a node for events and rates.

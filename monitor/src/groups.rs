@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use prometheus::IntGaugeVec;
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,8 @@ use crate::{Backlog, Monitor, OTHER, counted, millis};
 const RETENTION_MS: i64 = 6 * 3_600_000;
 /// After this time, the lag of the remaining groups of a round is unknown.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
+/// For so many groups Kafka is asked at the same time.
+const PARALLEL_GROUPS: usize = 4;
 /// How long Kafka may take for each question.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -96,12 +99,41 @@ pub struct GroupLag {
 }
 
 impl GroupLag {
-    fn unknown(error: &Error) -> Self {
-        let detail = format!("Its lag is not known: {error}.");
+    fn of(partitions: Vec<GroupPartition>, troubles: Vec<Trouble>) -> Self {
+        let (mut topics, mut lag_ms) = (BTreeMap::new(), 0);
+        for it in partitions {
+            *topics.entry(it.topic).or_default() += it.lag_records;
+            lag_ms = it.lag_ms.max(lag_ms);
+        }
         Self {
-            troubles: vec![warning("backlog_unknown", detail)],
+            topics: Some(topics),
+            lag_ms,
+            troubles,
+        }
+    }
+
+    /// A group that has neither sessions nor rights is retired, and needs no action.
+    fn unknown(error: &Error, has_sessions: bool) -> Self {
+        let trouble = warning("backlog_unknown", format!("Its lag is not known: {error}."));
+        let lacks_rights = matches!(
+            error,
+            Error::AccessDenied(_) | Error::KafkaUserUnavailable { .. }
+        );
+        let trouble = match lacks_rights && !has_sessions {
+            true => trouble.with_severity(Severity::Info),
+            false => trouble,
+        };
+        Self {
+            troubles: vec![trouble],
             ..Self::default()
         }
+    }
+
+    /// Returns what it adds to the lag of all groups. That of a retired group is nothing.
+    fn part_of_total(&self) -> Option<u64> {
+        let is_retired = self.troubles.iter().all(|it| it.severity == Severity::Info);
+        let records = self.records().map(i64::unsigned_abs);
+        records.or(is_retired.then_some(0))
     }
 
     pub fn records(&self) -> Option<i64> {
@@ -116,7 +148,11 @@ impl GroupLag {
     fn trouble(&self, has_sessions: bool, is_large: bool) -> Option<Trouble> {
         let count = self.records()?.unsigned_abs();
         let (records, time) = (counted(count, "record"), rounded(SHRINK_TIME));
-        if !has_sessions && self.lag_ms >= millis(PATIENCE) {
+        // A busy group always has many records between two commits.
+        if self.lag_ms < millis(PATIENCE) {
+            return None;
+        }
+        if !has_sessions {
             let detail = format!("It has no session, and a lag of {records}.");
             let trouble = warning("no_sessions", detail);
             // Many groups are used only once.
@@ -218,9 +254,7 @@ impl Monitor {
                 let watermark = watermarks
                     .get(partition)
                     .and_then(|it| Offset::new(*it).ok());
-                let stable = log.end;
-                log.end = watermark.map_or(stable, |it| it.max(stable));
-                ends.set(partition, [stable, log.end], asked_at);
+                log.end = ends.set(partition, log.end, watermark, asked_at);
             }
             true
         });
@@ -290,37 +324,37 @@ impl Monitor {
             let of_user = by_user.entry(group.1.kafka_user.clone()).or_default();
             of_user.push(group);
         }
-        let mut lags = GroupLags::new();
+        let (mut lags, served) = (GroupLags::new(), self.groups_with_sessions());
         for (user, groups) in by_user {
             let topics = groups.iter().flat_map(|(_, reading)| &reading.topics);
             let topics = topics.cloned().collect();
             let logs = self.log_bounds(topics, user).await;
-            for (group, reading) in groups {
-                let measured = match &logs {
-                    Ok(_) if Instant::now() > deadline => Err(Error::KafkaTimeout),
-                    Ok(logs) => self.partitions_within(group, reading, logs).await,
-                    Err(error) => Err(error.clone()),
-                };
-                let lag = measured.map(|(partitions, troubles)| {
-                    let (mut topics, mut lag_ms) = (BTreeMap::new(), 0);
-                    for it in partitions {
-                        *topics.entry(it.topic).or_default() += it.lag_records;
-                        lag_ms = it.lag_ms.max(lag_ms);
-                    }
-                    GroupLag {
-                        topics: Some(topics),
-                        lag_ms,
-                        troubles,
-                    }
-                });
-                lags.insert(
-                    group.clone(),
-                    lag.unwrap_or_else(|it| GroupLag::unknown(&it)),
-                );
+            for next in groups.chunks(PARALLEL_GROUPS) {
+                let mut asking = Vec::new();
+                for &(group, reading) in next {
+                    let (logs, has_sessions) = (&logs, served.contains(group));
+                    asking.push(async move {
+                        let measured = match logs {
+                            Ok(_) if Instant::now() > deadline => Err(Error::KafkaTimeout),
+                            Ok(logs) => self.partitions_within(group, reading, logs).await,
+                            Err(error) => Err(error.clone()),
+                        };
+                        let lag = match measured {
+                            Ok((partitions, troubles)) => GroupLag::of(partitions, troubles),
+                            Err(error) => GroupLag::unknown(&error, has_sessions),
+                        };
+                        (group.clone(), lag)
+                    });
+                }
+                let measured = join_all(asking).await;
+                lags.extend(measured);
             }
         }
         let records = |lag: &GroupLag| lag.records().map(i64::unsigned_abs);
-        let total = (Backlog::AllGroups, lags.values().map(records).sum());
+        let total = (
+            Backlog::AllGroups,
+            lags.values().map(GroupLag::part_of_total).sum(),
+        );
         let each = lags
             .iter()
             .map(|(id, lag)| (Backlog::Group(id.clone()), records(lag)));
@@ -330,15 +364,23 @@ impl Monitor {
         lags
     }
 
-    pub(crate) fn troubles_of_groups(&self) -> Vec<Trouble> {
+    fn groups_with_sessions(&self) -> BTreeSet<GroupId> {
+        let sessions = self.registry().list(None, None, usize::MAX);
+        sessions.iter().map(|it| it.spec.group_id.clone()).collect()
+    }
+
+    pub(crate) fn current_lags(&self) -> Option<Arc<Measurement<GroupLags>>> {
         let lags = self.group_lags.latest();
-        let Some(lags) = lags.filter(|it| it.is_within(self.parts.max_age_ms(), self.now())) else {
+        lags.filter(|it| it.is_within(self.parts.max_age_ms(), self.now()))
+    }
+
+    pub(crate) fn troubles_of_groups(&self) -> Vec<Trouble> {
+        let Some(lags) = self.current_lags() else {
             // This node has just become the first one.
             self.group_lags.refresh();
             return Vec::new();
         };
-        let sessions = self.registry().list(None, None, usize::MAX);
-        let served = BTreeSet::from_iter(sessions.iter().map(|it| &it.spec.group_id));
+        let served = self.groups_with_sessions();
         let (backlogs, mut found) = (self.backlogs.lock(), Vec::new());
         for (id, lag) in &lags.value {
             let is_large = backlogs.is_not_shrinking(&Backlog::Group(id.clone()));
@@ -413,11 +455,16 @@ mod tests {
         };
         assert_eq!(found(5_000, 60_000, true, false), "");
         assert_eq!(found(5_000, 60_000, true, true), "Warning lag_growing");
+        assert_eq!(found(5_000, 5_000, true, true), "");
         assert_eq!(found(5_000, 1_000, false, false), "");
         assert_eq!(found(5_000, 60_000, false, true), "Warning no_sessions");
         assert_eq!(found(5, 60_000, false, false), "Info no_sessions");
-        let unknown = GroupLag::unknown(&Error::KafkaTimeout);
+        let unknown = GroupLag::unknown(&Error::KafkaTimeout, false);
         assert_eq!((unknown.records(), unknown.millis()), (None, None));
+        assert_eq!(unknown.part_of_total(), None);
+        let denied = Error::AccessDenied(String::new());
+        let parts = [true, false].map(|it| GroupLag::unknown(&denied, it).part_of_total());
+        assert_eq!(parts, [None, Some(0)]);
     }
 
     #[test]

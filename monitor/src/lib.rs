@@ -16,6 +16,7 @@
 //!   exchange.rs     copies the events and rates of other nodes, so that they outlive these
 //!   groups.rs       the lag of consumer groups, also as a metric
 //!   queues.rs       the depths and troubles of queues
+//!   findings.rs     keeps their troubles while a measurement fails or the first node changes
 //!   backlogs.rs     lags and depths over time
 //!   log_ends.rs     since when records have been in a log
 //!   measured.rs     keeps responses of Kafka, so that no request of an operator waits for them
@@ -29,6 +30,7 @@ mod crash_loops;
 mod diagnosis;
 mod events;
 mod exchange;
+mod findings;
 mod groups;
 mod log_ends;
 mod measured;
@@ -46,6 +48,7 @@ pub use clients::{ClientRequests, SessionClients};
 pub use diagnosis::{Cause, Diagnosis};
 pub use events::{Event, EventKind, EventLog};
 pub use exchange::{EventBatch, EventsQuery, LagsQuery};
+pub use findings::{Findings, FindingsQuery};
 pub use groups::{GroupLag, GroupPartition, GroupReading};
 pub use measured::Measurement;
 pub use monitor::{Monitor, MonitorParts};

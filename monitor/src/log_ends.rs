@@ -50,14 +50,20 @@ impl LogEnds {
         }
     }
 
-    /// Notes the last stable offset and the high watermark of a request at `asked_at`. A log that
-    /// was longer before has been truncated or replaced.
+    /// Notes the last stable offset and the high watermark of a request at `asked_at`, and returns
+    /// the end of the log. A log that was longer before has been truncated or replaced. Without a
+    /// watermark, only a stable offset that has fallen shows that.
     pub(crate) fn set(
         &mut self,
         partition: &TopicPartition,
-        [stable, end]: [Offset; 2],
+        stable: Offset,
+        watermark: Option<Offset>,
         asked_at: Instant,
-    ) {
+    ) -> Offset {
+        let before = self.0.get(partition).and_then(|log| log.stable);
+        let has_fallen = before.is_some_and(|(before, _)| stable < before);
+        let known = self.end(partition).filter(|_| !has_fallen);
+        let end = watermark.or(known).map_or(stable, |it| it.max(stable));
         if let Some(log) = self.0.get_mut(partition) {
             log.ends.retain(|(it, at)| *it <= end || *at > asked_at);
         }
@@ -65,6 +71,7 @@ impl LogEnds {
         if let Some(log) = self.0.get_mut(partition) {
             log.stable = Some((stable, asked_at));
         }
+        end
     }
 
     /// Describes a transaction that has been open for long, if a reader at `position` has not passed it.
@@ -122,7 +129,7 @@ mod tests {
         assert!((0..1_000).all(|of| close_to(1_000 - of).contains(&age(&ends, of))));
 
         let mut transaction = |stable, position| {
-            ends.set(&partition, [offset(stable), offset(1_001)], at(1_000));
+            ends.set(&partition, offset(stable), Some(offset(1_001)), at(1_000));
             ends.open_transaction(&partition, offset(position))
         };
         let text = transaction(0, 0).unwrap();
@@ -137,7 +144,13 @@ mod tests {
         );
         assert_eq!(transaction(990, 990), None, "the transaction is young");
 
-        ends.set(&partition, [offset(0); 2], at(1_000));
+        let end = ends.set(&partition, offset(990), None, at(1_000));
+        assert_eq!(end, offset(1_001), "a failed request hides no records");
+        assert_eq!(age(&ends, 990), 10);
+
+        ends.set(&partition, offset(5), None, at(1_000));
+        assert_eq!(ends.end(&partition), Some(offset(5)));
+        ends.set(&partition, offset(0), Some(offset(0)), at(1_000));
         assert_eq!(ends.end(&partition), Some(offset(0)));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -29,7 +30,7 @@ use crate::rates::Samples;
 use crate::recorder::Recorder;
 use crate::sessions::Tracked;
 use crate::troubles::{self, TroubleMetric};
-use crate::{Backlog, EventLog, SessionClients, Trouble, millis};
+use crate::{EventLog, Findings, SessionClients, Trouble, millis};
 
 const QUEUE_DEPTH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -65,6 +66,9 @@ pub struct Monitor {
     queue_depths: Measured<BTreeMap<GroupId, QueueDepth>>,
     pub(crate) checked_queues: Arc<Mutex<CheckedQueues>>,
     pub(crate) backlogs: Mutex<Backlogs>,
+    pub(crate) findings: Mutex<Findings>,
+    /// Whether this node has been the first one for as many rounds as the rules need.
+    pub(crate) has_all_rounds: AtomicBool,
     pub(crate) crash_loops: Mutex<CrashLoops>,
     pub(crate) node_rules: Mutex<NodeRules>,
     /// The sessions that ran on no node when the rules were last applied.
@@ -130,6 +134,8 @@ impl Monitor {
             queue_depths: Measured::default(),
             checked_queues,
             backlogs: Mutex::default(),
+            findings: Mutex::default(),
+            has_all_rounds: AtomicBool::new(false),
             crash_loops: Mutex::default(),
             node_rules: Mutex::default(),
             stopped_sessions: Mutex::default(),
@@ -200,17 +206,12 @@ impl Monitor {
     }
 
     async fn measure_queues(&self) -> BTreeMap<GroupId, QueueDepth> {
-        let (mut depths, mut samples) = (BTreeMap::new(), Vec::new());
+        let mut depths = BTreeMap::new();
         for (name, spec) in self.registry().queues() {
             let deadline = Deadline::after(QUEUE_DEPTH_TIMEOUT);
             let depth = self.parts.queues.depth(&name, &spec, deadline).await;
-            samples.push((
-                Backlog::Queue(name.clone()),
-                depth.as_ref().map(|it| it.messages),
-            ));
             depths.extend(depth.map(|depth| (name, depth)));
         }
-        self.backlogs.lock().add(self.now().as_millis(), samples);
         depths
     }
 

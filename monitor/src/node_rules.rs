@@ -17,7 +17,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The same for warnings.
 const SHORT: Duration = Duration::from_secs(3 * 60);
 /// This is longer than the alerts wait, so a single event fires them.
-const LONG: Duration = Duration::from_secs(15 * 60);
+pub(crate) const LONG: Duration = Duration::from_secs(15 * 60);
 
 const REQUESTS: &str = "sluice_http_requests_total";
 

@@ -2,42 +2,46 @@
 //! uses: many backlogs begin when the last worker has ended.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use prometheus::IntGaugeVec;
 use prometheus_metric_storage::MetricStorage;
+use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::Peers;
-use sluice_cluster::queues::QueueCheck;
+use sluice_cluster::queues::{QueueCheck, STALLED_ROUNDS};
 use sluice_types::{GroupId, PushSpec};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::backlogs::SHRINK_TIME;
 use crate::diagnosis::rounded;
 use crate::troubles::{self, Severity, Trouble, info, warning};
 use crate::{Backlog, Monitor, OTHER, counted};
 
-/// For how long new dead letters are a warning. Some programs read them from their topic, and then
-/// nobody sends them back or discards them.
-const NEW_LETTER_TIME: Duration = Duration::from_secs(3_600);
+/// For how many milliseconds new dead letters are a warning. Some programs read them from their
+/// topic, and then nobody sends them back or discards them.
+const NEW_LETTER_MS: i64 = 3_600_000;
+
+/// The last known number of dead letters, and when it has last risen.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Letters(u64, i64);
 
 pub(crate) struct CheckedQueue {
     check: QueueCheck,
-    /// The last known number of dead letters, and when it has last risen.
-    letters: (u64, Instant),
+    letters: Letters,
 }
 
 pub(crate) type CheckedQueues = BTreeMap<GroupId, CheckedQueue>;
 
 impl CheckedQueue {
-    fn new(check: QueueCheck, before: Option<&Self>, now: Instant) -> Self {
-        let (known, risen_at) = before.map_or((0, now), |it| it.letters);
+    fn new(check: QueueCheck, before: Option<Letters>, now: i64) -> Self {
+        let Letters(known, risen_at) = before.unwrap_or_default();
         let count = check.dead_letters.unwrap_or(known);
-        let letters = (count, if count > known { now } else { risen_at });
+        let letters = Letters(count, if count > known { now } else { risen_at });
         Self { check, letters }
     }
 
     /// `is_large` says whether its depth has not fallen for long.
-    fn troubles(&self, push: Option<&PushSpec>, is_large: bool, now: Instant) -> Vec<Trouble> {
+    fn troubles(&self, push: Option<&PushSpec>, is_large: bool, now: i64) -> Vec<Trouble> {
         let Some(depth) = self.check.depth else {
             let detail = "Kafka does not report the depth of this queue.";
             return vec![warning("backlog_unknown", detail)];
@@ -52,16 +56,19 @@ impl CheckedQueue {
         } else if self.check.lacks_workers && push.is_none() {
             let detail = format!("It has {messages} and no worker.");
             found.push(warning("no_workers", detail));
+        } else if self.check.has_hanging_workers && push.is_none() {
+            let detail = format!("It has {messages}. Its workers hold some, but take no more.");
+            found.push(warning("workers_hanging", detail));
         } else if is_large {
             let time = rounded(SHRINK_TIME);
             let detail = format!("It has {messages}, and their number has not fallen in {time}.");
             found.push(warning("queue_growing", detail));
         }
-        let (letters, risen_at) = self.letters;
+        let Letters(letters, risen_at) = self.letters;
         if letters > 0 {
             let letters = counted(letters, "dead letter");
             let trouble = warning("dead_letters", format!("It has {letters}."));
-            found.push(match now - risen_at < NEW_LETTER_TIME {
+            found.push(match now - risen_at < NEW_LETTER_MS {
                 true => trouble,
                 false => trouble.with_severity(Severity::Info),
             });
@@ -73,40 +80,65 @@ impl CheckedQueue {
 impl Monitor {
     pub(crate) async fn check_queues(&self, peers: &impl Peers) {
         let interval = self.parts.settings.lag_interval;
+        let mut rounds = 0_u32;
         loop {
             let is_first = self.is_first();
+            if !is_first || rounds == 0 {
+                self.copy_findings(is_first, peers).await;
+            }
             let (queues, identity) = (&self.parts.queues, &self.parts.identity);
-            self.note_checks(queues.check_all(is_first, identity, peers).await);
+            self.note_checks(queues.check_all(is_first, identity, peers).await, is_first);
+            rounds = match is_first {
+                false => 0,
+                // There is nothing that another node could have seen earlier.
+                true if rounds == 0 && !self.has_backlogs() => u32::MAX,
+                true => rounds.saturating_add(1),
+            };
+            self.has_all_rounds
+                .store(rounds > STALLED_ROUNDS, Ordering::Relaxed);
             // A node that becomes the first one begins soon.
             let standby = interval.min(troubles::INTERVAL);
             sleep(if is_first { interval } else { standby }).await;
         }
     }
 
-    fn note_checks(&self, checks: Vec<(GroupId, QueueCheck)>) {
-        let depths = checks.iter();
+    fn note_checks(&self, checks: Vec<(GroupId, QueueCheck)>, is_first: bool) {
+        let (depths, now) = (checks.iter(), self.now().as_millis());
         let depths = depths.map(|(name, it)| (Backlog::Queue(name.clone()), it.depth));
-        self.backlogs.lock().add(self.now().as_millis(), depths);
-        let mut all = self.checked_queues.lock();
-        let checked = checks.into_iter().map(|(name, check)| {
-            let checked = CheckedQueue::new(check, all.get(&name), Instant::now());
-            (name, checked)
-        });
-        *all = checked.collect();
+        self.backlogs.lock().add(now, depths);
+        let (mut findings, mut all) = (self.findings.lock(), CheckedQueues::new());
+        for (name, check) in checks {
+            let before = findings.letters.get(&name).copied();
+            all.insert(name, CheckedQueue::new(check, before, now));
+        }
+        if is_first {
+            let letters = all.iter().map(|(name, it)| (name.clone(), it.letters));
+            (findings.at, findings.letters) = (now, letters.collect());
+        }
+        drop(findings);
+        *self.checked_queues.lock() = all;
     }
 
-    pub(crate) fn troubles_of_queues(&self, is_first: bool) -> Vec<Trouble> {
-        let mut all = Vec::new();
-        for (name, spec) in self.registry().queues() {
+    /// Returns the errors of brokers that this node's members of queues have.
+    pub(crate) fn troubles_of_members(&self) -> Vec<Trouble> {
+        let mut found = Vec::new();
+        for (name, _) in self.registry().queues() {
             let error = self.parts.queues.node_status(&name).members.partition_error;
             let error = error.map(|it| format!("Workers miss messages, because {it}."));
-            let mut found = Vec::from_iter(error.map(|it| warning("queue_stalled", it)));
+            found.extend(error.map(|it| warning("queue_stalled", it).of_queue(&name)));
+        }
+        found
+    }
+
+    pub(crate) fn troubles_of_queues(&self) -> Vec<Trouble> {
+        let (mut all, now) = (Vec::new(), self.now().as_millis());
+        for (name, spec) in self.registry().queues() {
             let backlog = Backlog::Queue(name.clone());
             let is_large = self.backlogs.lock().is_not_shrinking(&backlog);
-            if let Some(checked) = self.checked_queues.lock().get(&name).filter(|_| is_first) {
-                found.extend(checked.troubles(spec.push.as_ref(), is_large, Instant::now()));
+            if let Some(checked) = self.checked_queues.lock().get(&name) {
+                let found = checked.troubles(spec.push.as_ref(), is_large, now);
+                all.extend(found.into_iter().map(|it| it.of_queue(&name)));
             }
-            all.extend(found.into_iter().map(|it| it.of_queue(&name)));
         }
         all
     }
@@ -144,17 +176,19 @@ mod tests {
 
     #[test]
     fn a_queue_gets_the_trouble_that_explains_its_backlog_and_new_dead_letters_are_a_warning() {
-        let (start, mut last) = (Instant::now(), None);
-        let mut check = |minute: u64, depth, dead_letters, lacks_workers, large| {
+        let mut letters = None;
+        let mut check = |minute: i64, depth, dead_letters, lacks_workers, large| {
             let check = QueueCheck {
                 depth,
                 dead_letters,
                 lacks_workers,
+                has_hanging_workers: false,
                 is_stalled: false,
             };
-            let now = start + Duration::from_secs(60 * minute);
-            let checked = CheckedQueue::new(check, last.as_ref(), now);
-            let found = last.insert(checked).troubles(None, large, now).into_iter();
+            let now = 60_000 * minute;
+            let checked = CheckedQueue::new(check, letters, now);
+            letters = Some(checked.letters);
+            let found = checked.troubles(None, large, now).into_iter();
             Vec::from_iter(found.map(|it| format!("{:?} {}", it.severity, it.kind))).join(", ")
         };
         let many = Some(5_000);

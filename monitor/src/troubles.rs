@@ -93,6 +93,18 @@ impl Trouble {
         self
     }
 
+    /// Returns whether troubles of any group or queue may be missing because of this one. The console
+    /// has the same list.
+    pub fn hides_others(&self) -> bool {
+        [
+            "node_silent",
+            "not_measured",
+            "kafka_unreachable",
+            "no_quorum",
+        ]
+        .contains(&&*self.kind)
+    }
+
     /// Combines the responses of all nodes to a [`TroublesQuery`], the most serious first. A node
     /// without a response is a trouble too.
     pub fn of_cluster(
@@ -140,9 +152,14 @@ impl Monitor {
     pub fn latest_troubles(&self) -> Option<Vec<Trouble>> {
         self.troubles.refresh();
         let found = self.troubles.latest()?;
-        found
-            .is_within(MAX_AGE_MS, self.now())
-            .then(|| found.value.clone())
+        found.is_within(MAX_AGE_MS, self.now()).then(|| {
+            found
+                .value
+                .iter()
+                .cloned()
+                .chain(self.not_measured())
+                .collect()
+        })
     }
 
     pub(crate) fn find_troubles(&self, metrics: &Registry) -> Vec<Trouble> {
@@ -154,11 +171,15 @@ impl Monitor {
         let mut found = rules.apply(&metrics, &name, &nodes, Instant::now(), now);
         drop(rules);
         self.find_crash_loops();
-        let is_first = self.parts.identity.is_first(&nodes);
         found.extend(self.troubles_of_sessions());
-        found.extend(self.troubles_of_queues(is_first));
-        if is_first {
-            found.extend(self.troubles_of_groups());
+        found.extend(self.troubles_of_members());
+        if self.parts.identity.is_first(&nodes) {
+            let (is_measured, max_age) = (self.has_measured(), self.parts.max_age_ms());
+            let mut measured = self.troubles_of_queues();
+            measured.extend(self.troubles_of_groups());
+            let mut findings = self.findings.lock();
+            findings.complete(&mut measured, is_measured, max_age, now.as_millis());
+            found.extend(measured);
         }
         // The trouble with Kafka explains these.
         found.retain(|it| self.reaches_kafka() || it.kind != "backlog_unknown");
@@ -277,5 +298,7 @@ mod tests {
         ];
         assert_eq!(seen, expected);
         assert_eq!(all[2].detail, "Of the group.");
+        let hiding = Vec::from_iter(all.iter().map(Trouble::hides_others));
+        assert_eq!(hiding, [true, true, false]);
     }
 }

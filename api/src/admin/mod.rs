@@ -15,7 +15,7 @@ mod troubles;
 
 use sluice_cluster::operations::PeerCall;
 use sluice_http::peer::AccessRulesQuery;
-use sluice_monitor::{Backlog, EventsQuery, LagsQuery, TroublesQuery};
+use sluice_monitor::{Backlog, EventsQuery, FindingsQuery, LagsQuery, TroublesQuery};
 
 use crate::prelude::*;
 
@@ -57,6 +57,7 @@ pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
         query_route!(EventsQuery, |state, it| state.monitor.event_batch(*it)),
         query_route!(TroublesQuery, troubles::of_node),
         query_route!(Backlog, troubles::samples),
+        query_route!(FindingsQuery, |state, _| state.monitor.latest_findings()),
         query_route!(LagsQuery, |state, _| state.monitor.latest_lags()),
     ],
     ..ApiDefinition::FOR_PEERS

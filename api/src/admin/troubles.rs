@@ -9,7 +9,8 @@ operation! {
     /// Lists what is wrong with the nodes, groups, sessions and queues, the most serious first.
     ///
     /// The overview of the console shows this list, and the alerts fire on it. It is a few seconds
-    /// old; what needs figures from Kafka can take two times `metrics.lag_interval`.
+    /// old; what needs figures from Kafka can take two times `metrics.lag_interval`. A filter keeps
+    /// the troubles that can hide others, such as `node_silent` and `kafka_unreachable`.
     LIST: GET "/api/troubles" => serve_here(list),
     access: Admin(Read),
     errors: &[&[KafkaTimeout]],
@@ -51,13 +52,15 @@ async fn list(
     let (mut responses, silent) = ask_all(request, &TroublesQuery, of_node).await;
     // A node that has not joined its cluster is not among the nodes.
     let (state, own) = (request.state(), request.state().identity.name());
-    responses.retain(|(node, _)| *node != own);
-    responses.push((own, state.monitor.latest_troubles()));
+    if responses.iter().all(|(node, _)| *node != own) {
+        responses.push((own, state.monitor.latest_troubles()));
+    }
     responses.extend(silent.into_iter().map(|node| (node, None)));
     let mut troubles = Trouble::of_cluster(responses);
     troubles.retain(|it| {
         let [group, queue] = [&it.group_id, &it.queue].map(|id| id.as_ref().map(GroupId::as_str));
-        is_selected(query.group_id.as_ref(), group) && is_selected(query.queue.as_ref(), queue)
+        let is_of_group = is_selected(query.group_id.as_ref(), group);
+        it.hides_others() || (is_of_group && is_selected(query.queue.as_ref(), queue))
     });
     let total = troubles.len();
     troubles.truncate(query.limit.get());

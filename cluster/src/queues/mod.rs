@@ -35,4 +35,4 @@ pub(crate) use kafka_login::SharedKafkaProperties;
 pub use receipt::{Receipt, parse_queue_name};
 pub use received_messages::ReceivedMessages;
 pub use rights::{QueueAccess, configure_rights, push_rights};
-pub use stalls::{NodeQueueStatus, QueueCheck, QueueStatusQuery};
+pub use stalls::{NodeQueueStatus, QueueCheck, QueueStatusQuery, STALLED_ROUNDS};

@@ -17,8 +17,9 @@ use super::cluster_queues::as_node;
 use crate::identity::NodeIdentity;
 use crate::operations::{PeerCall, Peers, ask_living_nodes};
 
-/// One round is not enough: the first worker may have come just before it ended.
-const STALLED_ROUNDS: u32 = 2;
+/// For how many rounds a queue must stand still. One is not enough: the first worker may have come
+/// just before it ended.
+pub const STALLED_ROUNDS: u32 = 2;
 
 /// A request that waits so long shows that its worker could take more messages.
 const IDLE_WAIT: Duration = Duration::from_millis(500);
@@ -37,6 +38,8 @@ pub struct QueueCheck {
     pub is_stalled: bool,
     /// Whether it has had messages for a whole round, and no worker has asked for one or held one.
     pub lacks_workers: bool,
+    /// Whether messages wait, while its workers hold others and ask for no more.
+    pub has_hanging_workers: bool,
 }
 
 /// Asks a node what it knows about this queue.
@@ -79,6 +82,8 @@ struct Backlog {
     depth: u64,
     has_stored_open: bool,
     lacks_workers: bool,
+    /// For how many rounds its workers have only held messages, while others waited.
+    rounds_held: u32,
     /// Those that were the same in all rounds without progress.
     positions: BTreeSet<Position>,
     counted_at: Instant,
@@ -92,6 +97,7 @@ impl Backlog {
             depth: count.depth.saturating_sub(count.stored_open),
             has_stored_open: count.stored_open > 0,
             lacks_workers: false,
+            rounds_held: 0,
             positions: count.positions,
             counted_at,
             since: counted_at,
@@ -112,7 +118,10 @@ impl Backlog {
         if positions.is_empty() || !has_idle_workers || new.depth <= open as u64 {
             let has_open = open > 0 || self.has_stored_open || new.has_stored_open;
             let has_workers = has_open || has_delivered || has_idle_workers;
+            let stands = !positions.is_empty() && new.depth > open as u64;
+            let is_held = stands && has_open && !has_delivered;
             return Self {
+                rounds_held: if is_held { self.rounds_held + 1 } else { 0 },
                 lacks_workers: !has_workers && !positions.is_empty() && new.depth > 0,
                 ..new
             };
@@ -123,6 +132,10 @@ impl Backlog {
             rounds_without_progress: self.rounds_without_progress + 1,
             ..new
         }
+    }
+
+    fn has_hanging_workers(&self) -> bool {
+        self.rounds_held >= STALLED_ROUNDS
     }
 
     fn is_stalled(&self) -> bool {
@@ -203,6 +216,7 @@ impl ClusterQueues {
                 depth,
                 dead_letters,
                 is_stalled: backlog.as_ref().is_some_and(Backlog::is_stalled),
+                has_hanging_workers: backlog.as_ref().is_some_and(Backlog::has_hanging_workers),
                 lacks_workers: backlog.is_some_and(|it| it.lacks_workers),
             };
             checks.push((queue.name, check));
@@ -320,6 +334,8 @@ mod tests {
                 [idle(), node(0, 0, recently, recently)],
                 true,
             ),
+            ("hanging", [idle(), node(0, 1, earlier, None)], false),
+            ("busy", [idle(), node(0, 1, recently, None)], false),
             ("no workers", [idle(), node(0, 0, earlier, earlier)], false),
             (
                 "quick workers",
@@ -337,6 +353,9 @@ mod tests {
             assert_eq!((stalled(0), stalled(1)), (expected, [false; 3]), "{case}");
             let lacks_workers = rounds(&nodes, 0).map(|it| it.lacks_workers);
             assert_eq!(lacks_workers, [case == "no workers"; 3], "{case}");
+            let (hanging, hangs) = (rounds(&nodes, 0), case == "hanging");
+            let hanging = hanging.map(|it| it.has_hanging_workers());
+            assert_eq!(hanging, [false, hangs, hangs], "{case}");
         }
     }
 }

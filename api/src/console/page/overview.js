@@ -8,7 +8,7 @@ import { Backlog, Troubles, useTroubles } from './troubles.js';
 const FAILOVERS = 'node_dead,node_left,node_draining,taken_over,fenced,failed,expired';
 
 function Health({ source, nodes }) {
-  if (!source.data || source.isStale || source.data.troubles.some(it => it.severity !== 'info')) return null;
+  if (!source.data || source.isStale || source.data.troubles.some(it => it.severity !== 'info' || it.kind === 'not_measured')) return null;
   const sessions = nodes.reduce((sum, node) => sum + node.sessions, 0);
   return html`<${Notice} tone=${source.data.total ? 'plain' : 'good'} title=${source.data.total ? 'Nothing is urgent.' : 'All is well.'}>
     ${count(nodes.filter(node => node.state !== 'dead').length, 'node')}, ${count(sessions, 'session')}, and Kafka is reachable.

@@ -7,6 +7,8 @@ import { html, useState } from './preact.js';
 const TONES = { critical: 'bad', warning: 'warn', info: 'plain' };
 /** So many troubles are shown before the user asks for all. */
 const FIRST = 6;
+/** With one of these, other troubles may be missing. `Trouble::hides_others` has the same list. */
+const HIDING = ['node_silent', 'not_measured', 'kafka_unreachable', 'no_quorum'];
 
 export const useTroubles = filter => useData(withQuery('api/troubles', { ...filter, limit: 1000 }));
 
@@ -45,7 +47,7 @@ export function Troubles({ source }) {
 export function troubleBadge({ data, isStale }, field, name, otherwise) {
   const found = data?.troubles.find(it => it[field] === name);
   if (found) return badge(TONES[found.severity], words(found.kind));
-  const isComplete = data && !isStale && data.total === data.troubles.length && !data.troubles.some(it => it.kind === 'node_silent');
+  const isComplete = data && !isStale && data.total === data.troubles.length && !data.troubles.some(it => HIDING.includes(it.kind));
   return (isComplete && otherwise) || badge('plain', 'Unknown');
 }
 

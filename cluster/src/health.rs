@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus::{IntGauge, Registry};
+use prometheus::{Gauge, IntGauge, Registry};
 use sluice_kafka::{Error, Kafka};
 use sluice_raft::agent::HeartbeatSource;
 use sluice_types::ConsumerId;
@@ -39,6 +39,7 @@ const UNREACHABLE_HINT: &str = "check that these are the brokers (--kafka, \
 pub struct NodeHealth {
     /// 1 if Kafka is reachable, otherwise 0.
     reaches_kafka: IntGauge,
+    used_ratio: Gauge,
     /// When the result of a check was last logged. `None` before the first check.
     logged_at: Mutex<Option<Instant>>,
     /// Set later, because the sessions need the registry, which needs this object.
@@ -46,15 +47,21 @@ pub struct NodeHealth {
 }
 
 impl NodeHealth {
-    /// Registers the metric that shows whether Kafka is reachable.
+    /// Registers the metrics that show whether Kafka is reachable, and how full the node is.
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let reaches_kafka = IntGauge::new(
             "sluice_kafka_reachable",
             "1 if a Kafka broker responded to the last check of this node, which checks every two seconds",
         )?;
         registry.register(Box::new(reaches_kafka.clone()))?;
+        let used_ratio = Gauge::new(
+            "sluice_capacity_used_ratio",
+            "Use of open files or threads, whichever is higher. Above 1, new sessions are refused",
+        )?;
+        registry.register(Box::new(used_ratio.clone()))?;
         Ok(Self {
             reaches_kafka,
+            used_ratio,
             logged_at: Mutex::default(),
             ownership: OnceLock::new(),
         })
@@ -68,9 +75,12 @@ impl NodeHealth {
         }
     }
 
-    /// Checks Kafka at regular intervals, forever.
+    /// Checks Kafka, and how full the node is, at regular intervals, forever.
     pub async fn watch_kafka(&self, kafka: &Kafka, bootstrap_servers: &str) {
         loop {
+            let ownership = self.ownership.get();
+            self.used_ratio
+                .set(ownership.map_or(0.0, Ownership::used_ratio));
             self.record_check(kafka.check().await, bootstrap_servers);
             let is_reached = self.reaches_kafka();
             sleep(if is_reached {
@@ -168,8 +178,8 @@ mod tests {
             );
             assert_eq!(node_health.reaches_kafka(), reached);
             let shown = registry.gather();
-            assert_eq!(shown[0].name(), "sluice_kafka_reachable");
-            let value = shown[0].get_metric()[0].get_gauge().get_value();
+            assert_eq!(shown[1].name(), "sluice_kafka_reachable");
+            let value = shown[1].get_metric()[0].get_gauge().get_value();
             assert_eq!(value, f64::from(reached));
         }
         tokio::time::advance(OUTAGE_LOG_INTERVAL).await;

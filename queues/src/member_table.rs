@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
-use sluice_runtime::{Budget, Capacity, Reservation};
+use sluice_runtime::{Budget, Capacity, Demand, Reservation};
 use sluice_types::{GroupId, Limit, PrincipalName};
 use tokio::runtime::Handle;
 use tokio::time::interval;
@@ -35,7 +35,7 @@ struct ShareMembers {
 struct Place {
     member: Arc<ShareMember>,
     /// Counts for the principal whose request has started the member. Others use it for free.
-    _reservations: [Reservation; 2],
+    _reservation: Reservation,
 }
 
 impl ShareMembers {
@@ -90,14 +90,14 @@ impl ShareMemberTable {
             .of(principal)
             .reserve(1)
             .map_err(|_| Error::LimitReached(Limit::QueuesPerNode))?;
-        // One connection for its messages, and one for the other requests of its Kafka user.
-        let open_files = Capacity::of_process().reserve_per_broker(2, principal);
-        let open_files = open_files.map_err(Error::LimitReached)?;
+        // Its two connections to each broker are fewer than those of a Kafka client.
+        let admission = Capacity::of_process().admit(Demand::NEW);
+        let _admission = admission.map_err(Error::LimitReached)?;
         let member = Arc::new(start(&self.runtime)?);
         let of_queue = members.by_queue.entry(queue.name.clone()).or_default();
         of_queue.push(Place {
             member: member.clone(),
-            _reservations: [reservation, open_files],
+            _reservation: reservation,
         });
         Ok(member)
     }

@@ -11,9 +11,9 @@
 //!    the admin port, the volume, a few connections of each port -----^
 //! ```
 //! A Kafka client opens its threads and connections after it was admitted. Until a measurement
-//! shows them, it counts with the most that it can need.
+//! shows them, it counts with the most that it can need, but only against other Kafka clients.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
@@ -26,6 +26,10 @@ use crate::{Budget, Deadline, Reservation};
 
 /// How long a Kafka client may need for its connections after it has started.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// How long a Kafka client counts as starting at most. The rebalance for which a session waits may
+/// itself wait for sessions that are not admitted yet.
+const MAX_START_TIME: Duration = Duration::from_secs(5);
 
 /// The longest and the shortest time between measurements. Before Linux 6.2, one takes
 /// milliseconds.
@@ -50,6 +54,8 @@ pub struct Resources {
 pub struct Demand {
     /// New work leaves room for the requests and producers of the work that the node has.
     pub is_new: bool,
+    /// Sessions start in large numbers, so other clients do not wait for them to be measured.
+    pub is_session: bool,
     /// The sessions of this node. The client of each needs a connection.
     pub sessions: u64,
     /// How much must stay free, in percent of what these sessions use.
@@ -64,8 +70,14 @@ impl Demand {
     /// For work that the cluster has already accepted.
     pub const NEEDED: Self = Self {
         is_new: false,
+        is_session: false,
         sessions: 0,
         spare_percent: 0,
+    };
+    /// For a session that the cluster has already accepted.
+    pub const TAKEOVER: Self = Self {
+        is_session: true,
+        ..Self::NEEDED
     };
 }
 
@@ -85,24 +97,30 @@ struct State {
     /// What is in use, without the accepted connections.
     measured: Resources,
     measured_at: Option<Instant>,
-    /// The open files of `measured` and `starting`.
+    /// The open files of `measured`.
     reserved: Reservation,
     /// The addresses for which a Kafka client can have a thread.
     brokers: u64,
-    /// The number of admitted Kafka clients that `measured` may not include.
-    starting: u64,
-    /// When those of them have started that no longer have an [`Admission`].
-    started_at: VecDeque<Instant>,
+    /// The admitted Kafka clients that `measured` may not include, by their number.
+    starting: BTreeMap<u64, StartingClient>,
+    admissions: u64,
+}
+
+struct StartingClient {
+    is_session: bool,
+    settled_at: Instant,
 }
 
 /// Keeps room for a Kafka client. Drop it when the client knows which brokers it needs.
 #[derive(Default)]
-pub struct Admission(Option<&'static Capacity>);
+pub struct Admission(Option<(&'static Capacity, u64)>);
 
 impl Drop for Admission {
     fn drop(&mut self) {
-        if let Some(capacity) = self.0 {
-            capacity.state.lock().started_at.push_back(Instant::now());
+        if let Some((capacity, number)) = self.0
+            && let Some(client) = capacity.state.lock().starting.get_mut(&number)
+        {
+            client.settled_at = client.settled_at.min(Instant::now() + SETTLE_TIME);
         }
     }
 }
@@ -116,11 +134,6 @@ impl State {
             open_files: 3 * (self.brokers + 2),
             threads: self.brokers + 4,
         }
-    }
-
-    fn reserve(&mut self) {
-        let starting = self.starting * self.client().open_files;
-        self.reserved.set(self.measured.open_files + starting);
     }
 }
 
@@ -139,8 +152,8 @@ impl Capacity {
                 measured_at: None,
                 reserved: open_files.clone().begin(),
                 brokers: 0,
-                starting: 0,
-                started_at: VecDeque::new(),
+                starting: BTreeMap::new(),
+                admissions: 0,
             }),
             open_files,
             connections: Budget::new(u64::MAX, 0, None),
@@ -193,26 +206,11 @@ impl Capacity {
         connection
     }
 
-    /// Returns how many open files the streams, queues or pushes of a principal can still take.
+    /// Returns how many open files the streams or pushes of a principal can still take.
     pub fn free_files(&self, principal: Option<&PrincipalName>) -> u64 {
         let margin = self.step() + 2 * self.state.lock().client().open_files;
         let free = self.open_files.of(principal).headroom();
         free.saturating_sub(margin)
-    }
-
-    /// Reserves this many connections to each broker for new work of a principal.
-    ///
-    /// # Errors
-    /// [`Limit::OpenFiles`].
-    pub fn reserve_per_broker(
-        &self,
-        connections: u64,
-        principal: Option<&PrincipalName>,
-    ) -> Result<Reservation, Limit> {
-        let amount = connections * self.state.lock().brokers;
-        let has_room = amount <= self.free_files(principal);
-        let reserved = has_room.then(|| self.open_files.of(principal).reserve(amount).ok());
-        reserved.flatten().ok_or(Limit::OpenFiles)
     }
 
     /// Admits a Kafka client.
@@ -221,11 +219,19 @@ impl Capacity {
     /// The limit that leaves no room for it, maybe only while other clients start.
     pub fn admit(&'static self, demand: Demand) -> Result<Admission, Limit> {
         let mut state = self.update();
-        self.fit(&state, state.starting + 1, demand)?;
-        state.starting += 1;
-        state.reserve();
+        let is_session = demand.is_session;
+        let starting = state.starting.values();
+        let starting = starting.filter(|it| is_session || !it.is_session).count();
+        self.fit(&state, starting as u64 + 1, demand)?;
+        state.admissions += 1;
+        let (number, settled_at) = (state.admissions, Instant::now() + MAX_START_TIME);
+        let client = StartingClient {
+            is_session,
+            settled_at,
+        };
+        state.starting.insert(number, client);
         self.admitted.notify_one();
-        Ok(Admission(Some(self)))
+        Ok(Admission(Some((self, number))))
     }
 
     /// Like [`admit`](Self::admit), but waits until the deadline while only the clients that are
@@ -257,6 +263,13 @@ impl Capacity {
         self.fit(&self.state.lock(), 1, demand)
     }
 
+    /// Returns how much of the scarcer resource is taken: above 1, [`check`](Self::check) fails.
+    pub fn used_ratio(&self, demand: Demand) -> f64 {
+        let needed = self.needed(&self.state.lock(), 1, demand);
+        let open_files = needed.open_files as f64 / self.open_files.limit() as f64;
+        open_files.max(needed.threads as f64 / self.limits.threads as f64)
+    }
+
     /// Returns whether the Kafka clients have outgrown their room since they were admitted.
     pub fn is_exceeded(&self) -> bool {
         self.fit(&self.state.lock(), 0, Demand::NEEDED).is_err()
@@ -266,27 +279,39 @@ impl Capacity {
     /// connections must be closed.
     pub async fn next_excess(&self) -> u64 {
         let _ = timeout(MAX_INTERVAL, self.admitted.notified()).await;
-        let open = self.update().reserved.amount() + self.connections.used();
+        let state = self.update();
+        // Few clients need all that they can, and the next measurement shows those that do.
+        let starting = state.starting.len() as u64 * state.client().open_files;
+        let starting = starting.min(self.open_files.limit() / 4);
+        let open = state.measured.open_files + starting + self.connections.used();
         open.saturating_sub(self.open_files.limit())
     }
 
     fn update(&self) -> MutexGuard<'_, State> {
         let (mut state, now) = (self.state.lock(), Instant::now());
         if state.measured_at.is_none_or(|at| now >= at + MIN_INTERVAL) {
-            let is_settled = |at: &mut Instant| now >= *at + SETTLE_TIME;
-            while state.started_at.pop_front_if(is_settled).is_some() {
-                state.starting -= 1;
-            }
+            state.starting.retain(|_, client| now < client.settled_at);
             let mut used = (self.measure)();
             used.open_files = used.open_files.saturating_sub(self.connections.used());
             (state.measured, state.measured_at) = (used, Some(now));
-            state.reserve();
+            state.reserved.set(used.open_files);
         }
         state
     }
 
     /// Checks whether this many Kafka clients fit beside what was measured.
     fn fit(&self, state: &State, clients: u64, demand: Demand) -> Result<(), Limit> {
+        let needed = self.needed(state, clients, demand);
+        if needed.open_files > self.open_files.limit() {
+            Err(Limit::OpenFiles)
+        } else if needed.threads > self.limits.threads {
+            Err(Limit::Threads)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn needed(&self, state: &State, clients: u64, demand: Demand) -> Resources {
         let (measured, client, new) = (state.measured, state.client(), u64::from(demand.is_new));
         let needed = |measured: u64, each: u64| {
             let used = measured + clients * each;
@@ -299,12 +324,9 @@ impl Capacity {
         let open_files = needed(measured.open_files, client.open_files)
             + connections.max(demand.sessions)
             + new * self.step();
-        if open_files > self.open_files.limit() {
-            Err(Limit::OpenFiles)
-        } else if needed(measured.threads, client.threads) + POOL_THREADS > self.limits.threads {
-            Err(Limit::Threads)
-        } else {
-            Ok(())
+        Resources {
+            open_files,
+            threads: needed(measured.threads, client.threads) + POOL_THREADS,
         }
     }
 }
@@ -339,7 +361,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_count_with_the_most_that_they_can_need_until_they_are_measured() {
         let (capacity, used) = process(4_096, u64::MAX);
-        let admit = || capacity.wait_to_admit(|| Demand::NEW, Deadline::after(10 * SETTLE_TIME));
+        let admit = || capacity.wait_to_admit(|| Demand::NEW, Deadline::after(2 * SETTLE_TIME));
         let starting = admit_all(capacity, Demand::NEW);
         assert_eq!(starting.len(), 37);
         assert_eq!(admit().await.err(), Some(Limit::OpenFiles));
@@ -366,7 +388,22 @@ mod tests {
             sleep(MIN_INTERVAL).await;
             capacity.next_excess().await;
             assert_eq!(capacity.is_exceeded(), is_exceeded);
+            assert!((1.0..1.1).contains(&capacity.used_ratio(Demand::NEEDED)));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_takeover_delays_only_other_sessions_and_not_for_long() {
+        let (capacity, _) = process(4_096, u64::MAX);
+        let free = capacity.free_files(None);
+        let joining = admit_all(capacity, Demand::TAKEOVER);
+        assert_eq!(joining.len(), 40);
+        let _connections: Vec<_> = (0..2_000).map(|_| capacity.count_connection()).collect();
+        assert_eq!(capacity.next_excess().await, 0);
+        assert_eq!(capacity.free_files(None), free);
+        assert!(capacity.admit(Demand::NEW).is_ok());
+        sleep(MAX_START_TIME).await;
+        assert_eq!(admit_all(capacity, Demand::TAKEOVER).len(), 40);
     }
 
     #[tokio::test(start_paused = true)]
@@ -376,7 +413,7 @@ mod tests {
         used.lock().open_files = 3_840;
         let _admission = capacity.admit(Demand::NEW).unwrap();
         assert_eq!(capacity.next_excess().await, 96);
-        let _requests = capacity.open_files().clone().reserve(3_500).unwrap();
+        let _requests = capacity.open_files().clone().reserve(3_600).unwrap();
         assert_eq!(capacity.admit(Demand::NEW).err(), Some(Limit::OpenFiles));
         assert_eq!(capacity.free_files(None), 0);
     }

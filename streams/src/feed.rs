@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_kafka::{Error as KafkaError, Kafka, LogEvent, TopicLog, TopicTail};
-use sluice_runtime::{Budget, Deadline, Reservation, ResponseBudget};
+use sluice_runtime::{Budget, Deadline, Demand, Reservation, ResponseBudget};
 use sluice_types::{KafkaIdentity, PrincipalName, TopicName};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
@@ -327,7 +327,7 @@ fn read(
     log: &TopicLog,
     positions: &[(usize, i64)],
 ) -> Result<(), KafkaError> {
-    let mut reader = log.open_reader(FETCH_WAIT)?;
+    let mut reader = log.open_reader(FETCH_WAIT, Demand::NEW)?;
     reader.assign(positions)?;
     let (mut pause_end, mut max_bytes) = (Instant::now(), 1);
     loop {

@@ -39,6 +39,7 @@ impl<H: SessionHost> Core<H> {
         };
         let for_others = own.map_or(0, |own| 100 * (own + 1) / (all + 1));
         Demand {
+            is_session: true,
             sessions: all,
             spare_percent: for_others.max(for_takeover),
             ..Demand::NEW
@@ -47,15 +48,24 @@ impl<H: SessionHost> Core<H> {
 }
 
 impl<H: SessionHost> Ownership<H> {
-    /// Returns whether this node has the open files and threads for a new session.
+    /// Returns whether this node has the open files and threads to take over a session, and for its
+    /// requests.
     pub fn has_room(&self) -> bool {
-        let demand = self.core.demand(&Caller::UNRESTRICTED);
+        let demand = Demand {
+            spare_percent: 0,
+            ..self.core.demand(&Caller::UNRESTRICTED)
+        };
         Capacity::of_process().check(demand).is_ok()
+    }
+
+    /// Returns how full this node is: above 1, it lacks the open files or threads for a new session.
+    pub fn used_ratio(&self) -> f64 {
+        Capacity::of_process().used_ratio(self.core.demand(&Caller::UNRESTRICTED))
     }
 }
 
 /// Moves sessions to nodes that have room, if this one has none: those that it could not open, and a
-/// few idle ones if its Kafka clients have grown too large.
+/// few others, preferably idle ones, if its Kafka clients have grown too large.
 pub(super) async fn relieve<H: SessionHost>(core: &Arc<Core<H>>, nodes: &dyn Destinations) {
     let capacity = Capacity::of_process();
     if capacity.check(Demand::NEEDED).is_ok() {
@@ -64,10 +74,10 @@ pub(super) async fn relieve<H: SessionHost>(core: &Arc<Core<H>>, nodes: &dyn Des
     let count = if capacity.is_exceeded() { MAX_MOVES } else { 0 };
     let idle: HashSet<_> = core.tracker().longest_idle(count).into_iter().collect();
     let mut sessions = core.registry.owned_by(&core.identity.node());
-    sessions.retain(|session| {
-        let must_move = idle.contains(&session.id) || core.running_session(session).is_none();
-        must_move && !core.tracker().is_paused(session.creation_stamp)
-    });
+    sessions.retain(|session| !core.tracker().is_paused(session.creation_stamp));
+    sessions.sort_by_key(|session| !idle.contains(&session.id));
+    let mut moves = 0..count;
+    sessions.retain(|session| core.running_session(session).is_none() || moves.next().is_some());
     if !sessions.is_empty() {
         let ids: Vec<_> = sessions.iter().map(|session| session.id.clone()).collect();
         move_all(core, sessions, nodes.ready_destinations(&ids).await).await;

@@ -106,7 +106,7 @@ impl<H: SessionHost> Core<H> {
     /// # Errors
     /// [`NoQuorum`](SessionError::NoQuorum) without a lease: a process that was frozen or
     /// is cut off may not know that the session has another owner.
-    /// [`NodeFull`](SessionError::NodeFull). Errors of the host.
+    /// [`NodeFull`](SessionError::NodeFull), which leaves the epoch unused. Errors of the host.
     pub(super) fn open(
         &self,
         session: &SessionView,
@@ -123,11 +123,12 @@ impl<H: SessionHost> Core<H> {
             return Err(SessionError::NoQuorum);
         }
         let is_takeover = tracker.may_have_been_opened(session);
+        let admit = || Capacity::of_process().admit(Demand::TAKEOVER);
+        let admission = admission.map_or_else(admit, Ok);
+        let admission = admission.map_err(SessionError::NodeFull)?;
         if !tracker.use_epoch(session, Instant::now()) {
             return Ok(None);
         }
-        let admission = admission.map_or_else(|| Capacity::of_process().admit(Demand::NEEDED), Ok);
-        let admission = admission.map_err(SessionError::NodeFull)?;
         let request = OpenRequest {
             claim: session.claim(),
             creation_stamp: session.creation_stamp,

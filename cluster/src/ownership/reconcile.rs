@@ -24,6 +24,9 @@ use super::session_tracker::{RecoveryStep, SessionTracker};
 /// The maximum time between two comparisons.
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The time until the next attempt to open sessions for which the node had no room.
+const ADMISSION_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Opens and closes sessions to match the registry, until the node stops.
 pub(super) async fn run<H: SessionHost>(
     core: Arc<Core<H>>,
@@ -115,7 +118,7 @@ async fn reconcile<H: SessionHost>(
         leave_group,
         close_unknown,
         close_moved,
-        wake,
+        mut wake,
     } = current_plan(core, rules);
     for (session, missing) in report_denied {
         let missing = join_rights(&missing);
@@ -132,10 +135,11 @@ async fn reconcile<H: SessionHost>(
         deletion::spawn_deletion(core, session, DeleteReason::KafkaUserRemoved);
     }
     if has_lease {
-        for session in &to_open {
-            open(core, session);
+        let had_room = open_all(core, &to_open);
+        if !reopen(core, to_reopen).await || !had_room {
+            let retry_at = Instant::now() + ADMISSION_INTERVAL;
+            wake = Some(wake.map_or(retry_at, |wake| wake.min(retry_at)));
         }
-        reopen(core, to_reopen).await;
     }
     for session in expire {
         tracing::info!(consumer_id = %session.id, epoch = %session.epoch, "a session that was not running expired");
@@ -186,32 +190,35 @@ fn current_plan<H: SessionHost>(core: &Core<H>, rules: &CurrentRules) -> Reconci
     make_plan(&ours, &running, owner, rules, time, &mut tracker, now)
 }
 
-fn open<H: SessionHost>(core: &Core<H>, session: &SessionView) {
-    let (consumer_id, epoch) = (&session.id, session.epoch);
-    match core.open(session, None) {
-        Ok(Some(_)) => tracing::info!(%consumer_id, %epoch, "session opened"),
-        // Without a lease, the session is opened later.
-        Ok(None) | Err(SessionError::ShuttingDown | SessionError::NoQuorum) => {}
-        Err(error) => {
-            tracing::warn!(%consumer_id, %epoch, %error, "session could not be opened");
-            core.tracker().record_end(session, Instant::now());
+/// Opens sessions. Returns `false` if the node has no room for the rest of them.
+fn open_all<H: SessionHost>(core: &Core<H>, sessions: &[SessionView]) -> bool {
+    for session in sessions {
+        let (consumer_id, epoch) = (&session.id, session.epoch);
+        match core.open(session, None) {
+            Ok(Some(_)) => tracing::info!(%consumer_id, %epoch, "session opened"),
+            // Without a lease, the session is opened later.
+            Ok(None) | Err(SessionError::ShuttingDown | SessionError::NoQuorum) => {}
+            Err(SessionError::NodeFull(_)) => return false,
+            Err(error) => {
+                tracing::warn!(%consumer_id, %epoch, %error, "session could not be opened");
+                core.tracker().record_end(session, Instant::now());
+            }
         }
     }
+    true
 }
 
-/// Gives the sessions new epochs with a single command, then opens them.
-async fn reopen<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>) {
+/// Gives the sessions new epochs with a single command, then continues like [`open_all`].
+async fn reopen<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>) -> bool {
     if sessions.is_empty() {
-        return;
+        return true;
     }
     let command = Command::Reopen {
         owner: core.identity.node(),
         claims: sessions.iter().map(|s| (s.id.clone(), s.epoch)).collect(),
     };
     match core.registry.propose(command).await {
-        Ok(CommandOutcome::NewEpochs(opened)) => {
-            opened.iter().for_each(|session| open(core, session))
-        }
+        Ok(CommandOutcome::NewEpochs(opened)) => return open_all(core, &opened),
         Ok(_) => {}
         Err(error) => {
             tracing::warn!(sessions = sessions.len(), %error, "sessions cannot be reopened now");
@@ -222,6 +229,7 @@ async fn reopen<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>) {
                 .for_each(|session| tracker.schedule_retry(session, now));
         }
     }
+    true
 }
 
 /// Returns the rights as a text for the log.

@@ -82,13 +82,14 @@ impl PartitionReader {
         login: &AccountLogin,
         closer: Closer,
         properties: &[(&str, &str)],
+        demand: Demand,
     ) -> Result<Self, Error> {
         let mut client = base_config(config);
         for (key, value) in READER_PROPERTIES.iter().chain(properties) {
             client.set(*key, *value);
         }
         login.apply(&mut client)?;
-        let _admission = super::admit_client(Demand::NEW)?;
+        let _admission = super::admit_client(demand)?;
         let consumer: LibrdkafkaClient<BaseConsumer<_>> =
             LibrdkafkaClient::create(&client, ReaderContext)?;
         let records = RecordQueue::new(consumer.shared())

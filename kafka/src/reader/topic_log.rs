@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use sluice_runtime::Deadline;
+use sluice_runtime::{Deadline, Demand};
 use sluice_types::{
     KafkaIdentity, Offset, PartitionMap, Partitions, RecordRef, Timestamp, TopicId, TopicName,
     TopicPartition,
@@ -122,8 +122,8 @@ impl TopicLog {
     /// its fetches back for `fetch_wait` if there are none. *Blocks.*
     ///
     /// # Errors
-    /// [`Error::KafkaUserUnavailable`], [`Error::Internal`].
-    pub fn open_reader(&self, fetch_wait: Duration) -> Result<LogReader, Error> {
+    /// [`Error::KafkaUserUnavailable`], [`Error::LimitReached`], [`Error::Internal`].
+    pub fn open_reader(&self, fetch_wait: Duration, demand: Demand) -> Result<LogReader, Error> {
         let Kafka { config, closer, .. } = &*self.kafka;
         // The embedded broker responds only after the whole time, also if records arrive.
         let fetch_wait = match config.has_embedded_broker {
@@ -138,7 +138,7 @@ impl TopicLog {
         ];
         let login = &self.account.login;
         Ok(LogReader {
-            reader: PartitionReader::create(config, login, closer.clone(), &properties)?,
+            reader: PartitionReader::create(config, login, closer.clone(), &properties, demand)?,
             topic: self.topic.clone(),
             failures: FetchFailures::default(),
         })

@@ -11,7 +11,7 @@ use sluice_formats::{
     CachedSchemaRegistry, DetachedRecord, KnownSchemas, MessageFormat, PayloadWriter, SchemaId,
 };
 use sluice_runtime::work::{Allowance, Stop};
-use sluice_runtime::{Deadline, HeldBytes, ResponseBudget, WaitingShare};
+use sluice_runtime::{Deadline, Demand, HeldBytes, ResponseBudget, WaitingShare};
 use sluice_types::{
     KafkaIdentity, Limit, Offset, Partitions, PrincipalName, ReadFilter, RecordHeaders, RecordRef,
     TopicName,
@@ -384,6 +384,7 @@ impl TailRead {
             &self.account.login,
             self.inner.kafka.closer.clone(),
             &[],
+            Demand::NEW,
         )
     }
 

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
-use sluice_runtime::{Backoff, BlockingPool, Deadline, Permit, Permits};
+use sluice_runtime::{Backoff, BlockingPool, Deadline, Demand, Permit, Permits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument;
 
 use super::producer::{Failure, STEP_TIMEOUT, TransactionRecord, TransactionalProducer};
 use super::{ConditionalCommit, ConditionalResult};
-use crate::client::{AccountLogin, Closer};
+use crate::client::{AccountLogin, Closer, admit_client};
 use crate::{Compression, Error, ProducerConfig};
 
 /// The most transactions that a pool runs at the same time.
@@ -272,7 +272,11 @@ impl Lease {
         let kept = self.slot.producer.take();
         let opened = match kept.filter(|(used, _)| *used == settings) {
             Some((_, producer)) => Ok(producer),
-            None => self.open(&settings, deadline).await,
+            // Producers that only end a transaction are opened also on a full node.
+            None => match admit_client(Demand::NEEDED) {
+                Ok(_admission) => self.open(&settings, deadline).await,
+                Err(error) => Err(error.into()),
+            },
         };
         let mut producer = match opened {
             Ok(producer) => producer,

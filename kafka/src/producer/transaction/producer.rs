@@ -16,7 +16,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{DeliveryResult, Header, Message, OwnedHeaders};
 use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, TopicPartitionList};
-use sluice_runtime::{Deadline, Demand};
+use sluice_runtime::Deadline;
 use sluice_types::{Offset, Partition, Timestamp, TopicName};
 
 use super::Commits;
@@ -140,7 +140,6 @@ impl TransactionalProducer {
         closer: Closer,
         deadline: Deadline,
     ) -> Result<Self, Failure> {
-        let _admission = client::admit_client(Demand::NEEDED)?;
         config.remove("message.timeout.ms");
         config.remove("queue.buffering.max.ms");
         for (key, value) in PROPERTIES {

@@ -21,7 +21,6 @@ use std::collections::{HashMap, VecDeque};
 use std::mem;
 use std::time::Duration;
 
-use sluice_queues::MAX_HOLD;
 use sluice_runtime::Backoff;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -33,6 +32,9 @@ const ENOUGH_EVIDENCE: u8 = 3;
 
 const MAX_PROBE_PAUSE: Duration = Duration::from_secs(10);
 const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_PROBE_PAUSE);
+
+/// The longest pause if all messages were sent `max_deliveries` times already.
+const MAX_REPEAT_PAUSE: Duration = Duration::from_secs(300);
 
 /// The pause after a new message whose failure may be its own fault.
 const QUICK_PROBE_PAUSE: Duration = Duration::from_millis(50);
@@ -182,6 +184,8 @@ impl Health {
                 };
             }
             self.forget_failures();
+            // The messages may still come back. A success before the outage says nothing about them.
+            self.succeeded_at = None;
             self.end_outage(now);
         }
         // So few that the bad messages of a run do not begin the next outage.
@@ -332,7 +336,7 @@ impl Health {
         if was_sent && attempt.failures >= u32::from(self.max_deliveries) {
             // The messages take turns, so the pauses of each one double.
             let pause = (now - outage.since) / self.failing.len().max(1) as u32;
-            outage.repeat_at = now + pause.clamp(MAX_PROBE_PAUSE, MAX_HOLD);
+            outage.repeat_at = now + pause.clamp(MAX_PROBE_PAUSE, MAX_REPEAT_PAUSE);
         }
         let pause = match kind {
             FailureKind::Refused => Duration::ZERO,

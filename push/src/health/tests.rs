@@ -259,17 +259,33 @@ fn a_run_that_is_too_long_to_remember_ends_too() {
 }
 
 #[test]
-fn a_message_that_fails_for_hours_is_sent_a_few_more_times() {
+fn a_message_that_fails_for_hours_is_sent_every_five_minutes() {
     for kind in [Unavailable, Other] {
         fastrand::seed(1);
         let mut model = Model::new(8, 5);
         model.outage = Some(kind);
         model.write(Body::Good, 1);
         model.run(6 * 3_600);
-        assert!(model.health.is_down() && model.most_extra_failures() <= 12);
+        assert!(model.health.is_down() && model.most_extra_failures() <= 12 + 6 * 12);
         model.outage = None;
-        model.write(Body::Good, 1);
-        model.run_until(5, |it| it.accepted == 2);
+        model.run_until(310, |it| it.accepted == 1);
+    }
+}
+
+#[test]
+fn an_outage_makes_no_dead_letter_although_nothing_is_received_for_a_while() {
+    for kind in [Unavailable, Other] {
+        for mut model in Model::all() {
+            model.write(Body::Good, 2);
+            (model.outage, model.accepts) = (Some(kind), 1);
+            model.run(300);
+            model.run_until(1, |it| it.open.is_empty());
+            model.now += Duration::from_secs(120);
+            model.run(600);
+            assert_eq!(model.dead, [], "{kind:?}");
+            model.outage = None;
+            model.run_until(310, |it| it.accepted == 2);
+        }
     }
 }
 

@@ -17,10 +17,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use sluice_types::{Partition, Timestamp};
 use tokio::time::{sleep, timeout};
 
-use super::entry::{Entry, EntryRules, EntryState, later};
+use super::entry::{Entry, EntryRules, EntryState, between, later};
 use super::letters::stored;
 use super::log::{DeliveryLog, now};
 use super::view::{Schedule, View, Write};
@@ -36,6 +37,12 @@ const KEPT: usize = 1_500;
 const MIN_AHEAD: usize = 1_000;
 const LEAD_TIME: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// For this time around its due time, the member that has lost a message can still claim it for its
+/// worker, unless it is packed.
+const HANDOVER_MARGIN: Duration = Duration::from_secs(5);
+/// How long messages are postponed that cannot be read and hold up a bundle.
+const UNREADABLE_DELAY: Duration = Duration::from_secs(10);
 
 const MAX_MESSAGES: usize = 1_000;
 /// Limits the entries of a bundle, as JSON.
@@ -75,19 +82,53 @@ fn waiting(
         })
 }
 
+fn may_be_handed_over(entry: &Entry, now: Timestamp) -> bool {
+    let is_new = !entry.was_delayed && !entry.is_retry() && entry.origin.is_none();
+    is_new && between(entry.due, now).max(between(now, entry.due)) < HANDOVER_MARGIN
+}
+
 /// Returns the messages to pack, in groups that can share a bundle.
-pub(super) fn surplus(view: &View) -> Vec<Messages> {
+pub(super) fn surplus(view: &View, now: Timestamp) -> Vec<Messages> {
     let mut groups = BTreeMap::<_, Messages>::new();
     if view.waiting() > MAX_WAITING {
         for is_retry in [false, true] {
             let all = waiting(view, is_retry, Timestamp::from_millis(i64::MAX));
-            for (key, entry) in all.skip(KEPT) {
+            for (key, entry) in all.skip(KEPT).filter(|it| !may_be_handed_over(it.1, now)) {
                 let group = groups.entry((is_retry, key.partition.topic, entry.source()));
                 group.or_default().push((key, entry.clone()));
             }
         }
     }
+    if groups.values().map(Vec::len).sum::<usize>() < MAX_MESSAGES {
+        return Vec::new();
+    }
     groups.into_values().collect()
+}
+
+/// Returns the due messages of unreadable partitions, if they can keep a due bundle packed.
+pub(super) fn blocking(
+    view: &View,
+    is_unreadable: impl Fn(PartitionKey) -> bool,
+    now: Timestamp,
+) -> Vec<RecordKey> {
+    if view.due(Schedule::Bundles, now).next().is_none() {
+        return Vec::new();
+    }
+    let due = waiting(view, false, now).chain(waiting(view, true, now));
+    let keys = due.map(|(key, _)| key);
+    let keys = Vec::from_iter(keys.filter(|key| is_unreadable(key.partition)));
+    if keys.len() > MIN_AHEAD {
+        keys
+    } else {
+        Vec::new()
+    }
+}
+
+/// Moves a [`blocking`] message behind all that are due. Returns `None` if it no longer blocks.
+pub(super) fn postpone(entry: Option<&Entry>, rules: EntryRules) -> Option<Entry> {
+    let entry = entry.filter(|it| it.state == EntryState::Waiting && it.due <= rules.now)?;
+    let due = later(rules.now, UNREADABLE_DELAY);
+    Some(entry.clone().with(EntryState::Waiting, due))
 }
 
 /// Returns a bundle that must be unpacked now.
@@ -191,18 +232,19 @@ impl DeliveryLog {
         let (mut changes, mut failures) = (self.watch(), FailureCount::default());
         loop {
             changes.mark_unchanged();
-            let (has_bundles, has_work) = {
+            let (depends_on_time, has_work) = {
                 let view = self.view();
                 let has_bundles = view.scheduled(Schedule::Bundles).next().is_some();
                 let is_due = has_bundles && next_bundle(&view, now()).is_some();
-                (has_bundles, is_due || view.waiting() > MAX_WAITING)
+                let has_work = is_due || !surplus(&view, now()).is_empty();
+                (has_bundles || view.waiting() > MAX_WAITING, has_work)
             };
             if has_work && self.exists() {
                 match self.pack_and_unpack().await {
                     Ok(()) => failures.reset(),
                     Err(error) => sleep(failures.add("cannot move waiting messages", &error)).await,
                 }
-            } else if has_bundles {
+            } else if depends_on_time {
                 let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
             } else {
                 let _ = changes.changed().await;
@@ -212,7 +254,7 @@ impl DeliveryLog {
 
     async fn pack_and_unpack(&self) -> Result<(), Error> {
         self.sync().await?;
-        let groups = surplus(&self.view());
+        let groups = surplus(&self.view(), now());
         let mut packing = Vec::new();
         for mut group in groups {
             while let Some(bundle) = NewBundle::take_from(&mut group) {
@@ -225,6 +267,13 @@ impl DeliveryLog {
             Some(key) => self.unpack(key).await,
             None => Ok(()),
         }
+    }
+
+    /// Keeps the messages of unreadable partitions from holding up the packed ones of others.
+    pub(crate) async fn postpone_unreadable(&self, partitions: &[PartitionKey]) {
+        let keys = blocking(&self.view(), |it| partitions.contains(&it), now());
+        let writes = Vec::from_iter(keys.into_iter().map(|key| self.update(key, postpone)));
+        join_all(writes).await;
     }
 
     pub(crate) fn bundles(&self) -> Vec<RecordKey> {

@@ -282,7 +282,7 @@ impl Entry {
     }
 
     /// Applies a worker's action. A late one counts if nobody else has had the message since, and a
-    /// late acknowledgement if nobody else has it now.
+    /// late acknowledgement if nobody else has it now. Neither counts once the message was packed.
     pub(crate) fn finish(
         &self,
         receipt: ReceiptNumber,

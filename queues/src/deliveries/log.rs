@@ -29,7 +29,8 @@ use crate::{
     Action, Error, Outcome, QueueRegistry, ReceiptNumber, ShareMemberStatus, WorkerRights,
 };
 
-/// See [`View`]. 40 nodes can write [`MAX_BATCH`] records at the same time.
+/// See [`View`]. 40 nodes can write [`MAX_BATCH`] records at the same time, or 8 if each adds a
+/// bundle. Further writes are void, and are tried again.
 const WINDOW: i64 = 10_000;
 /// A write gets no further change when it has this number of records or of bytes.
 pub(super) const MAX_BATCH: usize = 250;

@@ -343,7 +343,7 @@ fn any_number_of_waiting_messages_needs_little_memory_and_comes_in_order() {
     let (mut view, mut contents) = (View::new(spec("jobs"), 2_000, 0), HashMap::new());
     let mut settle = |view: &mut View, now| loop {
         let rules = view.rules(now);
-        for mut group in bundles::surplus(view) {
+        for mut group in bundles::surplus(view, now) {
             while let Some(bundle) = NewBundle::take_from(&mut group) {
                 let write = bundle.pack(view, rules).unwrap();
                 apply_all(view, &encode(view, bundle.key, &write));
@@ -387,6 +387,42 @@ fn any_number_of_waiting_messages_needs_little_memory_and_comes_in_order() {
         }
     }
     assert_eq!(view.unfinished(), 0);
+}
+
+#[test]
+fn an_unreadable_partition_does_not_keep_a_bundle_packed() {
+    let (mut view, rules) = (view(0), view(0).rules(at(9)));
+    for offset in 0..1_001 {
+        append(&mut view, key(offset), &waiting());
+    }
+    let blocking =
+        |view: &View, is_unreadable: bool| bundles::blocking(view, |_| is_unreadable, rules.now);
+    assert!(blocking(&view, true).is_empty());
+    let state = EntryState::Bundle {
+        count: 1,
+        last_due: at(1),
+    };
+    append(&mut view, key(-300), &waiting().with(state, at(1)));
+    assert_eq!(bundles::next_bundle(&view, rules.now), None);
+    assert!(blocking(&view, false).is_empty());
+    for key in blocking(&view, true) {
+        let entry = bundles::postpone(view.get(key), rules).unwrap();
+        append(&mut view, key, &entry);
+    }
+    assert_eq!(bundles::next_bundle(&view, rules.now), Some(key(-300)));
+    assert_eq!(view.waiting(), 1_001);
+}
+
+#[test]
+fn a_message_is_not_packed_while_its_worker_can_still_claim_it() {
+    let mut view = view(0);
+    for offset in 1..=7_000 {
+        append(&mut view, key(offset), &waiting().delayed(at(0)));
+    }
+    let handed_over = waiting().with(EntryState::Waiting, at(61));
+    append(&mut view, key(0), &handed_over);
+    let packed = |second| bundles::surplus(&view, at(second)).concat().len();
+    assert_eq!([60, 62, 70].map(packed), [5_500, 5_500, 5_501]);
 }
 
 #[test]

@@ -157,9 +157,10 @@ impl Claimer<'_> {
         let chosen = self.choose(count);
         let (contents, mut memory) = log.read_content(&chosen).await;
         let (claim, sent_at) = (fastrand::u64(..), Instant::now());
-        let mut claims = Vec::new();
+        let (mut claims, mut has_failed) = (Vec::new(), false);
         for (key, content) in contents {
             if let Content::Failed(error) = content {
+                has_failed = true;
                 if self
                     .paused
                     .insert(key.partition, sent_at + PARTITION_PAUSE)
@@ -230,6 +231,10 @@ impl Claimer<'_> {
         };
         memory.release();
         context.update(|state, now| state.claimed(claim, messages, sent_at, now));
+        if has_failed {
+            let partitions = Vec::from_iter(self.paused.keys().copied());
+            log.postpone_unreadable(&partitions).await;
+        }
     }
 }
 

@@ -166,7 +166,8 @@ impl PushWorkload {
         for letter in &letters {
             assert_eq!(letter.text(), "bad", "{letter:?}");
             let message = crate::queue_checker::original(letter).expect("it has its origin");
-            // When the endpoint closes its connections, it may not have read a request yet.
+            // When the endpoint closes its connections, it may not have read a request yet. Push
+            // cannot tell that from a crash caused by the message, so the delivery counts.
             assert!(
                 attempts[&message].len() + 1 >= MAX_DELIVERIES as usize,
                 "{letter:?}"

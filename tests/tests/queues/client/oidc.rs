@@ -11,7 +11,7 @@ use super::{QueueClient, queue, topic};
 const TOKEN_LIFETIME: Duration = Duration::from_secs(15);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_need_the_right_secret_and_issuer_and_are_renewed_on_the_same_connection() {
+async fn tokens_need_the_right_secret_and_issuer_and_are_renewed() {
     let issuer = TestTokenIssuer::start().await.unwrap();
     let stranger = TestTokenIssuer::start().await.unwrap();
     issuer.set_client("admin", "right", TOKEN_LIFETIME);

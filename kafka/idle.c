@@ -16,6 +16,9 @@
  * librdkafka's structure for a broker takes 6 kB. So this consumer has one only for the replicas of
  * its topics, for brokers that it asks by id, and for a few others. It adds the rest if it has had no
  * connection for two seconds.
+ *
+ * A *spare* broker has none of the consumer's partitions. Only a few of them have a connection or
+ * attempt one, and the others have no thread. This also holds for consumers that never become idle.
  */
 
 #include "rdkafka_int.h"
@@ -25,6 +28,10 @@
 
 /* The consumer knows at least this many brokers, which it can ask for metadata. */
 #define MIN_BROKERS 3
+
+/* The most spare brokers that stay connected, and that are tried at once if none is. */
+#define MAX_SPARE_CONNECTIONS 2
+#define MAX_ATTEMPTS 4
 
 #define MILLISECOND ((rd_ts_t)1000)
 #define SECOND (1000 * MILLISECOND)
@@ -149,7 +156,75 @@ void sluice_forget_brokers(rd_kafka_t *rk) {
         STORE(rk->rk_idle.broker_count, 0);
 }
 
+/* Spare brokers */
+
+static rd_bool_t is_spare(rd_kafka_broker_t *rkb) {
+        return rkb->rkb_source == RD_KAFKA_LEARNED && LOAD(rkb->rkb_toppar_cnt) == 0;
+}
+
+/* Counts those that have a thread, or only the connected ones. */
+static int count_spare_brokers(rd_kafka_t *rk, rd_bool_t must_be_up) {
+        rd_kafka_broker_t *rkb;
+        int count = 0;
+
+        TAILQ_FOREACH(rkb, &rk->rk_brokers, rkb_link)
+                count += is_spare(rkb) && rd_atomic32_get(&rkb->rkb_has_thread) &&
+                         (!must_be_up || rkb->rkb_state == RD_KAFKA_BROKER_STATE_UP);
+        return count;
+}
+
+rd_bool_t sluice_has_enough_attempts(rd_kafka_t *rk) {
+        return rk->rk_sluice.is_enabled && count_spare_brokers(rk, rd_false) >= MAX_ATTEMPTS;
+}
+
+int sluice_filter_spare_broker(rd_kafka_broker_t *rkb, void *unused) {
+        return is_spare(rkb) && !rd_atomic32_get(&rkb->rkb_has_thread);
+}
+
+void sluice_await_broker(rd_kafka_t *rk, int32_t id, rd_bool_t is_awaited) {
+        rd_kafka_broker_t *rkb = rd_kafka_broker_find_by_nodeid(rk, id);
+
+        if (rkb) {
+                STORE(rkb->rkb_idle.awaited_until, is_awaited ? rd_clock() + MAX_SLEEP : 0);
+                rd_kafka_broker_destroy(rkb);
+        }
+}
+
+static rd_bool_t is_connection_surplus(rd_kafka_broker_t *rkb, rd_ts_t now) {
+        rd_kafka_t *rk = rkb->rkb_rk;
+        int count;
+
+        if (!rk->rk_sluice.is_enabled || !is_spare(rkb) || rkb->rkb_state != RD_KAFKA_BROKER_STATE_UP ||
+            now < LOAD(rkb->rkb_idle.awaited_until) || rd_atomic32_get(&rkb->rkb_persistconn.coord) > 0 ||
+            rd_kafka_bufq_cnt(&rkb->rkb_waitresps) > 0 || rd_kafka_bufq_cnt(&rkb->rkb_outbufs) > 0 ||
+            rd_kafka_bufq_cnt(&rkb->rkb_retrybufs) > 0 || rd_kafka_q_len(rkb->rkb_ops) > 0)
+                return rd_false;
+        rd_kafka_rdlock(rk);
+        count = count_spare_brokers(rk, rd_true);
+        rd_kafka_rdunlock(rk);
+        return count > MAX_SPARE_CONNECTIONS;
+}
+
+void sluice_retry_threads(rd_kafka_t *rk) {
+        rd_kafka_broker_t *rkb;
+
+        rd_kafka_rdlock(rk);
+        TAILQ_FOREACH(rkb, &rk->rk_brokers, rkb_link)
+                rd_kafka_broker_retry_start(rkb);
+        rd_kafka_rdunlock(rk);
+        if ((rkb = rd_kafka_broker_internal(rk))) {
+                rd_kafka_broker_retry_start(rkb);
+                rd_kafka_broker_destroy(rkb);
+        }
+}
+
 /* The threads of the brokers */
+
+static void disconnect(rd_kafka_broker_t *rkb, const char *reason) {
+        /* With this error, librdkafka does not ask for metadata, which would end the next long fetch. */
+        rkb->rkb_c.skip_broker_down = rd_true;
+        rd_kafka_broker_fail(rkb, LOG_DEBUG, RD_KAFKA_RESP_ERR__DESTROY_BROKER, "%s", reason);
+}
 
 /* Whether a request waits behind the fetch that was sent. */
 static rd_bool_t is_request_blocked(rd_kafka_broker_t *rkb) {
@@ -166,9 +241,7 @@ static void replace_connection(rd_kafka_broker_t *rkb, rd_ts_t now) {
 
         rd_kafka_bufq_init(&unsent);
         rd_kafka_bufq_concat(&unsent, &rkb->rkb_outbufs);
-        /* With this error, librdkafka does not ask for metadata, which would end the next long fetch. */
-        rkb->rkb_c.skip_broker_down = rd_true;
-        rd_kafka_broker_fail(rkb, LOG_DEBUG, RD_KAFKA_RESP_ERR__DESTROY_BROKER, "Ending a long fetch");
+        disconnect(rkb, "Ending a long fetch");
         rd_kafka_bufq_concat(&rkb->rkb_outbufs, &unsent);
         rd_kafka_bufq_connection_reset(rkb, &rkb->rkb_outbufs);
         rkb->rkb_ts_fetch_backoff         = 0;
@@ -189,6 +262,11 @@ rd_bool_t sluice_check_activity(rd_kafka_broker_t *rkb, rd_ts_t now) {
         rd_bool_t is_partition_blocked = rd_false;
         rd_kafka_toppar_t *rktp;
 
+        if (is_connection_surplus(rkb, now)) {
+                rkb->rkb_persistconn.internal = 0;
+                disconnect(rkb, "Closing an unused connection");
+                return rd_true;
+        }
         if (!LOAD(rk->rk_idle.is_enabled))
                 return rd_false;
         /* This needs no locks: whoever changes the state of a partition causes another round. */
@@ -225,14 +303,27 @@ static rd_bool_t does_record_end_fetch(rd_kafka_broker_t *rkb) {
                                               rd_kafka_broker_ApiVersion_at_least(rkb, RD_KAFKAP_Fetch, 14));
 }
 
+/* Such a batch gives way to those of other consumers only when a fetch is planned. */
+static rd_bool_t holds_large_batch(rd_kafka_broker_t *rkb) {
+        rd_kafka_toppar_t *rktp;
+
+        CIRCLEQ_FOREACH(rktp, &rkb->rkb_active_toppars, rktp_activelink)
+                if (rktp->rktp_sluice.large_read_at && rd_kafka_q_size(rktp->rktp_fetchq) > 0)
+                        return rd_true;
+        return rd_false;
+}
+
 int sluice_fetch_wait(rd_kafka_broker_t *rkb, int usual_ms, rd_ts_t now) {
         struct sluice_idle_broker *broker = &rkb->rkb_idle;
         rd_kafka_t *rk                    = rkb->rkb_rk;
         rd_ts_t wait                      = usual_ms * MILLISECOND;
         rd_kafka_toppar_t *rktp;
 
-        /* A shorter wait means that a partition was left out. */
+        /* A shorter wait means that a partition was left out. A request that was sent before a long
+         * fetch would fail if the connection is replaced. */
         if (wait == usual_wait(rk) && is_idle(rk, now) && now >= broker->no_long_fetch_until &&
+            rd_kafka_bufq_cnt(&rkb->rkb_waitresps) == 0 && rd_kafka_bufq_cnt(&rkb->rkb_outbufs) == 0 &&
+            !holds_large_batch(rkb) &&
             does_record_end_fetch(rkb)) {
                 const rd_ts_t reauth = rd_kafka_timer_next(&rk->rk_timers, &rkb->rkb_sasl_reauth_tmr, 1);
                 /* The request keeps its timeout, so a lost broker is noticed as soon as before. */

@@ -292,7 +292,7 @@ impl KafkaConsumer {
     }
 
     /// Looks up offsets in the logs through this consumer. While it fetches records, a response may
-    /// have to wait for the running fetch, up to half a second.
+    /// have to wait for the running fetch, up to half a second, or for a new connection.
     pub(crate) fn offset_lookup(&self) -> OffsetLookup<'_, CallbackContext> {
         OffsetLookup::new(self.consumer())
     }

@@ -43,6 +43,8 @@ mod tests {
 
     use rdkafka::config::RDKafkaLogLevel;
     use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+    #[cfg(target_os = "linux")]
+    use rdkafka::error::RDKafkaErrorCode;
     use rdkafka::mocking::MockCluster;
     use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
     use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -95,6 +97,58 @@ mod tests {
         while client.poll(Duration::from_millis(100)).is_some() {}
         let threads = client.context().0.load(Ordering::Relaxed);
         assert!((2..10).contains(&threads), "{threads}");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn an_outage_and_requests_to_all_brokers_leave_few_threads() {
+        // No other test has brokers with these ids, after which the threads are named.
+        let ids = BROKERS + 1..=2 * BROKERS;
+        let cluster = MockCluster::new(2 * BROKERS).unwrap();
+        cluster.create_topic(TOPIC, 1, 1).unwrap();
+        let servers = cluster.bootstrap_servers();
+        let consumer: BaseConsumer = ClientConfig::new()
+            .set("bootstrap.servers", servers.split(',').next().unwrap())
+            .set("group.id", "unused")
+            .set("reconnect.backoff.ms", "20")
+            .create()
+            .unwrap();
+        let consumer = Arc::new(consumer);
+        let queue = RecordQueue::new(consumer.clone()).unwrap();
+        let threads = || {
+            let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+            let names =
+                tasks.filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok());
+            names
+                .filter_map(|name| name.trim().strip_prefix("rdk:broker")?.parse::<i32>().ok())
+                .filter(|id| ids.contains(id))
+                .count()
+        };
+        let wait_for_threads = |limit: usize| {
+            let started = Instant::now();
+            while threads() > limit {
+                assert!(started.elapsed() < TIMEOUT, "{} threads", threads());
+                queue.poll(Duration::from_millis(10));
+            }
+        };
+        for broker in ids.clone() {
+            leaders_known_to(consumer.client(), broker, TOPIC, TIMEOUT).unwrap();
+        }
+        wait_for_threads(2);
+
+        (1..=2 * BROKERS).for_each(|broker| cluster.broker_down(broker).unwrap());
+        let started = Instant::now();
+        // This error shows that the consumer has tried each broker.
+        while !matches!(
+            queue.poll(Duration::from_millis(10)),
+            Some(QueueEvent::Failed {
+                error: RDKafkaErrorCode::AllBrokersDown,
+                ..
+            })
+        ) {
+            assert!(started.elapsed() < TIMEOUT, "the outage is not reported");
+        }
+        wait_for_threads(4);
     }
 
     #[test]

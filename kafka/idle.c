@@ -181,6 +181,30 @@ int sluice_filter_spare_broker(rd_kafka_broker_t *rkb, void *unused) {
         return is_spare(rkb) && !rd_atomic32_get(&rkb->rkb_has_thread);
 }
 
+int sluice_filter_failed_broker(rd_kafka_broker_t *rkb, void *unused) {
+        return rd_atomic32_get(&rkb->rkb_down_reported);
+}
+
+void sluice_report_outage(rd_kafka_t *rk) {
+        rd_kafka_broker_t *rkb;
+        int failed_spares = 0, untried = 0;
+
+        if (!rk->rk_sluice.is_enabled || rd_kafka_terminating(rk))
+                return;
+        rd_kafka_rdlock(rk);
+        TAILQ_FOREACH(rkb, &rk->rk_brokers, rkb_link) {
+                if (is_spare(rkb))
+                        failed_spares += rd_atomic32_get(&rkb->rkb_down_reported);
+                else if (!RD_KAFKA_BROKER_IS_LOGICAL(rkb))
+                        untried += !rd_atomic32_get(&rkb->rkb_down_reported);
+        }
+        rd_kafka_rdunlock(rk);
+        /* The next connection resets the time of the report. */
+        if (untried == 0 && failed_spares >= MAX_ATTEMPTS && rd_atomic32_get(&rk->rk_broker_up_cnt) == 0 &&
+            rd_atomic64_cas(&rk->rk_last_all_brokers_down_reported_ts, 0, rd_clock()))
+                rd_kafka_op_err(rk, RD_KAFKA_RESP_ERR__ALL_BROKERS_DOWN, "All brokers that were tried are down");
+}
+
 void sluice_await_broker(rd_kafka_t *rk, int32_t id, rd_bool_t is_awaited) {
         rd_kafka_broker_t *rkb = rd_kafka_broker_find_by_nodeid(rk, id);
 

@@ -52,12 +52,14 @@ rd_ts_t sluice_broker_wakeup(struct rd_kafka_broker_s *rkb, rd_ts_t usual);
 /* Returns the number of brokers in the latest metadata. */
 int sluice_broker_count(struct rd_kafka_s *rk);
 
-/* These three need the client's lock. */
+/* These four need the client's lock. */
 
 /* Whether no further spare broker may get a thread for an attempt to reach the cluster. */
 rd_bool_t sluice_has_enough_attempts(struct rd_kafka_s *rk);
 /* Whether this is a spare broker without a thread. */
 int sluice_filter_spare_broker(struct rd_kafka_broker_s *rkb, void *unused);
+/* Whether this broker has failed since any connection last came up. */
+int sluice_filter_failed_broker(struct rd_kafka_broker_s *rkb, void *unused);
 /* Keeps a new connection open for a request that is only sent once the broker is up. */
 void sluice_await_broker(struct rd_kafka_s *rk, int32_t id, rd_bool_t is_awaited);
 
@@ -68,6 +70,9 @@ void sluice_update_brokers(struct rd_kafka_s *rk, const struct rd_kafka_metadata
 /* Adds the broker with this id if it was left out, or all such brokers for -1. */
 void sluice_add_brokers(struct rd_kafka_s *rk, int32_t id);
 void sluice_forget_brokers(struct rd_kafka_s *rk);
+/* Reports ALL_BROKERS_DOWN without waiting for all spare brokers, which takes minutes if they are
+ * silent. */
+void sluice_report_outage(struct rd_kafka_s *rk);
 /* Starts the threads that could not be created when their brokers got work. */
 void sluice_retry_threads(struct rd_kafka_s *rk);
 

@@ -91,7 +91,12 @@ impl ShareMemberTable {
             .reserve(1)
             .map_err(|_| Error::LimitReached(Limit::QueuesPerNode))?;
         // Its two connections to each broker are fewer than those of a Kafka client.
-        let admission = Capacity::of_process().admit(Demand::NEW);
+        let capacity = Capacity::of_process();
+        let of_principal = reservation.budget().used_in_share().unwrap_or(0);
+        if of_principal > 1 && !capacity.is_within_share(2 * of_principal, principal) {
+            return Err(Error::LimitReached(Limit::QueuesPerNode));
+        }
+        let admission = capacity.admit(Demand::NEW);
         let _admission = admission.map_err(Error::LimitReached)?;
         let member = Arc::new(start(&self.runtime)?);
         let of_queue = members.by_queue.entry(queue.name.clone()).or_default();

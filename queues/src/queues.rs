@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, join_all};
-use sluice_runtime::Budget;
+use sluice_runtime::{Budget, Capacity, Demand};
 use sluice_types::{
     GroupId, KafkaUserName, Limit, Offset, Partition, PrincipalName, QueueSpec, TopicName,
     TopicPartition,
@@ -32,6 +32,9 @@ const KEEP_LOG: Duration = Duration::from_secs(60);
 
 /// How long other nodes need to read of a purge, and to give up the messages that they have fetched.
 const PURGE_TIME: Duration = Duration::from_millis(1_500);
+
+/// The time between attempts to start a member while other Kafka clients start.
+const ADMISSION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The response of Kafka. It is boxed, so that the compiler does not compile the Kafka client again
 /// for each crate that awaits a response.
@@ -163,7 +166,17 @@ impl Queues {
         }
         let principal = request.memory.as_ref().and_then(Budget::principal);
         loop {
-            let member = inner.member(queue, principal)?;
+            let member = match inner.member(queue, principal) {
+                // Only the Kafka clients that are starting leave no room.
+                Err(Error::LimitReached(Limit::OpenFiles | Limit::Threads))
+                    if Instant::now() + ADMISSION_INTERVAL < request.wait_until
+                        && Capacity::of_process().check(Demand::NEW).is_ok() =>
+                {
+                    sleep(ADMISSION_INTERVAL).await;
+                    continue;
+                }
+                found => found?,
+            };
             // A member that has just ended is replaced.
             if let Some(received) = member.receive(request.clone()).await {
                 return received;

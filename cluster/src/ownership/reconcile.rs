@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use sluice_actors::{EndReason, SessionEnd, SessionError};
 use sluice_raft::{Command, CommandOutcome, SessionView};
-use sluice_runtime::Deadline;
+use sluice_runtime::{Capacity, Deadline, Demand};
 use sluice_types::{Claim, ConsumerId, CreationStamp, Epoch, Right, Timestamp};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,8 +24,11 @@ use super::session_tracker::{RecoveryStep, SessionTracker};
 /// The maximum time between two comparisons.
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time until the next attempt to open sessions for which the node had no room.
+/// The time until the next attempt to open sessions that wait for other sessions to start.
 const ADMISSION_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The minimum time between two warnings about sessions for which the node has no room.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Opens and closes sessions to match the registry, until the node stops.
 pub(super) async fn run<H: SessionHost>(
@@ -38,10 +41,11 @@ pub(super) async fn run<H: SessionHost>(
     let rules = rules_changes.borrow_and_update().clone();
     // Nothing shows how old the file is with which the node has started.
     let mut rules = CurrentRules::new(rules, Timestamp::from_millis(0));
+    let mut next_warning = Instant::now();
     loop {
         // Read before the comparison, so that a new lease wakes the loop.
         let has_lease = !core.identity.remaining_lease().is_zero();
-        let wake = reconcile(&core, &rules, has_lease).await;
+        let wake = reconcile(&core, &rules, has_lease, &mut next_warning).await;
         let wake = wake.unwrap_or_else(|| Instant::now() + MAX_INTERVAL);
         tokio::select! {
             () = core.wait_until_stopped() => return,
@@ -104,6 +108,7 @@ async fn reconcile<H: SessionHost>(
     core: &Arc<Core<H>>,
     rules: &CurrentRules,
     has_lease: bool,
+    next_warning: &mut Instant,
 ) -> Option<Instant> {
     if core.is_stopping() {
         return None;
@@ -135,10 +140,24 @@ async fn reconcile<H: SessionHost>(
         deletion::spawn_deletion(core, session, DeleteReason::KafkaUserRemoved);
     }
     if has_lease {
-        let had_room = open_all(core, &to_open);
-        if !reopen(core, to_reopen).await || !had_room {
-            let retry_at = Instant::now() + ADMISSION_INTERVAL;
-            wake = Some(wake.map_or(retry_at, |wake| wake.min(retry_at)));
+        let waiting = open_all(core, &to_open) + reopen(core, to_reopen).await;
+        if waiting > 0 {
+            let now = Instant::now();
+            match Capacity::of_process().check(Demand::NEEDED) {
+                Ok(()) => {
+                    let retry_at = now + ADMISSION_INTERVAL;
+                    wake = Some(wake.map_or(retry_at, |wake| wake.min(retry_at)));
+                }
+                Err(limit) if now >= *next_warning => {
+                    *next_warning = now + WARNING_INTERVAL;
+                    tracing::warn!(
+                        sessions = waiting,
+                        limit = limit.name(),
+                        "sessions wait because this node has no room for them"
+                    );
+                }
+                Err(_) => {}
+            }
         }
     }
     for session in expire {
@@ -190,28 +209,28 @@ fn current_plan<H: SessionHost>(core: &Core<H>, rules: &CurrentRules) -> Reconci
     make_plan(&ours, &running, owner, rules, time, &mut tracker, now)
 }
 
-/// Opens sessions. Returns `false` if the node has no room for the rest of them.
-fn open_all<H: SessionHost>(core: &Core<H>, sessions: &[SessionView]) -> bool {
-    for session in sessions {
+/// Opens sessions. Returns for how many of them the node has no room.
+fn open_all<H: SessionHost>(core: &Core<H>, sessions: &[SessionView]) -> usize {
+    for (index, session) in sessions.iter().enumerate() {
         let (consumer_id, epoch) = (&session.id, session.epoch);
         match core.open(session, None) {
             Ok(Some(_)) => tracing::info!(%consumer_id, %epoch, "session opened"),
             // Without a lease, the session is opened later.
             Ok(None) | Err(SessionError::ShuttingDown | SessionError::NoQuorum) => {}
-            Err(SessionError::NodeFull(_)) => return false,
+            Err(SessionError::NodeFull(_)) => return sessions.len() - index,
             Err(error) => {
                 tracing::warn!(%consumer_id, %epoch, %error, "session could not be opened");
                 core.tracker().record_end(session, Instant::now());
             }
         }
     }
-    true
+    0
 }
 
 /// Gives the sessions new epochs with a single command, then continues like [`open_all`].
-async fn reopen<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>) -> bool {
+async fn reopen<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>) -> usize {
     if sessions.is_empty() {
-        return true;
+        return 0;
     }
     let command = Command::Reopen {
         owner: core.identity.node(),
@@ -229,7 +248,7 @@ async fn reopen<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>) -> b
                 .for_each(|session| tracker.schedule_retry(session, now));
         }
     }
-    true
+    0
 }
 
 /// Returns the rights as a text for the log.

@@ -176,6 +176,6 @@ mod tests {
     fn the_documented_minimum_lease_is_right() {
         let least = 4 * ConsensusTiming::default().election_timeout_max;
         let lease = ClusterSettings::SECTION.key("lease").description;
-        assert!(lease.contains(&format!("More than {} s,", least.as_secs_f64())));
+        assert!(lease.contains(&format!("more than {} s,", least.as_secs_f64())));
     }
 }

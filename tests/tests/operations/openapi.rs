@@ -106,7 +106,9 @@ async fn every_existing_path_is_in_the_description() {
     assert!(everything.contains("/metrics") && everything.contains("/api/consumers/{id}/seek"));
     for (client, document) in &ports {
         let described = paths(document);
-        for path in &everything {
+        // On the admin port, `/` only leads a browser to the console.
+        let is_api = |path: &&String| *path != "/" || described.contains_key(*path);
+        for path in everything.iter().filter(is_api) {
             let mut served = BTreeSet::new();
             for method in METHODS {
                 let response = ask(client, method, path).await;

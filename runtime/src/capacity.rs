@@ -127,8 +127,8 @@ impl Drop for Admission {
 
 impl State {
     /// Returns the most that a Kafka client can need. librdkafka has a main thread, and a thread, a
-    /// pipe and a socket for each broker, for the coordinator and for an internal broker. A producer
-    /// has one more thread.
+    /// socket and an eventfd (without Linux: a pipe) for each broker, for the coordinator and for an
+    /// internal broker. A producer has one more thread.
     fn client(&self) -> Resources {
         Resources {
             open_files: 3 * (self.brokers + 2),

@@ -121,6 +121,9 @@ class Incidents:
             live.wait(f"{kind} has its metric", lambda k=kind, it=label: self.has_metric(k, it), 30)
         page.use(".troubles a", "Runbook")
         page.sees("crash_loop", "skip")
+        page.open("groups/importer", CRASH)
+        page.use(".troubles p a", "offset 17 of claims[0]")
+        page.sees("Next records", "claims / 0")
         page.open("groups/audit", "Lag\n301")
         for session, sentence in [("hangs-1", HANG), ("audit-1", TRANSACTION), ("indexer-1", CRASH)]:
             page.open(f"sessions/{session}", session, sentence)

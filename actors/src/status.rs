@@ -40,7 +40,7 @@ pub struct SessionStatus {
 pub struct PartitionStatus {
     pub partition: TopicPartition,
     pub position: Offset,
-    /// What this owner has committed last, or else where it began to read.
+    /// What the session has committed last, or else where it began to read.
     pub committed: Offset,
     /// Whether responses had records that are not committed.
     pub has_uncommitted: bool,

@@ -48,6 +48,7 @@ impl CrashLoops {
         // The record that is the cause takes part in every stop.
         let most = *stops.iter().map(|(_, count)| *count).max()?;
         let suspects = stops.iter().filter(|(_, count)| **count == most);
+        // The console finds these words, and links them to the record.
         let names = suspects.map(|((partition, at), _)| format!("offset {at} of {partition}"));
         let names = Vec::from_iter(names.take(MAX_NAMED)).join(" or ");
         Some(format!(

@@ -152,7 +152,9 @@ impl GroupLag {
         if self.lag_ms < millis(PATIENCE) {
             return None;
         }
-        if !has_sessions {
+        // A client that crashes has no session most of the time, and the loop names the cause.
+        let crashes = self.troubles.iter().any(|it| it.kind == "crash_loop");
+        if !has_sessions && !crashes {
             let detail = format!("It has no session, and a lag of {records}.");
             let trouble = warning("no_sessions", detail);
             // Many groups are used only once.
@@ -166,7 +168,7 @@ impl GroupLag {
     }
 }
 
-/// The bounds of logs; `None` if a partition cannot be read.
+/// The bounds of logs; `None` if those of a partition are not known.
 type Logs = PartitionMap<Option<LogBounds>>;
 
 pub(crate) type GroupLags = BTreeMap<GroupId, GroupLag>;
@@ -240,22 +242,23 @@ impl Monitor {
         let admin = self.admin(KafkaIdentity::shared(user.clone()));
         let logs = admin.topic_bounds(topics).await;
         let mut logs = logs.inspect_err(|error| tracing::debug!(%error, "no ends of logs"))?;
-        if logs.is_empty() {
+        let mut readable = Partitions::new();
+        readable.extend(logs.iter().filter_map(|(at, log)| log.and(Some(at))));
+        if readable.is_empty() {
             return Ok(logs);
         }
-        let topics = logs.topics().keys().cloned().collect();
-        let (queues, deadline) = (&self.parts.queues, Deadline::after(TIMEOUT / 5));
+        let (queues, deadline) = (&self.parts.queues, Deadline::after(TIMEOUT));
         let watermarks = queues
-            .high_watermarks(user.as_ref(), &topics, deadline)
+            .high_watermarks(user.as_ref(), &readable, deadline)
             .await;
         let mut ends = self.log_ends.lock();
         logs.retain(|partition, log| {
-            if let Some(log) = log {
-                let watermark = watermarks
-                    .get(partition)
-                    .and_then(|it| Offset::new(*it).ok());
-                log.end = ends.set(partition, log.end, watermark, asked_at);
-            }
+            // If that request has failed, any number of records may follow the stable offset.
+            *log = log.zip(watermarks.as_ref()).map(|(log, all)| {
+                let watermark = all.get(partition).and_then(|it| Offset::new(*it).ok());
+                let end = ends.set(partition, log.end, watermark, asked_at);
+                LogBounds { end, ..log }
+            });
             true
         });
         Ok(logs)
@@ -459,6 +462,12 @@ mod tests {
         assert_eq!(found(5_000, 1_000, false, false), "");
         assert_eq!(found(5_000, 60_000, false, true), "Warning no_sessions");
         assert_eq!(found(5, 60_000, false, false), "Info no_sessions");
+        let crashing = GroupLag {
+            topics: Some([("t".parse().unwrap(), 5_000)].into()),
+            lag_ms: 60_000,
+            troubles: vec![warning("crash_loop", "")],
+        };
+        assert!(crashing.trouble(false, false).is_none());
         let unknown = GroupLag::unknown(&Error::KafkaTimeout, false);
         assert_eq!((unknown.records(), unknown.millis()), (None, None));
         assert_eq!(unknown.part_of_total(), None);

@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(transaction(990, 990), None, "the transaction is young");
 
         let end = ends.set(&partition, offset(990), None, at(1_000));
-        assert_eq!(end, offset(1_001), "a failed request hides no records");
+        assert_eq!(end, offset(1_001), "the known end stays");
         assert_eq!(age(&ends, 990), 10);
 
         ends.set(&partition, offset(5), None, at(1_000));

@@ -55,7 +55,7 @@ pub struct SessionPartition {
     #[schema(value_type = String)]
     pub topic: TopicName,
     pub partition: i32,
-    /// What the session has committed last on its node, or else where it began to read.
+    /// What the session has committed last, or else where it began to read.
     pub committed: i64,
     /// The next offset that a poll returns.
     pub position: i64,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use sluice_runtime::{Budget, Capacity, Demand};
 use sluice_types::{
-    GroupId, KafkaUserName, Limit, Offset, Partition, PrincipalName, QueueSpec, TopicName,
-    TopicPartition,
+    GroupId, KafkaUserName, Limit, Offset, Partition, Partitions, PrincipalName, QueueSpec,
+    TopicName, TopicPartition,
 };
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -308,16 +308,18 @@ impl Queues {
         })
     }
 
-    /// Returns the high watermarks of any topics, without the partitions that have no leader.
+    /// Returns the high watermarks of any partitions, except those without a leader or a topic id.
     pub fn high_watermarks<'a>(
         &'a self,
         user: Option<&KafkaUserName>,
-        topics: &'a BTreeSet<TopicName>,
+        partitions: &'a Partitions,
         deadline: Instant,
     ) -> Response<'a, BTreeMap<TopicPartition, i64>> {
         let client = self.0.clients.of_user(user);
         let asking = async move {
-            let leaders = client.leaders(topics).await?.partitions;
+            let topics: BTreeSet<TopicName> = partitions.topics().keys().cloned().collect();
+            let mut leaders = client.leaders(&topics).await?.partitions;
+            leaders.retain(|key, leader| partitions.contains(&leader.partition(key)));
             Ok(client.offsets(&leaders, LATEST).await?)
         };
         Box::pin(timeout_at(deadline, asking).map(|it| it.unwrap_or(Err(Error::KafkaTimeout))))

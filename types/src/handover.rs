@@ -15,6 +15,9 @@ pub struct Handover {
     /// The position of the client, in partitions where it is before the start override: the client
     /// may not have received the last response. An entry without a start override has no meaning.
     pub client_positions: Offsets,
+    /// The first delivered record that is not committed, in partitions that have one. Only operators
+    /// see it. The group's commit cannot replace it: there may be none, or only a gap may follow it.
+    pub first_uncommitted: Offsets,
     /// How long the client has sent no request. The next owner's idle timer continues from there.
     pub idle_time: Duration,
 }

@@ -305,10 +305,7 @@ impl SessionActor {
 
     /// Tells operators which delivered records the client leaves uncommitted.
     pub(super) fn report_uncommitted(&self) {
-        let partitions = self.member.state.partition_states().iter();
-        let open = partitions.filter(|it| it.has_uncommitted());
-        let offsets =
-            Offsets::from_iter(open.map(|it| (it.topic_partition.clone(), it.last_commit())));
+        let offsets = self.member.state.first_uncommitted();
         if !offsets.is_empty() {
             let id = self.open_request.claim.id.clone();
             self.env.uncommitted.lock().insert(id, offsets);

@@ -156,6 +156,7 @@ impl SessionActor {
             Some(Handover {
                 start_overrides: self.handover_overrides(&seen),
                 client_positions: self.member.state.client_positions(),
+                first_uncommitted: self.member.state.first_uncommitted(),
                 idle_time: self.idle_timer.elapsed(),
             })
         });

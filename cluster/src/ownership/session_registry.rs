@@ -226,6 +226,7 @@ mod tests {
         let handover = Handover {
             start_overrides: PartitionMap::new(),
             client_positions: PartitionMap::new(),
+            first_uncommitted: PartitionMap::new(),
             idle_time: Duration::from_secs(4),
         };
         let planned_move = Move {

@@ -15,7 +15,7 @@ use sluice_queues::{
 use sluice_raft::{Node, QueueRevision, QueueStatus, RegistryHandle};
 use sluice_runtime::{Budget, Deadline, ResponseBudget};
 use sluice_types::{
-    GroupId, KafkaUserName, Offset, Partition, QueueSpec, TopicName, TopicPartition,
+    GroupId, KafkaUserName, Offset, Partition, Partitions, QueueSpec, TopicName, TopicPartition,
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -388,18 +388,24 @@ impl ClusterQueues {
     }
 
     /// Returns the ends of logs including open transactions, which the clients of librdkafka here do
-    /// not see. The result is empty if Kafka does not report them.
+    /// not see; `None` if the request fails. The result is empty if the brokers have no topic ids.
     pub async fn high_watermarks(
         &self,
         user: Option<&KafkaUserName>,
-        topics: &BTreeSet<TopicName>,
+        partitions: &Partitions,
         deadline: Deadline,
-    ) -> BTreeMap<TopicPartition, i64> {
+    ) -> Option<BTreeMap<TopicPartition, i64>> {
         let asking = self
             .queues
-            .high_watermarks(user, topics, deadline.instant());
-        let log = |error: &sluice_queues::Error| tracing::debug!(%error, "no high watermarks");
-        asking.await.inspect_err(log).unwrap_or_default()
+            .high_watermarks(user, partitions, deadline.instant());
+        match asking.await {
+            Ok(watermarks) => Some(watermarks),
+            Err(sluice_queues::Error::Unsupported(_)) => Some(BTreeMap::new()),
+            Err(error) => {
+                tracing::debug!(%error, "no high watermarks");
+                None
+            }
+        }
     }
 
     /// Stops the queues of this node, because it stops. Returns when its messages are finished or in

@@ -46,6 +46,7 @@ impl<U> GroupMember<U> {
             uncommitted_starts,
             handed_over,
             client_positions,
+            first_uncommitted,
             out_of_range,
             leaderless,
         } = self.with_recreated(found);
@@ -71,7 +72,8 @@ impl<U> GroupMember<U> {
             }
             AssignmentSource::Client { revision } => self.state.assign_manually(&starts, revision),
         }
-        self.state.apply_handover(&handed_over, &client_positions);
+        self.state
+            .apply_handover(&handed_over, &client_positions, &first_uncommitted);
         let metadata = &self.metadata;
         self.state
             .restore_seeks(&metadata.start_overrides, metadata.seek_seq, |topic| {

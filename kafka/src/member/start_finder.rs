@@ -46,6 +46,8 @@ pub struct FoundStarts {
     /// The last known position of the client, in those partitions where it is before the start
     /// offset.
     pub client_positions: Offsets,
+    /// The first records that the previous owner has delivered, and that are not committed.
+    pub first_uncommitted: Offsets,
     /// Partitions that have no valid start offset.
     pub out_of_range: PartitionMap<OutOfRange>,
     /// Partitions whose log is not available now. Their entry in `starts` has no meaning.
@@ -163,6 +165,8 @@ impl StartFinder {
         let mut found = FoundStarts {
             client_positions: handover
                 .map_or_else(Offsets::new, |previous| previous.client_positions.clone()),
+            first_uncommitted: handover
+                .map_or_else(Offsets::new, |previous| previous.first_uncommitted.clone()),
             ..FoundStarts::default()
         };
         for topic_partition in partitions.iter() {

@@ -131,6 +131,36 @@ async fn a_failing_offset_lookup_is_named_too() {
 }
 
 #[tokio::test]
+async fn the_lag_behind_an_open_transaction_is_unknown_without_the_high_watermark() {
+    let proxy = RewritingProxy::start(TestKafka::shared().await.bootstrap()).unwrap();
+    let node = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let node = node.start().await;
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let kafka = TestKafka::shared().await;
+    // The stable offset stays 0, so only requests for the high watermark fail.
+    proxy.rewrite(|response: &mut ListOffsetsResponseData| {
+        let partitions = response.topics.iter_mut().flat_map(|t| &mut t.partitions);
+        for partition in partitions.filter(|p| p.offset > 0) {
+            partition.error_code = RDKafkaErrorCode::Unknown as i16;
+        }
+    });
+    kafka.open_transaction(topic.name()).await.unwrap();
+    let group = unique("g");
+    topic.subscribe(json!({"group_id": group})).await;
+    let (admin, path) = (node.admin(), format!("/api/groups/{group}"));
+    let described = admin.call(Method::GET, &path, ()).await;
+    assert_ne!(described.status(), Some(200), "the lag would be 0");
+
+    proxy.heal();
+    let described = eventually(DEADLINE, "the lag is known", async || {
+        let result = admin.call(Method::GET, &path, ()).await;
+        (result.status() == Some(200)).then_some(result)
+    });
+    let described = described.await.expect(200);
+    assert_eq!(described["partitions"][0]["lag_records"], 1);
+}
+
+#[tokio::test]
 async fn a_batch_that_is_too_large_when_decompressed_is_not_read() {
     let node = TestNode::builder()
         .kafka(TestKafka::shared().await)

@@ -12,12 +12,19 @@ const sum = (moves, field) => moves.reduce((all, it) => all + it[field], 0);
 const byPartition = (moves, field) => ({ [moves[0].topic]: Object.fromEntries(moves.map(it => [it.partition, it[field]])) });
 const effect = moves => `${count(sum(moves, 'skipped'), 'record')} skipped, ${number(sum(moves, 'repeated'))} repeated`;
 
+const nextRecord = (group, { topic, partition }, label) => html`<a href=${link('groups', group, { topic, partition: String(partition) })}>${label}</a>`;
+
 /** The column with a link to the first record that a group has not committed. */
-export const nextRecordColumn = group => [
-  '',
-  ({ topic, partition, lag_records }) => lag_records > 0 && html`<a href=${link('groups', group, { topic, partition: String(partition) })}>Next record</a>`,
-  'n',
-];
+export const nextRecordColumn = group => ['', it => it.lag_records > 0 && nextRecord(group, it, 'Next record'), 'n'];
+
+/** Returns the sentence of a trouble. That of a crash loop has links to the records that it names. */
+export function sentence(kind, detail, group) {
+  if (kind !== 'crash_loop') return detail;
+  return detail.split(/(offset \d+ of \S+\])/).map(part => {
+    const at = part.match(/^offset \d+ of (?<topic>\S+)\[(?<partition>\d+)\]$/)?.groups;
+    return at ? nextRecord(group, at, part) : part;
+  });
+}
 
 /** Describes the response to a move. Unless the move is complete, that is an error. */
 function outcome({ complete, error, partitions }) {

@@ -3,6 +3,7 @@
 import { link, useData, withQuery } from './data.js';
 import { badge, Chart, icon, to, words } from './parts.js';
 import { html, useState } from './preact.js';
+import { sentence } from './repair.js';
 
 const TONES = { critical: 'bad', warning: 'warn', info: 'plain' };
 /** So many troubles are shown before the user asks for all. */
@@ -31,7 +32,7 @@ export function Troubles({ source }) {
           it => html`
             <li class=${TONES[it.severity]}>
               ${icon(TONES[it.severity])}
-              <div><strong>${words(it.kind)}</strong> <span>${subject(it)}</span><p>${it.detail}</p></div>
+              <div><strong>${words(it.kind)}</strong> <span>${subject(it)}</span><p>${sentence(it.kind, it.detail, it.group_id)}</p></div>
               <a class="button" href=${link('runbook', it.kind)}>Runbook</a>
             </li>`,
         )}

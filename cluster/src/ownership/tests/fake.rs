@@ -338,6 +338,7 @@ impl RunningSession for FakeSession {
         Ok(Some(Handover {
             start_overrides: PartitionMap::new(),
             client_positions: PartitionMap::new(),
+            first_uncommitted: PartitionMap::new(),
             idle_time: Duration::from_secs(4),
         }))
     }

@@ -170,17 +170,22 @@ impl SubscriptionState {
 
     /// Marks what the previous owner has delivered, so that a commit of the delivered records
     /// includes it. In the partitions of `client_positions`, the client may have received less.
-    pub(crate) fn apply_handover(&mut self, handed_over: &Offsets, client_positions: &Offsets) {
+    pub(crate) fn apply_handover(
+        &mut self,
+        handed_over: &Offsets,
+        client_positions: &Offsets,
+        first_uncommitted: &Offsets,
+    ) {
         for (topic_partition, offset) in handed_over.iter() {
             let Some(partition) = self.partition_state_mut(&topic_partition) else {
                 continue;
             };
             partition.delivered = Some(*offset);
             partition.last_response_end = *offset;
+            partition.began_at = *first_uncommitted.get(&topic_partition).unwrap_or(offset);
             if let Some(position) = client_positions.get(&topic_partition) {
                 partition.client_position = *position;
                 partition.read_start = *position;
-                partition.began_at = *position;
                 self.uses_cursors = true;
             }
         }

@@ -457,6 +457,11 @@ impl SubscriptionState {
         })
     }
 
+    /// Returns the first record of each partition that was in a response and is not committed.
+    pub fn first_uncommitted(&self) -> Offsets {
+        self.collect_offsets(|it| it.has_uncommitted().then_some(it.last_commit()))
+    }
+
     /// Notes the offsets that the broker has committed.
     pub(crate) fn set_committed(&mut self, offsets: &Offsets) {
         for (topic_partition, offset) in offsets.iter() {

@@ -32,7 +32,8 @@ pub struct PartitionState {
     pub(super) client_position: Offset,
     /// Where reading last started: at an assignment, a seek, or a reset.
     pub(super) read_start: Offset,
-    /// As `read_start`, but a rewind also moves it forward. Only operators see it.
+    /// As `read_start`, but a rewind also moves it forward, and after a handover it is the first
+    /// record that is not committed. Only operators see it.
     pub(super) began_at: Offset,
     /// The offset after the last record that was fetched since `read_start` was set.
     pub(super) read_end: Offset,

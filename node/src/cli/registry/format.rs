@@ -79,6 +79,7 @@ struct ExportedSpec {
 struct ExportedHandover {
     start_overrides: PartitionMap<StartOverride>,
     client_positions: Offsets,
+    first_uncommitted: Offsets,
     #[serde(rename = "idle_ms", with = "millis")]
     idle_time: Duration,
 }
@@ -102,6 +103,7 @@ impl From<&Session> for SessionLine {
                 .map(|handover| ExportedHandover {
                     start_overrides: handover.start_overrides.clone(),
                     client_positions: handover.client_positions.clone(),
+                    first_uncommitted: handover.first_uncommitted.clone(),
                     idle_time: handover.idle_time,
                 }),
             initial_partition_counts: BTreeMap::from(&session.initial_partition_counts),
@@ -147,6 +149,7 @@ impl SessionLine {
                 Box::new(Handover {
                     start_overrides: handover.start_overrides,
                     client_positions: handover.client_positions,
+                    first_uncommitted: handover.first_uncommitted,
                     idle_time: handover.idle_time,
                 })
             }),

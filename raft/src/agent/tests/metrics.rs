@@ -109,6 +109,7 @@ async fn metrics_show_the_state_and_the_moves_of_nodes() {
         handover: Some(Handover {
             start_overrides: Default::default(),
             client_positions: Default::default(),
+            first_uncommitted: Default::default(),
             idle_time: Default::default(),
         }),
     };

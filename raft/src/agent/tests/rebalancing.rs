@@ -22,6 +22,7 @@ async fn hand_over_requested(agent: Arc<NodeAgent>, registry: RegistryHandle) {
                 handover: Some(Handover {
                     start_overrides: Default::default(),
                     client_positions: Default::default(),
+                    first_uncommitted: Default::default(),
                     idle_time: Duration::ZERO,
                 }),
             };

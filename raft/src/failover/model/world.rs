@@ -305,6 +305,7 @@ impl ClusterModel {
         let handover = Handover {
             start_overrides: Default::default(),
             client_positions: Default::default(),
+            first_uncommitted: Default::default(),
             idle_time: Duration::ZERO,
         };
         let claim = claim(&session_name(session), epoch.get());

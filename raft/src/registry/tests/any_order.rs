@@ -38,6 +38,7 @@ pub(super) fn any_command() -> impl Strategy<Value = Command> {
     let handover = prop::option::of((0..3_i64).prop_map(|offset| Handover {
         start_overrides: start_overrides([(0, handover_override(offset))]),
         client_positions: [(topic_partition(0), Offset::ZERO)].into_iter().collect(),
+        first_uncommitted: Default::default(),
         idle_time: Duration::from_secs(1),
     }));
     let moves = (any_run(), some_claims, handover)

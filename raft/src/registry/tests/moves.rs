@@ -74,6 +74,7 @@ fn a_session_being_deleted_moves_too_so_that_another_node_leaves_its_group() {
     let handover = Handover {
         start_overrides: start_overrides([(0, handover_override(5))]),
         client_positions: Default::default(),
+        first_uncommitted: Default::default(),
         idle_time: Duration::ZERO,
     };
     let moving = move_to(node("b"), &[claim("c", 2)], Some(&handover));

@@ -82,6 +82,23 @@ async fn the_next_owner_continues_after_the_last_delivered_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_next_owner_reports_the_records_that_are_not_committed() {
+    let fixture = MoveFixture::start(1).await;
+    fixture.fill(5).await;
+    let (one, other) = (fixture.start_node(), fixture.start_node());
+    let session = fixture.open_ready(&one).await;
+    poll_records(&session, 5).await;
+    let _moved = move_session(&fixture, &session, &other).await;
+    let reported = eventually(DEADLINE, "the partition has a status", async || {
+        let status = other.sessions.statuses().remove(&fixture.id)?;
+        let it = status.partitions.first()?;
+        Some((it.committed, it.position, it.has_uncommitted))
+    });
+    assert_eq!(reported.await, (offset(0), offset(5), true));
+    other.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_handed_over_position_is_after_the_transaction_marker() {
     let fixture = MoveFixture::start(1).await;
     let records = (0..3).map(|n| TestRecord::value(n.to_string()));

@@ -128,7 +128,11 @@ fn a_stream_is_handed_over_at_what_its_client_has_committed() {
 
     let mut next_owner = super::state();
     next_owner.assign(&positions, 3, true);
-    next_owner.apply_handover(&positions, &state.client_positions());
+    next_owner.apply_handover(
+        &positions,
+        &state.client_positions(),
+        &state.first_uncommitted(),
+    );
     assert_eq!(next_owner.resume_after(&cursor), offsets(&[(0, 15)]));
 }
 
@@ -233,7 +237,11 @@ fn next_owner(state: &SubscriptionState, generation: i32) -> SubscriptionState {
     );
     let positions = state.positions();
     next.assign(&positions, generation, true);
-    next.apply_handover(&positions, &state.client_positions());
+    next.apply_handover(
+        &positions,
+        &state.client_positions(),
+        &state.first_uncommitted(),
+    );
     next
 }
 

@@ -74,6 +74,7 @@ fn subscribed() -> Session {
         handover: Some(Box::new(Handover {
             start_overrides: [(at(0), point(12, handover, None))].into_iter().collect(),
             client_positions: [(at(0), Offset::new(9).unwrap())].into_iter().collect(),
+            first_uncommitted: [(at(0), Offset::new(7).unwrap())].into_iter().collect(),
             idle_time: Duration::from_millis(250),
         })),
     }

@@ -39,6 +39,9 @@ const MIN_INTERVAL: Duration = Duration::from_millis(50);
 /// The threads that pools start when they have work.
 const POOL_THREADS: u64 = 64;
 
+/// A socket and an eventfd. Without Linux, a pipe replaces the eventfd.
+const FILES_PER_BROKER: u64 = if cfg!(target_os = "linux") { 2 } else { 3 };
+
 static OF_PROCESS: OnceLock<Capacity> = OnceLock::new();
 
 /// Holds numbers of what the system limits for a process.
@@ -126,12 +129,12 @@ impl Drop for Admission {
 }
 
 impl State {
-    /// Returns the most that a Kafka client can need. librdkafka has a main thread, and a thread, a
-    /// socket and an eventfd (without Linux: a pipe) for each broker, for the coordinator and for an
-    /// internal broker. A producer has one more thread.
+    /// Returns the most that a Kafka client can need. librdkafka has a main thread, and a thread
+    /// and files for each broker, for the coordinator and for an internal broker. A producer has one
+    /// more thread.
     fn client(&self) -> Resources {
         Resources {
-            open_files: 3 * (self.brokers + 2),
+            open_files: FILES_PER_BROKER * (self.brokers + 2),
             threads: self.brokers + 4,
         }
     }
@@ -345,8 +348,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the capacity of a process whose clients can need 96 open files and 34 threads, and
-    /// what it measures.
+    /// Returns the capacity of a process whose clients can need 96 open files, and what it measures.
     fn process(open_files: u64, threads: u64) -> (&'static Capacity, Arc<Mutex<Resources>>) {
         let used = Arc::new(Mutex::new(Resources::default()));
         let (measured, limits) = (
@@ -357,7 +359,7 @@ mod tests {
             },
         );
         let capacity = Box::leak(Box::new(Capacity::new(limits, move || *measured.lock())));
-        capacity.set_brokers(30);
+        capacity.set_brokers(96 / FILES_PER_BROKER as usize - 2);
         (capacity, used)
     }
 
@@ -382,6 +384,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn takeovers_get_the_room_that_new_sessions_leave() {
         let (capacity, used) = process(u64::MAX, 1_152);
+        // A client can need 34 threads.
+        capacity.set_brokers(30);
         let in_cluster = Demand {
             spare_percent: 50,
             ..Demand::NEW

@@ -68,15 +68,19 @@ impl Poller {
     /// If the response has another status than 200. The other methods panic in this case too.
     pub(crate) async fn subscribe(node: &TestNode, topic: &str, options: PollOptions) -> Self {
         let client = node.client();
-        let subscribed = client
-            .subscribe(json!({
-                "group_id": sluice_tests::unique("sluice"),
-                "topics": [topic],
-                "auto_offset_reset": "earliest",
-                "session_timeout_ms": 300_000,
-            }))
-            .await
-            .expect(200);
+        let mut spec = json!({
+            "group_id": sluice_tests::unique("sluice"),
+            "topics": [topic],
+            "auto_offset_reset": "earliest",
+            "session_timeout_ms": 300_000,
+        });
+        let mut subscribed = client.subscribe(spec.clone()).await.expect(200);
+        spec["consumer_id"] = subscribed["consumer_id"].clone();
+        // A subscribe responds after 10 s, also without partitions.
+        let started = Instant::now();
+        while subscribed["assignment"] == json!({}) && started.elapsed().as_secs() < 120 {
+            subscribed = client.subscribe(spec.clone()).await.expect(200);
+        }
         assert_ne!(
             subscribed["assignment"],
             json!({}),

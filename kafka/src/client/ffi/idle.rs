@@ -58,18 +58,17 @@ mod tests {
     const BROKERS: i32 = 30;
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// Counts the threads for brokers that have started.
-    #[derive(Default)]
-    struct Threads(AtomicUsize);
+    /// Counts the log lines of a facility.
+    struct LogLines(AtomicUsize, &'static str);
 
-    impl ClientContext for Threads {
+    impl ClientContext for LogLines {
         fn log(&self, _: RDKafkaLogLevel, facility: &str, _: &str) {
-            let has_started = facility == "BRKMAIN";
-            self.0.fetch_add(has_started.into(), Ordering::Relaxed);
+            let is_counted = facility == self.1;
+            self.0.fetch_add(is_counted.into(), Ordering::Relaxed);
         }
     }
 
-    impl ConsumerContext for Threads {}
+    impl ConsumerContext for LogLines {}
 
     /// Broker 1 is the bootstrap server, and the only replica of the topic.
     fn large_cluster() -> (MockBroker, ClientConfig) {
@@ -90,13 +89,68 @@ mod tests {
             // One attempt to connect is then enough, also on a slow machine.
             .set("reconnect.backoff.ms", "2000")
             .set_log_level(RDKafkaLogLevel::Debug)
-            .create_with_context(Threads::default())
+            .create_with_context(LogLines(AtomicUsize::new(0), "BRKMAIN"))
             .unwrap();
         leaders_known_to(client.client(), BROKERS, TOPIC, TIMEOUT).unwrap();
         assert_eq!(broker_count(client.client()), 30);
         while client.poll(Duration::from_millis(100)).is_some() {}
         let threads = client.context().0.load(Ordering::Relaxed);
         assert!((2..10).contains(&threads), "{threads}");
+    }
+
+    #[test]
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    fn clients_close_although_no_thread_can_start() {
+        unsafe extern "C" {
+            fn pthread_setattr_default_np(attributes: *const libc::pthread_attr_t) -> c_int;
+        }
+        // The limit applies to the whole process, so the test needs its own.
+        if std::env::var_os("IS_OWN_PROCESS").is_none() {
+            let output = std::process::Command::new(std::env::current_exe().unwrap())
+                .arg("clients_close_although_no_thread_can_start")
+                .env("IS_OWN_PROCESS", "1")
+                .output()
+                .unwrap();
+            let report = String::from_utf8_lossy(&output.stdout);
+            assert!(report.contains("ok. 1 passed"), "{output:?}");
+            return;
+        }
+        let producer: BaseProducer = ClientConfig::new().create().unwrap();
+        let consumer: BaseConsumer<_> = ClientConfig::new()
+            .set("group.id", "unused")
+            .create_with_context(LogLines(AtomicUsize::new(0), "THREAD"))
+            .unwrap();
+        // SAFETY: the attributes are initialised first, and the clients live through the calls.
+        unsafe {
+            // No such stack can be allocated. Rust's threads set their own size.
+            let mut attributes = std::mem::zeroed();
+            libc::pthread_attr_init(&raw mut attributes);
+            libc::pthread_attr_setstacksize(&raw mut attributes, usize::MAX / 4);
+            assert_eq!(pthread_setattr_default_np(&raw const attributes), 0);
+            for client in [
+                producer.client().native_ptr(),
+                consumer.client().native_ptr(),
+            ] {
+                sys::rd_kafka_brokers_add(client, c"127.0.0.1:1,127.0.0.1:2".as_ptr());
+            }
+        }
+        let record = BaseRecord::<(), str>::to(TOPIC).payload("x");
+        producer.send(record).unwrap();
+        let mut list = TopicPartitionList::new();
+        (list.add_partition_offset(TOPIC, 0, Offset::Offset(0))).unwrap();
+        consumer.assign(&list).unwrap();
+        let started = Instant::now();
+        while consumer.context().0.load(Ordering::Relaxed) == 0 {
+            assert!(started.elapsed() < TIMEOUT, "no start of a thread failed");
+            consumer.poll(Duration::from_millis(10));
+        }
+
+        let (sender, closed) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            drop((producer, consumer));
+            sender.send(()).unwrap();
+        });
+        closed.recv_timeout(TIMEOUT).unwrap();
     }
 
     #[test]

@@ -37,9 +37,14 @@ pub enum OverrideSource {
     /// A planned move. It applies only in the first assignment after the join. The number is that
     /// of the last seek.
     Handover(SeekSeq),
-    /// A seek of an operator, with its sequence number. The client does not know of it, so it may
-    /// still commit records from before.
-    Operator(SeekSeq),
+    /// A seek of an operator. The client does not know of it, so it may still commit records from
+    /// before.
+    Operator {
+        /// The sequence number of this seek.
+        seq: SeekSeq,
+        /// Where the log ended then, so how far any owner can have delivered.
+        log_end: Offset,
+    },
 }
 
 impl OverrideSource {
@@ -47,7 +52,10 @@ impl OverrideSource {
     /// seek does not end the override, even if it reaches Kafka later.
     pub fn seek_seq(self) -> SeekSeq {
         match self {
-            Self::Seek(seq) | Self::Assign(seq) | Self::Handover(seq) | Self::Operator(seq) => seq,
+            Self::Seek(seq)
+            | Self::Assign(seq)
+            | Self::Handover(seq)
+            | Self::Operator { seq, .. } => seq,
         }
     }
 }

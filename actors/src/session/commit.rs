@@ -16,7 +16,7 @@ use sluice_kafka::member::{
     CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult, split_assigned,
 };
 use sluice_kafka::{Cursor, Error};
-use sluice_types::{AssignmentMode, Offsets, OverrideSource, Partitions};
+use sluice_types::{AssignmentMode, Offsets, Partitions};
 use tokio::time::Instant;
 
 use super::actor::SessionActor;
@@ -141,10 +141,8 @@ impl SessionActor {
         let (state, overrides) = (&self.member.state, &self.member.metadata.start_overrides);
         let (mut assigned, mut refused) = split_assigned(state, offsets);
         assigned.retain(|at, offset| {
-            let is_stale = overrides.get(at).is_some_and(|start| {
-                matches!(start.source, OverrideSource::Operator(_))
-                    && !state.keeps_seek(at, start, *offset)
-            });
+            let start = overrides.get(at);
+            let is_stale = start.is_some_and(|start| state.undoes_seek(at, start, *offset));
             refused.extend(is_stale.then(|| at.clone()));
             !is_stale
         });

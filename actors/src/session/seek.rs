@@ -5,7 +5,7 @@
 //! The client does not know of it, and may still commit what it has received before. Its cursors
 //! are invalid, as after any seek. Plain offsets count only if reading has reached them since. The
 //! start override says who has made the seek, so this also holds on the next owner. One that starts
-//! beyond the target and the replaced commit refuses only offsets below the target.
+//! beyond where the log ended at the seek refuses only offsets below the target.
 //!
 //! # Rewind
 //! When a client subscribes its session again, reading restarts where the partitions start. The
@@ -58,9 +58,9 @@ impl SessionActor {
     /// Moves the positions to where the client wants to read.
     pub(super) fn seek(&mut self, what: Seek, reply: SessionReply<SeekResult>) -> Option<OpFuture> {
         let seq = self.member.state.seek_seq().next();
-        let (source, expected) = match &what {
-            Seek::Operator { expected, .. } => (OverrideSource::Operator(seq), expected.clone()),
-            _ => (OverrideSource::Seek(seq), PartitionMap::new()),
+        let (is_operator, expected) = match &what {
+            Seek::Operator { expected, .. } => (true, expected.clone()),
+            _ => (false, PartitionMap::new()),
         };
         let targets = match self.seek_targets(what) {
             Ok(targets) => targets,
@@ -74,11 +74,12 @@ impl SessionActor {
         let claim = self.open_request.claim.clone();
         let timeout_action = self.running_op.timeout_action_cell();
         Some(Box::pin(async move {
-            let mut start_overrides =
-                match prepare_seek(&env, &connection, targets, source, reply.deadline).await {
-                    Ok(start_overrides) => start_overrides,
-                    Err(error) => return refuse(reply, error),
-                };
+            let preparing =
+                prepare_seek(&env, &connection, targets, seq, is_operator, reply.deadline);
+            let mut start_overrides = match preparing.await {
+                Ok(start_overrides) => start_overrides,
+                Err(error) => return refuse(reply, error),
+            };
             start_overrides.retain(|at, start| {
                 let committed = start.commit_at_write.as_ref().map(|it| it.offset);
                 expected.get(at).is_none_or(|it| *it == committed)
@@ -272,12 +273,13 @@ impl SessionActor {
 }
 
 /// Waits for commits that were sent before the seek, then reads the target offsets and the
-/// committed offsets from Kafka.
+/// committed offsets from Kafka, and for an operator's seek the ends of the logs.
 async fn prepare_seek(
     env: &Arc<Environment>,
     connection: &Arc<GroupConnection>,
     targets: PartitionMap<SeekTarget>,
-    source: OverrideSource,
+    seq: SeekSeq,
+    is_operator: bool,
     deadline: Deadline,
 ) -> Result<PartitionMap<StartOverride>, Error> {
     let commits_deadline = deadline
@@ -289,13 +291,19 @@ async fn prepare_seek(
     }
     let timeout = deadline.remaining().min(REQUEST_TIMEOUT);
     let (blocking_connection, requested) = (connection.clone(), targets);
-    let (offsets, committed) = env
+    let (offsets, log_ends, committed) = env
         .kafka
         .blocking
         .run(move || {
-            let offsets = blocking_connection.resolve(&requested, timeout)?;
             let partitions = requested.partitions();
-            let offsets = require_all(offsets, &partitions)?;
+            let resolve = |targets: &PartitionMap<SeekTarget>| -> Result<_, Error> {
+                require_all(blocking_connection.resolve(targets, timeout)?, &partitions)
+            };
+            let offsets = resolve(&requested)?;
+            let log_ends = match is_operator {
+                true => resolve(&requested.map(|_, _| SeekTarget::Latest))?,
+                false => PartitionMap::new(),
+            };
             // The next owner would take a missed commit for a newer one, which ends the seek. The
             // plain read can itself be the one that finds another coordinator.
             let is_doubtful = || blocking_connection.may_have_missed_commits();
@@ -304,12 +312,15 @@ async fn prepare_seek(
                 Some(committed) if !is_doubtful() => committed,
                 _ => blocking_connection.confirmed_commits(&partitions, timeout)?,
             };
-            Ok::<_, Error>((offsets, committed.valid))
+            Ok::<_, Error>((offsets, log_ends, committed.valid))
         })
         .await??;
     Ok(offsets.map(|topic_partition, &offset| StartOverride {
         offset,
         commit_at_write: committed.get(topic_partition).cloned(),
-        source,
+        source: match log_ends.get(topic_partition) {
+            Some(&log_end) => OverrideSource::Operator { seq, log_end },
+            None => OverrideSource::Seek(seq),
+        },
     }))
 }

@@ -312,30 +312,31 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
     let second = cluster.node_number(described.str_field("owner")).unwrap();
     cluster.kill(second).await;
     let client = app((second + 1) % 3);
-    for stale in [4, 10] {
-        let body = json!({"offsets": group.at(stale)});
-        let refused = eventually(DEADLINE, "the session has an owner", async || {
+    let commit = async |client: &ApiClient, offset: i64| {
+        let body = json!({"offsets": group.at(offset)});
+        eventually(DEADLINE, "the session has an owner", async || {
             let response = client.commit(id, &body).await;
             (response.status() < Some(500)).then_some(response)
-        });
-        refused.await.expect_problem(409, "partition_not_assigned");
+        })
+        .await
+    };
+    for stale in [4, 10] {
+        let refused = commit(&client, stale).await;
+        refused.expect_problem(409, "partition_not_assigned");
     }
     assert_eq!(poll(&client, id, json!({})).await.0, 5);
 
-    // Once the group is past the move, an owner accepts offsets that only the previous one returned.
-    let commit = async |client: &ApiClient, offset: i64| {
-        let body = json!({"offsets": group.at(offset)});
-        eventually(DEADLINE, "the commit is accepted", async || {
-            client.commit(id, &body).await.status() == Some(200)
-        })
-        .await;
-    };
-    commit(&client, 6).await;
+    // So does one that starts beyond both the target and the commit that the move has replaced.
+    eventually(DEADLINE, "the commit is accepted", async || {
+        commit(&client, 6).await.status() == Some(200)
+    })
+    .await;
     cluster.restart(second).await;
     let described = client.describe(id).await.expect(200);
     let last = cluster.node_number(described.str_field("owner")).unwrap();
     cluster.kill(last).await;
-    commit(&app((last + 1) % 3), 10).await;
+    let refused = commit(&app((last + 1) % 3), 10).await;
+    refused.expect_problem(409, "partition_not_assigned");
 }
 
 #[tokio::test]

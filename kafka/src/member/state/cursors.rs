@@ -207,7 +207,7 @@ impl SubscriptionState {
             let topic_partition = &partition.topic_partition;
             let start_override = start_overrides.get(topic_partition);
             partition.last_seek = match start_override.map(|start| start.source) {
-                Some(OverrideSource::Seek(seq) | OverrideSource::Operator(seq)) => seq,
+                Some(OverrideSource::Seek(seq) | OverrideSource::Operator { seq, .. }) => seq,
                 None if was_recreated(&topic_partition.topic) => match partition.last_seek {
                     SeekSeq::NONE => last,
                     // The member has kept the partition, so later seeks were in other ones.

@@ -17,8 +17,8 @@ use std::ops::RangeInclusive;
 
 use responses::InFlightResponse;
 use sluice_types::{
-    CreationStamp, Offset, Offsets, PartitionMap, Partitions, SeekSeq, StartOverride, TopicName,
-    TopicPartition,
+    CreationStamp, Offset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq,
+    StartOverride, TopicName, TopicPartition,
 };
 use tokio::time::Instant;
 
@@ -361,16 +361,19 @@ impl SubscriptionState {
         }
     }
 
-    /// Returns whether a commit of `offset` leaves this seek in effect: reading has reached it since.
+    /// Returns whether a commit of `offset` could undo `start`: that is an operator's seek, and
+    /// reading has not reached the offset since.
     ///
     /// An earlier owner may have returned more than this one. So there is no upper bound if reading
-    /// has started beyond both the seek's target and the commit that the seek has replaced.
-    pub fn keeps_seek(&self, at: &TopicPartition, seek: &StartOverride, offset: Offset) -> bool {
-        let replaced = seek.commit_at_write.as_ref().map(|it| it.offset);
+    /// has started beyond all records that existed at the seek.
+    pub fn undoes_seek(&self, at: &TopicPartition, start: &StartOverride, offset: Offset) -> bool {
+        let OverrideSource::Operator { log_end, .. } = start.source else {
+            return false;
+        };
         self.partition_state(at).is_some_and(|it| {
-            let is_past = it.read_start > seek.offset && Some(it.read_start) > replaced;
+            let is_past = it.read_start > log_end;
             let is_reached = !it.start_uncommitted && offset <= it.returned_position;
-            offset >= seek.offset.min(it.read_start) && (is_past || is_reached)
+            offset < start.offset.min(it.read_start) || !(is_past || is_reached)
         })
     }
 

@@ -16,6 +16,25 @@ fn the_generation_changes_with_what_is_revoked() {
 }
 
 #[test]
+fn a_new_owner_guards_a_move_until_it_starts_beyond_the_records_from_before() {
+    let rewind = StartOverride {
+        offset: offset(2),
+        commit_at_write: None,
+        source: OverrideSource::Operator {
+            seq: SeekSeq::from_number(1),
+            log_end: offset(20),
+        },
+    };
+    for (start, accepted) in [(5, vec![2, 5]), (21, vec![2, 5, 20, 30])] {
+        let mut state = state();
+        state.assign(&offsets(&[(0, start)]), 4, true);
+        let mut commits = vec![1, 2, 5, 20, 30];
+        commits.retain(|it| !state.undoes_seek(&topic_partition(0), &rewind, offset(*it)));
+        assert_eq!(commits, accepted);
+    }
+}
+
+#[test]
 fn a_partition_out_of_range_stays_paused() {
     let mut state = state();
     state

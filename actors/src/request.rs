@@ -119,6 +119,9 @@ pub enum Commit {
     Delivered,
     /// These offsets, each that of the next record to read.
     Offsets(Offsets),
+    /// Like `Offsets`, but partitions that the session does not hold are ignored. So
+    /// `NotAssigned` means that an operator has moved all the others.
+    Held(Offsets),
     /// The positions of the response with this cursor, as far as they are still valid.
     Cursor(String),
     /// The targets of an [operator's seek](Seek::Operator), where the client has not committed

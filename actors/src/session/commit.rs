@@ -119,6 +119,10 @@ impl SessionActor {
             }
             Commit::Delivered => Ok((self.member.state.delivered_offsets(), Partitions::new())),
             Commit::Offsets(offsets) => Ok(self.split_committable(offsets)),
+            Commit::Held(offsets) => {
+                let (held, _) = split_assigned(&self.member.state, offsets);
+                Ok(self.split_committable(&held))
+            }
             Commit::Operator(targets) => {
                 let mut targets = targets.clone();
                 targets.retain(|at, _| !self.member.state.has_committed(at));

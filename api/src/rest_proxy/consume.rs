@@ -15,7 +15,7 @@ use sluice_kafka::{Error as KafkaError, SeekTarget};
 use sluice_runtime::Deadline;
 use sluice_types::{Offsets, RecordRef, RestServer, SessionSpec};
 
-use super::errors::illegal_state;
+use super::errors::{Numbered, REFUSED, illegal_state};
 use super::input::{Position, accepted_formats, format_name, read};
 use super::instances::{
     MAX_WAIT_MS, NamedPartitions, is_assigned, is_subscribed, path_instance, settings_of,
@@ -228,20 +228,27 @@ pub(super) async fn commit(
         (Some(_), Some(_)) => {
             return Err(invalid_field("partitions", "cannot be combined with offsets").into());
         }
-        (Some(last_read), None) => Commit::Offsets(offsets_of(
+        (Some(last_read), None) => Commit::Held(offsets_of(
             last_read,
             (server != RestServer::Strimzi).into(),
         )?),
-        (None, Some(next)) => Commit::Offsets(offsets_of(next, 0)?),
+        (None, Some(next)) => Commit::Held(offsets_of(next, 0)?),
         (None, None) => Commit::Delivered,
     };
-    if !matches!(&what, Commit::Offsets(offsets) if offsets.is_empty()) {
+    if !matches!(&what, Commit::Held(offsets) if offsets.is_empty()) {
         match session
             .handle()
             .commit(what, request.times().work_deadline)
             .await
         {
-            Ok(_) | Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {}
+            // Even if a move has refused some offsets. kafka-bridge-client sends the last offset of
+            // every partition each time, so all its commits would fail while a moved one is idle.
+            Ok(_) => {}
+            // Confluent's proxy reports a `CommitFailedException` with this number.
+            Err(SessionError::Kafka(KafkaError::NotAssigned(_))) => {
+                let detail = "Nothing was committed: an operator has moved the group, and these offsets could undo that. Poll again, and commit the records that you get then.";
+                return Err(illegal_state(detail).numbered(REFUSED).into());
+            }
             Err(error) => return Err(error.into()),
         }
     }

@@ -104,6 +104,31 @@ async fn an_instance_exists_from_its_creation_to_its_deletion() {
 }
 
 #[tokio::test]
+async fn a_commit_fails_if_a_move_refuses_all_its_offsets() {
+    let topic = TestTopic::create(2).await;
+    topic.write(0, 3).await;
+    topic.write(1, 3).await;
+    let instance = Instance::create(topic.client(), json!({"auto.commit.enable": false})).await;
+    instance.subscribe(&[topic.name()]).await;
+    instance.read(6).await;
+    let admin = TestNode::shared().await.admin();
+    let path = format!("/api/groups/{}/seek", instance.group);
+    let rewind = json!({"offsets": {topic.name(): {"0": 1}}});
+    let moved = admin.call(Method::POST, &path, rewind).await.expect(200);
+    assert_eq!(moved["complete"], true, "{}", moved.text);
+
+    let last = |partition: i32| json!({"topic": topic.name(), "partition": partition, "offset": 2});
+    let (stale, mixed) = (json!([last(0)]), json!([last(0), last(1)]));
+    let refused = instance.post("/offsets", json!({"offsets": stale})).await;
+    expect_error(refused, 500, 50002);
+    let accepted = instance.post("/offsets", json!({"offsets": mixed})).await;
+    accepted.expect(200);
+    let committed = topic.kafka().committed(&instance.group, topic.name());
+    let committed: Vec<i64> = committed.await.unwrap().into_values().collect();
+    assert_eq!(committed, [1, 3]);
+}
+
+#[tokio::test]
 async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
     let topic = TestTopic::create(1).await;
     topic

@@ -37,7 +37,7 @@ mod status;
 pub use authorization::Permission;
 pub use config::Config;
 pub use delay::add_delay_header;
-pub use deliveries::{LetterAction, Redriven};
+pub use deliveries::{LastLetters, LetterAction, Redriven};
 pub use error::Error;
 pub use kafka::{Inspector, Missing, TopicOperation, Unchecked};
 pub use kafka_clients::KafkaProperties;

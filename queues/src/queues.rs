@@ -22,8 +22,8 @@ use crate::member_table::{CLEANUP_INTERVAL, ShareMemberTable, close_unused};
 use crate::metrics::{Metrics, QueueTotals};
 use crate::random_numbers::system_random_numbers;
 use crate::{
-    Action, Config, Error, KafkaProperties, LetterAction, Message, MessageCount, Outcome,
-    Permission, Queue, QueueDepth, QueueRegistry, ReceiptNumber, Receive, Redriven,
+    Action, Config, Error, KafkaProperties, LastLetters, LetterAction, Message, MessageCount,
+    Outcome, Permission, Queue, QueueDepth, QueueRegistry, ReceiptNumber, Receive, Redriven,
     ShareMemberStatus, administration, authorization,
 };
 
@@ -261,7 +261,7 @@ impl Queues {
         queue: &'a Queue,
         max: usize,
         deadline: Instant,
-    ) -> Response<'a, Vec<(Partition, Offset)>> {
+    ) -> Response<'a, LastLetters> {
         let (log, topic) = (self.0.log(queue), &queue.spec.dead_letter_topic);
         Box::pin(async move { within(deadline, || log.last_letters(topic, max)).await })
     }

@@ -11,8 +11,8 @@ const MAX_LISTED: usize = 20;
 operation! {
     /// Lists the last 20 dead letters in each partition, without those that are redriven or discarded.
     ///
-    /// It returns their positions. Their records are in the topic for dead letters. If others write to
-    /// that topic, their records are listed too: check the header `sluice-queue`.
+    /// It returns their positions. Their records are in the topic for dead letters. Records that others
+    /// have written there are left out. At most the last 10,000 offsets of a partition are searched.
     LIST: GET "/api/queues/{queue}/dead-letters" => serve_here(list),
     access: Admin(Read),
     errors: &[KAFKA_ERRORS, &[QueueNotFound, QueuesUnsupported, UnsupportedByDevBroker, NoQuorum]],
@@ -25,9 +25,11 @@ operation! {
 
 /// The last dead letters of a queue.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 17}]}))]
+#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 17}], "complete": true}))]
 struct DeadLetterList {
     dead_letters: Vec<ListedLetter>,
+    /// False if the queue may have more dead letters than these, even if the list is empty.
+    complete: bool,
 }
 
 /// The position of a dead letter in the topic for dead letters.
@@ -39,13 +41,17 @@ struct ListedLetter {
 
 async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Reply, Problem> {
     let (queues, deadline) = (&request.state().queues, request.times().work_deadline);
-    let letters = queues.last_letters(&name, MAX_LISTED, deadline).await?;
-    let letters = letters.into_iter().map(|(partition, offset)| ListedLetter {
-        partition: ApiPartition(partition),
-        offset: ApiOffset(offset),
-    });
+    let last = queues.last_letters(&name, MAX_LISTED, deadline).await?;
+    let letters = last
+        .positions
+        .into_iter()
+        .map(|(partition, offset)| ListedLetter {
+            partition: ApiPartition(partition),
+            offset: ApiOffset(offset),
+        });
     Reply::json(&DeadLetterList {
         dead_letters: letters.collect(),
+        complete: last.is_complete,
     })
 }
 

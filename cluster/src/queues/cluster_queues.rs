@@ -9,8 +9,8 @@ use sluice_access::{AccessDenied, Caller};
 use sluice_config::LimitSettings;
 use sluice_kafka::Kafka;
 use sluice_queues::{
-    Action, LetterAction, Outcome, Queue, QueueDepth, Queues, ReceiptNumber, Receive, Redriven,
-    ResponseLimit,
+    Action, LastLetters, LetterAction, Outcome, Queue, QueueDepth, Queues, ReceiptNumber, Receive,
+    Redriven, ResponseLimit,
 };
 use sluice_raft::{Node, QueueRevision, QueueStatus, RegistryHandle};
 use sluice_runtime::{Budget, Deadline, ResponseBudget};
@@ -324,7 +324,7 @@ impl ClusterQueues {
         name: &GroupId,
         max: usize,
         deadline: Deadline,
-    ) -> Result<Vec<(Partition, Offset)>, Error> {
+    ) -> Result<LastLetters, Error> {
         let node = Caller::UNRESTRICTED;
         let queue = self.find_to_manage(name, &node, deadline).await?;
         let listing = self.queues.last_letters(&queue, max, deadline.instant());

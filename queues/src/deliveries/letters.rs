@@ -18,7 +18,9 @@ use super::entry::{
 use super::log::{DeliveryLog, MAX_BATCH, now};
 use super::signature::LetterKey;
 use super::view::{Schedule, position};
-use crate::kafka::{self, EARLIEST, Fetched, LATEST, PartitionKey, PartitionLeader, RecordContent};
+use crate::kafka::{
+    self, EARLIEST, Fetched, LATEST, PartitionKey, PartitionLeader, ReadBudget, RecordContent,
+};
 use crate::retry::FailureCount;
 use crate::state::RecordKey;
 use crate::{Error, Outcome};
@@ -48,6 +50,10 @@ const MAX_ERROR_LENGTH: usize = 400;
 const REDRIVE_STEP_TIME: Duration = Duration::from_secs(1);
 /// The most letters that are redriven or discarded before older ones. Each keeps an entry.
 const MAX_SINGLE_LETTERS: u64 = 10_000;
+/// The most offsets of a partition in which a list looks for letters. Others can write there too.
+const MAX_SEARCHED: i64 = 10_000;
+/// The most fetches of a list in a partition.
+const MAX_SEARCH_FETCHES: usize = 32;
 
 /// Names what happens to one dead letter. Its record stays in its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +70,15 @@ pub struct Redriven {
     /// How many dead letters the queue delivers again.
     pub messages: u64,
     /// False if letters are left, because the time was over or the delivery log is full.
+    pub is_complete: bool,
+}
+
+/// Lists the last dead letters of a queue.
+#[derive(Debug)]
+pub struct LastLetters {
+    /// Their positions in the topic for dead letters, in each partition the newest first.
+    pub positions: Vec<(Partition, Offset)>,
+    /// False if the queue may have more.
     pub is_complete: bool,
 }
 
@@ -282,16 +297,53 @@ impl DeliveryLog {
         &self,
         topic: &TopicName,
         max: usize,
-    ) -> Result<Vec<(Partition, Offset)>, Error> {
-        let (ranges, mut letters) = (self.letter_ranges(topic).await?, Vec::new());
-        let view = self.view();
+    ) -> Result<LastLetters, Error> {
+        let ranges = self.letter_ranges(topic).await?;
+        let mut letters = LastLetters {
+            positions: Vec::new(),
+            is_complete: true,
+        };
+        if self.stored_letter_key().is_none() {
+            return Ok(letters);
+        }
         for range in ranges {
-            let partition = range.partition;
-            let is_left = |&offset: &i64| view.get(RecordKey { partition, offset }).is_none();
-            let left = (range.next..range.end).rev().filter(is_left).take(max);
-            letters.extend(left.filter_map(|it| Some((partition.partition, it.try_into().ok()?))));
+            let (mut found, is_all) = self.search_letters(&range, max).await?;
+            letters.is_complete &= is_all && found.len() <= max;
+            found.sort_unstable();
+            let partition = range.partition.partition;
+            let last = found.into_iter().rev().take(max);
+            let last = last.filter_map(|it| Some((partition, Offset::new(it).ok()?)));
+            letters.positions.extend(last);
         }
         Ok(letters)
+    }
+
+    /// Reads ever larger parts of a partition, from its end backwards, until it has `wanted` letters
+    /// that are left. Returns their offsets, and whether it has read the whole range.
+    async fn search_letters(
+        &self,
+        range: &LetterRange,
+        wanted: usize,
+    ) -> Result<(Vec<i64>, bool), Error> {
+        let (partition, floor) = (range.partition, range.next.max(range.end - MAX_SEARCHED));
+        let (mut found, mut part, mut start) = (Vec::new(), range.clone(), range.end);
+        (part.next, part.run_end) = (start, start);
+        for _ in 0..MAX_SEARCH_FETCHES {
+            if part.next >= part.run_end {
+                if start <= floor || found.len() >= wanted {
+                    break;
+                }
+                let length = (3 * (range.end - start)).max(wanted as i64);
+                (part.next, part.run_end) = (floor.max(start - length), start);
+                start = part.next;
+            }
+            let mut budget = self.read_budget();
+            let letters = self.read_letters(&mut part, &mut budget).await?;
+            let is_left =
+                |&offset: &i64| self.view().get(RecordKey { partition, offset }).is_none();
+            found.extend(letters.iter().map(|(offset, _)| *offset).filter(is_left));
+        }
+        Ok((found, start <= range.next && part.next >= part.run_end))
     }
 
     /// Counts the letters that are redriven or discarded although no redrive has passed them.
@@ -415,8 +467,14 @@ impl DeliveryLog {
         self.update(key, move |known, _| known.is_none().then(|| entry.clone()))
     }
 
-    async fn redrive_step(&self, range: &mut LetterRange, spec: &QueueSpec) -> Result<u64, Error> {
-        let (partition, topic) = (range.partition, &spec.dead_letter_topic);
+    /// Fetches once between `next` and `run_end`, and advances `next`. Returns the records that this
+    /// queue has written.
+    async fn read_letters(
+        &self,
+        range: &mut LetterRange,
+        budget: &mut ReadBudget,
+    ) -> Result<Vec<(i64, RecordContent)>, Error> {
+        let (partition, topic) = (range.partition, &range.leader.topic);
         let fetched = self
             .client
             .fetch(partition, &range.leader, range.next)
@@ -425,14 +483,14 @@ impl DeliveryLog {
             Fetched::Batches { batches, .. } => batches,
             Fetched::OutOfRange { start } if range.next < start => {
                 range.next = start;
-                return Ok(0);
+                return Ok(Vec::new());
             }
             Fetched::OutOfRange { .. } => {
                 let error = kafka::Error::beyond_the_end(range.next);
                 return Err(error.during(&format!("read {topic}")).into());
             }
         };
-        let (offsets, mut budget) = (range.next..=range.run_end - 1, self.read_budget());
+        let offsets = range.next..=range.run_end - 1;
         let records = budget.read(batches, offsets, |_| true).await?;
         if records.end <= range.next {
             let text = format!(
@@ -443,20 +501,25 @@ impl DeliveryLog {
         }
         range.next = records.end;
         let letter_key = self.letter_key().await?;
-        let entries = records
-            .found
-            .into_iter()
-            .filter(|(_, record)| letter_key.has_signed(record))
-            .filter_map(|(offset, mut record)| {
-                let origin = remove_letter_headers(&mut record)?.origin_in(self.queue.as_str())?;
-                let is_read = spec.topics.contains(&origin.topic);
-                let entry = Entry {
-                    origin: Some(Box::new(origin)),
-                    was_delayed: true,
-                    ..Entry::new(topic.clone(), now())
-                };
-                is_read.then(|| self.add(RecordKey { partition, offset }, entry))
-            });
+        let mut letters = Vec::from(records.found);
+        letters.retain(|(_, record)| letter_key.has_signed(record));
+        Ok(letters)
+    }
+
+    async fn redrive_step(&self, range: &mut LetterRange, spec: &QueueSpec) -> Result<u64, Error> {
+        let (partition, topic) = (range.partition, &spec.dead_letter_topic);
+        let mut budget = self.read_budget();
+        let letters = self.read_letters(range, &mut budget).await?;
+        let entries = letters.into_iter().filter_map(|(offset, mut record)| {
+            let origin = remove_letter_headers(&mut record)?.origin_in(self.queue.as_str())?;
+            let is_read = spec.topics.contains(&origin.topic);
+            let entry = Entry {
+                origin: Some(Box::new(origin)),
+                was_delayed: true,
+                ..Entry::new(topic.clone(), now())
+            };
+            is_read.then(|| self.add(RecordKey { partition, offset }, entry))
+        });
         stored(entries.collect::<Vec<_>>()).await
     }
 

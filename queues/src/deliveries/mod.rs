@@ -53,7 +53,7 @@ use crate::kafka::{self, KafkaClient, PartitionKey, PartitionLeader};
 
 pub(crate) use content::Content;
 pub(crate) use entry::{Decision, Entry, EntryRules, EntryState, LetterReason, between, later};
-pub use letters::{LetterAction, Redriven};
+pub use letters::{LastLetters, LetterAction, Redriven};
 pub(crate) use log::{CHANGE_TIMEOUT, DeliveryLog, LogResources, Target, now};
 pub(crate) use view::{Schedule, View};
 

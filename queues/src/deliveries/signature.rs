@@ -66,13 +66,17 @@ impl LetterKey {
 }
 
 impl DeliveryLog {
-    /// Returns the key of the queue. The first call on any node creates it.
-    pub(super) async fn letter_key(&self) -> Result<LetterKey, Error> {
-        let stored = || match &self.view().get(place_of_key())?.state {
+    /// Returns the key of the queue. Without one, it has written no letter.
+    pub(super) fn stored_letter_key(&self) -> Option<LetterKey> {
+        match &self.view().get(place_of_key())?.state {
             EntryState::LetterKey(key) => Some((**key).clone()),
             _ => None,
-        };
-        if let Some(key) = stored() {
+        }
+    }
+
+    /// Returns the key of the queue. The first call on any node creates it.
+    pub(super) async fn letter_key(&self) -> Result<LetterKey, Error> {
+        if let Some(key) = self.stored_letter_key() {
             return Ok(key);
         }
         let (mut secret, topic) = ([0; 32], super::topic_name(&self.queue));
@@ -85,7 +89,7 @@ impl DeliveryLog {
         });
         // Another node may be faster.
         let _ = creating.await;
-        stored().ok_or(Error::KafkaTimeout)
+        self.stored_letter_key().ok_or(Error::KafkaTimeout)
     }
 }
 

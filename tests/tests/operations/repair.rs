@@ -365,8 +365,18 @@ async fn a_queue_shows_its_workers_and_the_dead_letters_that_are_left() {
         let taken = queue.through(&admin).post(action, letter.clone()).await;
         taken.expect(200);
     }
-    let left = get("dead-letters").await;
-    assert_eq!(left["dead_letters"], json!([letters[1]]));
+    // Newer records of others hide no letter, until the search ends and says so.
+    let kafka = TestKafka::shared().await;
+    let letter_topic = format!("{}.dead-letters", queue.name());
+    let (left, none) = (json!([letters[1]]), json!([]));
+    for (count, listed, complete) in [(0, &left, true), (100, &left, true), (10_000, &none, false)]
+    {
+        let foreign = || TestRecord::value("x").header("sluice-queue", queue.name());
+        let records = (0..count).map(|_| foreign().partition(0));
+        kafka.produce(&letter_topic, records).await.unwrap();
+        let expected = json!({"dead_letters": listed, "complete": complete});
+        assert_eq!(get("dead-letters").await.json, expected);
+    }
 }
 
 #[tokio::test]

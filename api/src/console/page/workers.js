@@ -41,11 +41,10 @@ export function DeadLetters({ name, topic }) {
     <${Action} danger label="Discard" question="Discard this dead letter?" path="api/queues/${name}/discard" body=${() => ({ partition, offset })}>
       <p>It can no longer be sent back. Its record stays at ${partition} / ${offset} of ${topic}.</p>
     <//>`;
-  // Other queues and producers can write to the same topic.
-  const isOwn = record => record.headers?.['sluice-queue'] === name;
-  const note = it => (isOwn(it) ? (it.headers['sluice-detail'] ?? it.headers['sluice-reason']) : 'Not from this queue');
+  const note = it => it.headers?.['sluice-detail'] ?? it.headers?.['sluice-reason'];
   const records = (read.data ?? []).filter(isListed).sort((a, b) => b.timestamp - a.timestamp);
-  const none = letters.length ? 'The newest offsets of the topic have no record that you can read.' : 'There are no dead letters.';
-  return html`<${Records} records=${records} actions=${it => isOwn(it) && actions(it)} note=${note}
+  const unlisted = list.data?.complete ? 'There are no dead letters.' : `The newest records of ${topic} include none. There may be older ones.`;
+  const none = letters.length ? 'You cannot read the records of the newest dead letters.' : unlisted;
+  return html`<${Records} records=${records} actions=${actions} note=${note}
     empty=${(list.error ?? read.error)?.message ?? (list.data && read.isDone ? none : 'Reading…')} />`;
 }

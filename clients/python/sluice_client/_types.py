@@ -71,7 +71,7 @@ Output = OutputRecord | Iterable[OutputRecord]
 
 @dataclass(frozen=True)
 class Written:
-    """Where a record is stored. Fields can be `None` if a retry has found that it was stored already."""
+    """Where a record is stored. With `exactly_once`, all fields are `None` if a retry found it stored."""
 
     partition: int | None
     offset: int | None

@@ -57,7 +57,7 @@ export interface OutputRecord extends NewRecord {
 
 export type Output = OutputRecord | readonly OutputRecord[];
 
-/** Where a record is stored. Fields can be `null` if a retry has found that it was stored already. */
+/** Where a record is stored. With `exactly_once`, all fields are `null` if a retry found it stored. */
 export interface Written {
   partition: number | null;
   offset: number | null;

@@ -123,13 +123,14 @@ impl Caller {
         Some(Self::restricted(identity, sender.credential, rules.mode()))
     }
 
-    /// Returns this caller for the same request as `earlier`. What is decided about one of them
-    /// counts for both.
-    pub fn for_request_of(self, earlier: &Self) -> Self {
-        Self {
-            decisions: earlier.decisions.clone().or(self.decisions),
-            ..self
-        }
+    /// Returns this caller with the rights that `rules` give it, for the same request: what is decided
+    /// about one of the two counts for both. `None` as for [`of_sender`](Self::of_sender).
+    pub fn with_rules(&self, rules: Option<&Rules>) -> Option<Self> {
+        let updated = Self::of_sender(rules, self.sender())?;
+        Some(Self {
+            decisions: self.decisions.clone().or(updated.decisions),
+            ..updated
+        })
     }
 
     /// Creates a caller with this name and the rights of this role: the text of its section in the

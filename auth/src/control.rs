@@ -222,8 +222,8 @@ impl AccessControl {
 
     /// Returns the caller of a request that has waited, with the rights that the rules give it now.
     pub fn update_rights(&self, caller: &Caller) -> Result<Caller, NotIdentified> {
-        let updated = self.identify_forwarded(caller.sender())?;
-        Ok(updated.for_request_of(caller))
+        let updated = caller.with_rules(self.rules().as_deref());
+        updated.ok_or(NotIdentified::NoCredential)
     }
 
     /// Returns the caller of a stream under these rules, if its credential is still valid at `now`.

@@ -18,8 +18,9 @@ use futures::future::join_all;
 use sluice_cluster::operations::{Applied, CallError, OperatorSeek};
 use sluice_cluster::ownership;
 use sluice_kafka::Error;
-use sluice_kafka::admin::{Admin, MetadataScope};
+use sluice_kafka::admin::{Admin, GroupDescription, MemberDescription, MetadataScope};
 use sluice_kafka::client::{LogBounds, require_all};
+use sluice_raft::{RegistryHandle, SessionView};
 use sluice_types::{AssignmentMode, Offsets, PartitionMap};
 use tokio::time::{sleep, timeout_at};
 
@@ -156,14 +157,30 @@ impl Holders {
 
         let (mut holders, mut left) = (Self::default(), partitions.clone());
         let members = described.as_ref().map_or(&[][..], |it| &it.members);
+        holders.add_members(members, registry, group, &mut left)?;
+        let sessions = registry.list(Some(group), None, usize::MAX);
+        let manual = holders.add_others(&sessions, knows_members, partitions, &mut left);
+        holders.refuse_shared(&manual)?;
+        holders.free = free_partitions(described.as_ref(), &sessions, left)?;
+        Ok(holders)
+    }
+
+    /// Gives the members their partitions of `left`. Fails if a native one holds any.
+    fn add_members(
+        &mut self,
+        members: &[MemberDescription],
+        registry: &RegistryHandle,
+        group: &GroupId,
+        left: &mut Partitions,
+    ) -> Result<(), Problem> {
         let mut natives = Vec::new();
         for member in members {
-            let held = take(&mut left, &member.partitions);
+            let held = take(left, &member.partitions);
             let id = member.instance_id.as_ref().and_then(|it| it.parse().ok());
             match id.and_then(|id| registry.lookup(&id)) {
                 _ if held.is_empty() => {}
                 Some(session) if session.spec.group_id == *group => {
-                    holders.sessions.insert(session.id.clone(), held);
+                    self.sessions.insert(session.id.clone(), held);
                 }
                 _ => {
                     let host = member.host.trim_start_matches('/');
@@ -178,11 +195,20 @@ impl Holders {
             );
             return Err(Problem::new(Code::GroupHasMembers, detail));
         }
+        Ok(())
+    }
 
-        let of_members = members.iter().flat_map(|it| it.partitions.topics().keys());
-        let mut topics: Vec<TopicName> = of_members.cloned().collect();
+    /// Adds the sessions that Kafka does not list as members. Returns those of `partitions` that are
+    /// assigned manually, and removes them from `left`.
+    fn add_others(
+        &mut self,
+        sessions: &[SessionView],
+        knows_members: bool,
+        partitions: &Partitions,
+        left: &mut Partitions,
+    ) -> Partitions {
         let mut manual = Partitions::new();
-        for session in registry.list(Some(group), None, usize::MAX) {
+        for session in sessions {
             let held = match &session.mode {
                 AssignmentMode::Assigned {
                     partitions: assigned,
@@ -192,12 +218,11 @@ impl Holders {
                         .iter()
                         .filter(|at| partitions.contains(at))
                         .collect();
-                    take(&mut left, &held);
+                    take(left, &held);
                     manual.extend(held.iter());
                     held
                 }
                 AssignmentMode::Subscribed => {
-                    topics.extend(session.spec.topics.iter().cloned());
                     // The embedded broker lists no members, so each session is asked.
                     let may_hold = |at: &TopicPartition| session.spec.topics.contains(&at.topic);
                     let candidates = left.iter().filter(|at| !knows_members && may_hold(at));
@@ -205,14 +230,16 @@ impl Holders {
                 }
             };
             if !held.is_empty() {
-                holders.sessions.insert(session.id.clone(), held);
+                self.sessions.insert(session.id.clone(), held);
             }
         }
+        manual
+    }
+
+    /// Fails if several sessions hold one of these partitions.
+    fn refuse_shared(&self, manual: &Partitions) -> Result<(), Problem> {
         for at in manual.iter() {
-            let sharing = holders
-                .sessions
-                .iter()
-                .filter(|(_, held)| held.contains(&at));
+            let sharing = self.sessions.iter().filter(|(_, held)| held.contains(&at));
             let ids: Vec<String> = sharing.map(|(id, _)| id.to_string()).collect();
             if ids.len() > 1 {
                 let detail = format!(
@@ -222,18 +249,37 @@ impl Holders {
                 return Err(Problem::new(Code::GroupHasMembers, detail));
             }
         }
-        let is_stable = described.as_ref().is_none_or(|it| it.state == "Stable");
-        let unread = left.topics().keys().find(|it| !topics.contains(*it));
-        if members.is_empty() && topics.is_empty() {
-            holders.free = left;
-        } else if let Some(topic) = unread.filter(|_| is_stable) {
-            let detail = format!(
-                "No member of the group reads {topic}, and Kafka accepts commits from outside only while a group has no members. Stop all of them first."
-            );
-            return Err(Problem::new(Code::GroupHasMembers, detail));
-        }
-        Ok(holders)
+        Ok(())
     }
+}
+
+/// Returns which of the partitions that nobody holds this node can commit: all if the group is empty,
+/// else none. Fails if no rebalance will give one of them a holder.
+fn free_partitions(
+    described: Option<&GroupDescription>,
+    sessions: &[SessionView],
+    left: Partitions,
+) -> Result<Partitions, Problem> {
+    let members = described.map_or(&[][..], |it| &it.members);
+    let of_members = members.iter().flat_map(|it| it.partitions.topics().keys());
+    let mut topics: Vec<TopicName> = of_members.cloned().collect();
+    for session in sessions {
+        if matches!(session.mode, AssignmentMode::Subscribed) {
+            topics.extend(session.spec.topics.iter().cloned());
+        }
+    }
+    if members.is_empty() && topics.is_empty() {
+        return Ok(left);
+    }
+    let is_stable = described.is_none_or(|it| it.state == "Stable");
+    let unread = left.topics().keys().find(|it| !topics.contains(*it));
+    if let Some(topic) = unread.filter(|_| is_stable) {
+        let detail = format!(
+            "No member of the group reads {topic}, and Kafka accepts commits from outside only while a group has no members. Stop all of them first."
+        );
+        return Err(Problem::new(Code::GroupHasMembers, detail));
+    }
+    Ok(Partitions::new())
 }
 
 struct GroupMove<'a> {

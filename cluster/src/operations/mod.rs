@@ -53,8 +53,7 @@ impl<P> Operations<'_, P> {
     /// its call has waited.
     fn caller_after_wait(&self, call: &Call<'_>) -> Result<Caller, CallError> {
         let rules = self.ownership.rules().borrow().clone();
-        let updated = Caller::of_sender(rules.as_deref(), call.caller().sender());
-        let updated = updated.ok_or(CallError::UnknownCaller)?;
-        Ok(updated.for_request_of(call.caller()))
+        let updated = call.caller().with_rules(rules.as_deref());
+        updated.ok_or(CallError::UnknownCaller)
     }
 }

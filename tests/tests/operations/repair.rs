@@ -324,7 +324,7 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
         let refused = commit(&client, stale).await;
         refused.expect_problem(409, "partition_not_assigned");
     }
-    assert_eq!(poll(&client, id, json!({})).await.0, 5);
+    assert_eq!(poll(&client, id, json!({"max_records": 1})).await.0, 5);
 
     // So does one that starts beyond both the target and the commit that the move has replaced.
     eventually(DEADLINE, "the commit is accepted", async || {

@@ -13,8 +13,8 @@ use rdkafka::util::Timeout;
 use tokio::time::Instant;
 
 use super::builder::run_blocking;
-use super::kafka::{REQUEST_TIMEOUT, TestKafka};
-use crate::{Error, wait};
+use super::kafka::TestKafka;
+use crate::Error;
 
 /// The longest time without progress while records are read or written.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -229,14 +229,7 @@ impl TestKafka {
     /// # Errors
     /// If Kafka refuses a record.
     pub async fn fill(&self, topic: &str, count: u64, size: usize) -> Result<(), Error> {
-        let partitions = wait::wait_for(REQUEST_TIMEOUT, async || {
-            let count = self.partition_count(topic).await.ok()?;
-            u64::try_from(count).ok().filter(|count| *count > 0)
-        });
-        let partitions = partitions.await.ok_or_else(|| Error::Timeout {
-            what: format!("{topic} has partitions with leaders"),
-            deadline: REQUEST_TIMEOUT,
-        })?;
+        let partitions = u64::from(self.wait_for_topic(topic).await?.unsigned_abs());
         let mut next = 0;
         while next < count {
             let end = count.min(next + 20_000);
@@ -256,9 +249,9 @@ impl TestKafka {
     /// transactions are left out.
     ///
     /// # Errors
-    /// If Kafka sends nothing for half a minute.
+    /// If the topic does not exist within a minute, or if Kafka sends nothing for half a minute.
     pub async fn read_all(&self, topic: &str) -> Result<Vec<StoredRecord>, Error> {
-        let partitions = self.partition_count(topic).await?;
+        let partitions = self.wait_for_topic(topic).await?;
         let mut config = self.client_config();
         config
             .set("group.id", "sluice-tests-never-joined")

@@ -9,10 +9,12 @@ use kacrab_protocol::generated::describe_configs_request::{
 };
 use rdkafka::TopicPartitionList;
 use rdkafka::admin::{AdminOptions, NewPartitions, NewTopic, TopicReplication};
-use rdkafka::consumer::Consumer;
-use rdkafka::error::KafkaError;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::error::{KafkaError, KafkaResult};
+use rdkafka::metadata::MetadataTopic;
 use rdkafka::topic_partition_list::Offset;
 use rdkafka::types::RDKafkaErrorCode;
+use tokio::time::{Instant, sleep};
 
 use super::broker::Broker;
 use super::kafka::{REQUEST_TIMEOUT, TestKafka, query};
@@ -20,6 +22,8 @@ use super::raw_request::{send_raw, text};
 use crate::{Error, wait};
 
 const RESOURCE_TYPE_TOPIC: i8 = 2;
+
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl TestKafka {
     /// Creates a topic with the default replication factor and waits until all partitions can be
@@ -111,7 +115,7 @@ impl TestKafka {
         Ok(())
     }
 
-    /// Returns the number of partitions of a topic, or 0 if the topic does not exist.
+    /// Returns the number of partitions of a topic, or 0 if the broker does not know it (yet).
     ///
     /// # Errors
     /// If Kafka does not respond.
@@ -126,41 +130,62 @@ impl TestKafka {
         config.set("bootstrap.servers", bootstrap);
         query(config, &what, None, move |consumer| {
             let metadata = consumer.fetch_metadata(Some(&name), REQUEST_TIMEOUT)?;
-            let count = metadata.topics().first().map_or(0, |topic| {
-                let usable = topic.partitions().iter().filter(|p| p.leader() >= 0);
-                usable.count()
-            });
-            Ok(i32::try_from(count).unwrap_or(i32::MAX))
+            Ok(metadata.topics().first().map_or(0, usable_partitions))
         })
         .await
+    }
+
+    /// Sends a request about a topic that must exist, and repeats it for a minute while it fails.
+    /// Brokers learn of a topic only some time after a node or a client has created it.
+    async fn query_topic<T: Send + 'static>(
+        &self,
+        what: &str,
+        topic: &str,
+        request: fn(&BaseConsumer, &MetadataTopic) -> KafkaResult<T>,
+    ) -> Result<T, Error> {
+        let (what, end) = (
+            format!("{what} of {topic}"),
+            Instant::now() + REQUEST_TIMEOUT,
+        );
+        loop {
+            let name = topic.to_owned();
+            let querying = self.query(&what, None, move |consumer| {
+                let metadata = consumer.fetch_metadata(Some(&name), REQUEST_TIMEOUT)?;
+                match metadata.topics().first() {
+                    Some(topic) if usable_partitions(topic) > 0 => request(consumer, topic),
+                    _ => Err(KafkaError::MetadataFetch(
+                        RDKafkaErrorCode::UnknownTopicOrPartition,
+                    )),
+                }
+            });
+            let result = querying.await;
+            if result.is_ok() || Instant::now() >= end {
+                return result;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Waits until a topic has partitions with leaders, and returns their number.
+    pub(super) async fn wait_for_topic(&self, topic: &str) -> Result<i32, Error> {
+        self.query_topic("partitions", topic, |_, topic| Ok(usable_partitions(topic)))
+            .await
     }
 
     /// Returns the first offset and the end offset of each partition.
     ///
     /// # Errors
-    /// If the topic does not exist, or if Kafka does not respond.
+    /// If the topic does not exist within a minute, or if Kafka does not respond.
     pub async fn watermarks(&self, topic: &str) -> Result<BTreeMap<i32, (i64, i64)>, Error> {
-        let name = topic.to_owned();
-        self.query(&format!("offsets of {topic}"), None, move |consumer| {
-            let metadata = consumer.fetch_metadata(Some(&name), REQUEST_TIMEOUT)?;
-            let partitions = metadata
-                .topics()
-                .first()
-                .map_or(&[][..], |t| t.partitions());
-            if partitions.is_empty() {
-                return Err(KafkaError::MetadataFetch(
-                    RDKafkaErrorCode::UnknownTopicOrPartition,
-                ));
-            }
-            partitions
-                .iter()
-                .map(|p| {
-                    Ok((
-                        p.id(),
-                        consumer.fetch_watermarks(&name, p.id(), REQUEST_TIMEOUT)?,
-                    ))
-                })
-                .collect()
+        self.query_topic("offsets", topic, |consumer, topic| {
+            let ids = topic.partitions().iter().map(|partition| partition.id());
+            ids.map(|id| {
+                Ok((
+                    id,
+                    consumer.fetch_watermarks(topic.name(), id, REQUEST_TIMEOUT)?,
+                ))
+            })
+            .collect()
         })
         .await
     }
@@ -196,6 +221,11 @@ impl TestKafka {
             deadline: REQUEST_TIMEOUT,
         })
     }
+}
+
+fn usable_partitions(topic: &MetadataTopic) -> i32 {
+    let usable = topic.partitions().iter().filter(|it| it.leader() >= 0);
+    i32::try_from(usable.count()).unwrap_or(i32::MAX)
 }
 
 /// Whether each of these brokers knows the topic. librdkafka cannot tell, because it chooses the

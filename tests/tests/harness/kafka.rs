@@ -86,6 +86,17 @@ async fn records_of_an_aborted_transaction_take_offsets_but_are_not_read() {
 }
 
 #[tokio::test]
+async fn a_topic_is_read_although_the_broker_does_not_know_it_at_first() {
+    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let creating = async {
+        assert_eq!(kafka.partition_count(&topic).await.unwrap(), 0);
+        kafka.create_topic(&topic, 1).await.unwrap();
+    };
+    let (ends, ()) = tokio::join!(kafka.end_offsets(&topic), creating);
+    assert_eq!(ends.unwrap()[&0], 0);
+}
+
+#[tokio::test]
 async fn a_topic_is_filled_grown_trimmed_and_deleted() {
     let kafka = TestKafka::shared().await;
     let topic = unique("orders");

@@ -136,9 +136,10 @@ class Incidents:
         spec = {"group_id": "full", "topics": ["notices"]}
         if (refusal := self.request("POST", "consumers/subscribe", spec)[1]).get("code") != "group_join_refused":
             raise Failure(f"a full group has not refused a session: {refusal}")
-        page.open("overview", "Kafka has refused to admit sessions", "group_join_refused")
+        page.open("overview", "group_join_refused")
         page.look("troubles")
         page.use(".troubles button", "more")
+        page.sees("Kafka has refused to admit sessions", within=".troubles")
         page.sees(*(sentence for *_, sentence in EXPECTED), within=".troubles", without="steady")
         for name in FULL:
             self.delete(name)
@@ -147,7 +148,9 @@ class Incidents:
         page.open("groups/indexer", CRASH)
         self.is_skipped.set()
         url, key = f"{self.harness.nodes[0].admin_url}/api/groups/indexer/seek", self.keys["on-call"]
-        live.call("POST", url, {"offsets": {"claims": {"0": 18}}}, {"Authorization": f"Bearer {key}"})
+        skip = lambda: live.request("POST", url, {"offsets": {"claims": {"0": 18}}}, {"Authorization": f"Bearer {key}"})
+        # Its client may be subscribing just now.
+        live.wait("the record is skipped", lambda: skip()[1].get("complete"), 90)
         page.sees("Lag\n982", without=CRASH)
 
     def has_metric(self, kind, label):

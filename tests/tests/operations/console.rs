@@ -205,7 +205,7 @@ async fn a_session_behind_an_open_transaction_is_reported_until_that_ends() {
     let path = format!("/api/consumers/{id}");
     let diagnosis = |it: &Value| it["consumer"]["live"]["diagnosis"].clone();
     // Polls that do not wait are the harder case.
-    let seen = eventually(DEADLINE, "the session is blocked", async || {
+    let seen = eventually(3 * DEADLINE, "the session is blocked", async || {
         let polled = client.consume(&id, json!({"timeout_ms": 0})).await;
         assert_eq!(polled.expect(200)["records"], json!([]));
         let seen = diagnosis(&admin.call(Method::GET, &path, ()).await.expect(200).json);

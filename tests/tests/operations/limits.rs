@@ -64,6 +64,8 @@ async fn expect_live(node: &TestNode) {
 async fn streams_and_connections_get_the_descriptors_that_sessions_do_not_use() {
     let (kafka, topic) = (TestKafka::shared().await, topic(10).await);
     let builder = TestNode::builder().kafka(kafka);
+    // Only a lack of descriptors closes the idle connections.
+    let builder = builder.env("SLUICE_HTTP__HEADER_TIMEOUT", "5min");
     let node = builder.setup("ulimit -n 1024").start().await;
     let (client, path) = (node.client(), format!("/api/topics/{topic}/stream"));
     let mut streams = Vec::new();
@@ -87,9 +89,14 @@ async fn streams_and_connections_get_the_descriptors_that_sessions_do_not_use() 
     let strangers = open_idle_connections(&client, 1_200).await;
     // The port accepts connections in order, so it has had all of these when it responds.
     expect_live(&node).await;
-    let newcomer = ApiClient::new(node.url());
-    let id = subscribe(&newcomer, &topic, &topic).await;
-    let polled = newcomer.consume(&id, json!({"timeout_ms": 60_000})).await;
+    let spec = json!({"group_id": topic, "topics": [topic], "auto_offset_reset": "earliest"});
+    let subscribed = eventually(DEADLINE, "the streams have ended", async || {
+        let subscribed = node.client().subscribe(&spec).await;
+        Some(subscribed).filter(|it| it.status() != Some(429))
+    });
+    let (subscribed, newcomer) = (subscribed.await.expect(200), node.client());
+    let id = subscribed.str_field("consumer_id");
+    let polled = newcomer.consume(id, json!({"timeout_ms": 60_000})).await;
     assert_eq!(polled.expect(200).records().len(), 10);
     drop(strangers);
 }
@@ -117,6 +124,9 @@ async fn a_full_node_refuses_sessions_and_stays_live_when_kafka_grows() {
         }
     }
     assert!((4..60).contains(&ids.len()), "{}", ids.len());
+    // A full node can close an unused connection just when a client uses it again.
+    drop(client);
+    let client = node.client();
     let poll_all = || {
         join_all(
             ids.iter()
@@ -150,6 +160,7 @@ async fn a_full_node_refuses_sessions_and_stays_live_when_kafka_grows() {
     )
     .await;
     expect_live(&node).await;
+    let client = node.client();
     expect_no_open_files(client.subscribe(spec(60)).await, "too_many_sessions");
     for deleted in join_all(ids.iter().take(4).map(|id| client.delete(id))).await {
         deleted.expect(204);

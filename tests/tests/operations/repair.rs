@@ -266,7 +266,7 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
     let (id, owner) = eventually(DEADLINE, "each session has a partition", async || {
         let mut holders = [None, None];
         for id in &ids {
-            let described = app(0).describe(id).await.expect(200);
+            let described = app(0).describe(id).await.response();
             let held = &described["assignment"][&group.topic];
             let partition = held[0].as_u64().filter(|_| held[1].is_null())?;
             let owner = cluster.node_number(described.str_field("owner"));
@@ -308,8 +308,14 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
 
     // The next owner also refuses what the client had received before.
     cluster.restart(owner).await;
-    let described = app(third).describe(id).await.expect(200);
-    let second = cluster.node_number(described.str_field("owner")).unwrap();
+    let find_owner = async |client: &ApiClient| {
+        eventually(DEADLINE, "the session runs", async || {
+            let described = client.describe(id).await.response();
+            cluster.node_number(described["owner"].as_str()?)
+        })
+        .await
+    };
+    let second = find_owner(&app(third)).await;
     cluster.kill(second).await;
     let client = app((second + 1) % 3);
     let commit = async |client: &ApiClient, offset: i64| {
@@ -332,8 +338,7 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
     })
     .await;
     cluster.restart(second).await;
-    let described = client.describe(id).await.expect(200);
-    let last = cluster.node_number(described.str_field("owner")).unwrap();
+    let last = find_owner(&client).await;
     cluster.kill(last).await;
     let refused = commit(&app((last + 1) % 3), 10).await;
     refused.expect_problem(409, "partition_not_assigned");

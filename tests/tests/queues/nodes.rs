@@ -207,7 +207,7 @@ async fn pass_waiting_messages(soon: i64, spread: Duration, late: i64) -> String
         if passing.status() == Some(200) {
             assert_eq!(ReceivedMessage::all_of(&passing.response()), []);
         }
-        let shown = queues[1].describe().await.expect(200);
+        let shown = queues[1].describe().await.response();
         let counts = [shown["depth"].clone(), shown["delayed"].clone()];
         (counts == [0, late]).then_some(()).ok_or(counts)
     })

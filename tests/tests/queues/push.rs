@@ -1,8 +1,6 @@
 //! Tests queues that deliver their messages to a URL.
 
 use std::fs;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use base64::Engine;
@@ -366,22 +364,23 @@ async fn while_nothing_succeeds_there_is_no_dead_letter_and_probes_find_a_good_m
 
 #[tokio::test]
 async fn purged_messages_are_not_sent_when_the_endpoint_is_back() {
-    let status = Arc::new(AtomicU16::new(500));
-    let current = Arc::clone(&status);
-    let endpoint = TestEndpoint::start(move |_| current.load(Ordering::SeqCst).into());
+    let endpoint = TestEndpoint::start(|request| match request.body == b"new" {
+        true => 200.into(),
+        false => 500.into(),
+    });
     let setup = Setup::start(TestNode::builder(), endpoint).await;
     setup.write("old", 200).await;
     setup.configure(5, json!({"backoff_ms": 1})).await;
     setup.wait_for_push("state", "down").await;
     setup.queue.post("purge", json!({})).await.expect(204);
-    setup.wait_for_push("open_requests", 0).await;
-    status.store(200, Ordering::SeqCst);
     setup.write("new", 5).await;
     setup.wait_for_requests(200, 5).await;
     let shown = wait_for_description(&setup.queue, "depth", 0).await;
     assert_eq!([&shown["delayed"], &shown["dead_letters"]], [0, 0]);
-    let accepted = setup.wait_for_requests(200, 5).await;
-    assert!(accepted.iter().all(|it| it.body == b"new"), "{accepted:?}");
+    // A probe can have begun before the purge.
+    let statuses = setup.endpoint.requests().into_iter().map(|it| it.1);
+    let since_back = Vec::from_iter(statuses.skip_while(|status| *status == 500));
+    assert!(!since_back.contains(&500), "{since_back:?}");
 }
 
 #[tokio::test]
@@ -392,18 +391,18 @@ async fn https_needs_a_trusted_certificate_for_the_host() {
     let setup = Setup::start(node, endpoint).await;
     setup.write("secret", 1).await;
     setup.configure(1, json!({})).await;
-    let down = setup.wait_for_push("state", "down").await;
-    assert!(down["error"].to_string().contains("certificate"), "{down}");
+    let wait_for_error = async |text: &str| {
+        eventually(DEADLINE, text, async || {
+            let push = setup.queue.describe().await.response()["push"].clone();
+            let is_shown = push["state"] == "down" && push["error"].to_string().contains(text);
+            is_shown.then_some(()).ok_or(push)
+        })
+        .await;
+    };
+    wait_for_error("certificate").await;
     let other_host = files.ca().issue_for(&["example.com"]);
     setup.endpoint.set_certificate(&other_host);
-    eventually(DEADLINE, "the name is refused", async || {
-        let error = setup.queue.describe().await.expect(200)["push"]["error"].to_string();
-        error
-            .contains("not valid for name")
-            .then_some(())
-            .ok_or(error)
-    })
-    .await;
+    wait_for_error("not valid for name").await;
     assert!(setup.endpoint.requests().is_empty());
     setup.endpoint.set_certificate(&files.ca().issue());
     assert_eq!(setup.wait_for_requests(200, 1).await[0].body, b"secret");

@@ -49,7 +49,8 @@ async fn wait_for_silence<R: KafkaResponse + 'static>(proxy: &RewritingProxy) {
     let latest = Arc::new(Mutex::new(Instant::now()));
     let shared = latest.clone();
     proxy.rewrite(move |_: &mut R| *shared.lock().unwrap() = Instant::now());
-    eventually(DEADLINE, "the requests pause", async || {
+    // If a late request has ended a long fetch, the next one comes only after a minute.
+    eventually(3 * DEADLINE, "the requests pause", async || {
         latest.lock().unwrap().elapsed() > Duration::from_secs(2)
     })
     .await;
@@ -60,7 +61,7 @@ async fn records_seeks_and_lookups_do_not_wait_for_the_fetch_of_an_idle_session(
     let (proxy, _node, topic) = start().await;
     topic.write(0, 2).await;
     // With `read_uncommitted`, a session looks offsets up through its own connection.
-    let options = json!({"isolation_level": "read_uncommitted"});
+    let options = json!({"isolation_level": "read_uncommitted", "session_timeout_ms": 600_000});
     let sessions = join_all((0..3).map(|_| topic.subscribe(options.clone()))).await;
     join_all(sessions.iter().map(|session| session.read(2))).await;
     wait_for_silence::<FetchResponseData>(&proxy).await;
@@ -80,7 +81,8 @@ async fn records_seeks_and_lookups_do_not_wait_for_the_fetch_of_an_idle_session(
 #[tokio::test]
 async fn idle_sessions_notice_a_rebalance_without_a_heartbeat() {
     let (proxy, _node, topic) = start().await;
-    let options = json!({"assignment_strategy": "cooperative-sticky"});
+    let options =
+        json!({"assignment_strategy": "cooperative-sticky", "session_timeout_ms": 600_000});
     // Three of them stay idle. With fewer, the node would stop watching the groups.
     let sessions = join_all((0..5).map(|_| topic.subscribe(options.clone()))).await;
     let (kafka, name) = (topic.kafka(), topic.name());
@@ -104,8 +106,12 @@ async fn an_idle_session_follows_its_partition_to_a_broker_that_it_has_not_used(
     let is_ours = |name: &str| name == topic;
     kafka.move_leaders(&kafka.brokers()[0], is_ours).await;
     let node = start_node(kafka.bootstrap()).await;
-    let body =
-        json!({"group_id": unique("group"), "topics": [topic], "auto_offset_reset": "earliest"});
+    let body = json!({
+        "group_id": unique("group"),
+        "topics": [topic],
+        "auto_offset_reset": "earliest",
+        "session_timeout_ms": 600_000,
+    });
     let mut reader = CursorReader::subscribe(&node.client(), body).await;
     assert!(reader.poll(2_000).await.records().is_empty());
 

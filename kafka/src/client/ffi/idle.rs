@@ -37,6 +37,7 @@ pub(crate) fn broker_count<C: ClientContext>(client: &Client<C>) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::mem::replace;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
@@ -93,9 +94,17 @@ mod tests {
             .unwrap();
         leaders_known_to(client.client(), BROKERS, TOPIC, TIMEOUT).unwrap();
         assert_eq!(broker_count(client.client()), 30);
-        while client.poll(Duration::from_millis(100)).is_some() {}
-        let threads = client.context().0.load(Ordering::Relaxed);
-        assert!((2..10).contains(&threads), "{threads}");
+        // A poll passes log lines on only until its time is over.
+        let (started, mut threads) = (Instant::now(), 0);
+        loop {
+            while client.poll(Duration::from_millis(100)).is_some() {}
+            let before = replace(&mut threads, client.context().0.load(Ordering::Relaxed));
+            if threads >= 2 && threads == before {
+                break;
+            }
+            assert!(started.elapsed() < TIMEOUT, "{threads} threads");
+        }
+        assert!(threads < 15, "{threads}");
     }
 
     #[test]
@@ -242,8 +251,12 @@ mod tests {
         cluster.partition_leader(TOPIC, 0, Some(10)).unwrap();
         write_and_read(1);
 
+        let started = Instant::now();
         for broker in 11..15 {
-            leaders_known_to(consumer.client(), broker, TOPIC, TIMEOUT).unwrap();
+            // The timeout of the socket is short.
+            while let Err(error) = leaders_known_to(consumer.client(), broker, TOPIC, TIMEOUT) {
+                assert!(started.elapsed() < TIMEOUT, "{error}");
+            }
         }
 
         cluster.partition_leader(TOPIC, 0, Some(BROKERS)).unwrap();

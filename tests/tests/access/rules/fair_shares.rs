@@ -23,14 +23,27 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
     let node = builder.start().await;
     let client = |principal| access.client(principal, &ApiClient::new(node.url()));
     let (billing, topic) = (client("billing"), create_topic("billing", 0).await);
-    let id = subscribe(&billing, &billing_session(&topic)).await;
+    let lasting_session = || {
+        let mut body = billing_session(&topic);
+        body["session_timeout_ms"] = json!(600_000);
+        body
+    };
+    let id = subscribe(&billing, &lasting_session()).await;
 
     let poll = json!({"topic": topic, "group_id": unique("billing-calls"), "timeout_ms": 300_000});
     let start_poll = || {
         let (billing, poll) = (billing.clone(), poll.clone());
         tokio::spawn(async move { billing.call(Method::POST, "/consume", poll).await })
     };
-    let mut polls: FuturesUnordered<_> = (0..128).map(|_| start_poll()).collect();
+    // Later, the polls could leave no open files for their session.
+    let mut polls = FuturesUnordered::from_iter([start_poll()]);
+    eventually(DEADLINE, "the shared session exists", async || {
+        let operator = access.client("operator", &ApiClient::new(node.admin_url()));
+        let listed = operator.list_sessions(&[]).await.expect(200);
+        listed.text.contains("billing-calls")
+    })
+    .await;
+    polls.extend((1..128).map(|_| start_poll()));
     let first = timeout(DEADLINE, polls.next())
         .await
         .expect("one is refused");
@@ -58,14 +71,8 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
     })
     .await;
     client("billing").commit(&id, json!({})).await.expect(200);
-    subscribe(&client("twin"), &billing_session(&topic)).await;
+    subscribe(&client("twin"), &lasting_session()).await;
     // Of the four sessions, `twin` has as many as are still free.
-    eventually(DEADLINE, "the shared session exists", async || {
-        let operator = access.client("operator", &ApiClient::new(node.admin_url()));
-        let listed = operator.list_sessions(&[]).await.expect(200);
-        listed.text.contains("billing-calls")
-    })
-    .await;
     polls.iter().for_each(JoinHandle::abort);
     let refused = eventually(DEADLINE, "the node has open files", async || {
         let refused = client("twin").subscribe(billing_session(&topic)).await;

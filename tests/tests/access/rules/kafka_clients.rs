@@ -162,7 +162,8 @@ async fn a_principal_is_refused_if_the_node_can_have_no_further_kafka_clients() 
         let client = access.client(principal, &node.client());
         client.call(Method::GET, "/topics", ()).await
     };
-    for team in &teams {
+    // Clients that were idle for a minute give way, and the first round may take so long.
+    for team in teams.iter().chain(&teams) {
         list_topics(team).await.expect(200);
     }
     let refused = list_topics("shop").await;

@@ -202,34 +202,16 @@ impl QueueClient {
         assert_eq!(outcomes, vec![Outcome::Confirmed; messages.len()]);
     }
 
-    /// Works for this time, and always has an open message. Returns how long it has had one at most.
-    async fn work_for(&self, kafka: &TestKafka, time: Duration) -> Duration {
-        let (end, mut longest) = (Instant::now() + time, Duration::ZERO);
-        let (mut held, mut since) = (Vec::new(), Instant::now());
+    /// Works for this time, and always has an open message.
+    async fn work_for(&self, kafka: &TestKafka, time: Duration) {
+        let (end, mut held) = (Instant::now() + time, Vec::new());
         while Instant::now() < end {
             kafka.fill(self.topic(), 1, 0).await.unwrap();
             let next = self.receive(1).await;
-            let earlier = std::mem::replace(&mut since, Instant::now());
-            if !held.is_empty() {
-                self.acknowledge(&held).await;
-                longest = longest.max(earlier.elapsed());
-            }
-            held = next;
+            self.acknowledge(&std::mem::replace(&mut held, next)).await;
             sleep(Duration::from_millis(500)).await;
         }
         self.acknowledge(&held).await;
-        longest.max(since.elapsed())
-    }
-
-    /// Checks that the connection to the broker lasts for this time. If it is lost, the open message
-    /// moves to the delivery log.
-    async fn expect_same_connection(&self, kafka: &TestKafka, time: Duration) {
-        let log = super::log_topic(self.queue.name.as_str());
-        let before = kafka.end_offsets(&log).await.unwrap();
-        // On a busy machine, a message can be open for 3 s. Then it moves there too.
-        if self.work_for(kafka, time).await < Duration::from_secs(2) {
-            assert_eq!(kafka.end_offsets(&log).await.unwrap(), before);
-        }
     }
 }
 

@@ -54,6 +54,10 @@ static rd_bool_t is_idle(rd_kafka_t *rk, rd_ts_t now) {
                now - LOAD(rk->rk_idle.active_at) > IDLE_FETCHES * usual_wait(rk);
 }
 
+static rd_bool_t has_open_requests(rd_kafka_broker_t *rkb) {
+        return rd_kafka_bufq_cnt(&rkb->rkb_waitresps) > 0 || rd_kafka_bufq_cnt(&rkb->rkb_outbufs) > 0;
+}
+
 static void mark_active(rd_kafka_t *rk, rd_ts_t now) {
         const rd_bool_t was_idle = is_idle(rk, now);
 
@@ -220,8 +224,8 @@ static rd_bool_t is_connection_surplus(rd_kafka_broker_t *rkb, rd_ts_t now) {
 
         if (!rk->rk_sluice.is_enabled || !is_spare(rkb) || rkb->rkb_state != RD_KAFKA_BROKER_STATE_UP ||
             now < LOAD(rkb->rkb_idle.awaited_until) || rd_atomic32_get(&rkb->rkb_persistconn.coord) > 0 ||
-            rd_kafka_bufq_cnt(&rkb->rkb_waitresps) > 0 || rd_kafka_bufq_cnt(&rkb->rkb_outbufs) > 0 ||
-            rd_kafka_bufq_cnt(&rkb->rkb_retrybufs) > 0 || rd_kafka_q_len(rkb->rkb_ops) > 0)
+            has_open_requests(rkb) || rd_kafka_bufq_cnt(&rkb->rkb_retrybufs) > 0 ||
+            rd_kafka_q_len(rkb->rkb_ops) > 0)
                 return rd_false;
         rd_kafka_rdlock(rk);
         count = count_spare_brokers(rk, rd_true);
@@ -337,6 +341,11 @@ static rd_bool_t holds_large_batch(rd_kafka_broker_t *rkb) {
         return rd_false;
 }
 
+rd_bool_t sluice_is_fetch_deferred(rd_kafka_broker_t *rkb, rd_ts_t now) {
+        return rkb->rkb_idle.is_fetch_long && now < rkb->rkb_idle.fetch_end + usual_wait(rkb->rkb_rk) &&
+               is_idle(rkb->rkb_rk, now) && has_open_requests(rkb);
+}
+
 int sluice_fetch_wait(rd_kafka_broker_t *rkb, int usual_ms, rd_ts_t now) {
         struct sluice_idle_broker *broker = &rkb->rkb_idle;
         rd_kafka_t *rk                    = rkb->rkb_rk;
@@ -346,9 +355,7 @@ int sluice_fetch_wait(rd_kafka_broker_t *rkb, int usual_ms, rd_ts_t now) {
         /* A shorter wait means that a partition was left out. A request that was sent before a long
          * fetch would fail if the connection is replaced. */
         if (wait == usual_wait(rk) && is_idle(rk, now) && now >= broker->no_long_fetch_until &&
-            rd_kafka_bufq_cnt(&rkb->rkb_waitresps) == 0 && rd_kafka_bufq_cnt(&rkb->rkb_outbufs) == 0 &&
-            !holds_large_batch(rkb) &&
-            does_record_end_fetch(rkb)) {
+            !has_open_requests(rkb) && !holds_large_batch(rkb) && does_record_end_fetch(rkb)) {
                 const rd_ts_t reauth = rd_kafka_timer_next(&rk->rk_timers, &rkb->rkb_sasl_reauth_tmr, 1);
                 /* The request keeps its timeout, so a lost broker is noticed as soon as before. */
                 rd_ts_t longest = RD_MIN(rk->rk_conf.socket_timeout_ms * MILLISECOND / 2,

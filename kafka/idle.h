@@ -44,6 +44,8 @@ struct sluice_idle_partition {
 /* Must be called in each round of a broker's thread, after its partitions were served. Returns true
  * if it has closed the connection. */
 rd_bool_t sluice_check_activity(struct rd_kafka_broker_s *rkb, rd_ts_t now);
+/* Whether the next fetch waits for the responses to earlier requests, so that it can be a long one. */
+rd_bool_t sluice_is_fetch_deferred(struct rd_kafka_broker_s *rkb, rd_ts_t now);
 /* Returns how many milliseconds the fetch of the broker's active partitions may wait. */
 int sluice_fetch_wait(struct rd_kafka_broker_s *rkb, int usual_ms, rd_ts_t now);
 /* Returns until when the broker's thread may sleep. */

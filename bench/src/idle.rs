@@ -24,8 +24,8 @@ pub(crate) struct Options {
     /// The number of librdkafka consumers. Thousands of them would need all of a small machine
     #[arg(long, default_value_t = 300)]
     consumers: usize,
-    /// The duration of each measurement. The requests of an idle session repeat every 10 seconds
-    #[arg(long, default_value_t = 10)]
+    /// The duration of each measurement. The requests for an idle session repeat every 30 seconds
+    #[arg(long, default_value_t = 30)]
     seconds: u64,
     /// The number of partitions that each session reads
     #[arg(long, default_value_t = 4)]
@@ -35,8 +35,8 @@ pub(crate) struct Options {
     only_kafka: bool,
 }
 
-/// A session is idle after 10 s without records.
-const SETTLE_TIME: Duration = Duration::from_secs(13);
+/// A session is idle after 10 s without records. Its heartbeats follow a few seconds later.
+const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 /// A cluster with two topics.
 struct Cluster<'a> {

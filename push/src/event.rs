@@ -4,7 +4,7 @@
 
 use std::fmt::Display;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
@@ -53,6 +53,8 @@ pub(crate) enum EventError {
 pub(crate) struct Event {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
+    /// The header values share its memory. The client copies them several times.
+    header_values: BytesMut,
 }
 
 /// The members of a record as workers receive it.
@@ -82,6 +84,7 @@ impl Event {
         let mut event = Self {
             headers: HeaderMap::with_capacity(24),
             body: message.value.clone().unwrap_or_default(),
+            header_values: BytesMut::with_capacity(512),
         };
         event.copy_header(message, CONTENT_TYPE);
         event.copy_header(message, HeaderName::from_static("tracestate"));
@@ -110,7 +113,8 @@ impl Event {
             };
             let mut json = b"{".to_vec();
             let writing = encoder.write_members(&mut json, record, format, share, true, deadline);
-            writing.await.map_err(EventError::Formats)?;
+            // Its future is large, and would be copied with the task of each request.
+            Box::pin(writing).await.map_err(EventError::Formats)?;
             json.push(b'}');
             let added = event.add_converted(&json.into(), record);
             added.map_err(EventError::Invalid)?;
@@ -204,7 +208,10 @@ impl Event {
     }
 
     fn set_bytes(&mut self, name: HeaderName, value: &[u8]) {
-        let value = HeaderValue::try_from(percent_encode(value, ESCAPED).to_string());
+        for part in percent_encode(value, ESCAPED) {
+            self.header_values.extend_from_slice(part.as_bytes());
+        }
+        let value = HeaderValue::from_maybe_shared(self.header_values.split().freeze());
         self.headers
             .insert(name, value.expect("only visible characters are left"));
     }

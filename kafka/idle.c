@@ -439,10 +439,12 @@ static void move_timer(rd_kafka_t *rk, rd_kafka_timer_t *timer, rd_ts_t earliest
 
 int sluice_main_timeout(rd_kafka_t *rk) {
         rd_kafka_cgrp_t *rkcg = rk->rk_cgrp;
+        /* An op for an adopted broker wakes no thread. */
+        const rd_ts_t limit = rd_list_empty(&rk->rk_adopted_brokers) ? RD_TS_MAX : 10 * MILLISECOND;
         rd_ts_t now, earliest = 0, latest = SECOND;
 
         if (!LOAD(rk->rk_idle.is_enabled))
-                return SECOND;
+                return (int)RD_MIN(SECOND, limit);
         now = rd_clock();
         if (!is_group_settled(rk, now))
                 STORE(rk->rk_idle.active_at, now);
@@ -457,5 +459,5 @@ int sluice_main_timeout(rd_kafka_t *rk) {
         /* These two only look for trouble, so in an idle consumer they wait for the next request. */
         move_timer(rk, &rk->one_s_tmr, earliest, latest);
         move_timer(rk, &rkcg->rkcg_max_poll_interval_tmr, earliest, latest);
-        return (int)latest;
+        return (int)RD_MIN(latest, limit);
 }

@@ -157,9 +157,11 @@ mod tests {
         let (sender, closed) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             drop((producer, consumer));
-            sender.send(()).unwrap();
+            let created = (ClientConfig::new().set("group.id", "unused")).create::<BaseConsumer>();
+            sender.send(created.err()).unwrap();
         });
-        closed.recv_timeout(TIMEOUT).unwrap();
+        let error = closed.recv_timeout(TIMEOUT).unwrap().unwrap().to_string();
+        assert!(error.contains("Failed to create thread"), "{error}");
     }
 
     #[test]

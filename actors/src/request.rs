@@ -119,8 +119,8 @@ pub enum Commit {
     Delivered,
     /// These offsets, each that of the next record to read.
     Offsets(Offsets),
-    /// Like `Offsets`, but partitions that the session does not hold are ignored. So
-    /// `NotAssigned` means that an operator has moved all the others.
+    /// Like `Offsets`, but ignores partitions that the session does not hold, and offsets that an
+    /// operator has moved the group past. So `NotAssigned` means that a move refuses all the others.
     Held(Offsets),
     /// The positions of the response with this cursor, as far as they are still valid.
     Cursor(String),

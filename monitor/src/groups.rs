@@ -25,6 +25,7 @@ use utoipa::ToSchema;
 
 use crate::backlogs::{LARGE, SHRINK_TIME};
 use crate::diagnosis::{PATIENCE, rounded};
+use crate::log_ends::LogEnds;
 use crate::measured::Measurement;
 use crate::troubles::{Severity, Trouble, warning};
 use crate::{Backlog, Monitor, OTHER, counted, millis};
@@ -80,12 +81,18 @@ pub struct GroupPartition {
     /// The group's committed offset; `null` if it has none.
     #[schema(required)]
     pub committed: Option<i64>,
-    /// The end of the log, including open transactions.
-    pub end: i64,
-    /// The records in the log after the committed offset; without one, all of them.
-    pub lag_records: i64,
-    /// How long the oldest of them has been in the log at least, in milliseconds.
-    pub lag_ms: u64,
+    /// The end of the log, including open transactions; `null` if Kafka has not told.
+    #[schema(required)]
+    pub end: Option<i64>,
+    /// The records in the log after the committed offset; without one, all of them. `null` if `end` is.
+    #[schema(required)]
+    pub lag_records: Option<i64>,
+    /// How long the oldest of them has been in the log at least, in milliseconds; `null` if `end` is.
+    #[schema(required)]
+    pub lag_ms: Option<u64>,
+    /// Why `end` is not known, or `null`.
+    #[schema(required)]
+    pub error: Option<String>,
 }
 
 /// The lag of a group.
@@ -99,11 +106,20 @@ pub struct GroupLag {
 }
 
 impl GroupLag {
-    fn of(partitions: Vec<GroupPartition>, troubles: Vec<Trouble>) -> Self {
+    fn of(partitions: Vec<GroupPartition>, mut troubles: Vec<Trouble>) -> Self {
         let (mut topics, mut lag_ms) = (BTreeMap::new(), 0);
         for it in partitions {
-            *topics.entry(it.topic).or_default() += it.lag_records;
-            lag_ms = it.lag_ms.max(lag_ms);
+            if let Some(error) = it.error {
+                let (topic, partition) = (it.topic, it.partition);
+                let detail = format!("Its lag in {topic}[{partition}] is not known: {error}.");
+                troubles.push(warning("backlog_unknown", detail));
+                return Self {
+                    troubles,
+                    ..Self::default()
+                };
+            }
+            *topics.entry(it.topic).or_default() += it.lag_records.unwrap_or(0);
+            lag_ms = it.lag_ms.unwrap_or(0).max(lag_ms);
         }
         Self {
             topics: Some(topics),
@@ -168,8 +184,42 @@ impl GroupLag {
     }
 }
 
-/// The bounds of logs; `None` if those of a partition are not known.
-type Logs = PartitionMap<Option<LogBounds>>;
+/// What Kafka has reported of a log.
+pub(crate) struct ReportedLog {
+    /// Zero if it is not known.
+    first: Offset,
+    /// The end including open transactions, or why it is not known.
+    end: Result<Offset, String>,
+}
+
+impl ReportedLog {
+    /// Combines the responses to the requests at `asked_at`, and notes them in `ends`.
+    fn note(
+        ends: &mut LogEnds,
+        partition: &TopicPartition,
+        bounds: Option<LogBounds>,
+        watermark: Option<&Result<i64, sluice_queues::Error>>,
+        asked_at: Instant,
+    ) -> Self {
+        let Some(LogBounds { first, end: stable }) = bounds else {
+            return Self {
+                first: Offset::ZERO,
+                end: Err("no broker reports its end".to_owned()),
+            };
+        };
+        let reported = watermark.and_then(|it| Offset::new(*it.as_ref().ok()?).ok());
+        // Also after an error: the lag of a session that is not polled grows only through this.
+        let end = ends.set(partition, stable, reported, asked_at);
+        let end = match watermark {
+            // Any number of records may follow the stable offset.
+            Some(Err(error)) => Err(error.to_string()),
+            _ => Ok(end),
+        };
+        Self { first, end }
+    }
+}
+
+type Logs = PartitionMap<ReportedLog>;
 
 pub(crate) type GroupLags = BTreeMap<GroupId, GroupLag>;
 
@@ -241,27 +291,21 @@ impl Monitor {
         let asked_at = Instant::now();
         let admin = self.admin(KafkaIdentity::shared(user.clone()));
         let logs = admin.topic_bounds(topics).await;
-        let mut logs = logs.inspect_err(|error| tracing::debug!(%error, "no ends of logs"))?;
+        let logs = logs.inspect_err(|error| tracing::debug!(%error, "no ends of logs"))?;
         let mut readable = Partitions::new();
         readable.extend(logs.iter().filter_map(|(at, log)| log.and(Some(at))));
-        if readable.is_empty() {
-            return Ok(logs);
+        let mut watermarks = PartitionMap::new();
+        if !readable.is_empty() {
+            let (queues, deadline) = (&self.parts.queues, Deadline::after(TIMEOUT));
+            let asking = queues.high_watermarks(user.as_ref(), &readable, deadline);
+            watermarks = asking.await;
         }
-        let (queues, deadline) = (&self.parts.queues, Deadline::after(TIMEOUT));
-        let watermarks = queues
-            .high_watermarks(user.as_ref(), &readable, deadline)
-            .await;
-        let mut ends = self.log_ends.lock();
-        logs.retain(|partition, log| {
-            // If that request has failed, any number of records may follow the stable offset.
-            *log = log.zip(watermarks.as_ref()).map(|(log, all)| {
-                let watermark = all.get(partition).and_then(|it| Offset::new(*it).ok());
-                let end = ends.set(partition, log.end, watermark, asked_at);
-                LogBounds { end, ..log }
-            });
-            true
-        });
-        Ok(logs)
+        let (mut ends, mut reported) = (self.log_ends.lock(), Logs::new());
+        for (at, bounds) in logs.iter() {
+            let log = ReportedLog::note(&mut ends, &at, *bounds, watermarks.get(&at), asked_at);
+            reported.insert(&at, log);
+        }
+        Ok(reported)
     }
 
     /// Returns the partitions of a group, and the troubles that they show.
@@ -285,27 +329,25 @@ impl Monitor {
         let (ends, now) = (self.log_ends.lock(), Instant::now());
         let (mut described, mut troubles, mut next) = (Vec::new(), Vec::new(), PartitionMap::new());
         for it in partitions.iter() {
+            let Some(log) = logs.get(&it) else { continue };
             let committed = commits.get(&it).map(|it| it.0);
             // With manual assignment, the other partitions may be of no interest to the group.
             if committed.is_none() && !reading.subscribed {
                 continue;
             }
-            let Some(Some(log)) = logs.get(&it) else {
-                return Err(Error::PartitionUnavailable {
-                    partition: it,
-                    kafka_error: "no broker reports its end".to_owned(),
-                });
-            };
             let done = committed.map_or(log.first, |it| it.max(log.first));
-            troubles.extend(committed.and_then(|committed| deleted_unread(&it, committed, log)));
+            troubles
+                .extend(committed.and_then(|committed| deleted_unread(&it, committed, log.first)));
             let transaction = ends.open_transaction(&it, done);
             troubles.extend(transaction.map(|detail| warning("open_transaction", detail)));
             next.insert(&it, done);
+            let end = log.end.as_ref().ok().map(|end| end.get());
             described.push(GroupPartition {
                 committed: committed.map(i64::from),
-                end: log.end.get(),
-                lag_records: (log.end.get() - done.get()).max(0),
-                lag_ms: millis(ends.age(&it, done, now)),
+                end,
+                lag_records: end.map(|end| (end - done.get()).max(0)),
+                lag_ms: end.map(|_| millis(ends.age(&it, done, now))),
+                error: log.end.as_ref().err().cloned(),
                 partition: it.partition.get(),
                 topic: it.topic,
             });
@@ -396,12 +438,8 @@ impl Monitor {
 }
 
 /// Finds records that retention has removed before the group has read them. That lowers its lag.
-fn deleted_unread(
-    partition: &TopicPartition,
-    committed: Offset,
-    log: &LogBounds,
-) -> Option<Trouble> {
-    let lost = u64::try_from(log.first.get() - committed.get()).ok()?;
+fn deleted_unread(partition: &TopicPartition, committed: Offset, first: Offset) -> Option<Trouble> {
+    let lost = u64::try_from(first.get() - committed.get()).ok()?;
     // The marker of a transaction follows the last record, and is never committed.
     (lost > 1).then(|| {
         let records = counted(lost, "record");
@@ -477,15 +515,43 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_watermark_request_hides_neither_the_stable_offset_nor_other_troubles() {
+        let at = TopicPartition {
+            topic: "t".parse().unwrap(),
+            partition: Partition::new(0).unwrap(),
+        };
+        let [first, end] = [0, 7].map(|it| Offset::new(it).unwrap());
+        let (mut ends, bounds) = (LogEnds::default(), Some(LogBounds { first, end }));
+        let failed = Err(sluice_queues::Error::KafkaTimeout);
+        let log = ReportedLog::note(&mut ends, &at, bounds, Some(&failed), Instant::now());
+        assert_eq!(ends.end(&at), Some(end));
+
+        let partition = GroupPartition {
+            topic: at.topic,
+            partition: 0,
+            committed: None,
+            end: None,
+            lag_records: None,
+            lag_ms: None,
+            error: log.end.err(),
+        };
+        let lag = GroupLag::of(vec![partition], vec![warning("crash_loop", "It crashes.")]);
+        assert_eq!((lag.records(), lag.part_of_total()), (None, None));
+        let details = Vec::from_iter(lag.troubles.iter().map(|it| it.detail.as_str()));
+        let unknown = "Its lag in t[0] is not known: kafka did not respond in time.";
+        assert_eq!(details, ["It crashes.", unknown]);
+    }
+
+    #[test]
     fn records_that_were_deleted_unread_are_a_trouble() {
         let partition = TopicPartition {
             topic: "t".parse().unwrap(),
             partition: Partition::new(0).unwrap(),
         };
-        let [first, end] = [100, 200].map(|it| Offset::new(it).unwrap());
+        let first = Offset::new(100).unwrap();
         let found = [150, 100, 99, 40].map(|committed| {
             let committed = Offset::new(committed).unwrap();
-            deleted_unread(&partition, committed, &LogBounds { first, end }).is_some()
+            deleted_unread(&partition, committed, first).is_some()
         });
         assert_eq!(found, [false, false, false, true]);
     }

@@ -1,21 +1,21 @@
 //! Serves the queues of a node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt, join_all};
+use futures::future::{BoxFuture, join_all};
 use sluice_runtime::{Budget, Capacity, Demand};
 use sluice_types::{
-    GroupId, KafkaUserName, Limit, Offset, Partition, Partitions, PrincipalName, QueueSpec,
-    TopicName, TopicPartition,
+    GroupId, KafkaUserName, Limit, Offset, Partition, PartitionMap, Partitions, PrincipalName,
+    QueueSpec, TopicName,
 };
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::deliveries::{DeliveryLogs, LogResources, RunningLog};
-use crate::kafka::{LATEST, RecordMemory};
+use crate::kafka::RecordMemory;
 use crate::kafka_clients::KafkaClients;
 use crate::member::{ShareMember, ShareMemberResources};
 use crate::member_table::{CLEANUP_INTERVAL, ShareMemberTable, close_unused};
@@ -308,21 +308,31 @@ impl Queues {
         })
     }
 
-    /// Returns the high watermarks of any partitions, except those without a leader or a topic id.
+    /// Returns the high watermark of each partition, or why its request has failed. Partitions
+    /// without a leader or a topic id are left out.
     pub fn high_watermarks<'a>(
         &'a self,
         user: Option<&KafkaUserName>,
         partitions: &'a Partitions,
         deadline: Instant,
-    ) -> Response<'a, BTreeMap<TopicPartition, i64>> {
+    ) -> BoxFuture<'a, PartitionMap<Result<i64, Error>>> {
         let client = self.0.clients.of_user(user);
-        let asking = async move {
+        Box::pin(async move {
             let topics: BTreeSet<TopicName> = partitions.topics().keys().cloned().collect();
-            let mut leaders = client.leaders(&topics).await?.partitions;
-            leaders.retain(|key, leader| partitions.contains(&leader.partition(key)));
-            Ok(client.offsets(&leaders, LATEST).await?)
-        };
-        Box::pin(timeout_at(deadline, asking).map(|it| it.unwrap_or(Err(Error::KafkaTimeout))))
+            let error = match timeout_at(deadline, client.leaders(&topics)).await {
+                Ok(Ok(leaders)) => {
+                    let mut leaders = leaders.partitions;
+                    leaders.retain(|key, leader| partitions.contains(&leader.partition(key)));
+                    return client.high_watermarks(&leaders, deadline).await;
+                }
+                Ok(Err(error)) => Error::from(error),
+                Err(_) => Error::KafkaTimeout,
+            };
+            partitions
+                .iter()
+                .map(|at| (at, Err(error.clone())))
+                .collect()
+        })
     }
 
     /// Returns the status of the queue on this node: its waiting requests, and the open messages

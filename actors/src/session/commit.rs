@@ -120,7 +120,12 @@ impl SessionActor {
             Commit::Delivered => Ok((self.member.state.delivered_offsets(), Partitions::new())),
             Commit::Offsets(offsets) => Ok(self.split_committable(offsets)),
             Commit::Held(offsets) => {
-                let (held, _) = split_assigned(&self.member.state, offsets);
+                let (state, starts) = (&self.member.state, &self.member.metadata.start_overrides);
+                let (mut held, _) = split_assigned(state, offsets);
+                held.retain(|at, offset| {
+                    let start = starts.get(at);
+                    !start.is_some_and(|start| state.is_before_seek(at, start, *offset))
+                });
                 Ok(self.split_committable(&held))
             }
             Commit::Operator(targets) => {

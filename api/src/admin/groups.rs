@@ -110,7 +110,7 @@ operation! {
 
 /// A consumer group.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000}]}))]
+#[schema(example = json!({"group_id": "demo", "members": [{"member_id": "demo-1-0c7e", "consumer_id": "demo-1", "client_id": "sluice", "host": "/10.0.0.5", "assignment": {"orders": [0]}}], "partitions": [{"topic": "orders", "partition": 0, "committed": 10, "end": 15, "lag_records": 5, "lag_ms": 2000, "error": null}]}))]
 struct GroupDescription {
     group_id: ApiGroupId,
     /// `null` with the broker of `sluice dev`, which cannot list them.

@@ -58,7 +58,8 @@ struct InspectedQueue {
     /// For how many milliseconds the oldest open message has been held; `null` if there is none.
     #[schema(required)]
     oldest_open_ms: Option<u64>,
-    /// How many dead letters are not redriven or discarded; `null` if Kafka has not told.
+    /// How many records of `dead_letter_topic` are not redriven or discarded, including those that
+    /// others have written; `null` if Kafka has not told.
     #[schema(required)]
     dead_letters: Option<u64>,
     /// For how many milliseconds a partition has not advanced although workers wait, or `null`.

@@ -1,6 +1,6 @@
 //! Serves this node's requests to the queues of the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use sluice_queues::{
 use sluice_raft::{Node, QueueRevision, QueueStatus, RegistryHandle};
 use sluice_runtime::{Budget, Deadline, ResponseBudget};
 use sluice_types::{
-    GroupId, KafkaUserName, Offset, Partition, Partitions, QueueSpec, TopicName, TopicPartition,
+    GroupId, KafkaUserName, Offset, Partition, PartitionMap, Partitions, QueueSpec, TopicName,
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -388,24 +388,20 @@ impl ClusterQueues {
     }
 
     /// Returns the ends of logs including open transactions, which the clients of librdkafka here do
-    /// not see; `None` if the request fails. The result is empty if the brokers have no topic ids.
+    /// not see. A partition is left out if the client of queues cannot ask for it: the brokers have
+    /// no topic ids, or it cannot use the node's settings.
     pub async fn high_watermarks(
         &self,
         user: Option<&KafkaUserName>,
         partitions: &Partitions,
         deadline: Deadline,
-    ) -> Option<BTreeMap<TopicPartition, i64>> {
+    ) -> PartitionMap<Result<i64, sluice_queues::Error>> {
         let asking = self
             .queues
             .high_watermarks(user, partitions, deadline.instant());
-        match asking.await {
-            Ok(watermarks) => Some(watermarks),
-            Err(sluice_queues::Error::Unsupported(_)) => Some(BTreeMap::new()),
-            Err(error) => {
-                tracing::debug!(%error, "no high watermarks");
-                None
-            }
-        }
+        let mut watermarks = asking.await;
+        watermarks.retain(|_, it| !matches!(it, Err(sluice_queues::Error::Unsupported(_))));
+        watermarks
     }
 
     /// Stops the queues of this node, because it stops. Returns when its messages are finished or in

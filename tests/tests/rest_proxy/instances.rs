@@ -104,7 +104,7 @@ async fn an_instance_exists_from_its_creation_to_its_deletion() {
 }
 
 #[tokio::test]
-async fn a_commit_fails_if_a_move_refuses_all_its_offsets() {
+async fn a_commit_fails_if_a_move_refuses_all_its_offsets_unless_they_are_below_the_target() {
     let topic = TestTopic::create(2).await;
     topic.write(0, 3).await;
     topic.write(1, 3).await;
@@ -123,6 +123,9 @@ async fn a_commit_fails_if_a_move_refuses_all_its_offsets() {
     expect_error(refused, 500, 50002);
     let accepted = instance.post("/offsets", json!({"offsets": mixed})).await;
     accepted.expect(200);
+    // The group is past this offset already, and a poll may have nothing newer to commit.
+    let passed = json!({"partitions": [{"topic": topic.name(), "partition": 0, "offset": 0}]});
+    instance.post("/offsets", passed).await.expect(200);
     let committed = topic.kafka().committed(&instance.group, topic.name());
     let committed: Vec<i64> = committed.await.unwrap().into_values().collect();
     assert_eq!(committed, [1, 3]);

@@ -135,7 +135,7 @@ async fn the_lag_behind_an_open_transaction_is_unknown_without_the_high_watermar
     let proxy = RewritingProxy::start(TestKafka::shared().await.bootstrap()).unwrap();
     let node = TestNode::builder().bootstrap(&proxy.bootstrap());
     let node = node.start().await;
-    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let topic = TestTopic::create_for_node(&node, 2, &[]).await;
     let kafka = TestKafka::shared().await;
     // The stable offset stays 0, so only requests for the high watermark fail.
     proxy.rewrite(|response: &mut ListOffsetsResponseData| {
@@ -148,16 +148,23 @@ async fn the_lag_behind_an_open_transaction_is_unknown_without_the_high_watermar
     let group = unique("g");
     topic.subscribe(json!({"group_id": group})).await;
     let (admin, path) = (node.admin(), format!("/api/groups/{group}"));
-    let described = admin.call(Method::GET, &path, ()).await;
-    assert_ne!(described.status(), Some(200), "the lag would be 0");
-
-    proxy.heal();
-    let described = eventually(DEADLINE, "the lag is known", async || {
+    // Only the partition with the transaction is unknown.
+    let has_lags = async |expected: [Option<i64>; 2]| {
         let result = admin.call(Method::GET, &path, ()).await;
-        (result.status() == Some(200)).then_some(result)
-    });
-    let described = described.await.expect(200);
-    assert_eq!(described["partitions"][0]["lag_records"], 1);
+        let described = (result.status() == Some(200)).then(|| result.expect(200))?;
+        let mut lags = [0_usize, 1].map(|it| described["partitions"][it]["lag_records"].as_i64());
+        lags.sort_unstable();
+        (lags == expected).then_some(())
+    };
+    eventually(DEADLINE, "one lag is unknown", async || {
+        has_lags([None, Some(0)]).await
+    })
+    .await;
+    proxy.heal();
+    eventually(DEADLINE, "both lags are known", async || {
+        has_lags([Some(0), Some(1)]).await
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -39,7 +39,8 @@ export function Group({ name, query }) {
   const { members, partitions = [] } = group.data ?? {};
   const member = it => (it.consumer_id ? to('sessions', it.consumer_id) : it.client_id);
   const holder = ({ topic, partition }) => members?.filter(it => Object.hasOwn(it.assignment, topic) && it.assignment[topic].includes(partition)).map(member);
-  const lag = partitions.length && !group.isStale ? partitions.reduce((sum, it) => sum + it.lag_records, 0) : null;
+  const isKnown = partitions.length > 0 && !group.isStale && !partitions.some(it => it.error);
+  const lag = isKnown ? partitions.reduce((sum, it) => sum + it.lag_records, 0) : null;
   const troubles = useTroubles({ group_id: name });
   const topics = [...new Set(partitions.map(it => it.topic))];
   const move = topics.length > 0 && html`<${MoveGroup} group=${name} topics=${topics} />`;

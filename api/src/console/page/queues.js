@@ -71,7 +71,7 @@ export function Queue({ name }) {
     queue &&
     html`
       <${Action} label="Send all back" question="Send the dead letters of ${name} back?" path="api/queues/${name}/redrive" done=${done}>
-        <p>The workers of this queue get ${count(queue.dead_letters ?? 0, 'message')} again. Other readers of its topics do not.</p>
+        <p>The workers of this queue get up to ${count(queue.dead_letters ?? 0, 'message')} again. Other readers of its topics do not.</p>
       <//>`;
   return html`<${Page} title=${name} parent="queues" sources=${[list]}>
     ${
@@ -91,7 +91,7 @@ export function Queue({ name }) {
             <${Facts} facts=${{ State: state(queue, troubles), Topics: topicLinks(queue.topics), 'Dead letter topic': to('topics', queue.dead_letter_topic) }} />
             ${queue.push ? html`<${Push} name=${name} push=${queue.push} />` : html`<${Workers} name=${name} />`}
             <${Card} title="Newest dead letters" aside=${redrive}>
-              <${DeadLetters} name=${name} topic=${queue.dead_letter_topic} />
+              <${DeadLetters} name=${name} topic=${queue.dead_letter_topic} counted=${queue.dead_letters} />
             <//>`
         : html`<${Notice} tone="plain" title="There is no such queue." />`
     }

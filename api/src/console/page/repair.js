@@ -12,16 +12,17 @@ const sum = (moves, field) => moves.reduce((all, it) => all + it[field], 0);
 const byPartition = (moves, field) => ({ [moves[0].topic]: Object.fromEntries(moves.map(it => [it.partition, it[field]])) });
 const effect = moves => `${count(sum(moves, 'skipped'), 'record')} skipped, ${number(sum(moves, 'repeated'))} repeated`;
 
-const nextRecord = (group, { topic, partition }, label) => html`<a href=${link('groups', group, { topic, partition: String(partition) })}>${label}</a>`;
+const nextRecord = (group, { topic, partition, offset }, label) =>
+  html`<a href=${link('groups', group, { topic, partition: String(partition), offset })}>${label}</a>`;
 
 /** The column with a link to the first record that a group has not committed. */
-export const nextRecordColumn = group => ['', it => it.lag_records > 0 && nextRecord(group, it, 'Next record'), 'n'];
+export const nextRecordColumn = group => ['', it => it.lag_records !== 0 && nextRecord(group, it, 'Next record'), 'n'];
 
 /** Returns the sentence of a trouble. That of a crash loop has links to the records that it names. */
 export function sentence(kind, detail, group) {
   if (kind !== 'crash_loop') return detail;
   return detail.split(/(offset \d+ of \S+\])/).map(part => {
-    const at = part.match(/^offset \d+ of (?<topic>\S+)\[(?<partition>\d+)\]$/)?.groups;
+    const at = part.match(/^offset (?<offset>\d+) of (?<topic>\S+)\[(?<partition>\d+)\]$/)?.groups;
     return at ? nextRecord(group, at, part) : part;
   });
 }
@@ -101,25 +102,28 @@ export function MoveGroup({ group, topics }) {
     <//>`;
 }
 
-/** The first records of a partition that a group has not committed. */
-export function NextRecords({ name, query: { topic, partition } }) {
+/** The first records of a partition that a group has not committed, from `offset` on if there is one. */
+export function NextRecords({ name, query: { topic, partition, offset } }) {
   const group = useData(groupPath(name));
   const at = group.data?.partitions.find(it => it.topic === topic && String(it.partition) === partition);
-  const start = at?.committed ?? 0;
+  const committed = at?.committed ?? 0;
+  const start = Math.max(committed, Number(offset) || 0);
   const path = fromOffset(topic, partition, start);
   const read = useRecords(at ? [{ path, max: MAX_RECORDS }] : [], Math.min(at?.end ?? 0, start + MAX_RECORDS));
   const records = (read.data ?? []).filter(it => it.offset >= start);
+  const next = start === committed && records[0];
+  const none = start === committed ? 'The group has committed all records.' : `There are no records from offset ${start} on.`;
   const skip = record => html`
     <${Move} danger isSkip group=${name} query=${{ topic, partition, to: String(record.offset + 1) }}
-      label=${record === records[0] ? 'Skip' : 'Skip past'}
-      question=${record === records[0] ? `Skip the record at offset ${record.offset}?` : `Skip all records up to and including offset ${record.offset}?`}>
+      label=${record === next ? 'Skip' : 'Skip past'}
+      question=${record === next ? `Skip the record at offset ${record.offset}?` : `Skip all records up to and including offset ${record.offset}?`}>
       <p>The group ${name} continues after it. It stays in ${topic}, for other groups.</p>
     <//>`;
   return html`<${Page} title=${name} parent="groups" sources=${[group]} actions=${html`<${MoveGroup} group=${name} topics=${[topic]} />`}>
     <${Facts} facts=${{ Group: to('groups', name), Partition: [to('topics', topic), ` / ${partition}`], 'Committed offset': number(at?.committed) }} />
     <${Card} title="Next records" aside=${html`<span class="faint wide">A client that commits whole polls may fail at any of them</span>`}>
       <${Records} records=${records} actions=${skip} isFirstOpen
-        empty=${at ? (read.error?.message ?? (read.isDone ? 'The group has committed all records.' : 'Reading…')) : 'The group does not read this partition.'} />
+        empty=${at ? (read.error?.message ?? (read.isDone ? none : 'Reading…')) : 'The group does not read this partition.'} />
     <//>
   <//>`;
 }

@@ -23,8 +23,8 @@ export function Workers({ name }) {
     <//>`;
 }
 
-/** The newest dead letters that are not sent back or discarded. */
-export function DeadLetters({ name, topic }) {
+/** The newest dead letters that are not sent back or discarded. `counted` includes the records that others have written to `topic`. */
+export function DeadLetters({ name, topic, counted }) {
   const list = useData(`api/queues/${name}/dead-letters`, 5000);
   const letters = list.data?.dead_letters ?? [];
   const isListed = record => letters.some(it => it.partition === record.partition && it.offset === record.offset);
@@ -43,7 +43,8 @@ export function DeadLetters({ name, topic }) {
     <//>`;
   const note = it => it.headers?.['sluice-detail'] ?? it.headers?.['sluice-reason'];
   const records = (read.data ?? []).filter(isListed).sort((a, b) => b.timestamp - a.timestamp);
-  const unlisted = list.data?.complete ? 'There are no dead letters.' : `The newest records of ${topic} include none. There may be older ones.`;
+  const noneAtAll = counted ? `This queue has none of its own. The count includes records that others write to ${topic}.` : 'There are no dead letters.';
+  const unlisted = list.data?.complete ? noneAtAll : `The newest records of ${topic} include none. There may be older ones.`;
   const none = letters.length ? 'You cannot read the records of the newest dead letters.' : unlisted;
   return html`<${Records} records=${records} actions=${actions} note=${note}
     empty=${(list.error ?? read.error)?.message ?? (list.data && read.isDone ? none : 'Reading…')} />`;

@@ -373,8 +373,20 @@ impl SubscriptionState {
         self.partition_state(at).is_some_and(|it| {
             let is_past = it.read_start > log_end;
             let is_reached = !it.start_uncommitted && offset <= it.returned_position;
-            offset < start.offset.min(it.read_start) || !(is_past || is_reached)
+            self.is_before_seek(at, start, offset) || !(is_past || is_reached)
         })
+    }
+
+    /// Returns whether `start` is an operator's seek that has moved the group past `offset`.
+    pub fn is_before_seek(
+        &self,
+        at: &TopicPartition,
+        start: &StartOverride,
+        offset: Offset,
+    ) -> bool {
+        let state = self.partition_state(at);
+        matches!(start.source, OverrideSource::Operator { .. })
+            && state.is_some_and(|it| offset < start.offset.min(it.read_start))
     }
 
     /// Returns whether this owner has committed in the partition since reading last started.

@@ -255,6 +255,23 @@ fn every_command_is_written_as_it_was_recorded() {
 }
 
 #[test]
+fn a_seek_of_an_operator_is_written_as_it_was_recorded() {
+    let seq = SeekSeq::from_number(300);
+    let [offset, log_end] = [5, 20].map(|it| Offset::new(it).unwrap());
+    let start = StartOverride {
+        offset,
+        commit_at_write: None,
+        source: OverrideSource::Operator { seq, log_end },
+    };
+    let seek = Command::Seek {
+        claim: claim("c", 2),
+        seq,
+        start_overrides: PartitionMap::from_iter([(topic_partition(0), start)]),
+    };
+    assert_format("entry-seek-operator", &EncodedEntry::from(entry(12, seek)));
+}
+
+#[test]
 fn a_session_with_options_is_written_as_it_was_recorded() {
     let Command::Create(mut session) = create("c", 1) else {
         unreachable!()

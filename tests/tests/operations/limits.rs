@@ -1,5 +1,6 @@
 //! Tests nodes with limits of the operating system.
 
+use std::io::ErrorKind::WouldBlock;
 use std::net::SocketAddr;
 
 use futures::future::join_all;
@@ -85,9 +86,21 @@ async fn streams_and_connections_get_the_descriptors_that_sessions_do_not_use() 
     );
     expect_live(&node).await;
 
-    drop(streams);
-    let strangers = open_idle_connections(&client, 1_200).await;
-    // The port accepts connections in order, so it has had all of these when it responds.
+    drop((streams, client));
+    let open = async || metric(&node.admin(), r#"sluice_http_connections{port="client"}"#).await;
+    eventually(DEADLINE, "the streams are closed", async || {
+        open().await == 0
+    })
+    .await;
+    let strangers = open_idle_connections(&node.client(), 1_200).await;
+    // A thread that is still busy with these would close a newer connection to make room for them.
+    eventually(DEADLINE, "the port has accepted all", async || {
+        let results = strangers.iter().map(|it| it.try_read(&mut [0]));
+        let silent = results.filter(|it| matches!(it, Err(error) if error.kind() == WouldBlock));
+        let silent = silent.count();
+        open().await >= silent
+    })
+    .await;
     expect_live(&node).await;
     let spec = json!({"group_id": topic, "topics": [topic], "auto_offset_reset": "earliest"});
     let subscribed = eventually(DEADLINE, "the streams have ended", async || {

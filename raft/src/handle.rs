@@ -147,7 +147,7 @@ impl RegistryHandle {
     pub fn count_pending_handovers(&self, node: &NodeId) -> usize {
         let registry = self.inner.replica.read();
         let is_pending =
-            |session: &&SessionView| session.owner != *node && session.handover.is_some();
+            |session: &&SessionView| session.owner.name != node.name && session.handover.is_some();
         registry.sessions_after(None).filter(is_pending).count()
     }
 

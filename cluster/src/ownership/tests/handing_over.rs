@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use futures::FutureExt;
 use sluice_raft::{NodeRegistration, NodeState, ProtocolVersion, RaftId};
 
 use super::*;
@@ -105,6 +106,27 @@ async fn a_node_that_drains_gives_its_sessions_away_with_what_they_have_delivere
         node.host.epochs(&id(), FakeAction::LeftGroup).is_empty(),
         "its member stays in the group"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_stops_does_not_wait_for_the_handovers_of_its_earlier_process() {
+    let node = node();
+    let other = node.register_other_node().await;
+    node.subscribed().await;
+    let session = node.registry.lookup(&id()).unwrap();
+    assert!(handover::move_session(&node.ownership.core, session, other.clone()).await);
+    let next_process = NodeId {
+        name: other.name,
+        incarnation: Incarnation::random(),
+    };
+    let restarted = node_of(node.registry.clone(), next_process);
+    let waits = [&node, &restarted].map(|it| {
+        let waiting = it
+            .ownership
+            .wait_for_pending_handovers(Duration::from_secs(3));
+        waiting.now_or_never().is_none()
+    });
+    assert_eq!(waits, [true, false]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -133,7 +133,9 @@ async fn a_full_node_refuses_sessions_and_stays_live_when_kafka_grows() {
     for result in join_all((0..60).map(|number| client.subscribe(spec(number)))).await {
         match result.status() {
             Some(429) => expect_no_open_files(result, "too_many_sessions"),
-            _ => ids.push(result.expect(200).str_field("consumer_id").to_owned()),
+            // A full node keeps only the newest few connections on which it has read no request.
+            None => {}
+            Some(_) => ids.push(result.expect(200).str_field("consumer_id").to_owned()),
         }
     }
     assert!((4..60).contains(&ids.len()), "{}", ids.len());
@@ -146,7 +148,8 @@ async fn a_full_node_refuses_sessions_and_stays_live_when_kafka_grows() {
                 .map(|id| client.consume(id, json!({"timeout_ms": 200}))),
         )
     };
-    for polled in poll_all().await {
+    for id in &ids {
+        let polled = client.consume(id, json!({"timeout_ms": 0})).await;
         polled.expect(200);
     }
 

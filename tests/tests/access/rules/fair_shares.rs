@@ -44,10 +44,11 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
     })
     .await;
     polls.extend((1..128).map(|_| start_poll()));
-    let first = timeout(DEADLINE, polls.next())
-        .await
-        .expect("one is refused");
-    first.unwrap().unwrap().expect_problem(429, "overloaded");
+    // A full node may close a connection before it has read the request.
+    let first = eventually(DEADLINE, "one is refused", async || {
+        Some(polls.next().await?.unwrap()).filter(|it| it.status().is_some())
+    });
+    first.await.expect_problem(429, "overloaded");
 
     let mut strangers = Vec::new();
     for (port, code, count) in [

@@ -201,21 +201,36 @@ impl Admin<'_> {
                 counts => counts?,
             };
             let all = Partitions::all_of(counts.iter().filter(|(name, _)| topics.contains(*name)));
-            let mut partitions = all.clone();
-            let mut bounds = loop {
-                match cluster
-                    .offset_lookup()
-                    .bounds(&partitions, deadline.remaining())
-                {
-                    Err(Error::PartitionUnavailable { partition, .. })
-                        if partitions.remove(&partition) => {}
-                    bounds => break bounds?,
-                }
-            };
+            let lookup = cluster.offset_lookup();
+            let mut bounds =
+                look_up_each(all.clone(), |it| lookup.bounds(it, deadline.remaining()))?;
             Ok(all
                 .iter()
-                .map(|it| (it.clone(), bounds.remove(&it)))
+                .map(|it| (it.clone(), bounds.remove(&it).and_then(Result::ok)))
                 .collect())
+        })
+        .await
+    }
+
+    /// Returns where the logs end including open transactions. A partition that cannot be read has
+    /// [`Error::PartitionUnavailable`]. Partitions without a leader are left out.
+    pub async fn high_watermarks(
+        &self,
+        partitions: Partitions,
+    ) -> Result<PartitionMap<Result<Offset, Error>>, Error> {
+        if partitions.is_empty() {
+            return Ok(PartitionMap::new());
+        }
+        self.run(move |cluster, deadline| {
+            let cluster = cluster.uncommitted()?;
+            // This tells the client of new partitions and leaders.
+            let topics = Vec::from_iter(partitions.topics().keys().cloned());
+            cluster.describe_topics(&topics, deadline)?;
+            let lookup = cluster.offset_lookup();
+            look_up_each(partitions, |rest| {
+                let ends = rest.iter().map(|at| (at, SeekTarget::Latest)).collect();
+                lookup.resolve(&ends, deadline.remaining())
+            })
         })
         .await
     }
@@ -381,6 +396,25 @@ impl Admin<'_> {
             })
         })
         .await
+    }
+}
+
+/// Repeats a lookup without the partitions that cannot be read, and returns their errors too.
+fn look_up_each<T: Copy>(
+    mut partitions: Partitions,
+    lookup: impl Fn(&Partitions) -> Result<PartitionMap<T>, Error>,
+) -> Result<PartitionMap<Result<T, Error>>, Error> {
+    let mut results = PartitionMap::new();
+    loop {
+        let found = lookup(&partitions);
+        if let Err(error @ Error::PartitionUnavailable { partition, .. }) = &found
+            && partitions.remove(partition)
+        {
+            results.insert(partition, Err(error.clone()));
+        } else {
+            results.append(found?.map(|_, it| Ok(*it)));
+            return Ok(results);
+        }
     }
 }
 

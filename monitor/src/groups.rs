@@ -38,6 +38,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 const PARALLEL_GROUPS: usize = 4;
 /// How long Kafka may take for each question.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Why the end of a log is not known, if Kafka has left its partition out.
+const NO_END: &str = "no broker reports its end";
 
 /// What sessions of a group read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -198,23 +200,20 @@ impl ReportedLog {
         ends: &mut LogEnds,
         partition: &TopicPartition,
         bounds: Option<LogBounds>,
-        watermark: Option<&Result<i64, sluice_queues::Error>>,
+        watermark: Result<Offset, String>,
         asked_at: Instant,
     ) -> Self {
         let Some(LogBounds { first, end: stable }) = bounds else {
             return Self {
                 first: Offset::ZERO,
-                end: Err("no broker reports its end".to_owned()),
+                end: Err(NO_END.to_owned()),
             };
         };
-        let reported = watermark.and_then(|it| Offset::new(*it.as_ref().ok()?).ok());
+        let reported = watermark.as_ref().ok().copied();
         // Also after an error: the lag of a session that is not polled grows only through this.
         let end = ends.set(partition, stable, reported, asked_at);
-        let end = match watermark {
-            // Any number of records may follow the stable offset.
-            Some(Err(error)) => Err(error.to_string()),
-            _ => Ok(end),
-        };
+        // Without the watermark, any number of records may follow the stable offset.
+        let end = watermark.and(Ok(end));
         Self { first, end }
     }
 }
@@ -289,20 +288,20 @@ impl Monitor {
             return Ok(Logs::new());
         }
         let asked_at = Instant::now();
-        let admin = self.admin(KafkaIdentity::shared(user.clone()));
-        let logs = admin.topic_bounds(topics).await;
+        let identity = KafkaIdentity::shared(user);
+        let logs = self.admin(identity.clone()).topic_bounds(topics).await;
         let logs = logs.inspect_err(|error| tracing::debug!(%error, "no ends of logs"))?;
         let mut readable = Partitions::new();
         readable.extend(logs.iter().filter_map(|(at, log)| log.and(Some(at))));
-        let mut watermarks = PartitionMap::new();
-        if !readable.is_empty() {
-            let (queues, deadline) = (&self.parts.queues, Deadline::after(TIMEOUT));
-            let asking = queues.high_watermarks(user.as_ref(), &readable, deadline);
-            watermarks = asking.await;
-        }
+        let watermarks = self.admin(identity).high_watermarks(readable).await;
         let (mut ends, mut reported) = (self.log_ends.lock(), Logs::new());
         for (at, bounds) in logs.iter() {
-            let log = ReportedLog::note(&mut ends, &at, *bounds, watermarks.get(&at), asked_at);
+            let watermark = match watermarks.as_ref().map(|all| all.get(&at)) {
+                Ok(Some(Ok(offset))) => Ok(*offset),
+                Ok(Some(Err(error))) | Err(error) => Err(error.to_string()),
+                Ok(None) => Err(NO_END.to_owned()),
+            };
+            let log = ReportedLog::note(&mut ends, &at, *bounds, watermark, asked_at);
             reported.insert(&at, log);
         }
         Ok(reported)
@@ -522,8 +521,8 @@ mod tests {
         };
         let [first, end] = [0, 7].map(|it| Offset::new(it).unwrap());
         let (mut ends, bounds) = (LogEnds::default(), Some(LogBounds { first, end }));
-        let failed = Err(sluice_queues::Error::KafkaTimeout);
-        let log = ReportedLog::note(&mut ends, &at, bounds, Some(&failed), Instant::now());
+        let failed = Err(Error::KafkaTimeout.to_string());
+        let log = ReportedLog::note(&mut ends, &at, bounds, failed, Instant::now());
         assert_eq!(ends.end(&at), Some(end));
 
         let partition = GroupPartition {

@@ -6,10 +6,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use sluice_runtime::{Budget, Capacity, Demand};
-use sluice_types::{
-    GroupId, KafkaUserName, Limit, Offset, Partition, PartitionMap, Partitions, PrincipalName,
-    QueueSpec, TopicName,
-};
+use sluice_types::{GroupId, Limit, Offset, Partition, PrincipalName, QueueSpec, TopicName};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -305,33 +302,6 @@ impl Queues {
         let client = self.0.clients.of_user(None);
         Box::pin(async move {
             administration::count_messages_of_all(&client, &self.0.logs, queues, deadline).await
-        })
-    }
-
-    /// Returns the high watermark of each partition, or why its request has failed. Partitions
-    /// without a leader or a topic id are left out.
-    pub fn high_watermarks<'a>(
-        &'a self,
-        user: Option<&KafkaUserName>,
-        partitions: &'a Partitions,
-        deadline: Instant,
-    ) -> BoxFuture<'a, PartitionMap<Result<i64, Error>>> {
-        let client = self.0.clients.of_user(user);
-        Box::pin(async move {
-            let topics: BTreeSet<TopicName> = partitions.topics().keys().cloned().collect();
-            let error = match timeout_at(deadline, client.leaders(&topics)).await {
-                Ok(Ok(leaders)) => {
-                    let mut leaders = leaders.partitions;
-                    leaders.retain(|key, leader| partitions.contains(&leader.partition(key)));
-                    return client.high_watermarks(&leaders, deadline).await;
-                }
-                Ok(Err(error)) => Error::from(error),
-                Err(_) => Error::KafkaTimeout,
-            };
-            partitions
-                .iter()
-                .map(|at| (at, Err(error.clone())))
-                .collect()
         })
     }
 

@@ -14,9 +14,7 @@ use sluice_queues::{
 };
 use sluice_raft::{Node, QueueRevision, QueueStatus, RegistryHandle};
 use sluice_runtime::{Budget, Deadline, ResponseBudget};
-use sluice_types::{
-    GroupId, KafkaUserName, Offset, Partition, PartitionMap, Partitions, QueueSpec, TopicName,
-};
+use sluice_types::{GroupId, KafkaUserName, Offset, Partition, QueueSpec, TopicName};
 use tokio::time::{Instant, sleep_until};
 
 use super::client_limits::ClientLimits;
@@ -385,23 +383,6 @@ impl ClusterQueues {
                 None
             }
         }
-    }
-
-    /// Returns the ends of logs including open transactions, which the clients of librdkafka here do
-    /// not see. A partition is left out if the client of queues cannot ask for it: the brokers have
-    /// no topic ids, or it cannot use the node's settings.
-    pub async fn high_watermarks(
-        &self,
-        user: Option<&KafkaUserName>,
-        partitions: &Partitions,
-        deadline: Deadline,
-    ) -> PartitionMap<Result<i64, sluice_queues::Error>> {
-        let asking = self
-            .queues
-            .high_watermarks(user, partitions, deadline.instant());
-        let mut watermarks = asking.await;
-        watermarks.retain(|_, it| !matches!(it, Err(sluice_queues::Error::Unsupported(_))));
-        watermarks
     }
 
     /// Stops the queues of this node, because it stops. Returns when its messages are finished or in

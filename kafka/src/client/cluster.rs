@@ -5,19 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rdkafka::ClientConfig;
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
-use sluice_runtime::{Capacity, Deadline};
+use sluice_runtime::{Capacity, Deadline, Demand};
 use sluice_types::{TopicId, TopicName};
 use tokio::time::Instant;
 
 use super::circuit_breaker::CircuitBreaker;
 use super::client_config::base_config;
 use super::errors::{code_to_error, to_error};
-use super::librdkafka_client::{LibrdkafkaClient, RefusedLogins};
+use super::librdkafka_client::{LibrdkafkaClient, RefusedLogins, admit_client};
 use super::librdkafka_log::{forward_log, without_details};
 use super::login::AccountLogin;
 use super::offset_lookup::OffsetLookup;
@@ -36,6 +37,10 @@ pub struct KafkaCluster {
     client: ClosedOnDrop<LibrdkafkaClient<BaseConsumer<ClusterContext>>>,
     breaker: Arc<CircuitBreaker>,
     bootstrap_servers: usize,
+    settings: ClientConfig,
+    closer: Closer,
+    /// See [`uncommitted`](Self::uncommitted).
+    uncommitted: Mutex<Option<Arc<Self>>>,
 }
 
 /// Stores why no broker can be used. The requests themselves only time out then.
@@ -85,15 +90,44 @@ impl KafkaCluster {
         settings.set("client.id", "sluice-metadata");
         login.apply(&mut settings)?;
         settings.set("isolation.level", "read_committed");
+        Self::create(settings, breaker, closer)
+    }
+
+    fn create(
+        settings: ClientConfig,
+        breaker: Arc<CircuitBreaker>,
+        closer: Closer,
+    ) -> Result<Self, Error> {
         let context = |refused_logins| ClusterContext {
             refused_logins,
             ..ClusterContext::default()
         };
+        let client = LibrdkafkaClient::create(&settings, context)?;
+        let servers = settings.get("bootstrap.servers").unwrap_or_default();
+        let bootstrap_servers = servers.split(',').count();
         Ok(Self {
-            client: ClosedOnDrop::new(LibrdkafkaClient::create(&settings, context)?, closer),
+            client: ClosedOnDrop::new(client, closer.clone()),
             breaker,
-            bootstrap_servers: config.bootstrap_servers.split(',').count(),
+            bootstrap_servers,
+            settings,
+            closer,
+            uncommitted: Mutex::default(),
         })
+    }
+
+    /// Returns a second client with `read_uncommitted`, which the first call creates. A client has
+    /// one isolation level for all its lookups. librdkafka's admin API takes one for each request,
+    /// but drops the error of a broker that fails.
+    pub(crate) fn uncommitted(&self) -> Result<Arc<Self>, Error> {
+        let mut slot = self.uncommitted.lock();
+        if let Some(client) = &*slot {
+            return Ok(Arc::clone(client));
+        }
+        let _admission = admit_client(Demand::NEEDED)?;
+        let mut settings = self.settings.clone();
+        settings.set("isolation.level", "read_uncommitted");
+        let client = Self::create(settings, Arc::clone(&self.breaker), self.closer.clone())?;
+        Ok(Arc::clone(slot.insert(Arc::new(client))))
     }
 
     /// Returns the client for the functions of [`ffi`].
@@ -228,6 +262,11 @@ impl KafkaCluster {
 
     /// Checks that a broker responds within `wait`. The error says why there is no connection.
     pub(crate) fn check_broker(&self, wait: Duration) -> Result<(), Error> {
+        // Nothing uses that client during an outage, so its log lines would pile up.
+        let uncommitted = self.uncommitted.lock().clone();
+        if let Some(client) = uncommitted {
+            client.run_callbacks();
+        }
         self.run_callbacks();
         let asked_at = Instant::now();
         match self.client.fetch_metadata(Some("__consumer_offsets"), wait) {
@@ -255,8 +294,8 @@ impl KafkaCluster {
         }
     }
 
-    /// Looks up offsets as sessions with `read_committed` see them. This client fetches no records,
-    /// so no request has to wait for a fetch.
+    /// Looks up offsets as sessions with this client's isolation level see them. It fetches no
+    /// records, so no request has to wait for a fetch.
     pub(crate) fn offset_lookup(&self) -> OffsetLookup<'_, impl ConsumerContext> {
         OffsetLookup::new(&self.client)
     }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
 use kacrab_protocol::generated::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kacrab_protocol::generated::delete_topics_request::DeleteTopicState;
 use kacrab_protocol::generated::describe_configs_request::DescribeConfigsResource;
@@ -12,8 +11,7 @@ use kacrab_protocol::generated::{
     CreateTopicsRequestData, DeleteTopicsRequestData, DescribeConfigsRequestData, ErrorCode,
     ListOffsetsRequestData,
 };
-use sluice_types::{Partition, PartitionMap, Partitions, TopicId, TopicName, TopicPartition};
-use tokio::time::{Instant, timeout_at};
+use sluice_types::{Partition, TopicId, TopicName, TopicPartition};
 
 use super::client::KafkaClient;
 use super::error::Error;
@@ -39,15 +37,6 @@ fn letter_topic_error(topic: &TopicName, error: Error) -> crate::Error {
         },
         _ => error.into(),
     }
-}
-
-fn by_broker(leaders: &BTreeMap<PartitionKey, PartitionLeader>) -> BTreeMap<BrokerId, Partitions> {
-    let mut brokers = BTreeMap::<BrokerId, Partitions>::new();
-    for (key, leader) in leaders {
-        let led = brokers.entry(leader.broker).or_default();
-        led.insert(leader.partition(key));
-    }
-    brokers
 }
 
 /// Names the setting that says what happens to old records of a topic.
@@ -171,77 +160,48 @@ impl KafkaClient {
         partitions: &BTreeMap<PartitionKey, PartitionLeader>,
         timestamp: i64,
     ) -> Result<BTreeMap<TopicPartition, i64>, Error> {
+        let mut by_broker: BTreeMap<BrokerId, BTreeMap<&TopicName, Vec<ListOffsetsPartition>>> =
+            BTreeMap::new();
+        for (key, leader) in partitions {
+            let topics = by_broker.entry(leader.broker).or_default();
+            topics
+                .entry(&leader.topic)
+                .or_default()
+                .push(ListOffsetsPartition {
+                    partition_index: key.partition.get(),
+                    timestamp,
+                    ..ListOffsetsPartition::default()
+                });
+        }
         let mut offsets = BTreeMap::new();
-        for (broker, led) in by_broker(partitions) {
-            let found = self.offsets_at(broker, &led, timestamp).await?;
-            for (at, offset) in found.iter() {
-                offsets.insert(at, offset.clone()?);
-            }
-        }
-        Ok(offsets)
-    }
-
-    /// Asks all leaders at once for the ends of their partitions. Each partition has its own result.
-    pub(crate) async fn high_watermarks(
-        &self,
-        partitions: &BTreeMap<PartitionKey, PartitionLeader>,
-        deadline: Instant,
-    ) -> PartitionMap<Result<i64, crate::Error>> {
-        let mut asking = Vec::new();
-        for (broker, led) in by_broker(partitions) {
-            asking.push(async move {
-                let found = timeout_at(deadline, self.offsets_at(broker, &led, LATEST)).await;
-                let found = found.unwrap_or_else(|_| Err(Error::TimedOut(broker.to_string())));
-                found
-                    .unwrap_or_else(|error| led.iter().map(|at| (at, Err(error.clone()))).collect())
-            });
-        }
-        let mut all = PartitionMap::new();
-        for found in join_all(asking).await {
-            all.append(found.map(|_, end| end.clone().map_err(crate::Error::from)));
-        }
-        all
-    }
-
-    async fn offsets_at(
-        &self,
-        broker: BrokerId,
-        partitions: &Partitions,
-        timestamp: i64,
-    ) -> Result<PartitionMap<Result<i64, Error>>, Error> {
-        let mut topics = Vec::new();
-        for (name, numbers) in partitions.topics() {
-            let partitions = numbers.iter().map(|number| ListOffsetsPartition {
-                partition_index: number.get(),
-                timestamp,
-                ..ListOffsetsPartition::default()
-            });
-            topics.push(ListOffsetsTopic {
-                name: kafka_text(name.as_str()),
-                partitions: partitions.collect(),
-                ..ListOffsetsTopic::default()
-            });
-        }
-        let request = ListOffsetsRequestData {
-            // Not a replica.
-            replica_id: -1,
-            topics,
-            ..ListOffsetsRequestData::default()
-        };
-        let response = self.call_broker(broker, &request).await?;
-        let mut offsets = PartitionMap::new();
-        for topic in response.topics {
-            let Ok(name) = topic.name.as_str().parse::<TopicName>() else {
-                continue;
+        for (broker, topics) in by_broker {
+            let topics = topics
+                .into_iter()
+                .map(|(name, partitions)| ListOffsetsTopic {
+                    name: kafka_text(name.as_str()),
+                    partitions,
+                    ..ListOffsetsTopic::default()
+                });
+            let request = ListOffsetsRequestData {
+                // Not a replica.
+                replica_id: -1,
+                topics: topics.collect(),
+                ..ListOffsetsRequestData::default()
             };
-            for partition in topic.partitions {
-                if let Ok(number) = Partition::new(partition.partition_index) {
-                    let at = TopicPartition {
-                        topic: name.clone(),
-                        partition: number,
-                    };
-                    let checked = Error::check(partition.error_code, None);
-                    offsets.insert(&at, checked.map(|()| partition.offset));
+            let response = self.call_broker(broker, &request).await?;
+            for topic in response.topics {
+                let Ok(name) = topic.name.as_str().parse::<TopicName>() else {
+                    continue;
+                };
+                for partition in topic.partitions {
+                    Error::check(partition.error_code, None)?;
+                    if let Ok(number) = Partition::new(partition.partition_index) {
+                        let partition_of = TopicPartition {
+                            topic: name.clone(),
+                            partition: number,
+                        };
+                        offsets.insert(partition_of, partition.offset);
+                    }
                 }
             }
         }

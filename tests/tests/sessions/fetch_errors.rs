@@ -1,8 +1,12 @@
 //! Tests readers of a partition for which the broker responds with an error.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kacrab_protocol::generated::{FetchResponseData, ListOffsetsResponseData};
+use kacrab_protocol::generated::{
+    FetchResponseData, ListOffsetsResponseData, MetadataResponseData,
+};
 use rdkafka::error::RDKafkaErrorCode;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -133,14 +137,22 @@ async fn a_failing_offset_lookup_is_named_too() {
 #[tokio::test]
 async fn the_lag_behind_an_open_transaction_is_unknown_without_the_high_watermark() {
     let proxy = RewritingProxy::start(TestKafka::shared().await.bootstrap()).unwrap();
+    // The lag needs no topic ids, which some brokers do not have.
+    proxy.rewrite(|response: &mut MetadataResponseData| {
+        for topic in &mut response.topics {
+            topic.topic_id = Default::default();
+        }
+    });
     let node = TestNode::builder().bootstrap(&proxy.bootstrap());
     let node = node.start().await;
     let topic = TestTopic::create_for_node(&node, 2, &[]).await;
     let kafka = TestKafka::shared().await;
     // The stable offset stays 0, so only requests for the high watermark fail.
-    proxy.rewrite(|response: &mut ListOffsetsResponseData| {
+    let is_failing = Arc::new(AtomicBool::new(true));
+    let fails = Arc::clone(&is_failing);
+    proxy.rewrite(move |response: &mut ListOffsetsResponseData| {
         let partitions = response.topics.iter_mut().flat_map(|t| &mut t.partitions);
-        for partition in partitions.filter(|p| p.offset > 0) {
+        for partition in partitions.filter(|p| p.offset > 0 && fails.load(Ordering::SeqCst)) {
             partition.error_code = RDKafkaErrorCode::Unknown as i16;
         }
     });
@@ -160,7 +172,7 @@ async fn the_lag_behind_an_open_transaction_is_unknown_without_the_high_watermar
         has_lags([None, Some(0)]).await
     })
     .await;
-    proxy.heal();
+    is_failing.store(false, Ordering::SeqCst);
     eventually(DEADLINE, "both lags are known", async || {
         has_lags([Some(0), Some(1)]).await
     })

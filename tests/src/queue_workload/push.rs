@@ -136,6 +136,11 @@ impl PushWorkload {
     pub async fn finish(self, kafka: &TestKafka) {
         self.producer.stop().await;
         let written = kafka.read_all(&self.topic).await.expect("Kafka responds");
+        // Outages of minutes leave a backlog that takes longer than one wait.
+        let good = written.iter().filter(|it| it.text() != "bad").count();
+        while self.endpoint.count(200) + PROGRESS <= good {
+            self.wait_for_progress().await;
+        }
         let letter_topic = format!("{}.dead-letters", self.queue.name());
         let letters = eventually(FINISH_TIMEOUT, "no message is left", async || {
             // Only the success of another message makes a dead letter.

@@ -51,13 +51,16 @@ impl Arrivals {
     }
 }
 
+/// Receives even while it has jobs, so that no message waits for a busy worker.
 async fn work(queue: TestQueue, arrivals: &Arrivals) {
-    loop {
+    let batches = stream::repeat(()).then(async |()| {
         let response = queue.post("receive", json!({"max_records": 20})).await;
-        if response.status() != Some(200) {
-            continue;
+        match response.status() {
+            Some(200) => ReceivedMessage::all_of(&response.response()),
+            _ => Vec::new(),
         }
-        let messages = ReceivedMessage::all_of(&response.response());
+    });
+    let process = async |messages: Vec<ReceivedMessage>| {
         for message in &messages {
             let position = (message.partition.into(), message.offset);
             arrivals.add(position, message.value.as_deref().unwrap());
@@ -69,7 +72,8 @@ async fn work(queue: TestQueue, arrivals: &Arrivals) {
                 break;
             }
         }
-    }
+    };
+    batches.for_each_concurrent(None, process).await;
 }
 
 async fn read(client: &ApiClient, topic: &str, arrivals: &Arrivals) {

@@ -14,7 +14,6 @@ use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::metadata::MetadataTopic;
 use rdkafka::topic_partition_list::Offset;
 use rdkafka::types::RDKafkaErrorCode;
-use tokio::time::{Instant, sleep};
 
 use super::broker::Broker;
 use super::kafka::{REQUEST_TIMEOUT, TestKafka, query};
@@ -22,8 +21,6 @@ use super::raw_request::{send_raw, text};
 use crate::{Error, wait};
 
 const RESOURCE_TYPE_TOPIC: i8 = 2;
-
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl TestKafka {
     /// Creates a topic with the default replication factor and waits until all partitions can be
@@ -143,13 +140,10 @@ impl TestKafka {
         topic: &str,
         request: fn(&BaseConsumer, &MetadataTopic) -> KafkaResult<T>,
     ) -> Result<T, Error> {
-        let (what, end) = (
-            format!("{what} of {topic}"),
-            Instant::now() + REQUEST_TIMEOUT,
-        );
-        loop {
+        let what = format!("{what} of {topic}");
+        let queried = wait::retry_until(REQUEST_TIMEOUT, || {
             let name = topic.to_owned();
-            let querying = self.query(&what, None, move |consumer| {
+            self.query(&what, None, move |consumer| {
                 let metadata = consumer.fetch_metadata(Some(&name), REQUEST_TIMEOUT)?;
                 match metadata.topics().first() {
                     Some(topic) if usable_partitions(topic) > 0 => request(consumer, topic),
@@ -157,13 +151,12 @@ impl TestKafka {
                         RDKafkaErrorCode::UnknownTopicOrPartition,
                     )),
                 }
-            });
-            let result = querying.await;
-            if result.is_ok() || Instant::now() >= end {
-                return result;
-            }
-            sleep(RETRY_DELAY).await;
-        }
+            })
+        });
+        queried.await.map_err(|last| Error::Timeout {
+            what: format!("Kafka reports the {what} (last result: {last})"),
+            deadline: REQUEST_TIMEOUT,
+        })
     }
 
     /// Waits until a topic has partitions with leaders, and returns their number.

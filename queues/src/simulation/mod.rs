@@ -1,7 +1,8 @@
 //! Runs the real queue against a simulated Kafka, on a paused clock and from a seed.
 //!
 //! Owners crash, are cut off and go on after a successor has begun, and have wrong clocks. Writes are
-//! delayed, fail, and arrive late or twice. Workers fail in every way. `model.rs` judges what they see.
+//! delayed, fail, and arrive late or twice. Workers and the endpoints of push fail in every way.
+//! `model.rs` judges what they see.
 //!
 //! `SLUICE_SEED=7` repeats a run, and `SLUICE_SIMULATIONS=10000` tries more of them.
 
@@ -175,16 +176,48 @@ async fn work(world: Arc<World>) {
                 _ => (sleep(2 * VISIBILITY).await, Action::Acknowledge).1,
             };
             sleep(ms(fastrand::u64(..100))).await;
-            let (queue, began) = (world.any_owner().await, Instant::now());
-            world.model.lock().requested(&message, &action);
-            let outcomes = queue.finish(&[message.receipt], &action).await;
-            let outcome = outcomes.map_or(Outcome::NotConfirmed, |it| it[0]);
-            world
-                .model
-                .lock()
-                .finished(&message, &action, began, outcome);
+            finish(&world, &message, &action).await;
         }
     }
+}
+
+/// Uses the queue as push does: a delivery counts only when its request has ended, and not if the
+/// endpoint is overloaded or down. The tests of `sluice-push` check which of these it chooses.
+async fn push(world: Arc<World>) {
+    loop {
+        let (queue, began) = (world.any_owner().await, Instant::now());
+        let receive = Receive {
+            takes_retries: !chance(4),
+            ..request(1, ms(3_000))
+        };
+        let Ok(mut received) = queue.receive(receive).await else {
+            continue;
+        };
+        let Some(message) = received.messages().first().cloned() else {
+            continue;
+        };
+        world.model.lock().delivered(&message, began);
+        received.set_may_arrive(true);
+        sleep(ms(fastrand::u64(..500))).await;
+        received.set_may_arrive(false);
+        world.model.lock().given_back(&message);
+        let (delay, reason) = (ms(fastrand::u64(..3) * 500), None);
+        let action = match fastrand::u8(..if world.broker.has_faults() { 8 } else { 1 }) {
+            0..2 => Action::Acknowledge,
+            2..6 => Action::Postpone(delay),
+            6 => Action::Release { delay, reason },
+            _ => continue,
+        };
+        finish(&world, &message, &action).await;
+    }
+}
+
+async fn finish(world: &World, message: &crate::Message, action: &Action) {
+    let (queue, began) = (world.any_owner().await, Instant::now());
+    world.model.lock().requested(message, action);
+    let outcomes = queue.finish(&[message.receipt], action).await;
+    let outcome = outcomes.map_or(Outcome::NotConfirmed, |it| it[0]);
+    world.model.lock().finished(message, action, began, outcome);
 }
 
 async fn cancel(world: Arc<World>, (number, offset): (i32, i64)) {
@@ -211,8 +244,12 @@ async fn simulate() -> Result<(), String> {
     let world = World::new(order, *fastrand::choice(&[1, 20_000, 1 << 20]).unwrap());
     let (mut owner, mut tasks) = (world.start_owner(), JoinSet::new());
     world.broker.set_faults(true);
+    let is_pushed = chance(3);
     for _ in 0..3 {
-        tasks.spawn(work(Arc::clone(&world)));
+        match is_pushed {
+            true => tasks.spawn(push(Arc::clone(&world))),
+            false => tasks.spawn(work(Arc::clone(&world))),
+        };
     }
     for _ in 0..25 {
         let delay = ms(if chance(5) {

@@ -20,6 +20,7 @@ struct Job {
     /// A request that begins after the first time must not get it before the second.
     reserved: (Instant, Instant),
     last: Option<Receipt>,
+    /// The deliveries that may have counted.
     deliveries: u16,
     /// Whether a request was sent that can end it.
     may_be_done: bool,
@@ -103,7 +104,7 @@ impl Model {
             // The response of a stale owner can arrive after those of its successor.
             let is_timely = now < began + VISIBILITY;
             let is_earlier = other.1 < at.1 && !it.was_delayed;
-            let has_begun = it.deliveries > 0 && it.reserved.0 < began;
+            let has_begun = it.last.is_some() && it.reserved.0 < began;
             broken.push((
                 "overtakes an earlier message",
                 is_open && is_earlier && is_timely,
@@ -126,10 +127,16 @@ impl Model {
         match action {
             Action::Acknowledge => job.may_be_done = true,
             Action::Reject(_) => job.may_be_rejected = true,
-            Action::Release { .. } if job.last == Some(message.receipt) => {
-                job.reserved.1 = Instant::now()
-            }
+            Action::Release { .. } => self.given_back(message),
             _ => {}
+        }
+    }
+
+    /// Notes that the message may be delivered again before its visibility timeout.
+    pub(super) fn given_back(&mut self, message: &Message) {
+        let job = self.job(position(message));
+        if job.last == Some(message.receipt) {
+            job.reserved.1 = Instant::now();
         }
     }
 
@@ -143,13 +150,17 @@ impl Model {
         let (at, now) = (position(message), Instant::now());
         let job = self.job(at);
         let is_latest = job.last == Some(message.receipt);
+        if let (Outcome::Confirmed, Action::Postpone(_)) = (outcome, action) {
+            job.deliveries -= 1;
+        }
         match (outcome, action) {
             (Outcome::Confirmed, Action::Acknowledge | Action::Reject(_)) => {
                 job.done_at = job.done_at.or(Some(now));
             }
-            (Outcome::Confirmed, Action::Release { delay: time, .. } | Action::Extend(time))
-                if is_latest =>
-            {
+            (
+                Outcome::Confirmed,
+                Action::Release { delay: time, .. } | Action::Postpone(time) | Action::Extend(time),
+            ) if is_latest => {
                 job.reserved = (job.reserved.0, began + *time);
             }
             (Outcome::Expired, _) if is_latest && now < job.reserved.1 && !job.may_be_done => {

@@ -22,6 +22,10 @@ async fn a_node_that_loses_kafka_loses_no_record() {
             let fault = *rng.choose(&[NodeFault::Kill, NodeFault::Drain, NodeFault::Stop]);
             log_fault(traffic, &format!("{loss:?}, then {fault:?} of node 1"));
             kafka.cut_first_node(cluster, loss).await;
+            // Records alone prove nothing: Kafka gives the partitions of silent members to others.
+            for id in traffic.sessions_owned_by(cluster, 0).await {
+                cluster.wait_until_moved(&id, 0).await;
+            }
             traffic.wait_for_new_records().await;
             node_faults::inject_fault(fault, 1, cluster, traffic).await;
             kafka.reconnect_first_node(cluster).await;

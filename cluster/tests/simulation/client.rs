@@ -55,6 +55,7 @@ pub(crate) async fn run(number: usize) {
             next: 0,
             sought: 0,
             end: 0,
+            is_assigned: false,
         };
         if chance(5) {
             client.subscribe(ms(2_000)).await;
@@ -74,6 +75,7 @@ struct Client {
     sought: i64,
     /// The offset after all records that the client has received or passed with a seek.
     end: i64,
+    is_assigned: bool,
 }
 
 impl Client {
@@ -82,6 +84,7 @@ impl Client {
         model().set_in_use(&self.id, Some(stamp));
         if chance(2) {
             self.insist(Kind::Use(Action::Assign), Effect::Write).await;
+            self.is_assigned = true;
         }
         self.poll().await;
         let most = if self.number.is_multiple_of(2) {
@@ -125,7 +128,10 @@ impl Client {
     }
 
     async fn poll(&mut self) {
-        let poll = Kind::Use(Action::Poll { after: self.next });
+        let poll = Kind::Use(Action::Poll {
+            after: self.next,
+            is_assigned: self.is_assigned,
+        });
         let (first, id) = (self.insist(poll, Effect::Poll).await, &self.id);
         assert!(first <= self.end, "{id} skips from {} to {first}", self.end);
         let earliest = match clients().tolerance {

@@ -40,7 +40,22 @@ fn planned_restarts_and_drains_fail_no_request_and_repeat_no_record() {
 
 #[test]
 fn requests_wait_until_the_sessions_of_a_lost_node_have_new_owners() {
-    simulate(scenarios::lost_node, 8);
+    simulate(scenarios::lost_node, 7);
+}
+
+#[test]
+fn sessions_seeks_and_deletions_outlive_a_restart_of_all_nodes() {
+    simulate(scenarios::restart_of_all_nodes, 2);
+}
+
+#[test]
+fn without_a_majority_the_lease_ends_and_no_session_changes_its_owner() {
+    simulate(scenarios::lost_majority, 3);
+}
+
+#[test]
+fn a_write_whose_responses_are_lost_is_not_reported_as_refused() {
+    simulate(scenarios::lost_responses, 2);
 }
 
 #[test]
@@ -130,6 +145,11 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> i
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
+}
+
+/// Returns the next case for each seed, so that the few seeds of a default run leave none out.
+fn choose_by_seed<T: Copy>(cases: &[T]) -> T {
+    cases[number_in(CHILD_SEED).unwrap() as usize % cases.len()]
 }
 
 fn chance(one_in: u32) -> bool {

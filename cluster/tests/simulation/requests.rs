@@ -42,6 +42,8 @@ pub(crate) enum Kind {
 pub(crate) enum Action {
     Poll {
         after: i64,
+        /// Whether a manual assignment was confirmed to the client.
+        is_assigned: bool,
     },
     /// `write` is the number under which the model knows it.
     Commit {

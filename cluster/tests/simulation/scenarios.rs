@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, now};
 use crate::model::model;
 use crate::network::{self, network};
 use crate::node::{Node, name};
-use crate::{chance, ms};
+use crate::{chance, choose_by_seed, ms};
 
 const CLIENTS: usize = 6;
 
@@ -46,7 +46,7 @@ pub(crate) fn planned_moves() {
 pub(crate) fn lost_node() {
     let mut cluster = start(Tolerance::Failover);
     let number = choose_node(&cluster);
-    let fault = fastrand::choice([
+    let fault = choose_by_seed(&[
         Fault::Crash,
         Fault::LostVolume,
         Fault::Freeze,
@@ -55,7 +55,6 @@ pub(crate) fn lost_node() {
         Fault::NoOutgoing,
         Fault::NoKafka,
     ]);
-    let fault = fault.unwrap();
     clients().entry_nodes.remove(&number);
     clients().lost_node = Some(number);
     begin(&mut cluster, fault, number);
@@ -65,6 +64,56 @@ pub(crate) fn lost_node() {
     cluster.run_until(ms(10_000), || all_clients_polled(since));
     end(&mut cluster, fault, number);
     clients().lost_node = None;
+    recover(&mut cluster);
+}
+
+/// All nodes end at once, and start again on their volumes. There may be only one.
+pub(crate) fn restart_of_all_nodes() {
+    let size = choose_by_seed(&[1, 3]);
+    let mut cluster = start_nodes(size, Tolerance::Errors);
+    for fault in [Fault::Crash, Fault::Stop] {
+        (0..size).for_each(|number| begin(&mut cluster, fault, number));
+        for number in 0..size {
+            cluster.run_for(ms(fastrand::u64(..12_000) / size as u64));
+            end(&mut cluster, fault, number);
+        }
+        recover(&mut cluster);
+    }
+}
+
+/// One node is left without a majority, and gets all requests.
+pub(crate) fn lost_majority() {
+    let mut cluster = start(Tolerance::Errors);
+    let left = node(choose_node(&cluster)).unwrap();
+    let others = Vec::from_iter((0..cluster.size()).filter(|it| *it != left.number));
+    let fault = choose_by_seed(&[Fault::Crash, Fault::Freeze, Fault::Isolation]);
+    clients().entry_nodes = [left.number].into();
+    others.iter().for_each(|it| begin(&mut cluster, fault, *it));
+    cluster.run_until(ms(4_000), || {
+        let lease = left.member.identity().remaining_lease();
+        require(
+            lease.is_zero(),
+            format!("the lease lasts another {lease:?}"),
+        )
+    });
+    let claims = || {
+        let sessions = left.member.registry().list(None, None, usize::MAX);
+        Vec::from_iter(sessions.iter().map(|session| session.claim()))
+    };
+    let before = claims();
+    cluster.run_for(ms(10_000));
+    assert_eq!(claims(), before);
+    others.iter().for_each(|it| end(&mut cluster, fault, *it));
+    recover(&mut cluster);
+}
+
+/// The requests that a node forwards are applied, but until their deadlines it gets no response.
+pub(crate) fn lost_responses() {
+    let mut cluster = start(Tolerance::Errors);
+    let number = choose_node(&cluster);
+    begin(&mut cluster, Fault::NoResponses, number);
+    cluster.run_for(ms(20_000));
+    end(&mut cluster, Fault::NoResponses, number);
     recover(&mut cluster);
 }
 
@@ -205,7 +254,10 @@ fn choose_node(cluster: &Cluster) -> usize {
 }
 
 fn start(tolerance: Tolerance) -> Cluster {
-    let size = if chance(5) { 5 } else { 3 };
+    start_nodes(if chance(5) { 5 } else { 3 }, tolerance)
+}
+
+fn start_nodes(size: usize, tolerance: Tolerance) -> Cluster {
     let mut cluster = Cluster::new(size);
     cluster.run_until(ms(10_000), || (0..size).try_for_each(|it| works(it, size)));
     clients().tolerance = tolerance;

@@ -335,7 +335,14 @@ impl Session {
             (state.position, state.seek_seq, state.is_assigned)
         };
         match action {
-            Action::Poll { after } => {
+            Action::Poll {
+                after,
+                is_assigned: was_confirmed,
+            } => {
+                assert!(
+                    is_assigned || !was_confirmed,
+                    "{claim} has lost its assignment"
+                );
                 let mut state = self.0.state.lock();
                 if after == state.sent {
                     state.position = after;

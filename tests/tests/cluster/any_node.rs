@@ -173,16 +173,6 @@ async fn no_record_is_lost_or_repeated_on_the_way_over_other_nodes() {
 }
 
 #[tokio::test]
-async fn an_unknown_consumer_is_404_on_every_node() {
-    let kafka = TestKafka::shared().await;
-    let cluster = LocalCluster::start(kafka).await;
-    for client in cluster.clients() {
-        let unknown = client.position(&unique("c")).await;
-        unknown.expect_problem(404, "consumer_not_found");
-    }
-}
-
-#[tokio::test]
 async fn sessions_go_on_when_all_nodes_were_killed_at_once() {
     let kafka = TestKafka::shared().await;
     let cluster = LocalCluster::start(kafka).await;
@@ -214,35 +204,6 @@ async fn sessions_go_on_when_all_nodes_were_killed_at_once() {
         assert_eq!(polled.records()[0]["offset"], 10, "{}", polled.json);
         client.delete(id).await.expect(204);
     }
-}
-
-#[tokio::test]
-async fn a_session_goes_on_at_another_node_when_its_owner_is_killed() {
-    let kafka = TestKafka::shared().await;
-    let cluster = LocalCluster::start(kafka).await;
-    let topic = create_topic(kafka, 1, 30).await;
-    let (client, id) = (
-        cluster.nodes[0].client(),
-        create_session_on(&cluster, 2, &topic).await,
-    );
-    let first = client.consume(&id, json!({"max_records": 10, "timeout_ms": 10_000}));
-    let first = first.await.expect(200);
-    assert_eq!(first.records().len(), 10);
-    client.commit(&id, ()).await.expect(200);
-    cluster.nodes[2].kill();
-    let killed = Instant::now();
-    // The request waits until the session has a new owner, which answers it.
-    let second = client.consume(&id, json!({"max_records": 10, "timeout_ms": 20_000}));
-    let second = second.await.expect(200);
-    assert_eq!(second.records()[0]["offset"], 10, "{}", second.json);
-    assert_eq!(
-        second["generation"], first["generation"],
-        "the group has not rebalanced"
-    );
-    println!("answered {:?} after the kill", killed.elapsed());
-    let described = client.describe(&id).await.expect(200);
-    assert_ne!(described["owner"], "sluice-2");
-    client.delete(&id).await.expect(204);
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::reader::assigned_partitions;
-use sluice_tests::{CursorReader, TestKafka, TestNode, eventually, reader, unique};
+use sluice_tests::{TestKafka, TestNode, eventually, unique};
 
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -48,70 +48,6 @@ async fn end_and_restart(node: &TestNode, stop_kind: StopKind) {
     }
     node.restart().await.unwrap();
     wait_until_ready(node).await;
-}
-
-async fn check_session_survives(stop_kind: StopKind) {
-    let kafka = TestKafka::shared().await;
-    let node = start(kafka).await;
-    let (topic, group) = (unique("orders"), unique("group"));
-    kafka.create_topic(&topic, 2).await.unwrap();
-    kafka.fill(&topic, 50, 0).await.unwrap();
-    let spec = json!({"group_id": group, "topics": [topic], "auto_offset_reset": "earliest"});
-    let mut before = CursorReader::subscribe(&node.client(), spec.clone()).await;
-    before.poll(10_000).await;
-    before.commit().await;
-    let members = kafka.members(&group).await.unwrap();
-    let (id, read) = (before.id().to_owned(), before.records().to_vec());
-    assert!(!read.is_empty());
-
-    end_and_restart(&node, stop_kind).await;
-
-    let mut again = spec;
-    again["consumer_id"] = json!(id);
-    let found = node.client().subscribe(again).await.expect(200);
-    assert_eq!(
-        assigned_partitions(&found, &topic).len(),
-        2,
-        "{}",
-        found.json
-    );
-    kafka.fill(&topic, 50, 0).await.unwrap();
-    let mut after = CursorReader::attach(&node.client(), &id);
-    let ends = kafka.end_offsets(&topic).await.unwrap();
-    let all = |after: &CursorReader| {
-        read.iter()
-            .chain(after.records())
-            .copied()
-            .collect::<Vec<_>>()
-    };
-    while !reader::missing_records(&ends, &all(&after)).is_empty() {
-        after.poll(10_000).await;
-    }
-    // The session was at its commit, so no record is read again.
-    let mut places: Vec<_> = all(&after)
-        .iter()
-        .map(|s| (s.partition, s.offset))
-        .collect();
-    let count = places.len();
-    places.sort_unstable();
-    places.dedup();
-    assert_eq!(places.len(), count);
-    // The group has the same member, now in a new epoch of the session.
-    let now = kafka.members(&group).await.unwrap();
-    assert_eq!((members.len(), now.len()), (1, 1));
-    let described = node.client().describe(&id).await.expect(200);
-    assert!(described["epoch"].as_u64() >= Some(2), "{}", described.json);
-    after.delete().await;
-}
-
-#[tokio::test]
-async fn a_session_goes_on_after_its_node_was_killed() {
-    check_session_survives(StopKind::Killed).await;
-}
-
-#[tokio::test]
-async fn a_session_goes_on_after_its_node_was_stopped() {
-    check_session_survives(StopKind::Stopped).await;
 }
 
 #[tokio::test]
@@ -164,6 +100,7 @@ async fn a_poll_with_the_cursor_from_before_the_restart_repeats_what_was_not_con
 }
 
 #[tokio::test]
+#[ignore = "the simulation covers it: make soak"]
 async fn a_seek_and_a_manual_assignment_outlive_the_process() {
     let kafka = TestKafka::shared().await;
     let node = start(kafka).await;
@@ -194,27 +131,6 @@ async fn a_seek_and_a_manual_assignment_outlive_the_process() {
     for id in [sought, manual] {
         node.client().delete(&id).await.expect(204);
     }
-}
-
-#[tokio::test]
-async fn what_was_deleted_stays_deleted() {
-    let kafka = TestKafka::shared().await;
-    let node = start(kafka).await;
-    let (topic, group) = (unique("orders"), unique("group"));
-    kafka.create_topic(&topic, 1).await.unwrap();
-    let spec = json!({"group_id": group, "topics": [topic]});
-    let session = node.client().subscribe(spec).await.expect(200);
-    let id = session.str_field("consumer_id");
-    node.client().delete(id).await.expect(204);
-
-    end_and_restart(&node, StopKind::Killed).await;
-
-    let gone = node.client().describe(id).await;
-    gone.expect_problem(404, "consumer_not_found");
-    eventually(DEADLINE, "the group has no members", async || {
-        kafka.members(&group).await.unwrap().is_empty()
-    })
-    .await;
 }
 
 #[tokio::test]

@@ -42,6 +42,7 @@ async fn a_frozen_owner_is_replaced_and_does_not_take_its_sessions_back() {
 
 /// Kafka fences no member here, so only the lease keeps the former owner from responding.
 #[tokio::test]
+#[ignore = "the simulation covers it: make soak"]
 async fn a_former_owner_that_was_frozen_does_not_respond_for_an_assigned_session() {
     let kafka = TestKafka::shared().await;
     let cluster = start_three(kafka).await;

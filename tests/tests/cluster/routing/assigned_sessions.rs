@@ -74,6 +74,7 @@ impl ManualSession {
 }
 
 #[tokio::test]
+#[ignore = "the simulation covers it: make soak"]
 async fn an_assigned_session_is_served_while_the_lease_lasts_and_no_longer() {
     let kafka = TestKafka::shared().await;
     let cluster = start_three(kafka).await;

@@ -50,6 +50,7 @@ impl OwnedSession {
 /// Checks requests that were forwarded to the owner before its process is killed, and requests that
 /// arrive before there is a new owner. All must be answered as if nothing had happened.
 #[tokio::test]
+#[ignore = "the simulation covers it: make soak"]
 async fn requests_under_way_when_an_owner_is_killed_wait_for_the_next() {
     let kafka = TestKafka::shared().await;
     let cluster = start_three(kafka).await;

@@ -52,6 +52,7 @@ async fn wait_for_misdirected(lagging: &LaggingCluster, before: f64) {
 /// The session has moved. Only the former owner can report this to the entry node, and it does not
 /// forward the request itself.
 #[tokio::test]
+#[ignore = "the simulation covers it: make soak"]
 async fn a_stale_route_is_corrected_within_the_request() {
     let kafka = TestKafka::shared().await;
     let lagging = LaggingCluster::start(kafka).await;

@@ -1,7 +1,7 @@
 //! Serves the requests to a queue that this node owns.
 //!
-//! A request changes the engine at once, and is answered when the next write to the delivery log has
-//! succeeded. All requests share that write, and an owner that has been fenced answers none.
+//! A request changes the engine at once, and gets its response when the next write to the delivery log
+//! has succeeded. All requests share that write, and an owner that has been fenced confirms none.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use ring::rand::{SystemRandom, generate};
 use sluice_kafka::{Error as KafkaError, Record};
 use sluice_runtime::{Budget, Reservation, fair_share};
 use sluice_types::{GroupId, Limit, Offset, Offsets, PrincipalName, QueueSpec, TopicPartition};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, broadcast, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::engine::{Engine, Limits, Wanted};
@@ -149,10 +149,9 @@ pub(crate) struct Shared {
     pub asked_at: Option<Instant>,
     /// The messages of workers whose rights can change.
     pub holders: Vec<(Arc<dyn WorkerRights>, Vec<Receipt>)>,
-    pub writes_begun: u64,
-    /// The number of successful writes, or `None` when the queue is closed.
-    pub written: Option<u64>,
-    pub wants_write: bool,
+    /// The signal that the next write has succeeded, if a request has asked for one.
+    pub next_write: Option<broadcast::Sender<()>>,
+    is_closed: bool,
     pub surveys_begun: u64,
     /// Whether the last survey has found the ends of all partitions.
     pub knows_ends: bool,
@@ -252,7 +251,9 @@ impl Inner {
             let changed = self.changed.notified();
             {
                 let shared = &mut *self.lock();
-                shared.written.ok_or(Error::Closed)?;
+                if shared.is_closed {
+                    return Err(Error::Closed);
+                }
                 if let Some(found) = check(shared) {
                     return Ok(found);
                 }
@@ -263,19 +264,21 @@ impl Inner {
 
     /// Waits until the log has all changes so far, which proves that this node was still the owner.
     pub(crate) async fn flush(&self) -> Result<(), Error> {
-        let needed = {
-            let mut shared = self.lock();
-            shared.wants_write = true;
-            shared.writes_begun + 1
+        let mut written = {
+            let mut shared = self.shared.lock();
+            if shared.is_closed {
+                return Err(Error::Closed);
+            }
+            let signal = || broadcast::Sender::new(1);
+            shared.next_write.get_or_insert_with(signal).subscribe()
         };
         self.wake.notify_one();
-        self.until(|shared| (shared.written >= Some(needed)).then_some(()))
-            .await
+        written.recv().await.map_err(|_| Error::Closed)
     }
 
     pub(crate) fn close(&self) {
         let mut shared = self.lock();
-        (shared.written, shared.is_stopping) = (None, true);
+        (shared.is_closed, shared.is_stopping, shared.next_write) = (true, true, None);
         self.changed.notify_waiters();
         shared.waiters.clear();
         shared.engine.trim(true);
@@ -333,9 +336,8 @@ impl Queue {
             next_waiter: 0,
             asked_at: None,
             holders: Vec::new(),
-            writes_begun: 0,
-            written: Some(0),
-            wants_write: false,
+            next_write: None,
+            is_closed: false,
             surveys_begun: 0,
             knows_ends: false,
             is_following: false,

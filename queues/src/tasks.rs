@@ -80,19 +80,14 @@ impl Queue {
                 let served = shared.dispatch();
                 shared.update_limits();
                 shared.engine.trim(false);
-                let write = (mem::take(&mut shared.wants_write) || shared.engine.has_changes())
-                    .then(|| {
-                        shared.writes_begun += 1;
-                        (
-                            shared.writes_begun,
-                            shared
-                                .engine
-                                .take_write(this.parts.clock.latest().as_millis()),
-                        )
+                let write =
+                    (shared.next_write.is_some() || shared.engine.has_changes()).then(|| {
+                        let wall = this.parts.clock.latest().as_millis();
+                        (shared.next_write.take(), shared.engine.take_write(wall))
                     });
                 (served, write, shared.engine.next_due())
             };
-            let Some((number, write)) = write else {
+            let Some((written, write)) = write else {
                 this.changed.notify_waiters();
                 let next_due = next_due.map(|due| due.min(this.lock().engine.now + 60_000));
                 let wake_at = next_due.map_or(check_at, |due| this.instant_of(due).min(check_at));
@@ -107,9 +102,10 @@ impl Queue {
                 this.parts.metrics.count_received(&messages);
                 let _ = reply.send(Received::new(self, messages));
             }
-            let Shared {
-                garbage, written, ..
-            } = &mut *this.lock();
+            if let Some(written) = written {
+                let _ = written.send(());
+            }
+            let garbage = &mut this.lock().garbage;
             garbage.0.extend(write.garbage);
             if let Some(copy) = write.first_needed_copy {
                 // The first snapshot follows only its claim.
@@ -122,7 +118,6 @@ impl Queue {
                     .filter_map(|(at, it)| Some((at, Offset::new(it).ok()?)))
                     .collect();
             }
-            *written = Some(number);
             this.changed.notify_waiters();
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use reqwest::header::{HeaderValue, RETRY_AFTER};
@@ -85,6 +86,9 @@ pub(crate) struct Endpoint {
     pub(crate) target: Target,
     pub(crate) caller: Caller,
     pub(crate) client: Client,
+    /// Whether the next request closes its connection. The pool gives it the one that has just failed,
+    /// which a balancer of connections would keep at a broken replica.
+    pub(crate) closes_next: AtomicBool,
     pub(crate) encoder: RecordEncoder,
     pub(crate) clock: Arc<dyn Clock>,
     /// Counts connections and converted values. The queue counts the messages.
@@ -113,6 +117,10 @@ impl Endpoint {
         if let Some(context) = span.context().or(parent) {
             event.set(TRACEPARENT, context);
         }
+        let closes = self.closes_next.swap(false, Ordering::Relaxed);
+        if closes {
+            event.set("connection", "close");
+        }
         let request = if event.body.len() <= MAX_INLINE_BYTES {
             self.request(event, id)
         } else {
@@ -129,6 +137,8 @@ impl Endpoint {
             }
             Err(error) => Err(self.describe(error)),
         };
+        self.closes_next
+            .fetch_or(result.is_err() && !closes, Ordering::Relaxed);
         result.inspect_err(|_| span.fail())
     }
 

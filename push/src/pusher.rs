@@ -226,6 +226,7 @@ impl<P: Peers + Clone> Pusher<P> {
         };
         let principal = caller.sharing_principal();
         Ok(Endpoint {
+            closes_next: false.into(),
             push: push.clone(),
             target,
             client,

@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use sluice_runtime::Backoff;
@@ -18,6 +19,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// How many attempts of a message do not count while the endpoint is up.
 const MAX_UNCOUNTED: u16 = 20;
+/// So many equal results in a row show that the message decides the result, and not chance.
+const STREAK: usize = 20;
 /// After so many successes in a row, the rate seems to be below the endpoint's limit.
 const STABLE_AFTER: u32 = 40;
 /// After so many overloads without a stable rate in between, the rate may not be their cause.
@@ -102,6 +105,12 @@ pub(crate) struct Rules {
     /// The first messages that have failed since the last success.
     failing: Vec<Uuid>,
     down: Option<Down>,
+    /// When the request of the last success was sent, and when it has ended.
+    last_success: Option<(Instant, Instant)>,
+    /// When the last new messages have succeeded in a row, and when the last retries have failed.
+    streaks: [VecDeque<Instant>; 2],
+    /// When a retry has last succeeded.
+    recovered_at: Option<Instant>,
 }
 
 impl Rules {
@@ -125,6 +134,9 @@ impl Rules {
             resume_at: now,
             failing: Vec::new(),
             down: None,
+            last_success: None,
+            streaks: Default::default(),
+            recovered_at: None,
         }
     }
 
@@ -211,7 +223,35 @@ impl Rules {
         self.down = None;
     }
 
+    fn update_streak(&mut self, attempt: Attempt, has_failed: bool, now: Instant) {
+        let is_retry = attempt.earlier_failures() > 0;
+        let [new, retries] = &mut self.streaks;
+        match (is_retry, has_failed) {
+            (false, false) => new.push_front(now),
+            (false, true) => new.clear(),
+            (true, true) if self.down.is_none() => retries.push_front(now),
+            (true, true) => retries.clear(),
+            (true, false) => (self.streaks, self.recovered_at) = (Default::default(), Some(now)),
+        }
+        self.streaks.iter_mut().for_each(|it| it.truncate(STREAK));
+    }
+
+    /// Returns whether there was a whole streak during the backoff before this attempt. That is
+    /// unlikely while some of the endpoint's replicas fail.
+    fn is_consistent(&self, attempt: Attempt, retry_after: Duration) -> bool {
+        let backoff = self.backoff.delay(attempt.earlier_failures());
+        let is_recent = |at: &Instant| attempt.sent_at - *at <= backoff.max(retry_after);
+        let is_whole = |it: &VecDeque<Instant>| it.get(STREAK - 1).is_some_and(is_recent);
+        let ([new, retries], succeeded_at) = (&self.streaks, self.last_success.map(|it| it.1));
+        let is_stable = !self.recovered_at.as_ref().is_some_and(is_recent);
+        // All retries also fail in an outage.
+        is_whole(new)
+            || (is_stable && is_whole(retries) && succeeded_at >= Some(retries[DOWN_AFTER - 1]))
+    }
+
     pub(crate) fn succeeded(&mut self, attempt: Attempt, now: Instant) {
+        self.update_streak(attempt, false, now);
+        self.last_success = Some((attempt.sent_at, now));
         let time = (now - attempt.sent_at).as_secs_f64();
         let time = self.response_time.map_or(time, |it| 0.9 * it + 0.1 * time);
         let is_first = self.response_time.replace(time).is_none();
@@ -270,9 +310,13 @@ impl Rules {
             && attempt.earlier_failures() > 0
             && !is_repeated
             && (kind != FailureKind::Overloaded || self.successes > 0);
+        // Bad messages that remain when the others have succeeded are no outage.
+        let is_suspected = may_be_its_fault && has_worked_since && attempt.delivery_count > 1;
         let mut is_failing = kind != FailureKind::Overloaded;
+        let is_overtaken = self.last_success.is_some_and(|it| it.0 > attempt.sent_at);
         if matches!(kind, FailureKind::Overloaded | FailureKind::TimedOut) {
-            if !self.is_down() && attempt.sent_at >= self.slowed_at {
+            let is_load = kind == FailureKind::Overloaded || !is_overtaken;
+            if is_load && !self.is_down() && attempt.sent_at >= self.slowed_at {
                 is_failing |= !self.slow_down(attempt.sent_at, may_be_its_fault, open, now);
             }
             if !retry_after.is_zero() {
@@ -281,7 +325,7 @@ impl Rules {
                 self.overloads = self.overloads.min(1);
             }
         }
-        if is_failing && !is_repeated && self.failing.len() < DOWN_AFTER {
+        if is_failing && !is_suspected && !is_repeated && self.failing.len() < DOWN_AFTER {
             self.failing.push(attempt.id);
         }
         if self.failing.len() == DOWN_AFTER || kind == FailureKind::Unreachable {
@@ -304,12 +348,17 @@ impl Rules {
         } else {
             self.down = None;
         }
+        if may_be_its_fault {
+            self.update_streak(attempt, true, now);
+        }
         let is_last = attempt.delivery_count >= self.max_deliveries;
         let is_overdue = attempt.postponements >= MAX_UNCOUNTED;
         let counts = match may_be_its_fault {
             _ if self.is_down() => false,
+            true if !is_last => true,
             // A new owner must first see whether the endpoint is still down.
-            true => !is_last || has_worked_since || (is_overdue && is_repeated),
+            true if is_overdue => has_worked_since || is_repeated,
+            true => has_worked_since && self.is_consistent(attempt, retry_after),
             false => is_overdue && has_worked_since,
         };
         let delay = self

@@ -254,10 +254,86 @@ fn an_endpoint_that_begins_to_refuse_a_trickle_of_messages_is_down() {
 
 #[test]
 fn a_replica_that_fails_makes_no_dead_letter() {
-    let results = push((0..1_000).map(|it| it * 45), 200, |ms, _, _| {
-        (5, (ms < 45_000 && fastrand::bool()).then_some(Unavailable))
+    // A backlog, steady traffic, bursts and a trickle.
+    for (burst, interval) in [(1_000, 0), (1, 45), (100, 5_000), (1, 5_000)] {
+        for (kind, replicas) in [(Unavailable, 2), (Other, 2), (Other, 3), (TimedOut, 2)] {
+            let arrivals = (0..1_000).map(|it| it / burst * interval);
+            let results = push(arrivals, 50_000, |ms, _, _| {
+                let is_broken = ms > 200 && (kind != TimedOut || ms < 45_000);
+                (
+                    5,
+                    (is_broken && fastrand::u8(..replicas) == 0).then_some(kind),
+                )
+            });
+            assert_eq!(
+                results.succeeded.len(),
+                1_000,
+                "{kind:?} {burst} {interval}: {:?}",
+                results.dead
+            );
+        }
+    }
+}
+
+#[test]
+fn on_a_busy_queue_bad_messages_end_after_their_last_delivery_whether_they_are_few_or_many() {
+    for one_of in [500, 50, 10, 4] {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let is_bad = Vec::from_iter((0..10_000).map(|_| rng.u16(..one_of) == 0));
+        let results = push((0..10_000).map(|it| it * 10), 100, |_, number, _| {
+            (5, is_bad[number as usize].then_some(Other))
+        });
+        let is_in_time = |it: &(&u128, &u64)| *it.1 < *it.0 as u64 * 10 + 16_000;
+        let in_time = results.dead.range(..8_000).filter(is_in_time).count();
+        let share = in_time as f64 / is_bad[..8_000].iter().filter(|it| **it).count() as f64;
+        assert!(share > 0.8, "{share} if one of {one_of} is bad");
+    }
+}
+
+#[test]
+fn a_replica_that_fails_makes_no_dead_letter_of_a_good_message_among_many_bad_ones() {
+    let results = push(
+        (0..10_000).map(|it| it / 100 * 10_000),
+        1_000,
+        |_, number, _| (5, (number % 3 == 0 || fastrand::bool()).then_some(Other)),
+    );
+    assert_eq!(results.dead.keys().find(|it| *it % 3 != 0), None);
+    assert!(results.succeeded.len() > 6_000);
+}
+
+#[test]
+fn scattered_bad_messages_are_no_outage_even_if_they_block_all_keys() {
+    let results = push_keys(50, backlog(20), 5_400, |_, number, _| {
+        (5, (number % 51 == 10).then_some(Other))
     });
-    assert_eq!((results.succeeded.len(), results.dead.len()), (1_000, 0));
+    assert_eq!(
+        (results.succeeded.len(), results.dead.len(), results.down_ms),
+        (980, 20, 0)
+    );
+}
+
+#[test]
+fn an_outage_while_only_retries_wait_makes_no_dead_letter() {
+    let results = push((0..1_000).map(|it| it * 10), 3_000, |ms, _, _| {
+        (
+            5,
+            (ms < 1_800_000 && (ms > 10_000 || fastrand::bool())).then_some(Other),
+        )
+    });
+    assert_eq!(results.succeeded.len(), 1_000);
+}
+
+#[test]
+fn a_replica_that_hangs_does_not_lower_the_rate() {
+    let results = push(backlog(10_000), 60, |_, _, _| match fastrand::u8(..10) {
+        0 => (1_000, Some(TimedOut)),
+        _ => (5, None),
+    });
+    assert!(
+        results.rate_between(30_000, 60_000) > 40.0,
+        "{}",
+        results.succeeded.len()
+    );
 }
 
 #[test]
@@ -281,11 +357,11 @@ fn an_outage_makes_no_dead_letter_and_ends_soon_after_the_endpoint_is_back() {
 
 #[test]
 fn a_single_bad_message_stops_no_other_and_ends_in_the_stated_time() {
-    for (kind, arrivals, most_seconds) in [(Other, vec![0], 5_400), (Other, vec![0, 60_000], 200)] {
-        let results = push(arrivals, most_seconds, |_, number, _| {
-            (5, (number == 0).then_some(kind))
+    for arrivals in [vec![0], vec![0, 60_000]] {
+        let results = push(arrivals, 5_400, |_, number, _| {
+            (5, (number == 0).then_some(Other))
         });
-        assert_eq!((results.dead.len(), results.down_ms), (1, 0), "{kind:?}");
+        assert_eq!((results.dead.len(), results.down_ms), (1, 0));
         assert!(results.succeeded.values().all(|at| *at == 60_005));
     }
 }
@@ -309,7 +385,7 @@ fn every_message_arrives_after_any_sequence_of_limits_and_faults() {
             [1, 3, 20, 3_000][seed as usize % 4],
             fastrand::u64(500..20_000),
         );
-        let (mut phases, mut free_at) = ([0, 1, 2, 3, 4, 5, 6], 0);
+        let (mut phases, mut free_at) = ([0, 1, 2, 3, 4, 5, 6, 7], 0);
         fastrand::shuffle(&mut phases);
         let results = push_keys(3_000 / keys as u128, backlog(keys), 1_000, |ms, _, open| {
             let failure = match phases.get((ms / phase_ms) as usize) {
@@ -320,6 +396,7 @@ fn every_message_arrives_after_any_sequence_of_limits_and_faults() {
                 Some(4) => Unreachable,
                 Some(5) => Other,
                 Some(6) => Overloaded,
+                Some(7) if fastrand::bool() => Other,
                 _ => return (free_at = ms + 50, (40, None)).1,
             };
             (2, Some(failure))

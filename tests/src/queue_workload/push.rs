@@ -20,7 +20,8 @@ use crate::{
 const CONCURRENCY: usize = 32;
 const KEYS: u64 = 12;
 
-/// Attempts that meet an outage or the loss of a node cost no delivery. This leaves out 429 and 502.
+/// Attempts that meet an outage or the loss of a node cost no delivery. This leaves out 404, 429
+/// and 502.
 const MAX_ATTEMPTS: usize = MAX_DELIVERIES as usize + 6;
 
 /// How an endpoint fails.
@@ -31,8 +32,8 @@ pub enum EndpointOutage {
     Hangs,
     /// It takes 50 good messages a second, and responds to more with 429.
     Limited,
-    /// Every second good message gets 502.
-    HalfBroken,
+    /// Every second good message gets this status: 404 or 502.
+    HalfBroken(u16),
 }
 
 /// Writes records to a topic whose queue has push, and checks what the endpoint gets.
@@ -62,7 +63,7 @@ impl PushWorkload {
                 (_, b"flaky") if failed.insert(position(request)) => (503, 0),
                 (_, b"slow") => (200, 4_000),
                 (Some(EndpointOutage::Limited), _) if request.arrived_at < *free_at => (429, 0),
-                (Some(EndpointOutage::HalfBroken), _) if *is_broken => (502, 0),
+                (Some(EndpointOutage::HalfBroken(status)), _) if *is_broken => (status, 0),
                 _ => {
                     *free_at = request.arrived_at + Duration::from_millis(20);
                     (200, 20)
@@ -133,7 +134,9 @@ impl PushWorkload {
             self.endpoint.close().await;
         }
         match outage {
-            EndpointOutage::Limited | EndpointOutage::HalfBroken => self.wait_for_progress().await,
+            EndpointOutage::Limited | EndpointOutage::HalfBroken(_) => {
+                self.wait_for_progress().await
+            }
             _ => _ = self.wait_for_state("down").await,
         }
     }
@@ -159,9 +162,9 @@ impl PushWorkload {
         }
         let letter_topic = format!("{}.dead-letters", self.queue.name());
         let letters = eventually(FINISH_TIMEOUT, "no message is left", async || {
-            // Only the success of another message makes a dead letter.
+            // Without these successes, a last delivery is repeated for over an hour.
             let good = kafka
-                .produce(&self.topic, [TestRecord::value("good")])
+                .produce(&self.topic, (0..20).map(|_| TestRecord::value("good")))
                 .await;
             good.expect("Kafka responds");
             sleep(CHECK_INTERVAL).await;
@@ -185,7 +188,7 @@ impl PushWorkload {
                 let last = last_of_key.insert((partition, key.to_owned()), offset);
                 assert!(last <= Some(offset), "{request:?} came after {last:?}");
             }
-            if !matches!(status, 429 | 502) {
+            if !matches!(status, 404 | 429 | 502) {
                 attempts
                     .entry((partition, offset))
                     .or_default()

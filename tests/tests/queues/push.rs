@@ -469,7 +469,10 @@ async fn a_bad_message_among_good_ones_becomes_a_dead_letter_with_its_last_respo
     let setup = Setup::start(TestNode::builder(), endpoint).await;
     setup.write("bad", 1).await;
     setup
-        .configure(3, json!({"secret": "billing", "backoff_ms": 1}))
+        .configure(
+            3,
+            json!({"secret": "billing", "backoff_ms": 1, "max_backoff_ms": 1}),
+        )
         .await;
     setup.wait_for_requests(307, 2).await;
     setup.write("good", 20).await;
@@ -485,6 +488,8 @@ async fn a_bad_message_among_good_ones_becomes_a_dead_letter_with_its_last_respo
         "{detail}"
     );
     let attempts = setup.wait_for_requests(307, 3).await;
+    let connection = [0, 1].map(|it| attempts[it].header("connection"));
+    assert_eq!(connection, [None, Some("close")]);
     for (pair, count) in attempts.windows(2).zip(["2", "3"]) {
         assert_eq!(pair[1].header("ce-deliverycount"), Some(count));
         // The delivery log has whole milliseconds.
@@ -804,7 +809,13 @@ async fn kill_pushing_node(workload: &PushWorkload) {
 async fn each_message_arrives_or_is_an_earned_dead_letter_after_an_outage_and_a_lost_node() {
     let kafka = TestKafka::shared().await;
     let mut workload = PushWorkload::start(TestCluster::builder(kafka.bootstrap()), kafka).await;
-    for outage in [Limited, HalfBroken, Responds(400), RefusesConnections] {
+    for outage in [
+        Limited,
+        HalfBroken(502),
+        HalfBroken(404),
+        Responds(400),
+        RefusesConnections,
+    ] {
         workload.begin_outage(outage).await;
         workload.end_outage().await;
     }

@@ -2,6 +2,9 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 use kacrab_protocol::ProtocolError;
+use kacrab_protocol::generated::describe_producers_request::{
+    DescribeProducersRequestData, TopicRequest,
+};
 use kacrab_protocol::generated::produce_request::{
     PartitionProduceData, ProduceRequestData, TopicProduceData,
 };
@@ -21,6 +24,24 @@ const TIMEOUT_MS: i32 = 20_000;
 const TIMESTAMP_MS: i64 = 1_704_537_600_000;
 
 impl TestKafka {
+    /// Returns for how many producers the first broker has state in partition 0 (KIP-664).
+    ///
+    /// # Errors
+    /// If Kafka refuses.
+    pub async fn producer_count(&self, topic: &str) -> Result<usize, Error> {
+        let topic = TopicRequest {
+            name: text(topic),
+            partition_indexes: vec![0],
+            ..Default::default()
+        };
+        let request = DescribeProducersRequestData {
+            topics: vec![topic],
+            ..Default::default()
+        };
+        let response = send_raw(self.first_address(), "describe producers", &request).await?;
+        Ok(response.topics[0].partitions[0].active_producers.len())
+    }
+
     /// Writes one record with one header to partition 0. The header's name can be any bytes: Kafka
     /// accepts names that are not UTF-8, but librdkafka cannot write them.
     ///

@@ -9,7 +9,8 @@ use kacrab_protocol::generated::{
     AlterPartitionReassignmentsRequestData, AlterPartitionReassignmentsResponseData, ApiKey,
     CreateAclsRequestData, CreateAclsResponseData, DeleteAclsRequestData, DeleteAclsResponseData,
     DescribeAclsRequestData, DescribeAclsResponseData, DescribeConfigsRequestData,
-    DescribeConfigsResponseData, ElectLeadersRequestData, ElectLeadersResponseData, ErrorCode,
+    DescribeConfigsResponseData, DescribeProducersRequestData, DescribeProducersResponseData,
+    ElectLeadersRequestData, ElectLeadersResponseData, ErrorCode,
     IncrementalAlterConfigsRequestData, IncrementalAlterConfigsResponseData, MetadataRequestData,
     MetadataResponseData, ProduceRequestData, ProduceResponseData,
 };
@@ -67,6 +68,8 @@ raw_requests! {
     DescribeAcls 3: DescribeAclsRequestData -> DescribeAclsResponseData, |response| [response];
     DescribeConfigs 4: DescribeConfigsRequestData -> DescribeConfigsResponseData,
         |response| &response.results;
+    DescribeProducers 0: DescribeProducersRequestData -> DescribeProducersResponseData,
+        |response| response.topics.iter().flat_map(|topic| &topic.partitions);
     IncrementalAlterConfigs 1: IncrementalAlterConfigsRequestData -> IncrementalAlterConfigsResponseData,
         |response| &response.responses;
     AlterPartitionReassignments 0: AlterPartitionReassignmentsRequestData -> AlterPartitionReassignmentsResponseData,

@@ -3,7 +3,7 @@
 use kacrab_protocol::generated::ErrorCode;
 use serde_json::json;
 use sluice_tests::kafka::{ApiKey, ProduceResponseData, RewritingProxy};
-use sluice_tests::{ApiResponse, TestKafka, eventually, unique};
+use sluice_tests::{ApiResponse, TestKafka, TestNode, eventually, unique};
 
 use crate::produce::{DEADLINE, create_topic, entries, error_codes, read_all};
 use crate::transactions::{expect_values, node_behind_proxy, transaction};
@@ -41,6 +41,48 @@ async fn a_refused_batch_is_written_first_although_kafka_does_not_know_its_produ
     let records = texts.map(|text| json!({"topic": topic, "value": text}));
     let written = with_refusal(&proxy, transaction(&client, json!({"records": records}))).await;
     expect_both(written.expect(200)).await;
+}
+
+#[tokio::test]
+async fn a_refused_batch_is_written_first_after_records_were_deleted_or_the_producer_id_expired() {
+    let kafka = TestKafka::builder()
+        .property("producer.id.expiration.ms", 3_000)
+        .property("producer.id.expiration.check.interval.ms", 100);
+    let kafka = kafka.start().await;
+    let proxy = RewritingProxy::start(kafka.bootstrap()).unwrap();
+    let node = TestNode::builder()
+        .bootstrap(&proxy.bootstrap())
+        .start()
+        .await;
+    let client = node.client();
+    let texts = ["a", "b"].map(|letter| letter.repeat(700_000));
+    let [a, b] = texts.each_ref().map(|text| json!(text).to_string());
+    for is_transaction in [false, true] {
+        let topic = create_topic(&kafka, 1).await;
+        let write = async || {
+            let written = if is_transaction {
+                let records = texts
+                    .each_ref()
+                    .map(|it| json!({"topic": topic, "value": it}));
+                transaction(&client, json!({"records": records})).await
+            } else {
+                let records = texts.each_ref().map(|it| json!({"value": it}));
+                client
+                    .produce(&topic, &[], json!({"records": records}))
+                    .await
+            };
+            written.expect(200);
+        };
+        write().await;
+        kafka.delete_records(&topic, 0, 2).await.unwrap();
+        with_refusal(&proxy, write()).await;
+        eventually(DEADLINE, "the producer id has expired", async || {
+            kafka.producer_count(&topic).await.unwrap() == 0
+        })
+        .await;
+        with_refusal(&proxy, write()).await;
+        expect_values(&kafka, &topic, &[&a, &b, &a, &b]).await;
+    }
 }
 
 #[tokio::test]

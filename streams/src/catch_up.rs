@@ -28,12 +28,12 @@ const MAX_BATCH_BYTES: u64 = 4 << 20;
 /// A new position takes effect only when the current fetch has been answered.
 const FETCH_WAIT: Duration = Duration::from_millis(20);
 const POLL_WAIT: Duration = Duration::from_millis(50);
-/// How long a turn lasts at most if it has read something, and if it has not.
+/// How long a read lasts at most if it has read something, and if it has not.
 const TURN_TIME: Duration = Duration::from_millis(500);
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct CatchUp {
-    turns: Permits,
+    permits: Permits,
     /// The least recently used first.
     idle: Mutex<Vec<IdleReader>>,
     /// The memory of the batches that clients have not sent yet.
@@ -49,7 +49,7 @@ struct IdleReader {
 }
 
 /// The right to read one batch.
-pub(crate) struct Turn {
+pub(crate) struct ReadPermit {
     _permit: Permit,
     budget: ResponseBudget,
 }
@@ -57,17 +57,17 @@ pub(crate) struct Turn {
 impl CatchUp {
     pub(crate) fn new(budget: ResponseBudget) -> Self {
         Self {
-            turns: Permits::new(MAX_READERS, MAX_READERS_OF_PRINCIPAL),
+            permits: Permits::new(MAX_READERS, MAX_READERS_OF_PRINCIPAL),
             idle: Mutex::default(),
             budget,
         }
     }
 
-    /// Waits for memory and for a turn. Clients get them in the order in which they ask.
-    pub(crate) async fn wait_for_turn(&self, principal: Option<&PrincipalName>) -> Turn {
+    /// Waits for memory and for a permit. Clients get them in the order in which they ask.
+    pub(crate) async fn acquire(&self, principal: Option<&PrincipalName>) -> ReadPermit {
         let share = self.budget.waiting_share(principal);
-        let waiting = share.hold_before(MIN_BATCH_BYTES, self.turns.acquire(principal));
-        Turn {
+        let waiting = share.hold_before(MIN_BATCH_BYTES, self.permits.acquire(principal));
+        ReadPermit {
             _permit: waiting.await.1,
             budget: self.budget.of(principal),
         }
@@ -93,7 +93,7 @@ impl CatchUp {
             return Ok(idle.remove(index).reader);
         }
         // The others are kept for their clients, while there is capacity for one more.
-        let is_full = idle.len() > self.turns.available();
+        let is_full = idle.len() > self.permits.available();
         let of_topic = || idle.iter().position(|idle| idle.epoch == of.epoch);
         let index = find(&[]).or_else(|| is_full.then(|| of_topic().unwrap_or(0)));
         let taken = index.map(|index| idle.remove(index));
@@ -107,7 +107,7 @@ impl CatchUp {
     }
 }
 
-impl Turn {
+impl ReadPermit {
     /// Reads partitions from these offsets, until each has reached its offset in `until` or the
     /// batch is full. Returns `None` if the log no longer has one of the offsets.
     pub(crate) async fn read(
@@ -159,7 +159,7 @@ impl Turn {
             position.1 = next;
             bytes += record.as_ref().map_or(0, |record| record.size);
             batch.records.extend(record);
-            // Live records of other partitions must not keep the turn going.
+            // Live records of other partitions must not keep the read going.
             if batch.records.len() % 16 == 0 && started_at.elapsed() > TURN_TIME {
                 break;
             }

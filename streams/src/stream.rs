@@ -33,9 +33,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a position that Kafka has refused is checked.
 const REFUSED_DELAY: Duration = Duration::from_millis(200);
 
-/// After so many turns in a row without progress, about a minute, a stream ends. One is not enough:
+/// After so many reads in a row without progress, about a minute, a stream ends. One is not enough:
 /// librdkafka drops aborted records without an event.
-const MAX_EMPTY_TURNS: u8 = 6;
+const MAX_EMPTY_READS: u8 = 6;
 
 /// A notice to a client that is not a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ struct Follower {
     checked: Option<Description>,
     /// Where each partition stops; `None` if the stream goes on. Empty until the position is checked.
     stops: Option<Vec<i64>>,
-    empty_turns: u8,
+    empty_reads: u8,
 }
 
 impl Drop for Follower {
@@ -175,7 +175,7 @@ impl TopicStream {
                 subscriber,
                 checked: None,
                 stops: spec.stops_at_end.then(Vec::new),
-                empty_turns: 0,
+                empty_reads: 0,
             });
             if stream.beyond_end(index, &description).is_empty() {
                 stream.check_position(index, description);
@@ -320,7 +320,7 @@ impl TopicStream {
         let feed = Arc::clone(&self.topics[self.current].feed);
         let (shared, principal) = (&feed.shared, self.spec.principal.as_ref());
         let _counted = Counted::new(&shared.metrics.catching_up);
-        let turn = shared.catch_up.wait_for_turn(principal).await;
+        let permit = shared.catch_up.acquire(principal).await;
         // Another client may have put the records into the buffer meanwhile.
         let (description, until) = match self.available()? {
             Available::InKafka(description, until) => (description, until),
@@ -333,18 +333,18 @@ impl TopicStream {
         let (epoch, stops) = (description.epoch, self.spec.stops_at_end);
         let from = self.positions(0);
         let from: Vec<_> = from.filter(|at| !stops || at.1 < until[at.0]).collect();
-        let reading = turn.read(shared, description, from.clone(), until.clone());
+        let reading = permit.read(shared, description, from.clone(), until.clone());
         let Some(mut batch) = reading.await? else {
             self.topics[self.current].checked = None;
             sleep(REFUSED_DELAY).await;
             return Ok(());
         };
-        let empty_turns = &mut self.topics[self.current].empty_turns;
-        *empty_turns = match batch.ends == from {
-            true => *empty_turns + 1,
+        let empty_reads = &mut self.topics[self.current].empty_reads;
+        *empty_reads = match batch.ends == from {
+            true => *empty_reads + 1,
             false => 0,
         };
-        if *empty_turns >= MAX_EMPTY_TURNS {
+        if *empty_reads >= MAX_EMPTY_READS {
             return Err(KafkaError::KafkaTimeout);
         }
         let mut state = feed.state.lock();

@@ -222,8 +222,8 @@ impl Serializer {
             dialect: schema.dialect,
             max_len: record_bytes,
         };
-        let turn = schema.registry.turn().await;
-        let encoded = match turn.encode(source, &encoding, &texts).await {
+        let permit = schema.registry.acquire_worker().await;
+        let encoded = match permit.encode(source, &encoding, &texts).await {
             Ok(encoded) => encoded,
             Err(WorkerError::Refused(reason)) => {
                 let reason = Some(schema.registered.not_compiled(&reason));

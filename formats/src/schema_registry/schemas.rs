@@ -25,7 +25,7 @@ use crate::schema::{
     Document, MAX_NAME_BYTES, Schema, SchemaId, SchemaRef, SchemaType, parse_guarded,
     parse_on_thread, record_name, shorten,
 };
-use crate::worker::{Source, Turn, WorkerError, Workers};
+use crate::worker::{Source, WorkerError, WorkerPermit, Workers};
 
 /// The maximum number of schemas that one schema may reference, directly or not.
 const MAX_REFERENCES: usize = 1000;
@@ -492,9 +492,9 @@ impl CachedSchemaRegistry {
             let source = self.inner.source(schema_type(format)?, vec![document]);
             let registry = self.clone();
             let compiling = async move {
-                let turn = timeout_at(deadline.instant(), registry.turn()).await;
-                let turn = turn.map_err(|_| unavailable(TOO_LATE))?;
-                let (_, name) = registry.inner.try_compile(&turn, &source).await?;
+                let permit = timeout_at(deadline.instant(), registry.acquire_worker()).await;
+                let permit = permit.map_err(|_| unavailable(TOO_LATE))?;
+                let (_, name) = registry.inner.try_compile(&permit, &source).await?;
                 Ok(name.ok().flatten().map(Arc::from))
             };
             let name = self.run_until(compiling, deadline).await?;
@@ -625,16 +625,16 @@ impl CachedSchemaRegistry {
         };
         let documents = (inner.fetch_references(&subject, definition, schema_type)).await?;
         let source = inner.source(schema_type, documents);
-        let (_turn, bytes) = match schema_type.is_compiled_in_node() {
+        let (_permit, bytes) = match schema_type.is_compiled_in_node() {
             false => (None, Ok(0)),
             true => {
-                let turn = self.turn_unless(abandoned).await?;
-                let bytes = match inner.try_compile(&turn, &source).await {
+                let permit = self.acquire_worker_unless(abandoned).await?;
+                let bytes = match inner.try_compile(&permit, &source).await {
                     Ok((bytes, _)) => Ok(bytes),
                     Err(SchemaError::Unusable(reason)) => Err(reason),
                     Err(error) => return Err(error.into()),
                 };
-                (Some(turn), bytes)
+                (Some(permit), bytes)
             }
         };
         let store = move || {
@@ -677,9 +677,9 @@ impl CachedSchemaRegistry {
         let documents =
             (inner.fetch_references(&new.subject, new.schema.clone(), schema_type)).await?;
         let source = inner.source(schema_type, documents);
-        let turn = self.turn_unless(callers.closed()).await?;
-        let (_, default_type) = inner.try_compile(&turn, &source).await?;
-        drop(turn);
+        let permit = self.acquire_worker_unless(callers.closed()).await?;
+        let (_, default_type) = inner.try_compile(&permit, &source).await?;
+        drop(permit);
         default_type.map_err(SchemaError::Unusable)?;
         let id = (inner
             .client
@@ -703,16 +703,22 @@ impl CachedSchemaRegistry {
     }
 
     /// Waits until this principal may use a worker.
-    pub(crate) async fn turn(&self) -> Turn<'_> {
-        self.inner.workers.turn(self.principal.as_ref()).await
+    pub(crate) async fn acquire_worker(&self) -> WorkerPermit<'_> {
+        self.inner
+            .workers
+            .acquire_worker(self.principal.as_ref())
+            .await
     }
 
-    /// Like [`turn`](Self::turn), unless all callers have left by then.
-    async fn turn_unless(&self, abandoned: impl Future<Output = ()>) -> Outcome<Turn<'_>> {
+    /// Like [`acquire_worker`](Self::acquire_worker), unless all callers have left by then.
+    async fn acquire_worker_unless(
+        &self,
+        abandoned: impl Future<Output = ()>,
+    ) -> Outcome<WorkerPermit<'_>> {
         tokio::select! {
             biased;
             () = abandoned => Err(Failure::Own(TOO_LATE)),
-            turn = self.turn() => Ok(turn),
+            permit = self.acquire_worker() => Ok(permit),
         }
     }
 }
@@ -731,10 +737,10 @@ impl CachedSchemaRegistryInner {
     /// name, or why it has no default type.
     async fn try_compile(
         &self,
-        turn: &Turn<'_>,
+        permit: &WorkerPermit<'_>,
         source: &Source,
     ) -> Result<(usize, Result<Option<String>, String>), SchemaError> {
-        let compiled = turn.compile(source).await.map_err(|error| match error {
+        let compiled = permit.compile(source).await.map_err(|error| match error {
             WorkerError::Refused(reason) => SchemaError::Unusable(reason),
             WorkerError::Time => SchemaError::TooSlow,
             WorkerError::Memory { .. } | WorkerError::Failed => {

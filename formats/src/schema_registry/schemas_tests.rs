@@ -302,7 +302,7 @@ async fn waiting_schemas_delay_no_other_principal_and_abandoned_ones_are_not_com
     let registry = serve_copies(61, "\"string\"").await;
     let (greedy, other) = (of(&registry, "greedy"), of(&registry, "other"));
     let (inner, principal) = (&registry.inner, greedy.principal.as_ref());
-    let compiling = greedy.turn().await;
+    let compiling = greedy.acquire_worker().await;
     tokio::select! {
         biased;
         _ = join_all((1..=60).map(|id| get(&greedy, id))) => panic!("it is not their turn"),

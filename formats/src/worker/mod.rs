@@ -23,6 +23,6 @@ mod protocol;
 mod tests;
 
 pub use pool::WorkerConfig;
-pub(crate) use pool::{Source, Turn, WorkerError, Workers};
+pub(crate) use pool::{Source, WorkerError, WorkerPermit, Workers};
 pub use process::run_worker;
 pub(crate) use protocol::Encoding;

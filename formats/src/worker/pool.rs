@@ -85,7 +85,7 @@ pub(crate) struct Workers {
 }
 
 /// The right to use a worker. If it is dropped during work, the worker is killed.
-pub(crate) struct Turn<'w> {
+pub(crate) struct WorkerPermit<'w> {
     workers: &'w Workers,
     _permit: Permit,
 }
@@ -108,8 +108,11 @@ impl Workers {
         }
     }
 
-    pub(crate) async fn turn(&self, principal: Option<&PrincipalName>) -> Turn<'_> {
-        Turn {
+    pub(crate) async fn acquire_worker(
+        &self,
+        principal: Option<&PrincipalName>,
+    ) -> WorkerPermit<'_> {
+        WorkerPermit {
             workers: self,
             _permit: self.permits.acquire(principal).await,
         }
@@ -145,8 +148,8 @@ impl Workers {
     }
 }
 
-impl Turn<'_> {
-    /// Compiles a schema. Until the turn ends, the node has the memory to do the same.
+impl WorkerPermit<'_> {
+    /// Compiles a schema. While the permit is held, the node has the memory to do the same.
     pub(crate) async fn compile(&self, source: &Source) -> Result<Compiled, WorkerError> {
         let (worker, compiled) = self.worker_with(source, true).await?;
         if !source.schema_type.is_compiled_in_node()

@@ -204,7 +204,7 @@ static void make_ready(rd_kafka_t *rk, void *opaque) {
                 partition->is_ready = rd_true;
                 if (first && PEEK(partition->served_at) < PEEK(first->rktp_sluice.served_at)) {
                         TAILQ_INSERT_HEAD(&consumer->ready, rktp, rktp_sluice.ready_link);
-                        consumer->turn_used = 0;
+                        consumer->quantum_used = 0;
                 } else
                         TAILQ_INSERT_TAIL(&consumer->ready, rktp, rktp_sluice.ready_link);
         }
@@ -223,7 +223,7 @@ static void remove_from_ready(struct sluice_consumer *consumer, rd_kafka_toppar_
         if (!rktp->rktp_sluice.is_ready)
                 return;
         if (TAILQ_FIRST(&consumer->ready) == rktp)
-                consumer->turn_used = 0;
+                consumer->quantum_used = 0;
         TAILQ_REMOVE(&consumer->ready, rktp, rktp_sluice.ready_link);
         rktp->rktp_sluice.is_ready = rd_false;
 }
@@ -269,8 +269,8 @@ static rd_kafka_op_t *take_in_turn(struct sluice_consumer *consumer) {
                         return NULL;
                 }
                 POKE(consumer->clock, consumer->clock + 1);
-                if (++consumer->turn_used >= consumer->turn_length) {
-                        consumer->turn_used = 0;
+                if (++consumer->quantum_used >= consumer->quantum) {
+                        consumer->quantum_used = 0;
                         TAILQ_REMOVE(&consumer->ready, rktp, rktp_sluice.ready_link);
                         TAILQ_INSERT_TAIL(&consumer->ready, rktp, rktp_sluice.ready_link);
                 }
@@ -350,11 +350,11 @@ rd_kafka_event_t *sluice_poll(rd_kafka_queue_t *queue, int timeout_ms) {
         return NULL;
 }
 
-void sluice_set_turn_length(rd_kafka_queue_t *queue, int records) {
+void sluice_set_quantum(rd_kafka_queue_t *queue, int records) {
         struct sluice_consumer *consumer = &queue->rkqu_rk->rk_sluice;
 
         mtx_lock(&consumer->lock);
-        consumer->turn_length = records;
+        consumer->quantum = records;
         mtx_unlock(&consumer->lock);
 }
 
@@ -370,7 +370,7 @@ void sluice_open(rd_kafka_queue_t *queue) {
         TAILQ_INIT(&consumer->started);
         TAILQ_INIT(&consumer->ready);
         consumer->events      = queue->rkqu_q;
-        consumer->turn_length = 1;
+        consumer->quantum = 1;
         consumer->is_enabled  = rd_true;
         add(&consumer_count, 1);
 }

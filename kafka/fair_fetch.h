@@ -34,8 +34,8 @@ struct sluice_consumer {
         /* The partitions whose queue may not be empty, in the order of their turns. */
         TAILQ_HEAD(, rd_kafka_toppar_s) ready;
         /* The number of records in a turn, and how many of them the current turn has had. */
-        int turn_length;
-        int turn_used;
+        int quantum;
+        int quantum_used;
         /* Counts the records that were taken. */
         int64_t clock;
         /* The `clock` at which waiting events are returned; 0 if none waits. */

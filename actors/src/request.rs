@@ -112,6 +112,8 @@ pub enum Commit {
     Held(Offsets),
     /// The positions of the response with this cursor, as far as they are still valid.
     Cursor(String),
+    /// The same, but only in these partitions, and at most up to these offsets.
+    CursorUpTo(String, Offsets),
     /// The targets of an [operator's seek](Seek::Operator), where the client has not committed
     /// since.
     Operator(Offsets),

@@ -9,7 +9,7 @@
 //!   identity.rs    the incarnation and the lease of this process
 //!   health.rs      what the heartbeats report
 //!   admin.rs       lists, drains and removes nodes
-//!   group_holders.rs  who can commit for a group that an operator moves
+//!   group_move/       an operator's move of a group's offsets
 //!   kafka_check.rs which features work with this Kafka
 //!   transaction_recovery.rs  ends the open transactions of dead nodes
 //! ```
@@ -19,7 +19,7 @@
 mod admin;
 mod clock;
 mod fatal_error;
-pub mod group_holders;
+pub mod group_move;
 mod health;
 mod identity;
 pub mod kafka_check;

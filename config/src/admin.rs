@@ -1,9 +1,10 @@
 //! Defines `[admin]`: the port for operators.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use crate::section::section;
-use crate::value::{address, boolean, host_names};
+use crate::value::{address, boolean, duration, host_names};
 
 section! {
     /// The port for operators: the console, metrics, and requests that change the cluster.
@@ -17,5 +18,8 @@ section! {
         /// Whether records can be read, written and skipped on this port while no access rules are
         /// enforced. On a loopback address, they always can.
         pub anyone_uses_records: bool = boolean().default(false),
+        /// How long moves of groups are `unknown` after a node has stopped, because its commits could
+        /// still arrive. Without a volume, this counts from the node's start.
+        pub late_commit_window: Duration = duration("0s"..="2min").default("2min"),
     }
 }

@@ -36,18 +36,3 @@ groups:
           summary: Sluice node {{ $labels.instance }} does not respond
           description: Prometheus cannot reach it. If the node is gone, its sessions continue on the other nodes. If a majority of the nodes is lost, clients can no longer subscribe or seek.
           runbook: docs/operate/runbook.md#sluicenodedown
-
-      - alert: SluiceDiskNearlyFull
-        # From the kubelet, for the claims of Sluice's pods. The node itself reports `not_ready`, but later.
-        expr: |
-          kubelet_volume_stats_available_bytes / kubelet_volume_stats_capacity_bytes < 0.15
-          and on (namespace, persistentvolumeclaim)
-          group by (namespace, persistentvolumeclaim) (
-            label_replace(last_over_time(sluice_sessions[1h]), "persistentvolumeclaim", "data-$1", "pod", "(.+)")
-          )
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: The volume of {{ $labels.persistentvolumeclaim }} is nearly full
-          description: Less than 15 % is free. A node whose volume is full exits with code 74.
-          runbook: docs/operate/runbook.md#sluicedisknearlyfull

@@ -44,16 +44,3 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 4m
         exp_samples: [{labels: '{alertname="SluiceNodeDown", instance="a"}', value: 1}]
-
-  - name: SluiceDiskNearlyFull, only for volumes of Sluice
-    interval: 15s
-    input_series:
-      - {series: 'sluice_sessions{job="sluice",instance="a",namespace="shop",pod="sluice-0"}', values: '3x40'}
-      - {series: 'kubelet_volume_stats_available_bytes{namespace="shop",persistentvolumeclaim="data-sluice-0"}', values: '100x40'}
-      - {series: 'kubelet_volume_stats_capacity_bytes{namespace="shop",persistentvolumeclaim="data-sluice-0"}', values: '1000x40'}
-      - {series: 'kubelet_volume_stats_available_bytes{namespace="shop",persistentvolumeclaim="data-other-0"}', values: '1x40'}
-      - {series: 'kubelet_volume_stats_capacity_bytes{namespace="shop",persistentvolumeclaim="data-other-0"}', values: '1000x40'}
-    promql_expr_test:
-      - expr: count by (alertname, persistentvolumeclaim) (ALERTS{alertstate="firing"})
-        eval_time: 6m
-        exp_samples: [{labels: '{alertname="SluiceDiskNearlyFull", persistentvolumeclaim="data-sluice-0"}', value: 1}]

@@ -90,6 +90,8 @@ impl Engine {
             health: parts.node_health.clone(),
             clock: parts.clock.clone(),
             settings: config.metrics.clone(),
+            volume: (parts.member.membership())
+                .map(|it| (it.consensus.clone(), config.cluster.min_free_bytes)),
         };
         let monitor = Monitor::register(observed, metrics)?;
         ownership.set_observer(monitor.observer());

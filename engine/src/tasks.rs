@@ -12,12 +12,16 @@
 //! transaction_recovery           here       ends the open transactions of dead nodes
 //! cluster_clock, queues          here       reads the other nodes' clocks; runs this node's queues
 //! push                           here       sends the messages of queues to their URLs
+//! count_peers                    here       reads `cluster.peers` again, for the monitor
 //! kafka_health                   here       checks whether Kafka is reachable
 //! monitor                        here       measures for operators
 //! ```
 //! The last two are started again if they fail. If another one fails, the process exits, and the
 //! other nodes take its sessions over. Tasks that serve one object, such as a queue or an issuer of
 //! tokens, end with it and are not in this list.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use sluice_cluster::operations::Peers;
 use sluice_cluster::{ClusterClock, FatalError, RaftMembership};
@@ -32,7 +36,7 @@ impl Engine {
     pub async fn join_cluster(
         &self,
         peers: &(impl Peers + Clone),
-        contacts: impl Fn() -> Vec<String> + Send + Sync + 'static,
+        contacts: impl Fn() -> Vec<String> + Clone + Send + Sync + 'static,
     ) {
         let (tasks, bootstrap) = (&self.tasks, self.config.kafka.bootstrap_list());
         let (health, kafka) = (self.node_health.clone(), self.kafka.clone());
@@ -42,6 +46,15 @@ impl Engine {
             async move { health.watch_kafka(&kafka, &bootstrap).await }
         });
 
+        let (monitor, configured) = (self.monitor.clone(), contacts.clone());
+        tasks.spawn("count_peers", async move {
+            loop {
+                monitor
+                    .peer_count
+                    .store(configured().len(), Ordering::Relaxed);
+                tokio::time::sleep(Duration::from_secs(30)).await;
+            }
+        });
         let ownership = self.ownership.clone();
         self.member.join_cluster(tasks, contacts, move || {
             let (ownership, deadline) =

@@ -509,6 +509,7 @@ impl Admin<'_> {
         let lost_commits = self.kafka.lost_commits.clone();
         self.run(move |cluster, deadline| {
             let (list, wait) = (offset_list(&offsets)?, deadline.remaining());
+            let _in_flight = lost_commits.begin(group.as_str(), &offsets);
             let altered = ffi::alter_group_offsets(cluster.native(), group.as_str(), &list, wait);
             let (code, is_partial) = match altered {
                 Ok(all) => match all.iter().find_map(|it| it.error) {

@@ -2,6 +2,7 @@
 //! a former member, but nothing fences these: one that arrives while the group has no members
 //! overwrites all commits since.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -10,7 +11,10 @@ use tokio::time::Instant;
 
 /// The commits of this node's manually assigned sessions and operators that may still arrive.
 #[derive(Default)]
-pub struct LostCommits(Mutex<Vec<LostCommit>>);
+pub struct LostCommits {
+    lost: Mutex<Vec<LostCommit>>,
+    in_flight: Mutex<Vec<(String, Weak<Offsets>)>>,
+}
 
 struct LostCommit {
     lost_at: Instant,
@@ -24,7 +28,7 @@ impl LostCommits {
     pub const MAX_DELAY: Duration = Duration::from_secs(120);
 
     pub(crate) fn add(&self, group: &str, offsets: Offsets) {
-        let mut commits = self.0.lock();
+        let mut commits = self.lost.lock();
         commits.retain(|it| it.may_arrive() && !(it.group == group && it.offsets == offsets));
         commits.push(LostCommit {
             lost_at: Instant::now(),
@@ -33,11 +37,23 @@ impl LostCommits {
         });
     }
 
+    /// Counts a commit that awaits its response, until the result is dropped.
+    pub(crate) fn begin(&self, group: &str, offsets: &Offsets) -> Arc<Offsets> {
+        let (offsets, mut commits) = (Arc::new(offsets.clone()), self.in_flight.lock());
+        commits.retain(|it| it.1.strong_count() > 0);
+        commits.push((group.to_owned(), Arc::downgrade(&offsets)));
+        offsets
+    }
+
     /// Returns the offsets of each commit to this group that may still arrive.
     pub fn of_group(&self, group: &str) -> Vec<Offsets> {
-        let commits = self.0.lock();
-        let found = (commits.iter()).filter(|it| it.group == group && it.may_arrive());
-        found.map(|it| it.offsets.clone()).collect()
+        let (lost, in_flight) = (self.lost.lock(), self.in_flight.lock());
+        let lost = lost
+            .iter()
+            .filter(|it| it.group == group && it.may_arrive());
+        let in_flight = in_flight.iter().filter(|it| it.0 == group);
+        let in_flight = in_flight.filter_map(|it| it.1.upgrade().map(Arc::unwrap_or_clone));
+        lost.map(|it| it.offsets.clone()).chain(in_flight).collect()
     }
 }
 

@@ -6,6 +6,7 @@
 //! and requires a section of the runbook for each.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use prometheus::{IntGaugeVec, Registry};
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_raft::NodeState;
 use sluice_types::{ConsumerId, GroupId, NodeName};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use utoipa::ToSchema;
 
 use crate::node_rules::Metrics;
@@ -169,14 +170,18 @@ impl Monitor {
         })
     }
 
-    pub(crate) fn find_alerts(&self, metrics: &Registry) -> Vec<Alert> {
+    pub(crate) async fn find_alerts(&self, metrics: &Registry) -> Vec<Alert> {
+        let of_volume = self.alert_of_volume().await;
         // This updates the metrics of the Kafka consumers that wait to be closed.
         self.parts.sessions.closer_backlog();
         let (metrics, nodes) = (Metrics(metrics.gather()), self.registry().nodes());
         let (name, now) = (self.parts.identity.name(), self.now());
         let mut rules = self.node_rules.lock();
         let mut found = rules.apply(&metrics, &name, &nodes, Instant::now(), now);
+        let peers = self.peer_count.load(Ordering::Relaxed);
+        found.extend(rules.of_peers(&metrics, peers, Instant::now()));
         drop(rules);
+        found.extend(of_volume);
         self.find_crash_loops();
         found.extend(self.alerts_of_sessions());
         if self.parts.identity.is_first(&nodes) {
@@ -190,6 +195,18 @@ impl Monitor {
         // The alert with Kafka explains these.
         found.retain(|it| self.reaches_kafka() || it.kind != "backlog_unknown");
         merge(found)
+    }
+
+    /// Warns at twice the free space that `/readyz` requires.
+    async fn alert_of_volume(&self) -> Option<Alert> {
+        let (consensus, min_free_bytes) = self.parts.volume.as_ref()?;
+        let space = timeout(INTERVAL, consensus.disk_space()).await.ok()?.ok()?;
+        let (free, needed) = (space.free_bytes, space.needed_bytes.max(*min_free_bytes));
+        let [free, needed] = [free, needed].map(|bytes| bytes >> 20);
+        let detail =
+            format!("The volume has {free} MiB free. The node is not ready below {needed} MiB.");
+        let nodes = vec![self.parts.identity.name()];
+        (free < 2 * needed).then(|| warning("volume_nearly_full", detail).of_nodes(nodes))
     }
 
     fn alerts_of_sessions(&self) -> Vec<Alert> {

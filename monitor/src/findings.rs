@@ -31,7 +31,7 @@ impl PeerCall for FindingsQuery {
 pub struct Findings {
     /// The time of the last round of checks.
     pub(crate) at: i64,
-    pub(crate) letters: BTreeMap<GroupId, DeadLetters>,
+    pub(crate) dead_letters: BTreeMap<GroupId, DeadLetters>,
     /// The critical alerts and warnings, each with the time at which it was last found.
     alerts: Vec<(Alert, i64)>,
     /// The samples of large backlogs; only in a response.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use sluice_cluster::queues::ClusterQueues;
 use sluice_cluster::{NodeHealth, NodeIdentity};
 use sluice_config::MetricsSettings;
 use sluice_kafka::Kafka;
-use sluice_raft::RegistryHandle;
+use sluice_raft::{Consensus, RegistryHandle};
 use sluice_types::{Clock, ConsumerId, Epoch, Timestamp};
 
 use crate::alerts::{self, AlertMetric};
@@ -40,6 +40,8 @@ pub struct MonitorParts {
     pub health: Arc<NodeHealth>,
     pub clock: Arc<dyn Clock>,
     pub settings: MetricsSettings,
+    /// The Raft member, if the node has a volume, and `cluster.min_free_bytes`.
+    pub volume: Option<(Arc<Consensus>, u64)>,
 }
 
 impl MonitorParts {
@@ -52,6 +54,8 @@ impl MonitorParts {
 /// The view of the sessions of this node, and the events, rates, groups and queues of the cluster.
 pub struct Monitor {
     pub workers: crate::QueueWorkers,
+    /// The number of `cluster.peers` in the configuration as it is now.
+    pub peer_count: AtomicUsize,
     pub(crate) parts: MonitorParts,
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) tracked: Mutex<HashMap<ConsumerId, Tracked>>,
@@ -119,6 +123,7 @@ impl Monitor {
         };
         Ok(Arc::new(Self {
             workers: crate::QueueWorkers::default(),
+            peer_count: 0.into(),
             parts,
             recorder: Arc::new(recorder),
             tracked: Mutex::default(),
@@ -147,7 +152,7 @@ impl Monitor {
     pub async fn run(self: Arc<Self>, peers: impl Peers, metrics: Registry) {
         let interval = self.parts.settings.lag_interval;
         let is_first = || self.is_first();
-        let find_alerts = || self.dated(async { self.find_alerts(&metrics) });
+        let find_alerts = || self.dated(self.find_alerts(&metrics));
         self.alerts.refresh();
         let (ends, groups) = (&self.own_log_ends, &self.group_lags);
         tokio::join!(

@@ -117,6 +117,7 @@ pub(crate) struct NodeRules {
     counters: HashMap<String, Counter>,
     /// The responses of `/readyz`, by their code.
     probes: HashMap<String, Counter>,
+    lacks_nodes_since: Option<Instant>,
 }
 
 impl NodeRules {
@@ -156,6 +157,20 @@ impl NodeRules {
             found.extend(queue.map(|it| warning("push_failing", detail).of_queue(&it)));
         }
         found
+    }
+
+    /// Finds nodes that have stopped in order, but for longer than a restart takes.
+    pub(crate) fn of_peers(
+        &mut self,
+        metrics: &Metrics,
+        peers: usize,
+        now: Instant,
+    ) -> Option<Alert> {
+        let count = metrics.sum_where("sluice_cluster_nodes", "state", |it| it != "left");
+        let since = self.lacks_nodes_since.unwrap_or(now);
+        self.lacks_nodes_since = (1..peers).contains(&(count as usize)).then_some(since);
+        let detail = format!("The cluster has {count} of the {peers} nodes in cluster.peers.");
+        (now - self.lacks_nodes_since? >= MINUTE).then(|| warning("nodes_missing", detail))
     }
 
     /// A node is not ready if its last probe within a minute has failed.
@@ -370,6 +385,19 @@ mod tests {
             kinds(&mut rules, &metrics, start + MINUTE * minute)
         });
         assert_eq!(found, ["", "failover_slow", "failover_slow", ""]);
+    }
+
+    #[test]
+    fn a_node_that_has_left_is_missing_after_a_minute_while_it_is_among_the_peers() {
+        let nodes =
+            metrics("sluice_cluster_nodes state=alive 2; sluice_cluster_nodes state=left 1");
+        let (mut rules, start) = (NodeRules::default(), Instant::now());
+        let found = [(3, 0), (3, 1), (2, 2), (3, 3)].map(|(peers, minute)| {
+            rules
+                .of_peers(&nodes, peers, start + MINUTE * minute)
+                .is_some()
+        });
+        assert_eq!(found, [false, true, false, false]);
     }
 
     #[test]

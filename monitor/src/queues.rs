@@ -24,7 +24,7 @@ const HANGING_ROUNDS: u32 = 2;
 
 /// For how many milliseconds lost records and new dead letters are an alert. Some programs read dead
 /// letters from their topic, and then nobody redrives or discards them.
-const NEW_LETTER_MS: i64 = 3_600_000;
+const NEW_DEAD_LETTER_MS: i64 = 3_600_000;
 
 /// The last known number of dead letters, and when it has last risen.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub(crate) struct DeadLetters(u64, i64);
 
 pub(crate) struct CheckedQueue {
     status: QueueStatus,
-    letters: DeadLetters,
+    dead_letters: DeadLetters,
 }
 
 pub(crate) type CheckedQueues = BTreeMap<GroupId, CheckedQueue>;
@@ -41,8 +41,11 @@ impl CheckedQueue {
     fn new(status: QueueStatus, before: Option<DeadLetters>, now: i64) -> Self {
         let DeadLetters(known, risen_at) = before.unwrap_or_default();
         let count = status.dead_letters.unwrap_or(known);
-        let letters = DeadLetters(count, if count > known { now } else { risen_at });
-        Self { status, letters }
+        let dead_letters = DeadLetters(count, if count > known { now } else { risen_at });
+        Self {
+            status,
+            dead_letters,
+        }
     }
 
     /// `is_large` says whether its depth has not fallen for long.
@@ -63,7 +66,7 @@ impl CheckedQueue {
             |rounds: u32| push.is_none() && status.idle_ms >= u64::from(rounds) * round_ms;
         if status
             .lost_ms
-            .is_some_and(|ms| ms < NEW_LETTER_MS.cast_unsigned())
+            .is_some_and(|ms| ms < NEW_DEAD_LETTER_MS.cast_unsigned())
         {
             let detail = format!(
                 "Kafka has deleted {} before it could deliver them.",
@@ -100,11 +103,11 @@ impl CheckedQueue {
             let detail = format!("It has {messages}, and their number has not fallen in {time}.");
             found.push(warning("queue_growing", detail));
         }
-        let DeadLetters(letters, risen_at) = self.letters;
-        if letters > 0 {
-            let letters = counted(letters, "dead letter");
-            let alert = warning("dead_letters", format!("It has {letters}."));
-            found.push(match now - risen_at < NEW_LETTER_MS {
+        let DeadLetters(dead_letters, risen_at) = self.dead_letters;
+        if dead_letters > 0 {
+            let dead_letters = counted(dead_letters, "dead letter");
+            let alert = warning("dead_letters", format!("It has {dead_letters}."));
+            found.push(match now - risen_at < NEW_DEAD_LETTER_MS {
                 true => alert,
                 false => alert.with_severity(Severity::Info),
             });
@@ -156,12 +159,12 @@ impl Monitor {
         self.backlogs.lock().add(now, depths);
         let (mut findings, mut all) = (self.findings.lock(), CheckedQueues::new());
         for (name, check) in checks {
-            let before = findings.letters.get(&name).copied();
+            let before = findings.dead_letters.get(&name).copied();
             all.insert(name, CheckedQueue::new(check, before, now));
         }
         if is_first {
-            let letters = all.iter().map(|(name, it)| (name.clone(), it.letters));
-            (findings.at, findings.letters) = (now, letters.collect());
+            let dead_letters = all.iter().map(|(name, it)| (name.clone(), it.dead_letters));
+            (findings.at, findings.dead_letters) = (now, dead_letters.collect());
         }
         drop(findings);
         *self.checked_queues.lock() = all;
@@ -218,7 +221,7 @@ mod tests {
 
     #[test]
     fn a_queue_gets_the_alert_that_explains_its_backlog_and_new_dead_letters_are_a_warning() {
-        let mut letters = None;
+        let mut before = None;
         let mut check = |minute: i64, depth, dead_letters, lacks_workers, large| {
             let idle_ms = if lacks_workers { 30_000 } else { 0 };
             let check = QueueStatus {
@@ -228,8 +231,8 @@ mod tests {
                 ..QueueStatus::default()
             };
             let now = 60_000 * minute;
-            let checked = CheckedQueue::new(check, letters, now);
-            letters = Some(checked.letters);
+            let checked = CheckedQueue::new(check, before, now);
+            before = Some(checked.dead_letters);
             let found = checked.alerts(None, large, 30_000, now).into_iter();
             Vec::from_iter(found.map(|it| format!("{:?} {}", it.severity, it.kind))).join(", ")
         };

@@ -171,7 +171,7 @@ impl KafkaStorage {
     /// [`Error::ConsumerGroupExists`], [`Error::CompactedTopic`], [`Error::InvalidDeadLetterTopic`], and
     /// those of Kafka.
     pub async fn prepare(&self, spec: &QueueSpec, is_new: bool) -> Result<(), Error> {
-        let (topics, letters) = (
+        let (topics, dead_letter_topic) = (
             Vec::from_iter(spec.topics.iter().cloned()),
             &spec.dead_letter_topic,
         );
@@ -183,10 +183,10 @@ impl KafkaStorage {
         if is_new && self.is_consumer_group(Partitions::all_of(&counts)).await? {
             return Err(Error::ConsumerGroupExists(self.queue.clone()));
         }
-        let configs = match self.exists(letters).await? {
+        let configs = match self.exists(dead_letter_topic).await? {
             true => self
                 .admin()
-                .topic_configs(letters.clone())
+                .topic_configs(dead_letter_topic.clone())
                 .await
                 .unwrap_or_default(),
             false => BTreeMap::new(),
@@ -195,11 +195,11 @@ impl KafkaStorage {
             .get(CLEANUP_POLICY)
             .is_some_and(|it| it.contains("compact"))
         {
-            return Err(Error::CompactedTopic(letters.clone()));
+            return Err(Error::CompactedTopic(dead_letter_topic.clone()));
         }
-        match self.prepare_letters(spec, 0).await {
+        match self.prepare_dead_letters(spec, 0).await {
             Err(KafkaError::TopicRefused(reason)) => Err(Error::InvalidDeadLetterTopic {
-                topic: letters.clone(),
+                topic: dead_letter_topic.clone(),
                 reason,
             }),
             Err(error) => Err(error.into()),
@@ -286,7 +286,7 @@ impl Storage for KafkaStorage {
         }
     }
 
-    async fn prepare_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), KafkaError> {
+    async fn prepare_dead_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), KafkaError> {
         let topic = &spec.dead_letter_topic;
         if !self.exists(topic).await? {
             return self

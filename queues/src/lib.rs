@@ -6,16 +6,16 @@
 //!     ├─ engine/      decides who gets which message, without I/O or a clock
 //!     │    └─ state.rs  what the delivery log stores
 //!     ├─ log.rs       the records of that log, and which of them count
-//!     ├─ letters.rs   dead letters as records
+//!     ├─ dead_letters.rs  dead letters as records
 //!     └─ storage.rs   what a queue needs from Kafka. `kafka.rs` implements it, and so does the simulation
 //! ```
 
 #![forbid(unsafe_code)]
 
+mod dead_letters;
 mod engine;
 mod error;
 mod kafka;
-mod letters;
 mod log;
 mod message;
 mod metrics;
@@ -27,9 +27,9 @@ mod status;
 mod storage;
 mod tasks;
 
+pub use dead_letters::{DeadLetterAction, LastDeadLetters, Redriven};
 pub use error::Error;
 pub use kafka::{KafkaStorage, LOG_SETTINGS, QueueClients, log_topic};
-pub use letters::{DeadLetterAction, LastDeadLetters, Redriven};
 pub use message::{
     Action, Cancelled, MAX_DELAY, MAX_HOLD, Message, Outcome, Receipt, add_delay_header,
     check_delay_header,

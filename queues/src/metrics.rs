@@ -3,7 +3,7 @@
 use prometheus::{IntCounter, IntCounterVec, Registry};
 use prometheus_metric_storage::MetricStorage;
 
-use crate::letters::REASONS;
+use crate::dead_letters::REASONS;
 use crate::{Action, Message, Outcome};
 
 const ACTIONS: [&str; 4] = ["ack", "release", "reject", "extend"];

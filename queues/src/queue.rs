@@ -17,8 +17,8 @@ use sluice_types::{GroupId, Limit, Offset, Offsets, PrincipalName, QueueSpec, To
 use tokio::sync::{Notify, broadcast, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::dead_letters::DeadLetters;
 use crate::engine::{Engine, Limits, Wanted};
-use crate::letters::DeadLetters;
 use crate::log::LogWriter;
 use crate::message::millis;
 use crate::state::Id;
@@ -39,7 +39,7 @@ const SEND_TIME: Duration = Duration::from_secs(1);
 const REDRIVE_STEP_TIME: Duration = Duration::from_secs(2);
 /// The most offsets of a partition in which a list looks for dead letters. Others can write there too.
 const MAX_SEARCHED: i64 = 10_000;
-const LETTER_FETCH_BYTES: u64 = 512 << 10;
+const DEAD_LETTER_FETCH_BYTES: u64 = 512 << 10;
 
 /// The memory of all queues on a node: one budget for records, and one of the same size for their
 /// state. Each queue has a fair share of both, and so have all queues of a principal together.
@@ -124,7 +124,7 @@ pub struct Queue(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
     pub parts: QueueParts,
-    pub letters: DeadLetters,
+    pub dead_letters: DeadLetters,
     /// An instant, and the queue time then.
     origin: (Instant, i64),
     shared: Mutex<Shared>,
@@ -159,7 +159,7 @@ pub(crate) struct Shared {
     pub is_following: bool,
     is_stopping: bool,
     pub kafka_error: Option<(Error, Instant)>,
-    pub letter_error: Option<String>,
+    pub dead_letter_error: Option<String>,
     /// The keys of copies to delete, and the offsets before which all records can go.
     pub garbage: (Vec<u64>, Offsets),
     pub log: Option<LogWriter>,
@@ -290,9 +290,9 @@ impl Inner {
     }
 
     /// Returns the message of a dead letter, if the queue can deliver it again.
-    fn redrivable(&self, spec: &QueueSpec, letter: Record) -> Option<Record> {
-        self.letters
-            .message(letter)
+    fn redrivable(&self, spec: &QueueSpec, dead_letter: Record) -> Option<Record> {
+        self.dead_letters
+            .message(dead_letter)
             .filter(|it| spec.topics.contains(&it.topic))
     }
 }
@@ -324,7 +324,7 @@ impl Queue {
         let secret = secret
             .map_err(|_| KafkaError::Internal("the system has no random numbers".to_owned()))?;
         let engine = Engine::new(Arc::clone(&parts.spec), state, now, secret.expose());
-        let letters = DeadLetters::new(parts.name.clone(), engine.secret());
+        let dead_letters = DeadLetters::new(parts.name.clone(), engine.secret());
         let mut shared = Shared {
             engine,
             reservations: parts
@@ -343,14 +343,14 @@ impl Queue {
             is_following: false,
             is_stopping: false,
             kafka_error: None,
-            letter_error: None,
+            dead_letter_error: None,
             garbage: Default::default(),
             log: Some(log),
         };
         shared.update_limits();
         Ok(Self(Arc::new(Inner {
             parts,
-            letters,
+            dead_letters,
             origin,
             shared: Mutex::new(shared),
             wake: Notify::new(),
@@ -549,10 +549,10 @@ impl Queue {
             depth: status.depth.filter(|_| shared.knows_ends),
             dead_letters: status.dead_letters.filter(|_| shared.knows_ends),
             waiting: shared.waiters.len() as u64,
-            letter_error: shared
-                .letter_error
+            dead_letter_error: shared
+                .dead_letter_error
                 .clone()
-                .filter(|_| status.unwritten_letters > 0),
+                .filter(|_| status.unwritten_dead_letters > 0),
             kafka_error: error.map(|it| it.0.to_string()),
             idle_ms: if shared.waiters.is_empty() {
                 millis(idle) as u64
@@ -563,12 +563,12 @@ impl Queue {
         }
     }
 
-    async fn letter_ranges(
+    async fn dead_letter_ranges(
         &self,
         begins_redrive: bool,
     ) -> Result<Vec<(u32, TopicPartition, Range<i64>)>, Error> {
         self.0.survey().await?;
-        Ok(self.0.lock().engine.letter_ranges(begins_redrive))
+        Ok(self.0.lock().engine.dead_letter_ranges(begins_redrive))
     }
 
     /// Lets the queue deliver the dead letters again that exist when the redrive begins. One that is
@@ -579,27 +579,28 @@ impl Queue {
     pub async fn redrive(&self, deadline: Instant) -> Result<Redriven, Error> {
         let (this, mut redriven) = (&*self.0, Redriven::default());
         let _alone = this.redriving.lock().await;
-        for (source, at, mut left) in self.letter_ranges(true).await? {
+        for (source, at, mut left) in self.dead_letter_ranges(true).await? {
             while !left.is_empty() {
                 let is_late =
                     redriven.messages > 0 && deadline < Instant::now() + REDRIVE_STEP_TIME;
                 if is_late || this.lock().engine.is_full() {
                     return Ok(redriven);
                 }
-                let fetching =
-                    this.parts
-                        .storage
-                        .fetch_range(at.clone(), left.clone(), LETTER_FETCH_BYTES);
+                let fetching = this.parts.storage.fetch_range(
+                    at.clone(),
+                    left.clone(),
+                    DEAD_LETTER_FETCH_BYTES,
+                );
                 let (fetched, wall) = (fetching.await?, this.parts.clock.earliest().as_millis());
                 left.start = fetched.end.min(left.end);
                 this.change(|engine| {
-                    for letter in fetched.records {
+                    for dead_letter in fetched.records {
                         let id = Id {
                             source,
-                            offset: letter.offset.get(),
+                            offset: dead_letter.offset.get(),
                         };
                         if let Some(message) = this
-                            .redrivable(engine.spec(), letter)
+                            .redrivable(engine.spec(), dead_letter)
                             .filter(|_| engine.accepts(id))
                         {
                             engine.admit(id, message, wall);
@@ -623,7 +624,7 @@ impl Queue {
     ///
     /// # Errors
     /// [`Error::DeadLetterNotFound`], [`Error::Closed`], and those of Kafka.
-    pub async fn take_letter(
+    pub async fn take_dead_letter(
         &self,
         at: &TopicPartition,
         offset: Offset,
@@ -635,7 +636,7 @@ impl Queue {
             at.partition, at.topic
         );
         this.survey().await?;
-        let id = this.lock().engine.identify_letter(at, offset);
+        let id = this.lock().engine.identify_dead_letter(at, offset);
         let id =
             id.ok_or_else(|| Error::DeadLetterNotFound(format!("there is no record at {place}")))?;
         let mut message = None;
@@ -671,13 +672,13 @@ impl Queue {
     ///
     /// # Errors
     /// Those of Kafka.
-    pub async fn last_letters(&self, max: usize) -> Result<LastDeadLetters, Error> {
+    pub async fn last_dead_letters(&self, max: usize) -> Result<LastDeadLetters, Error> {
         let this = &*self.0;
         let mut last = LastDeadLetters {
             positions: Vec::new(),
             is_complete: true,
         };
-        for (source, at, all) in self.letter_ranges(false).await? {
+        for (source, at, all) in self.dead_letter_ranges(false).await? {
             let (mut found, mut start) = (Vec::new(), all.end);
             // It reads ever larger parts, from the end backwards.
             while found.len() < max && start > all.start.max(all.end - MAX_SEARCHED) {
@@ -688,12 +689,12 @@ impl Queue {
                     let fetched = this
                         .parts
                         .storage
-                        .fetch_range(at.clone(), part.clone(), LETTER_FETCH_BYTES)
+                        .fetch_range(at.clone(), part.clone(), DEAD_LETTER_FETCH_BYTES)
                         .await?;
                     let own = fetched
                         .records
                         .iter()
-                        .filter(|it| this.letters.has_signed(it));
+                        .filter(|it| this.dead_letters.has_signed(it));
                     let is_left = |it: &Offset| {
                         this.lock().engine.is_unread(Id {
                             source,

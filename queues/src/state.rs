@@ -32,7 +32,7 @@ pub(crate) struct Source {
     pub at: TopicPartition,
     pub topic_id: Option<TopicId>,
     /// Whether it has the queue's dead letters, which only a redrive reads.
-    pub has_letters: bool,
+    pub has_dead_letters: bool,
     /// The first offset that was not read.
     pub next: i64,
     /// Later offsets that are not read: cancelled messages, and dead letters that were taken singly.

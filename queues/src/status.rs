@@ -25,9 +25,9 @@ pub struct QueueStatus {
     /// The records in the topic for dead letters that are not redriven or discarded; `None` as for
     /// `depth`.
     pub dead_letters: Option<u64>,
-    pub unwritten_letters: u64,
+    pub unwritten_dead_letters: u64,
     /// Why a dead letter was not written.
-    pub letter_error: Option<String>,
+    pub dead_letter_error: Option<String>,
     /// The last error of the last minute with the queue's topics or its delivery log.
     pub kafka_error: Option<String>,
     /// How many messages Kafka has deleted before they could be delivered.

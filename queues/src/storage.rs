@@ -36,7 +36,7 @@ pub trait Storage: Send + Sync + 'static {
     async fn create_log(&self, spec: &QueueSpec) -> Result<(), Error>;
 
     /// Creates the topic for dead letters unless it exists, and lets it accept a record of this size.
-    async fn prepare_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), Error>;
+    async fn prepare_dead_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), Error>;
 
     /// Describes the partitions of those topics that exist. If one of the `positions` is outside the
     /// offsets of its partition, that is certain.

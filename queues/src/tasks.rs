@@ -10,8 +10,8 @@ use sluice_kafka::{Error as KafkaError, Record};
 use sluice_types::{Offset, Offsets};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::dead_letters::{from_copy, reason_of, to_copy};
 use crate::engine::{Location, PageEntries};
-use crate::letters::{from_copy, reason_of, to_copy};
 use crate::log::{decode, encode, new_record, value_of};
 use crate::message::millis;
 use crate::queue::{Inner, Shared};
@@ -55,7 +55,7 @@ impl Queue {
             this.load_records(),
             this.load_pages(),
             this.write_copies(),
-            this.write_letters(),
+            this.write_dead_letters(),
             this.delete_garbage(),
             this.survey_regularly(),
             this.publish_progress(),
@@ -319,7 +319,7 @@ impl Inner {
         ids: &[Id],
         max_bytes: u64,
     ) -> Result<(Location, Vec<(Id, Option<Record>)>), Error> {
-        let (place, wanted, (at, has_letters, exists), _memory) = {
+        let (place, wanted, (at, has_dead_letters, exists), _memory) = {
             let shared = self.lock();
             let (engine, [_, copies]) = (&shared.engine, self.parts.storage.own_partitions());
             let (place, _) = engine.locate(ids[0]);
@@ -342,7 +342,7 @@ impl Inner {
                 let offset = record.offset.get();
                 let record = match place {
                     Location::Copies => Some(from_copy(&record)?),
-                    Location::Source(_) if has_letters => self.letters.message(record),
+                    Location::Source(_) if has_dead_letters => self.dead_letters.message(record),
                     Location::Source(_) => Some(record),
                 };
                 found.extend(record.map(|it| (offset, it)));
@@ -509,15 +509,22 @@ impl Inner {
         }
     }
 
-    async fn write_letters(&self) -> Ended {
+    async fn write_dead_letters(&self) -> Ended {
         loop {
-            let due =
-                |shared: &mut Shared| Some(shared.engine.due_letters()).filter(|it| !it.is_empty());
+            let due = |shared: &mut Shared| {
+                Some(shared.engine.due_dead_letters()).filter(|it| !it.is_empty())
+            };
             let ids = self.next(due).await?;
             self.flush().await?;
-            if let Err((failed, error)) = self.write_due_letters(&ids).await {
+            if let Err((failed, error)) = self.write_due_dead_letters(&ids).await {
                 self.change(|engine| failed.iter().for_each(|id| engine.put_off(*id, false)));
-                if self.lock().letter_error.replace(error.clone()).as_ref() != Some(&error) {
+                if self
+                    .lock()
+                    .dead_letter_error
+                    .replace(error.clone())
+                    .as_ref()
+                    != Some(&error)
+                {
                     tracing::warn!(error, "cannot write a dead letter yet");
                 }
                 sleep(ERROR_PAUSE).await;
@@ -526,14 +533,14 @@ impl Inner {
     }
 
     /// Writes some of these dead letters. Returns those that have failed, and why.
-    async fn write_due_letters(&self, ids: &[Id]) -> Result<(), (Vec<Id>, String)> {
+    async fn write_due_dead_letters(&self, ids: &[Id]) -> Result<(), (Vec<Id>, String)> {
         let (storage, spec) = (&self.parts.storage, Arc::clone(self.lock().engine.spec()));
         let (topic, fail) = (&spec.dead_letter_topic, |error: Error| {
             (ids.to_vec(), error.to_string())
         });
         if self.lock().engine.positions(true).is_empty() {
             storage
-                .prepare_letters(&spec, 0)
+                .prepare_dead_letters(&spec, 0)
                 .await
                 .map_err(|it| fail(it.into()))?;
             self.survey().await.map_err(fail)?;
@@ -553,16 +560,16 @@ impl Inner {
         };
         let (targets, new): (Vec<_>, Vec<_>) = {
             let engine = &self.lock().engine;
-            let letters = records.iter().filter_map(|(id, record)| {
+            let dead_letters = records.iter().filter_map(|(id, record)| {
                 let (entry, at) = (engine.entry(*id)?, engine.describe(id.source).0);
                 let origin = record.as_ref().map_or(at.partition, |it| it.partition);
                 let (to, source) = partitions[origin.get() as usize % partitions.len()].clone();
-                let letter = self
-                    .letters
-                    .letter(to, (at, id.offset), entry, record.as_deref());
-                Some(((*id, source, reason_of(entry)), letter))
+                let dead_letter =
+                    self.dead_letters
+                        .record(to, (at, id.offset), entry, record.as_deref());
+                Some(((*id, source, reason_of(entry)), dead_letter))
             });
-            letters.unzip()
+            dead_letters.unzip()
         };
         let (mut failed, mut last_error) = (Vec::new(), None);
         for ((id, source, reason), result) in targets.into_iter().zip(storage.write(&new).await) {
@@ -573,7 +580,7 @@ impl Inner {
                         .dead_letters
                         .with_label_values(&[reason])
                         .inc();
-                    self.change(|engine| engine.letter_written(id, Id { source, offset }));
+                    self.change(|engine| engine.dead_letter_written(id, Id { source, offset }));
                 }
                 Err(error) => {
                     failed.push(id);
@@ -588,7 +595,7 @@ impl Inner {
                 let text = format!(
                     "a dead letter is too large for {topic}: raise its max.message.bytes to {limit}"
                 );
-                match storage.prepare_letters(&spec, limit).await {
+                match storage.prepare_dead_letters(&spec, limit).await {
                     Ok(()) => text,
                     Err(error) => format!("{text}. This node cannot do that: {error}"),
                 }

@@ -1,6 +1,7 @@
 //! Reads and changes the registry for a node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_types::{ConsumerId, GroupId, NodeId, NodeName, PrincipalName, QueueSpec, Timestamp};
@@ -37,6 +38,8 @@ impl RegistryHandle {
     /// Creates a registry that exists only in this process, with this node registered.
     pub fn in_memory_with(node: NodeRegistration) -> Self {
         let replica = Replica::new();
+        // Nothing is known about earlier runs of this node.
+        *replica.node_ended_at.lock() = Some(tokio::time::Instant::now());
         let to = node.protocol_version;
         replica.apply(Command::RegisterNode(node));
         replica.apply(Command::RaiseVersion { to });
@@ -182,6 +185,13 @@ impl RegistryHandle {
     /// Returns all nodes, sorted by name, from this node's replica.
     pub fn nodes(&self) -> Vec<Node> {
         self.inner.replica.read().nodes().cloned().collect()
+    }
+
+    /// Returns whether a node may have stopped, failed or restarted within this time. The time counts
+    /// from when this node learned of it, so it depends on no wall clock.
+    pub fn has_node_ended_within(&self, time: Duration) -> bool {
+        let ended_at = *self.inner.replica.node_ended_at.lock();
+        ended_at.is_some_and(|at| at.elapsed() < time)
     }
 
     /// Chooses the node for a new session: `preferred`, which received the client's request, unless

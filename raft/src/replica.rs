@@ -1,11 +1,14 @@
 //! Holds this process's copy of the registry and notifies the tasks that wait for changes.
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use sluice_types::{ConsumerId, NodeName};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::watch::Watchers;
-use crate::{Command, CommandOutcome, Registry, RegistryWatch, SessionView, SessionWatch};
+use crate::{
+    Command, CommandOutcome, NodeState, Registry, RegistryWatch, SessionView, SessionWatch,
+};
 
 /// This node's copy of the registry. Commands are applied to it in the order of the log.
 #[derive(Debug)]
@@ -14,6 +17,8 @@ pub(crate) struct Replica {
     watchers: Watchers,
     /// How many log entries have been applied, which is also the index of the next one.
     applied: watch::Sender<u64>,
+    /// When this replica last learned that an incarnation of a node may have ended.
+    pub(crate) node_ended_at: Mutex<Option<Instant>>,
 }
 
 impl Replica {
@@ -23,6 +28,7 @@ impl Replica {
             registry: RwLock::default(),
             watchers: Watchers::new(),
             applied: watch::Sender::new(0),
+            node_ended_at: Mutex::default(),
         }
     }
 
@@ -32,7 +38,18 @@ impl Replica {
         let mut registry = self.write();
         let is_removal = matches!(command, Command::Remove { .. });
         let node = affected_node(&command);
+        let living = |registry: &Registry| {
+            let node = registry.node(node.as_ref()?)?;
+            (node.state != NodeState::Dead).then_some(node.id.incarnation)
+        };
+        let (before, ends_all) = (
+            living(&registry),
+            matches!(command, Command::Recover { .. }),
+        );
         let outcome = registry.apply(command);
+        if ends_all || (before.is_some() && living(&registry) != before) {
+            *self.node_ended_at.lock() = Some(Instant::now());
+        }
         // The watches are notified under the lock, so that they see changes in the right order.
         match outcome {
             // Sessions may have lost their owner, although they are unchanged themselves. Their
@@ -53,6 +70,7 @@ impl Replica {
         let mut held = self.write();
         *held = registry;
         // Any node may have ended in the meantime.
+        *self.node_ended_at.lock() = Some(Instant::now());
         self.watchers
             .publish_all(|id| held.session(id).cloned(), |_| true);
         self.watchers.publish_queues();

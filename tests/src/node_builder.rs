@@ -32,6 +32,7 @@ impl TestNodeBuilder {
         let environment = [
             ("SLUICE_HTTP__BIND", "127.0.0.1:0"),
             ("SLUICE_ADMIN__BIND", "127.0.0.1:0"),
+            ("SLUICE_ADMIN__LATE_COMMIT_WINDOW", "0s"),
         ];
         Self {
             arguments: vec!["serve".into()],

@@ -71,7 +71,7 @@ pub(crate) struct SessionActor {
     /// Whether operators know of a stop of the client since the last response with records.
     pub(super) is_stop_reported: bool,
     /// Whether a timer will continue to compare records with the filter.
-    pub(super) has_next_turn: bool,
+    pub(super) has_yielded: bool,
     pub(super) response_size: ResponseSizeLimit,
     pub(super) latest_delivery: Arc<LatestDelivery>,
     /// Whether the delivery of the latest response acknowledges its records. If not, the client's
@@ -149,7 +149,7 @@ impl SessionActor {
             conversion: None,
             last_poll: PollOutcome::Records,
             is_stop_reported: false,
-            has_next_turn: false,
+            has_yielded: false,
             response_size: ResponseSizeLimit::default(),
             is_acknowledged_by_delivery: false,
             was_ready: false,

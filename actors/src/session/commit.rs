@@ -133,13 +133,18 @@ impl SessionActor {
                 targets.retain(|at, _| !self.member.state.has_committed(at));
                 Ok(self.split_committable(&targets))
             }
-            Commit::Cursor(text) => {
+            Commit::Cursor(text) | Commit::CursorUpTo(text, _) => {
                 let cursor = Cursor::decode(text, &self.open_request.claim.id)
                     .map_err(SessionError::InvalidCursor)?;
-                Ok((
-                    self.member.state.valid_positions(&cursor),
-                    Partitions::new(),
-                ))
+                let mut valid = self.member.state.valid_positions(&cursor);
+                if let Commit::CursorUpTo(_, ends) = what {
+                    let ends = self.member.state.offsets_after_gaps(ends);
+                    let limited = ends
+                        .iter()
+                        .filter_map(|(at, end)| Some((at.clone(), *valid.get(&at)?.min(end))));
+                    valid = limited.collect();
+                }
+                Ok((valid, Partitions::new()))
             }
         }
     }

@@ -67,7 +67,7 @@ const DELIVERY_ACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// sessions of the thread run between two turns.
 const MAX_DISCARDED_BYTES: u64 = 2 * 1024 * 1024;
 /// Most steps of filtering and decoding in one turn. A response with records is sent after them.
-const MAX_TURN_STEPS: u64 = 8 << 20;
+const MAX_STEPS_BEFORE_YIELD: u64 = 8 << 20;
 /// Without schemas and a filter, a record of this size cannot exceed the inline allowance.
 const MAX_UNMETERED_BYTES: u64 = 16 * 1024;
 
@@ -76,7 +76,7 @@ pub(super) const EXTRA_WAIT: Duration = Duration::from_secs(3);
 
 /// Most records of a partition in a row while others wait. Small polls have shorter turns, which
 /// take a little more time per record.
-const MAX_TURN_LENGTH: usize = 16;
+const MAX_QUANTUM: usize = 16;
 
 /// Most bytes in the buffer before partitions are paused: the default size limit of a response.
 const MAX_BUFFERED_BYTES: u64 = 1024 * 1024;
@@ -276,7 +276,7 @@ impl SessionActor {
         let mut summary = self.member.fetch_buffer.drain(
             &connection.consumer,
             &mut self.member.state,
-            (max_records / MAX_TURN_LENGTH).clamp(1, MAX_TURN_LENGTH),
+            (max_records / MAX_QUANTUM).clamp(1, MAX_QUANTUM),
             |record| {
                 let size = record.size();
                 if response.count > 0
@@ -285,7 +285,7 @@ impl SessionActor {
                     is_full = true;
                     return DrainControl::Stop;
                 }
-                if discarded_bytes >= MAX_DISCARDED_BYTES || steps >= MAX_TURN_STEPS {
+                if discarded_bytes >= MAX_DISCARDED_BYTES || steps >= MAX_STEPS_BEFORE_YIELD {
                     return DrainControl::Stop;
                 }
                 let (index, mut inline) = (response.count, Allowance::INLINE);
@@ -343,10 +343,10 @@ impl SessionActor {
             self.env.metrics.filtered_records.inc_by(discarded);
             self.member.skip_gaps();
         }
-        let is_turn_over = discarded_bytes >= MAX_DISCARDED_BYTES || steps >= MAX_TURN_STEPS;
-        if is_turn_over && !mem::replace(&mut self.has_next_turn, true) {
+        let must_yield = discarded_bytes >= MAX_DISCARDED_BYTES || steps >= MAX_STEPS_BEFORE_YIELD;
+        if must_yield && !mem::replace(&mut self.has_yielded, true) {
             ctx.run_later(Duration::from_millis(1), |actor, ctx| {
-                actor.has_next_turn = false;
+                actor.has_yielded = false;
                 actor.poll_kafka(ctx);
             });
         }

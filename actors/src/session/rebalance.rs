@@ -500,7 +500,7 @@ pub(super) async fn connect(
         AssignmentMode::Assigned { .. } => {
             let lease = SessionLease::new(&env.registry);
             let manual = ManualCommits {
-                permit: Box::new(move || lease.is_valid()),
+                permit: Arc::new(move || lease.is_valid()),
                 lost: env.kafka.lost_commits.clone(),
             };
             (GroupMembership::Standalone, Some(manual))

@@ -3,9 +3,7 @@
 mod alerts;
 pub mod cluster_response;
 mod events;
-mod group_move;
 mod groups;
-mod late_commits;
 mod metrics;
 mod nodes;
 mod queues;
@@ -14,6 +12,7 @@ mod session_response;
 mod sessions;
 mod streams;
 
+use sluice_cluster::group_move::LostCommitsQuery;
 use sluice_cluster::operations::PeerCall;
 use sluice_http::peer::AccessRulesQuery;
 use sluice_monitor::{AlertsQuery, Backlog, EventsQuery, FindingsQuery, LagsQuery};
@@ -50,7 +49,7 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
 pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
     routes: &[
         &sluice_http::routing::SEEK_ROUTE,
-        query_route!(late_commits::LostCommitsQuery, late_commits::of_node),
+        query_route!(LostCommitsQuery, |state, it| it.respond(&state.kafka)),
         query_route!(streams::StreamsQuery, streams::node_streams),
         query_route!(sessions::SessionsQuery, sessions::live_sessions),
         query_route!(sessions::SessionQuery, sessions::session_detail),

@@ -121,7 +121,7 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
                 oldest_in_flight_ms: status.oldest.map(|oldest| oldest.in_flight_ms),
                 dead_letters: status.dead_letters,
                 stalled_ms: status.stalled_ms,
-                error: status.kafka_error.or(status.letter_error),
+                error: status.kafka_error.or(status.dead_letter_error),
             }
         });
     Reply::json(&InspectedQueues {

@@ -1,10 +1,10 @@
 //! Moves a consumer group to other offsets, and shows beforehand what that would do.
 
+use sluice_cluster::group_move::{self, MoveResults};
 use sluice_kafka::client::require_all;
 use sluice_kafka::{Error, SeekTarget};
 use sluice_types::Offsets;
 
-use super::group_move::{self, MoveResult, PartitionMove};
 use super::groups::group_in_path;
 use crate::prelude::*;
 use crate::sessions::by_partition::ByPartition;
@@ -18,6 +18,58 @@ const ERRORS: &[Code] = &[
     Code::GroupHasMembers,
     Code::NoQuorum,
 ];
+/// The most partitions in a line of the audit log.
+const MAX_AUDITED: usize = 100;
+
+/// `moved`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, and was
+/// left there. `not_moved`: nothing has changed. `unknown`: the partition may have moved; check
+/// the group's offset before you send the request again.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum MoveResult {
+    Moved,
+    Outdated,
+    NotMoved,
+    Unknown,
+}
+
+/// The move of a group in one partition.
+#[derive(Serialize, ToSchema)]
+struct PartitionMove {
+    #[schema(value_type = ApiTopicName)]
+    topic: TopicName,
+    partition: i32,
+    /// Where the group was: its committed offset, or else the first offset of the log.
+    #[schema(value_type = i64)]
+    from: Offset,
+    #[schema(value_type = i64)]
+    to: Offset,
+    /// How many uncommitted records the move skips. Transaction markers and compacted records count
+    /// too.
+    skipped: i64,
+    /// How many committed records are delivered again, counted in the same way. Uncommitted records
+    /// from `to` on also come again, and are not counted.
+    repeated: i64,
+    result: MoveResult,
+}
+
+impl PartitionMove {
+    fn new(at: TopicPartition, from: Offset, to: Offset, result: MoveResult) -> Self {
+        let distance = match result {
+            MoveResult::Outdated => 0,
+            _ => to.get() - from.get(),
+        };
+        Self {
+            topic: at.topic,
+            partition: at.partition.get(),
+            from,
+            to,
+            skipped: distance.max(0),
+            repeated: (-distance).max(0),
+            result,
+        }
+    }
+}
 
 operation! {
     /// Shows what moving a group in one topic would do. It changes nothing.
@@ -137,7 +189,8 @@ async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Prob
         None => group_move::partitions_of(&admin, &topic).await?,
     };
     let logs = group_move::log_bounds(&admin, &partitions).await?;
-    group_move::find_holders(request, &group, &partitions).await?;
+    let mover = request.group_mover(&group);
+    mover.find_holders::<Problem>(&partitions).await?;
     let targets = match target {
         SeekTarget::Earliest => logs.map(|_, log| log.first),
         SeekTarget::Latest => logs.map(|_, log| log.end),
@@ -151,7 +204,7 @@ async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Prob
             &partitions,
         )?,
     };
-    let commits = admin.committed(group, Some(partitions)).await?;
+    let commits = admin.committed(group.clone(), Some(partitions)).await?;
     let moves = targets.iter().filter_map(|(at, to)| {
         let from = group_move::position(commits.get(&at).map(|it| it.0), logs.get(&at)?);
         Some(PartitionMove::new(at, from, *to, MoveResult::NotMoved))
@@ -255,11 +308,30 @@ async fn seek(request: &RequestContext, input: GroupSeek) -> Result<Reply, Probl
     if !input.may_create {
         require_group(request, &input.group).await?;
     }
-    let moving = group_move::run(request, &input.group, &input.targets, &input.from);
-    let (partitions, error) = moving.await?;
+    let audit = |results: &MoveResults| {
+        let audited = moves(results, &input.targets).take(MAX_AUDITED);
+        request.note_moves(|| json!(Vec::from_iter(audited)));
+    };
+    let mover = request.group_mover(&input.group);
+    let moving = mover.run::<Problem>(&input.targets, &input.from, &audit);
+    let (results, error) = moving.await?;
+    let partitions = Vec::from_iter(moves(&results, &input.targets));
     Reply::json(&GroupSeekResponse {
         complete: partitions.iter().all(|it| it.result == MoveResult::Moved),
         error: error.map(|it| it.detail.into_owned()),
         partitions,
+    })
+}
+
+fn moves(results: &MoveResults, targets: &Offsets) -> impl Iterator<Item = PartitionMove> {
+    results.iter().filter_map(|(at, (from, result))| {
+        let to = *targets.get(&at)?;
+        let result = match result {
+            group_move::MoveResult::Moved => MoveResult::Moved,
+            group_move::MoveResult::Outdated => MoveResult::Outdated,
+            group_move::MoveResult::NotMoved => MoveResult::NotMoved,
+            group_move::MoveResult::Unknown => MoveResult::Unknown,
+        };
+        Some(PartitionMove::new(at, *from, to, result))
     })
 }

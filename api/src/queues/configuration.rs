@@ -78,18 +78,18 @@ pub(super) fn parse(
 ) -> Result<QueueSpec, Problem> {
     let default_topic = default_dead_letter_topic(queue)?;
     let mut fields = Fields::<QueueConfiguration>::from_body(body, errors);
-    let letters = fields
+    let dead_letter_topic = fields
         .get("dead_letter_topic")
         .map_or(default_topic, |ApiTopicName(topic)| topic);
     if named_topics(&fields)
         .iter()
-        .any(|topic| topic == letters.as_str())
+        .any(|topic| topic == dead_letter_topic.as_str())
     {
-        let message = format!("must not be one of topics, as {letters} is");
+        let message = format!("must not be one of topics, as {dead_letter_topic} is");
         fields.add_error("dead_letter_topic", message);
     }
-    if looks_internal(&letters) {
-        let message = format!("must not be {letters}, {INTERNAL_NAME}");
+    if looks_internal(&dead_letter_topic) {
+        let message = format!("must not be {dead_letter_topic}, {INTERNAL_NAME}");
         fields.add_error("dead_letter_topic", message);
     }
     let body = fields.parse()?;
@@ -103,7 +103,9 @@ pub(super) fn parse(
             .non_zero()
             .try_into()
             .unwrap_or(DEFAULT_DELIVERIES),
-        dead_letter_topic: body.dead_letter_topic.map_or(letters, |topic| topic.0),
+        dead_letter_topic: body
+            .dead_letter_topic
+            .map_or(dead_letter_topic, |topic| topic.0),
         push: body.push.map(|push| push.0),
     })
 }

@@ -50,7 +50,7 @@ async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Repl
     let last = operations
         .at_owner(request.call(), (&name, &known), ListDeadLetters(MAX_LISTED))
         .await?;
-    let letters = last
+    let dead_letters = last
         .positions
         .into_iter()
         .map(|(partition, offset)| ListedDeadLetter {
@@ -58,7 +58,7 @@ async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Repl
             offset: ApiOffset(offset),
         });
     Reply::json(&DeadLetterList {
-        dead_letters: letters.collect(),
+        dead_letters: dead_letters.collect(),
         complete: last.is_complete,
     })
 }
@@ -66,7 +66,7 @@ async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Repl
 operation! {
     /// Delivers the dead letters of the queue again, or one of them.
     ///
-    /// It takes the letters of this queue that exist now and were not redriven or discarded before. Only
+    /// It takes the dead letters of this queue that exist now and were not redriven or discarded before. Only
     /// this queue delivers them: nothing is written to its topics. Their `delivery_count` begins at 1 again.
     REDRIVE: POST "/api/queues/{queue}/redrive" => serve_here(redrive),
     effect: WriteOnce,
@@ -98,7 +98,7 @@ struct RedriveRequest {
 struct RedriveResponse {
     /// How many dead letters this request has given back to the queue.
     redriven: u64,
-    /// False if letters are left. Then send the request again.
+    /// False if dead letters are left. Then send the request again.
     complete: bool,
 }
 
@@ -111,8 +111,8 @@ impl Input for Redrive {
         let mut fields = Fields::<RedriveRequest>::from_body(body, request.query_errors());
         fields.require_together("partition", "offset");
         let RedriveRequest { partition, offset } = fields.parse()?;
-        let letter = partition.map(|it| it.0).zip(offset.map(|it| it.0));
-        Ok(Self(queue, letter))
+        let dead_letter = partition.map(|it| it.0).zip(offset.map(|it| it.0));
+        Ok(Self(queue, dead_letter))
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -121,11 +121,12 @@ impl Input for Redrive {
 }
 
 async fn redrive(request: &RequestContext, input: Redrive) -> Result<Reply, Problem> {
-    let Redrive(queue, letter) = input;
-    let redriven = match letter {
+    let Redrive(queue, dead_letter) = input;
+    let redriven = match dead_letter {
         None => queue.at_owner(request, |_| commands::Redrive).await?,
-        Some(letter) => Redriven {
-            messages: take_letter(request, &queue, letter, DeadLetterAction::Redrive).await?,
+        Some(dead_letter) => Redriven {
+            messages: take_dead_letter(request, &queue, dead_letter, DeadLetterAction::Redrive)
+                .await?,
             is_complete: true,
         },
     };
@@ -177,8 +178,9 @@ impl Input for Discard {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
         let body = request.read_required_json().await?;
-        let letter = Fields::<DiscardRequest>::from_body(body, request.query_errors()).parse()?;
-        Ok(Self(queue, (letter.partition.0, letter.offset.0)))
+        let dead_letter =
+            Fields::<DiscardRequest>::from_body(body, request.query_errors()).parse()?;
+        Ok(Self(queue, (dead_letter.partition.0, dead_letter.offset.0)))
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -187,20 +189,20 @@ impl Input for Discard {
 }
 
 async fn discard(request: &RequestContext, input: Discard) -> Result<Reply, Problem> {
-    let discarded = take_letter(request, &input.0, input.1, DeadLetterAction::Discard).await?;
+    let discarded = take_dead_letter(request, &input.0, input.1, DeadLetterAction::Discard).await?;
     Reply::json(&DiscardResponse { discarded })
 }
 
-/// Returns 1, or 0 if the letter was redriven or discarded before.
-async fn take_letter(
+/// Returns 1, or 0 if the dead letter was redriven or discarded before.
+async fn take_dead_letter(
     request: &RequestContext,
     queue: &RequestedQueue,
-    letter: (Partition, Offset),
+    dead_letter: (Partition, Offset),
     action: DeadLetterAction,
 ) -> Result<u64, Problem> {
-    request.note_dead_letter(letter);
+    request.note_dead_letter(dead_letter);
     let taking = queue.at_owner(request, |spec| {
-        let (topic, (partition, offset)) = (spec.dead_letter_topic.clone(), letter);
+        let (topic, (partition, offset)) = (spec.dead_letter_topic.clone(), dead_letter);
         TakeDeadLetter(TopicPartition { topic, partition }, offset, action)
     });
     Ok(taking.await?.into())

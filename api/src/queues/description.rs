@@ -197,7 +197,7 @@ pub(super) async fn describe_queue(
     Reply::json(&QueueDescription {
         blocked: status.blocked,
         blocked_keys: BlockedKey::all(status.blocked_keys, may_read),
-        dead_letter_error: status.letter_error,
+        dead_letter_error: status.dead_letter_error,
         dead_letter_topic: ApiTopicName(spec.dead_letter_topic.clone()),
         dead_letters: status.dead_letters,
         delayed: status.delayed,
@@ -222,7 +222,7 @@ pub(super) async fn describe_queue(
         stalled_ms: status.stalled_ms,
         start: ApiQueueStart(spec.start),
         topics: spec.topics.clone(),
-        unwritten_dead_letters: status.unwritten_letters,
+        unwritten_dead_letters: status.unwritten_dead_letters,
         waiting: status.waiting,
     })
 }

@@ -138,21 +138,21 @@ pub(super) fn parse(
     is_new: bool,
     errors: FieldErrors,
 ) -> Result<ReceiveParameters, Problem> {
-    let letters = default_dead_letter_topic(queue)?;
+    let dead_letter_topic = default_dead_letter_topic(queue)?;
     let mut fields = Fields::<ReceiveRequest>::from_body(body, errors);
     if is_new
         && named_topics(&fields)
             .iter()
-            .any(|topic| topic == letters.as_str())
+            .any(|topic| topic == dead_letter_topic.as_str())
     {
         let message = format!(
-            "must not have {letters}, where the dead letters of this queue are written by default"
+            "must not have {dead_letter_topic}, where the dead letters of this queue are written by default"
         );
         fields.add_error("topics", message);
     }
-    if is_new && !named_topics(&fields).is_empty() && looks_internal(&letters) {
+    if is_new && !named_topics(&fields).is_empty() && looks_internal(&dead_letter_topic) {
         let message = format!(
-            "cannot create this queue, because its dead letters would go to {letters}, {INTERNAL_NAME}: create it with PUT and another dead_letter_topic"
+            "cannot create this queue, because its dead letters would go to {dead_letter_topic}, {INTERNAL_NAME}: create it with PUT and another dead_letter_topic"
         );
         fields.add_error("topics", message);
     }

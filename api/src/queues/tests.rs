@@ -132,18 +132,20 @@ fn dead_letters_are_not_written_to_a_topic_of_their_queue() {
     ] {
         assert_eq!(error_fields(configuration(body)), ["dead_letter_topic"]);
     }
-    let letters = json!({"topics": ["jobs.dead-letters"]});
-    assert_eq!(error_fields(receive(letters.clone())), ["topics"]);
+    let body = json!({"topics": ["jobs.dead-letters"]});
+    assert_eq!(error_fields(receive(body.clone())), ["topics"]);
     // An existing queue may have another topic for its dead letters.
-    let known = receive::parse(Some(letters), &jobs(), false, FieldErrors::default());
+    let known = receive::parse(Some(body), &jobs(), false, FieldErrors::default());
     assert!(known.is_ok());
 }
 
 #[test]
 fn dead_letters_are_not_written_to_an_internal_topic() {
-    let with = |letters| configuration(json!({"topics": ["a"], "dead_letter_topic": letters}));
-    for letters in ["__mine", "__consumer_offsets", "._mine"] {
-        assert_eq!(error_fields(with(letters)), ["dead_letter_topic"]);
+    let with = |dead_letter_topic| {
+        configuration(json!({"topics": ["a"], "dead_letter_topic": dead_letter_topic}))
+    };
+    for dead_letter_topic in ["__mine", "__consumer_offsets", "._mine"] {
+        assert_eq!(error_fields(with(dead_letter_topic)), ["dead_letter_topic"]);
     }
     assert!(with("_mine").is_ok());
     let (queue, body) = ("__mine".parse().unwrap(), json!({"topics": ["a"]}));

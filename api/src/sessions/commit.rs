@@ -1,7 +1,7 @@
 //! Commits the offsets of a session.
 
 use sluice_actors::{Commit, SessionError, SessionHandle};
-use sluice_http::openapi::fields_absent;
+use sluice_http::openapi::{fields_absent, fields_present};
 
 use super::by_partition::ByPartition;
 use super::{CursorText, SESSION_ERRORS, serve_session};
@@ -24,9 +24,14 @@ operation! {
         GroupJoinRefused, RebalanceInProgress, OutcomeUnknown,
     ]],
     body_rules: json!({"anyOf": [
-        fields_absent(&["offsets"]),
+        fields_absent(&["offsets", "up_to"]),
         {"allOf": [
-            fields_absent(&["cursor"]),
+            fields_present(&["cursor"]),
+            fields_absent(&["offsets"]),
+            {"properties": {"up_to": {"maxProperties": MAX_TOPICS}}},
+        ]},
+        {"allOf": [
+            fields_absent(&["cursor", "up_to"]),
             {"properties": {"offsets": {"maxProperties": MAX_TOPICS}}},
         ]},
     ]}),
@@ -51,6 +56,10 @@ struct CommitRequest {
     /// The `cursor` of a response, whose positions are committed. Cannot be combined with
     /// `offsets`.
     cursor: Option<CursorText>,
+    /// With `cursor`, for a partly processed response: commits only these partitions, up to these
+    /// offsets.
+    #[schema(value_type = Option<ApiOffsets>)]
+    up_to: Option<ByPartition<ApiOffset>>,
 }
 
 /// The result of a commit.
@@ -75,17 +84,16 @@ pub(super) fn parse(body: Option<Value>, errors: FieldErrors) -> Result<Commit, 
     if fields.has("offsets") && fields.has("cursor") {
         fields.add_error_before("offsets", "cursor", "cannot be combined with offsets");
     }
+    if fields.has("up_to") && !fields.has("cursor") {
+        fields.refuse("up_to", "needs a cursor");
+    }
     let body = fields.parse()?;
-    Ok(match (body.offsets, body.cursor) {
-        (Some(offsets), _) => Commit::Offsets(
-            offsets
-                .0
-                .iter()
-                .map(|(at, offset)| (at, offset.0))
-                .collect(),
-        ),
-        (None, Some(cursor)) => Commit::Cursor(cursor.0),
-        (None, None) => Commit::Delivered,
+    let plain = |all: ByPartition<ApiOffset>| all.0.iter().map(|(at, it)| (at, it.0)).collect();
+    Ok(match (body.offsets, body.cursor, body.up_to) {
+        (Some(offsets), ..) => Commit::Offsets(plain(offsets)),
+        (None, Some(cursor), Some(ends)) => Commit::CursorUpTo(cursor.0, plain(ends)),
+        (None, Some(cursor), None) => Commit::Cursor(cursor.0),
+        (None, None, _) => Commit::Delivered,
     })
 }
 

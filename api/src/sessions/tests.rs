@@ -164,6 +164,7 @@ fn a_commit_names_offsets_or_a_cursor_or_nothing() {
     assert!(matches!(empty, Ok(Commit::Offsets(offsets)) if offsets.is_empty()));
     let some = parse(Some(json!({"offsets": {"orders": {"0": 10, "1": 15}}})));
     assert!(matches!(some, Ok(Commit::Offsets(offsets)) if offsets.len() == 2));
+    assert!(parse(Some(json!({"up_to": {"a": {"0": 1}}}))).is_err());
     let both = json!({"offsets": {}, "cursor": "c"});
     assert_eq!(error_fields(parse(Some(both))), ["cursor"]);
 }

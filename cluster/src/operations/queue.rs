@@ -163,12 +163,12 @@ impl QueueCommand for Redrive {
 pub struct TakeDeadLetter(pub TopicPartition, pub Offset, pub DeadLetterAction);
 
 impl QueueCommand for TakeDeadLetter {
-    const PATH: &'static str = "/calls/queue/take-letter";
+    const PATH: &'static str = "/calls/queue/take-dead-letter";
 
     type Output = bool;
 
     async fn run(&self, queue: &Queue, _: Deadline) -> Result<bool, QueueError> {
-        queue.take_letter(&self.0, self.1, self.2).await
+        queue.take_dead_letter(&self.0, self.1, self.2).await
     }
 }
 
@@ -177,7 +177,7 @@ impl QueueCommand for TakeDeadLetter {
 pub struct ListDeadLetters(pub usize);
 
 impl QueueCommand for ListDeadLetters {
-    const PATH: &'static str = "/calls/queue/letters";
+    const PATH: &'static str = "/calls/queue/dead-letters";
 
     type Output = LastDeadLetters;
 
@@ -186,7 +186,7 @@ impl QueueCommand for ListDeadLetters {
     }
 
     async fn run(&self, queue: &Queue, _: Deadline) -> Result<LastDeadLetters, QueueError> {
-        queue.last_letters(self.0).await
+        queue.last_dead_letters(self.0).await
     }
 }
 

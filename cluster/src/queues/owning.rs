@@ -303,7 +303,7 @@ pub(super) struct QueueGauges {
     held_bytes: IntGauge,
     /// Dead letters that could not be written yet
     #[metric(name = "sluice_queue_unwritten_dead_letters")]
-    unwritten_letters: IntGauge,
+    unwritten_dead_letters: IntGauge,
     /// How long ago the oldest in-flight message of these queues was delivered
     #[metric(name = "sluice_queue_oldest_in_flight_seconds")]
     oldest: Gauge,
@@ -316,7 +316,8 @@ impl QueueGauges {
         self.owned.set(sum(|_| 1));
         self.in_flight.set(sum(|it| it.in_flight));
         self.waiting.set(sum(|it| it.waiting));
-        self.unwritten_letters.set(sum(|it| it.unwritten_letters));
+        self.unwritten_dead_letters
+            .set(sum(|it| it.unwritten_dead_letters));
         self.held_bytes.set(owned.memory.used().cast_signed());
         let oldest = all
             .iter()

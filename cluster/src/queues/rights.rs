@@ -168,8 +168,8 @@ impl ClusterQueues {
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let letters = &spec.dead_letter_topic;
-        caller.check(&configure_rights(name, &spec.topics, letters))?;
+        let dead_letter_topic = &spec.dead_letter_topic;
+        caller.check(&configure_rights(name, &spec.topics, dead_letter_topic))?;
         if spec.push.is_some() {
             caller.check(&push_rights(name, &spec.topics))?;
         }
@@ -178,20 +178,24 @@ impl ClusterQueues {
         let Some(admin) = self.admin_for(caller, deadline) else {
             return Ok(());
         };
-        let acls = admin.topic_acls(&[letters]).await?[0];
+        let acls = admin.topic_acls(&[dead_letter_topic]).await?[0];
         if !acls.allows(AclOperation::Write) {
-            return denied(format!("write to the topic for dead letters {letters}"));
+            return denied(format!(
+                "write to the topic for dead letters {dead_letter_topic}"
+            ));
         }
         let settings = TopicSettings {
             is_validate_only: true,
             ..TopicSettings::default()
         };
         if acls.exists == Some(false)
-            && let Err(error) = admin.create_topic(letters, settings).await
+            && let Err(error) = admin.create_topic(dead_letter_topic, settings).await
         {
             match error {
                 KafkaError::AccessDenied(_) => {
-                    return denied(format!("create the topic for dead letters {letters}"));
+                    return denied(format!(
+                        "create the topic for dead letters {dead_letter_topic}"
+                    ));
                 }
                 KafkaError::TopicExists(_) | KafkaError::TopicRefused(_) => {}
                 error => return Err(error.into()),

@@ -24,6 +24,8 @@ pub(crate) enum Tolerance {
     /// No request fails, and no record is repeated.
     #[default]
     Nothing,
+    /// Any request may fail, but no record is repeated.
+    Downtime,
     /// Uncommitted records are repeated. Requests for sessions in use wait for the next owner, and
     /// fail only if they cannot be repeated or their entry node is lost.
     Failover,
@@ -80,7 +82,8 @@ struct Client {
 
 impl Client {
     async fn use_session(mut self) {
-        let stamp = self.subscribe(Duration::from_secs(3_600)).await;
+        let session_timeout = Duration::from_secs(3_600);
+        let stamp = self.subscribe(session_timeout).await;
         model().set_in_use(&self.id, Some(stamp));
         if chance(2) {
             self.insist(Kind::Use(Action::Assign), Effect::Write).await;
@@ -98,6 +101,7 @@ impl Client {
                 0 => self.seek().await,
                 1 | 2 => self.commit(Effect::Write).await,
                 3 | 4 => self.commit(Effect::WriteOnce).await,
+                5 if !self.is_assigned => assert_eq!(self.subscribe(session_timeout).await, stamp),
                 _ => self.poll().await,
             }
         }
@@ -135,7 +139,7 @@ impl Client {
         let (first, id) = (self.insist(poll, Effect::Poll).await, &self.id);
         assert!(first <= self.end, "{id} skips from {} to {first}", self.end);
         let earliest = match clients().tolerance {
-            Tolerance::Nothing => self.next,
+            Tolerance::Nothing | Tolerance::Downtime => self.next,
             Tolerance::Failover | Tolerance::Errors => self.sought,
         };
         assert!(
@@ -176,7 +180,7 @@ impl Client {
         let tolerance = clients().tolerance;
         let entry = *fastrand::choice(&clients().entry_nodes).unwrap();
         let timeout = match tolerance {
-            Tolerance::Errors => ms(fastrand::u64(300..8_000)),
+            Tolerance::Downtime | Tolerance::Errors => ms(fastrand::u64(300..8_000)),
             Tolerance::Nothing | Tolerance::Failover => ms(30_000),
         };
         let request = Request {
@@ -202,6 +206,7 @@ impl Client {
         let Err(failure) = response else {
             return response;
         };
+        let tolerance = clients().tolerance;
         let is_allowed = match (failure, tolerance) {
             (Failure::NotFound, _) if effect == Effect::Delete => return Ok(0),
             (Failure::NotFound, _) | (_, Tolerance::Nothing) => false,
@@ -210,7 +215,7 @@ impl Client {
                     || effect == Effect::WriteOnce && failure == Failure::OutcomeUnknown
                     || clients().lost_node == Some(entry)
             }
-            (_, Tolerance::Errors) => true,
+            (_, Tolerance::Downtime | Tolerance::Errors) => true,
         };
         tracing::info!(id = %self.id, ?effect, entry, ?failure, "request failed");
         assert!(is_allowed, "{kind:?} of {} ends with {failure:?}", self.id);

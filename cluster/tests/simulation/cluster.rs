@@ -1,10 +1,12 @@
 //! Runs the nodes in turns, each in its own runtime, and moves their clocks together.
 
 use std::fs::{self, File};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures::FutureExt;
 use sluice_raft::BootInstant;
 use sluice_raft::agent::MonotonicClock;
 use sluice_types::{Clock, Timestamp};
@@ -15,8 +17,9 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::prelude::*;
 
+use crate::ms;
 use crate::network::{self, network};
-use crate::{ms, node};
+use crate::node::{self, Node};
 
 /// How far the clocks move in a turn.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
@@ -162,6 +165,20 @@ impl Cluster {
             }
             RUNNING.store(usize::MAX, Ordering::Relaxed);
         }
+    }
+
+    /// Runs a task on a node, and returns its result.
+    pub(crate) fn call<F>(&mut self, number: usize, task: impl FnOnce(Arc<Node>) -> F) -> F::Output
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let node = network().nodes[&number].clone();
+        let task = node.runtime.clone().spawn(task(node));
+        self.run_until(ms(30_000), || match task.is_finished() {
+            true => Ok(()),
+            false => Err(format!("n{number} has not responded")),
+        });
+        task.now_or_never().unwrap().unwrap()
     }
 
     /// Runs until `check` succeeds, and panics with its error if that takes too long.

@@ -54,6 +54,16 @@ fn without_a_majority_the_lease_ends_and_no_session_changes_its_owner() {
 }
 
 #[test]
+fn a_single_node_that_is_stopped_continues_at_the_exact_positions() {
+    simulate(scenarios::stop_of_the_only_node, 2);
+}
+
+#[test]
+fn any_node_drains_and_removes_another_and_all_report_the_same_cluster() {
+    simulate(scenarios::administration, 2);
+}
+
+#[test]
 fn a_write_whose_responses_are_lost_is_not_reported_as_refused() {
     simulate(scenarios::lost_responses, 2);
 }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_cluster::NodeAdminError;
 use sluice_cluster::ownership::SessionHost;
 use sluice_raft::NodeState;
+use sluice_raft::agent::{ClusterReport, NodeChangeError, Role};
 use sluice_types::{ConsumerId, CreationStamp};
 
 use crate::client::{self, Tolerance, clients};
@@ -81,6 +83,118 @@ pub(crate) fn restart_of_all_nodes() {
     }
 }
 
+/// A node without peers leaves its handovers to its next run.
+pub(crate) fn stop_of_the_only_node() {
+    let mut cluster = start_nodes(1, Tolerance::Downtime);
+    recover(&mut cluster);
+    cluster.call(0, Node::stop);
+    end(&mut cluster, Fault::Stop, 0);
+    recover(&mut cluster);
+}
+
+/// An operator drains a node and ends that. Then the node stops or crashes, is removed, and returns.
+pub(crate) fn administration() {
+    let cluster = &mut start(Tolerance::Nothing);
+    let (size, number) = (cluster.size(), choose_node(cluster));
+    let other = (number + 1) % size;
+    let summary = |it: ClusterReport| {
+        let roles = Vec::from_iter(it.nodes.into_iter().map(|it| (it.node.id, it.role)));
+        (it.id.unwrap(), it.leader.unwrap(), it.term, roles)
+    };
+    let first = summary(report(cluster, 0));
+    (1..size).for_each(|it| assert_eq!(summary(report(cluster, it)), first));
+    for kind in [Change::Drain, Change::Undrain, Change::Remove] {
+        assert_eq!(change(cluster, kind, size), Err(NodeChangeError::Unknown));
+    }
+    assert_eq!(
+        change(cluster, Change::Remove, number),
+        Err(NodeChangeError::NotDead)
+    );
+
+    (0..2).for_each(|_| change(cluster, Change::Drain, number).unwrap());
+    cluster.run_until(ms(5_000), || owns_nothing(number));
+    for _ in 0..100 {
+        cluster.run_for(ms(100));
+        owns_nothing(number).unwrap();
+    }
+    // A leader steps down only when its process ends.
+    let was_leader = first.1 == name(number).as_str();
+    let role = if was_leader {
+        Role::Leader
+    } else {
+        Role::Learner
+    };
+    assert_eq!(report(cluster, other).nodes[number].role, Some(role));
+    (0..2).for_each(|_| change(cluster, Change::Undrain, number).unwrap());
+    cluster.run_until(RECOVERY_TIME, || {
+        require(
+            owns_nothing(number).is_err(),
+            format!("n{number} gets no session"),
+        )
+    });
+    recover(cluster);
+
+    let registry = node(other).unwrap().member.registry();
+    let has_ended_within = |cluster: &mut Cluster, time| {
+        let registry = registry.clone();
+        cluster.call(
+            other,
+            |_| async move { registry.has_node_ended_within(time) },
+        )
+    };
+    assert!(!has_ended_within(cluster, Duration::MAX));
+    clients().tolerance = Tolerance::Errors;
+    clients().entry_nodes.remove(&number);
+    let is_graceful = choose_by_seed(&[true, false]);
+    if is_graceful {
+        cluster.call(number, Node::stop);
+    }
+    cluster.kill(number);
+    cluster.run_until(ms(15_000), || {
+        let state = registry.node(&name(number)).unwrap().state;
+        require(state == NodeState::Dead, format!("n{number} is {state:?}"))
+    });
+    assert!(has_ended_within(cluster, ms(1_000)));
+    assert_eq!(report(cluster, other).nodes[number].has_left, is_graceful);
+    assert_eq!(
+        change(cluster, Change::Drain, number),
+        Err(NodeChangeError::Dead)
+    );
+    change(cluster, Change::Remove, number).unwrap();
+    cluster.run_for(ms(1_000));
+    assert!(!has_ended_within(cluster, ms(1_000)));
+    assert_eq!(report(cluster, other).nodes.len(), size - 1);
+    cluster.start(number);
+    recover(cluster);
+}
+
+#[derive(Clone, Copy)]
+enum Change {
+    Drain,
+    Undrain,
+    Remove,
+}
+
+/// Changes a node through any entry node.
+fn change(cluster: &mut Cluster, kind: Change, target: usize) -> Result<(), NodeChangeError> {
+    let entry = *fastrand::choice(&clients().entry_nodes).unwrap();
+    let changed = cluster.call(entry, |node| async move {
+        match kind {
+            Change::Drain => node.member.drain(&name(target)).await,
+            Change::Undrain => node.member.undrain(&name(target)).await,
+            Change::Remove => node.member.remove(&name(target)).await,
+        }
+    });
+    changed.map_err(|error| match error {
+        NodeAdminError::Node(error) => error,
+        NodeAdminError::Standalone => unreachable!("each node has a volume"),
+    })
+}
+
+fn report(cluster: &mut Cluster, number: usize) -> ClusterReport {
+    cluster.call(number, |node| async move { node.member.report().await })
+}
+
 /// One node is left without a majority, and gets all requests.
 pub(crate) fn lost_majority() {
     let mut cluster = start(Tolerance::Errors);
@@ -103,6 +217,13 @@ pub(crate) fn lost_majority() {
     let before = claims();
     cluster.run_for(ms(10_000));
     assert_eq!(claims(), before);
+    let seen = report(&mut cluster, left.number);
+    assert_eq!(seen.leader, None);
+    assert!(seen.nodes.iter().all(|it| it.node.accepts_work()));
+    for (kind, target) in [(Change::Drain, left.number), (Change::Remove, others[0])] {
+        let refused = change(&mut cluster, kind, target);
+        assert_eq!(refused, Err(sluice_raft::Error::NoQuorum.into()));
+    }
     others.iter().for_each(|it| end(&mut cluster, fault, *it));
     recover(&mut cluster);
 }

@@ -107,6 +107,7 @@ explanation. All errors are reported together, one sentence each.
   "limits.inflight_response_bytes" (list "1MiB" "1TiB")
   "limits.queue_bytes" (list "2MiB" "1TiB")
   "limits.schema_bytes" (list "16MiB" "1TiB")
+  "admin.late_commit_window" (list "0s" "2min")
   "drain.linger" (list "0s" "10min")
   "drain.timeout" (list "1s" "10min")
 -}}

@@ -6,13 +6,14 @@
 use actix_web::http::Method;
 use sluice_auth::NotIdentified;
 use sluice_auth::audit::AuditedAction;
+use sluice_cluster::group_move::{GroupMover, MoveError};
 use sluice_cluster::operations::{
-    AtOwner, Call, CallError, CodedError, Effect, Operations, OperatorSeek, PeerCall, Poll,
-    PollOptions, PollSummary, Polled, QueueCommand, RequestStep, ask_living_nodes,
+    Applied, AtOwner, Call, CallError, CodedError, Effect, Operations, OperatorSeek, PeerCall,
+    Poll, PollOptions, PollSummary, Polled, QueueCommand, RequestStep, ask_living_nodes,
 };
 use sluice_cluster::ownership;
 use sluice_raft::Node;
-use sluice_types::NodeName;
+use sluice_types::{GroupId, NodeName};
 
 use super::at_owner::conclude;
 use crate::error::{Code, Problem, kafka_timeout};
@@ -33,6 +34,18 @@ impl AppState {
 }
 
 impl RequestContext {
+    pub fn group_mover<'a>(&'a self, group: &'a GroupId) -> GroupMover<'a, PeerClient> {
+        GroupMover {
+            group,
+            call: self.call(),
+            admin: self.admin(),
+            operations: self.state().operations(),
+            registry: self.state().monitor.registry(),
+            identity: &self.state().identity,
+            late_commit_window: self.state().config.admin.late_commit_window,
+        }
+    }
+
     /// Serves [`Operations::poll`] for this request, and records it for operators.
     ///
     /// # Errors
@@ -198,6 +211,16 @@ impl From<CallError> for Problem {
                 )
             },
         }
+    }
+}
+
+impl MoveError for Problem {
+    fn group_has_members(detail: String) -> Self {
+        Self::new(Code::GroupHasMembers, detail)
+    }
+
+    fn applied(&self) -> Applied {
+        self.code.applied()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Handles the callbacks of librdkafka. They make no decisions and only post events.
 
 use std::collections::VecDeque;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -63,6 +63,7 @@ pub(crate) struct CallbackContext {
     pub(super) lost_commits: AtomicU64,
     /// From when the consumer counts as disconnected, unless a broker responds.
     pub(super) disconnected_at: Mutex<Option<Instant>>,
+    pub(super) commit_permit: OnceLock<Weak<dyn Fn() -> bool + Send + Sync>>,
     first_coordinator: OnceLock<i32>,
     pub(super) has_changed_coordinator: AtomicBool,
     refused_logins: RefusedLogins,
@@ -76,6 +77,11 @@ impl CallbackContext {
             disconnected_at: Mutex::new(Some(Instant::now() + FIRST_RESPONSE_TIME)),
             ..Self::default()
         }
+    }
+
+    pub(super) fn may_commit(&self) -> bool {
+        let permit = self.commit_permit.get();
+        permit.is_none_or(|it| it.upgrade().is_some_and(|permit| permit()))
     }
 
     /// Takes the next rebalance or error that a callback has posted.

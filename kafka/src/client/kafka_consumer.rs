@@ -4,6 +4,7 @@
 //! others return at once.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -81,6 +82,7 @@ impl KafkaConsumer {
             consumer.set_nonempty_callback(wake.clone());
         };
         let consumer = ffi::create_observed(config, CallbackContext::new, set_wake)?;
+        ffi::guard_commits(consumer.client());
         let records = RecordQueue::new(consumer.shared())
             .ok_or_else(|| Error::Internal("kafka settings: no group.id".to_owned()))?;
         let commits = CommitQueue::new(consumer.shared(), Box::new(wake));
@@ -200,8 +202,8 @@ impl KafkaConsumer {
     }
 
     /// Sets how many records of a partition [`poll`](Self::poll) returns in a row.
-    pub(crate) fn set_turn_length(&self, records: usize) {
-        self.parts.records.set_turn_length(records);
+    pub(crate) fn set_quantum(&self, records: usize) {
+        self.parts.records.set_quantum(records);
     }
 
     /// Returns whether this consumer waits for memory before it can read the next batch.
@@ -398,6 +400,12 @@ impl KafkaConsumer {
             .commits
             .commit(&list, number)
             .map_err(code_to_error)
+    }
+
+    /// Lets librdkafka send or repeat a commit only while `permit` exists and returns true.
+    pub(crate) fn require_commit_permit(&self, permit: Weak<dyn Fn() -> bool + Send + Sync>) {
+        let context = self.consumer().context();
+        context.commit_permit.get_or_init(|| permit);
     }
 
     /// Returns whether a commit has got no response, so that it may still reach the coordinator.

@@ -31,7 +31,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a manually assigned session needs instead of Kafka's fencing.
 pub struct ManualCommits {
     /// A function that returns whether a commit may be sent now.
-    pub permit: Box<dyn Fn() -> bool + Send + Sync>,
+    pub permit: Arc<dyn Fn() -> bool + Send + Sync>,
     pub lost: Arc<LostCommits>,
 }
 
@@ -89,6 +89,9 @@ impl GroupConnection {
         creation_stamp: CreationStamp,
         manual: Option<ManualCommits>,
     ) -> Self {
+        if let Some(manual) = &manual {
+            consumer.require_commit_permit(Arc::downgrade(&manual.permit));
+        }
         Self {
             consumer,
             creation_stamp,

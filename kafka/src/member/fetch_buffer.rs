@@ -266,15 +266,15 @@ impl FetchBuffer {
 
     /// Passes records to `visit`, first the buffered ones, then those of the Kafka consumer. It
     /// stops when `visit` wants no more or no record is left. Records that `visit` does not take
-    /// stay in the buffer. A turn of a partition has up to `turn_length` records.
+    /// stay in the buffer. A turn of a partition has up to `quantum` records.
     pub fn drain(
         &mut self,
         consumer: &KafkaConsumer,
         state: &mut SubscriptionState,
-        turn_length: usize,
+        quantum: usize,
         visit: impl FnMut(&RecordRef<'_>) -> DrainControl,
     ) -> FetchSummary {
-        self.drain_with_limit(consumer, state, turn_length, (usize::MAX, u64::MAX), visit)
+        self.drain_with_limit(consumer, state, quantum, (usize::MAX, u64::MAX), visit)
     }
 
     /// Passes records to `visit` as [`drain`](Self::drain) does, but stops when the buffer has
@@ -283,15 +283,15 @@ impl FetchBuffer {
         &mut self,
         consumer: &KafkaConsumer,
         state: &mut SubscriptionState,
-        turn_length: usize,
+        quantum: usize,
         limit: (usize, u64),
         mut visit: impl FnMut(&RecordRef<'_>) -> DrainControl,
     ) -> FetchSummary {
         let mut summary = FetchSummary::default();
-        consumer.set_turn_length(turn_length);
+        consumer.set_quantum(quantum);
         let mut skipped_in_a_row = 0;
         while skipped_in_a_row < self.partitions.len() {
-            match self.drain_turn(state, turn_length, &mut visit) {
+            match self.drain_quantum(state, quantum, &mut visit) {
                 DrainControl::Take | DrainControl::Discard => skipped_in_a_row = 0,
                 DrainControl::SkipPartition => skipped_in_a_row += 1,
                 DrainControl::TakeLast | DrainControl::Stop => {
@@ -329,12 +329,12 @@ impl FetchBuffer {
         summary
     }
 
-    /// Passes up to `turn_length` records of the first buffered partition to `visit`, and returns its
+    /// Passes up to `quantum` records of the first buffered partition to `visit`, and returns its
     /// last decision. The partition then goes last, unless `visit` has stopped at once.
-    pub(super) fn drain_turn(
+    pub(super) fn drain_quantum(
         &mut self,
         state: &mut SubscriptionState,
-        turn_length: usize,
+        quantum: usize,
         visit: &mut impl FnMut(&RecordRef<'_>) -> DrainControl,
     ) -> DrainControl {
         let Some(buffer) = self.partitions.front_mut() else {
@@ -342,7 +342,7 @@ impl FetchBuffer {
         };
         let (mut control, mut taken) = (DrainControl::Take, 0);
         while matches!(control, DrainControl::Take | DrainControl::Discard)
-            && taken < turn_length
+            && taken < quantum
             && let Some(buffered) = buffer.records.front()
         {
             let record = buffered.as_record_ref(&buffer.topic_partition);

@@ -329,7 +329,7 @@ impl Model {
             DrainControl::Take
         };
         for _ in 0..max_records {
-            (self.member.fetch_buffer).drain_turn(&mut self.member.state, 1, &mut take);
+            (self.member.fetch_buffer).drain_quantum(&mut self.member.state, 1, &mut take);
         }
     }
 

@@ -112,12 +112,12 @@ impl Converter {
         while job.convert_next()? {}
         self.inline = std::mem::replace(&mut job.allowance, Allowance::POOLED);
         while job.next < job.records.len() {
-            let turn = work::on_pool(self.memory.added.principal(), move || {
+            let converting = work::on_pool(self.memory.added.principal(), move || {
                 let started_at = Instant::now();
                 while job.convert_next()? && started_at.elapsed() < TURN_TIME {}
                 Ok::<_, Error>(job)
             });
-            let ended = Box::pin(timeout_at(self.deadline.instant(), turn)).await;
+            let ended = Box::pin(timeout_at(self.deadline.instant(), converting)).await;
             job = ended.map_err(|_| Error::LimitReached(Limit::Conversions))???;
         }
         self.memory.added.merge(&mut job.memory.added);

@@ -151,6 +151,6 @@ async fn move_group(client: &Client, args: &MoveArgs) -> Result<(), Failure> {
     }
     let why = moved["error"].as_str();
     let why = why.unwrap_or("The group has moved on meanwhile.");
-    let message = format!("Not all partitions were moved. {why}");
+    let message = format!("The move is not confirmed for all partitions. {why}");
     Err(Failure::new(EXIT_REFUSED, message))
 }

@@ -39,7 +39,7 @@ impl Engine {
     pub(crate) fn lease(&mut self, wanted: Wanted) -> Vec<Message> {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         while messages.len() < wanted.messages {
-            let classes = (0..CLASSES).map(|step| (self.turn + step) % CLASSES);
+            let classes = (0..CLASSES).map(|step| (self.next_class + step) % CLASSES);
             let mut classes = classes.filter(|class| wanted.takes_retries || class + 1 < CLASSES);
             let first = |class: usize| Some((class, self.indexes.ready[class].loaded.first()?.1));
             let Some((class, id)) = classes.find_map(first) else {
@@ -72,7 +72,7 @@ impl Engine {
                 postponements: entry.postponements,
             });
             self.put(id, Some(entry));
-            self.turn = class + 1;
+            self.next_class = class + 1;
         }
         messages
     }
@@ -274,7 +274,7 @@ impl Engine {
             &indexes.timers,
             &indexes.delayed,
             &indexes.to_copy,
-            &indexes.letters,
+            &indexes.dead_letters,
         ];
         let messages = messages.into_iter().filter_map(|it| Some(it.first()?.0));
         let page = indexes.pages.first().map(|it| it.0.0);

@@ -67,7 +67,7 @@ struct Indexes {
     /// The message that holds each line.
     heads: BTreeMap<u64, Id>,
     to_copy: BTreeSet<(i64, Id)>,
-    letters: BTreeSet<(i64, Id)>,
+    dead_letters: BTreeSet<(i64, Id)>,
     /// The messages that could move to a page.
     pageable: BTreeSet<Id>,
     /// The pages by their first message.
@@ -100,7 +100,7 @@ pub(crate) struct Engine {
     ahead_of_wall: Option<i64>,
     next_rank: i64,
     /// The class whose turn it is.
-    turn: usize,
+    next_class: usize,
     /// The latest actions, so that a repeated one is confirmed again.
     recent: VecDeque<(Receipt, Discriminant<Action>)>,
     /// The keys of copies and pages that are not needed once the next frame is written.
@@ -148,7 +148,7 @@ impl Engine {
             now,
             ahead_of_wall: None,
             next_rank,
-            turn: 0,
+            next_class: 0,
             recent: VecDeque::new(),
             garbage: Vec::new(),
             changes: Vec::new(),
@@ -363,7 +363,7 @@ impl Engine {
     /// Returns whether the queue delivers the messages of a source.
     fn is_active(&self, source: u32) -> bool {
         let source = &self.state.sources[source as usize];
-        source.has_letters || self.spec.topics.contains(&source.at.topic)
+        source.has_dead_letters || self.spec.topics.contains(&source.at.topic)
     }
 
     /// Adds a message to the indexes, or takes it out.
@@ -392,7 +392,7 @@ impl Engine {
         }
         match entry.stage {
             Stage::Ready if is_active => {
-                let is_redriven = self.state.sources[id.source as usize].has_letters;
+                let is_redriven = self.state.sources[id.source as usize].has_dead_letters;
                 let ready = &mut indexes.ready[match (entry.deliveries, entry.postponements) {
                     (0, 0) => usize::from(is_redriven || entry.copy.is_some()),
                     _ => 2,
@@ -407,7 +407,7 @@ impl Engine {
             }
             Stage::Ready => {}
             Stage::Rejected | Stage::Exhausted => {
-                set(&mut indexes.letters, (entry.retry_at, id), adds)
+                set(&mut indexes.dead_letters, (entry.retry_at, id), adds)
             }
             Stage::Delayed => set(&mut indexes.delayed, (entry.due, id), adds),
             _ => set(&mut indexes.timers, (entry.due, id), adds),

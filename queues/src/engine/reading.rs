@@ -46,7 +46,7 @@ impl Engine {
         for (source, view) in self.state.sources.iter().zip(&mut self.views).rev() {
             let is_other_topic = |id| *ids.entry(&source.at.topic).or_insert(id) != id;
             view.is_replaced = source.topic_id.is_some_and(is_other_topic)
-                | !partitions.insert((&source.at, source.has_letters));
+                | !partitions.insert((&source.at, source.has_dead_letters));
             view.end = view.end.max(source.next);
         }
     }
@@ -54,23 +54,23 @@ impl Engine {
     /// Returns the sources for the partitions of the queue's topics, or of that for dead letters.
     pub(super) fn current_sources(
         &self,
-        letters: bool,
+        dead_letters: bool,
     ) -> impl Iterator<Item = (u32, &Source, &View)> {
         let all = (0..).zip(&self.state.sources).zip(&self.views);
         all.map(|((index, source), view)| (index, source, view))
             .filter(move |(_, source, view)| {
-                let is_used = match letters {
+                let is_used = match dead_letters {
                     true => source.at.topic == self.spec.dead_letter_topic,
                     false => self.spec.topics.contains(&source.at.topic),
                 };
-                is_used && source.has_letters == letters && !view.is_replaced
+                is_used && source.has_dead_letters == dead_letters && !view.is_replaced
             })
     }
 
     /// Returns the existing partitions that [`current_sources`](Self::current_sources) selects, each
     /// with the identifier of its next message.
-    pub(crate) fn positions(&self, letters: bool) -> PartitionMap<Id> {
-        let existing = self.current_sources(letters).filter(|it| it.2.exists);
+    pub(crate) fn positions(&self, dead_letters: bool) -> PartitionMap<Id> {
+        let existing = self.current_sources(dead_letters).filter(|it| it.2.exists);
         existing
             .map(|(source, it, _)| {
                 (
@@ -116,12 +116,14 @@ impl Engine {
         let known: PartitionMap<u32> = known.map(|(index, it, _)| (it.at.clone(), index)).collect();
         let (count, mut is_complete) = (self.state.sources.len(), true);
         for (topic, partitions) in found.topics() {
-            let has_letters = *topic == self.spec.dead_letter_topic;
-            let is_new = !has_letters && !self.state.started.contains(topic);
+            let has_dead_letters = *topic == self.spec.dead_letter_topic;
+            let is_new = !has_dead_letters && !self.state.started.contains(topic);
             let starts_at_end = is_new && self.spec.start == QueueStart::Latest;
             let has_all = partitions.values().all(|it| it.offsets.is_some());
-            is_complete &= has_all || has_letters;
-            if (starts_at_end && !has_all) || !(has_letters || self.spec.topics.contains(topic)) {
+            is_complete &= has_all || has_dead_letters;
+            if (starts_at_end && !has_all)
+                || !(has_dead_letters || self.spec.topics.contains(topic))
+            {
                 continue;
             }
             self.needs_snapshot |= is_new && self.state.started.insert(topic.clone());
@@ -142,7 +144,7 @@ impl Engine {
                     self.state.sources.push(Source {
                         at,
                         topic_id,
-                        has_letters,
+                        has_dead_letters,
                         next,
                         skipped,
                     });
@@ -196,7 +198,7 @@ impl Engine {
         (view.first, view.end) = (offsets.start, view.end.max(offsets.end));
         let deleted = (offsets.start - source.next).max(0) as u64;
         let lost = deleted - source.skipped.range(..offsets.start).count() as u64;
-        if lost > 0 && !source.has_letters {
+        if lost > 0 && !source.has_dead_letters {
             self.change(Change::Lost(lost, self.now));
         }
         let source = &mut self.state.sources[index as usize];
@@ -353,7 +355,7 @@ impl Engine {
 
     /// Returns the dead letters that are left, by source. If `begins_redrive` and the last redrive is
     /// complete, the next one ends where they end now, so it ends even if they fail again at once.
-    pub(crate) fn letter_ranges(
+    pub(crate) fn dead_letter_ranges(
         &mut self,
         begins_redrive: bool,
     ) -> Vec<(u32, TopicPartition, Range<i64>)> {
@@ -378,7 +380,7 @@ impl Engine {
     }
 
     /// Returns the identifier of a record that the topic for dead letters has.
-    pub(crate) fn identify_letter(&self, at: &TopicPartition, offset: i64) -> Option<Id> {
+    pub(crate) fn identify_dead_letter(&self, at: &TopicPartition, offset: i64) -> Option<Id> {
         let (source, _, view) = self.current_sources(true).find(|it| it.1.at == *at)?;
         (view.first..view.end)
             .contains(&offset)

@@ -17,9 +17,9 @@ impl Engine {
     }
 
     /// Returns how many offsets of the topics, or of that for dead letters, were not read.
-    pub(super) fn unread(&self, letters: bool, with_missing: bool) -> u64 {
+    pub(super) fn unread(&self, dead_letters: bool, with_missing: bool) -> u64 {
         let existing = self
-            .current_sources(letters)
+            .current_sources(dead_letters)
             .filter(|it| it.2.exists || with_missing);
         let unread =
             existing.map(|(_, it, view)| (view.end - it.next - it.skipped.len() as i64).max(0));
@@ -42,7 +42,7 @@ impl Engine {
         {
             match entry.stage {
                 Stage::Delayed | Stage::Retry if entry.due > self.now + 1 => status.delayed += 1,
-                Stage::Rejected | Stage::Exhausted => status.unwritten_letters += 1,
+                Stage::Rejected | Stage::Exhausted => status.unwritten_dead_letters += 1,
                 _ => depth += 1,
             }
             if entry.is_held() {

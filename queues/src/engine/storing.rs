@@ -45,7 +45,7 @@ impl Engine {
             &self.state.sources[source as usize],
             &self.views[source as usize],
         );
-        (found.at.clone(), found.has_letters, !view.is_replaced)
+        (found.at.clone(), found.has_dead_letters, !view.is_replaced)
     }
 
     /// Returns whether the record of a message has no copy, and the last survey has not found its topic.
@@ -70,7 +70,8 @@ impl Engine {
             has_workers || (is_deleted && self.locate(*id).0 != Location::Copies)
         };
         let share = self.limits.records / 8;
-        let classes = (0..CLASSES).map(|step| &self.indexes.ready[(self.turn + step) % CLASSES]);
+        let classes =
+            (0..CLASSES).map(|step| &self.indexes.ready[(self.next_class + step) % CLASSES]);
         let with_capacity =
             classes.filter(|it| it.loaded.len() < PREFETCH && it.loaded_bytes <= share);
         let mut with_capacity = with_capacity.filter(|_| !self.is_backed_up());
@@ -107,7 +108,7 @@ impl Engine {
         if self.cache.contains_key(&id) || self.locate(id).0 != from {
             return;
         }
-        let is_redriven = self.state.sources[id.source as usize].has_letters;
+        let is_redriven = self.state.sources[id.source as usize].has_dead_letters;
         match record {
             // Its workers need not have the right to read a topic that was taken out.
             Some(record)
@@ -197,17 +198,22 @@ impl Engine {
 
     /// Returns the dead letters to write now. One that has failed is written alone, because Kafka
     /// refuses a batch as a whole.
-    pub(crate) fn due_letters(&self) -> Vec<Id> {
-        let letters = &self.indexes.letters;
+    pub(crate) fn due_dead_letters(&self) -> Vec<Id> {
+        let dead_letters = &self.indexes.dead_letters;
         let new = Vec::from_iter(
-            letters
+            dead_letters
                 .iter()
                 .take_while(|it| it.0 == 0)
                 .take(MAX_BATCH)
                 .map(|it| it.1),
         );
         match new.is_empty() {
-            true => Vec::from_iter(letters.first().filter(|it| it.0 <= self.now).map(|it| it.1)),
+            true => Vec::from_iter(
+                dead_letters
+                    .first()
+                    .filter(|it| it.0 <= self.now)
+                    .map(|it| it.1),
+            ),
             false => new,
         }
     }
@@ -217,9 +223,9 @@ impl Engine {
     }
 
     /// Ends a message whose dead letter has this identifier.
-    pub(crate) fn letter_written(&mut self, id: Id, letter: Id) {
-        let view = &mut self.views[letter.source as usize];
-        view.end = view.end.max(letter.offset + 1);
+    pub(crate) fn dead_letter_written(&mut self, id: Id, dead_letter: Id) {
+        let view = &mut self.views[dead_letter.source as usize];
+        view.end = view.end.max(dead_letter.offset + 1);
         self.remove(id);
     }
 

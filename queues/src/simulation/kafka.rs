@@ -22,7 +22,7 @@ use crate::storage::Surveyed;
 use crate::{SharedClock, Storage, add_delay_header};
 
 pub(super) const TOPIC: &str = "jobs";
-pub(super) const LETTERS: &str = "letters";
+pub(super) const DEAD_LETTERS: &str = "dead_letters";
 const LOG: &str = "log";
 
 pub(super) fn partition(topic: &str, number: i32) -> TopicPartition {
@@ -66,7 +66,7 @@ pub(super) struct Broker {
 
 impl Default for Broker {
     fn default() -> Self {
-        let all = [TOPIC, LETTERS, LOG]
+        let all = [TOPIC, DEAD_LETTERS, LOG]
             .into_iter()
             .flat_map(|it| [partition(it, 0), partition(it, 1)]);
         Self {
@@ -143,10 +143,10 @@ impl Broker {
         log.offsets.start = log.offsets.start.max(before);
     }
 
-    pub(super) fn letters(&self) -> Vec<Record> {
+    pub(super) fn dead_letters(&self) -> Vec<Record> {
         let logs = self.logs.lock();
         (0..2)
-            .flat_map(|it| logs[&partition(LETTERS, it)].read(0..i64::MAX))
+            .flat_map(|it| logs[&partition(DEAD_LETTERS, it)].read(0..i64::MAX))
             .collect()
     }
 
@@ -229,7 +229,7 @@ impl Storage for Connection {
         self.travel().await
     }
 
-    async fn prepare_letters(&self, _: &QueueSpec, _: u64) -> Result<(), Error> {
+    async fn prepare_dead_letters(&self, _: &QueueSpec, _: u64) -> Result<(), Error> {
         self.travel().await
     }
 

@@ -17,7 +17,7 @@ use sluice_types::{IsolationLevel, Offset, QueueOrder, QueueSpec, QueueStart};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-use self::kafka::{Broker, Connection, LETTERS, OwnerClock, TOPIC, partition};
+use self::kafka::{Broker, Connection, DEAD_LETTERS, OwnerClock, TOPIC, partition};
 use self::model::Model;
 use crate::{Action, Cancelled, Error, Memory, Metrics, Outcome, Queue, QueueParts, Receive};
 
@@ -49,7 +49,7 @@ impl World {
             start: QueueStart::Earliest,
             isolation_level: IsolationLevel::ReadCommitted,
             max_deliveries: 3.try_into().unwrap(),
-            dead_letter_topic: LETTERS.parse().unwrap(),
+            dead_letter_topic: DEAD_LETTERS.parse().unwrap(),
             push: None,
         };
         Arc::new(Self {
@@ -275,20 +275,20 @@ async fn simulate() -> Result<(), String> {
     for _ in 0..200 {
         sleep(ms(1_000)).await;
         let status = world.any_owner().await.status();
-        let is_empty =
-            status.depth == Some(0) && status.delayed + status.unwritten_letters + status.lost == 0;
+        let is_empty = status.depth == Some(0)
+            && status.delayed + status.unwritten_dead_letters + status.lost == 0;
         if is_empty
             && world
                 .model
                 .lock()
-                .check_end(&world.broker.letters())
+                .check_end(&world.broker.dead_letters())
                 .is_ok()
         {
             return Ok(());
         }
     }
     let status = world.any_owner().await.status();
-    world.model.lock().check_end(&world.broker.letters())?;
+    world.model.lock().check_end(&world.broker.dead_letters())?;
     Err(format!("the queue is not empty: {status:?}"))
 }
 
@@ -513,7 +513,7 @@ fn an_acknowledgement_expires_without_a_receipt_of_its_message_or_after_the_dead
         world.receive(ms(5_000)).await.unwrap();
         let last = world.receive(ms(5_000)).await.unwrap();
         assert_eq!(ack(last.receipt).await, Ok(vec![Outcome::Expired]));
-        assert_eq!(world.broker.letters().len(), 1);
+        assert_eq!(world.broker.dead_letters().len(), 1);
     });
 }
 

@@ -182,10 +182,10 @@ impl Model {
     }
 
     /// Checks that nothing was broken, and that every message is done or a dead letter with a cause.
-    pub(super) fn check_end(&self, letters: &[Record]) -> Result<(), String> {
+    pub(super) fn check_end(&self, dead_letters: &[Record]) -> Result<(), String> {
         self.violation.clone().map_or(Ok(()), Err)?;
-        let number = |letter: &Record, name: &str| {
-            let found = letter
+        let number = |dead_letter: &Record, name: &str| {
+            let found = dead_letter
                 .headers
                 .iter()
                 .find(|it| it.name == name.as_bytes())
@@ -195,7 +195,7 @@ impl Model {
                 .parse::<i64>()
                 .unwrap()
         };
-        let dead = letters.iter().map(|it| {
+        let dead = dead_letters.iter().map(|it| {
             (
                 number(it, "sluice-partition") as i32,
                 number(it, "sluice-offset"),

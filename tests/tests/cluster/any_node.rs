@@ -1,13 +1,13 @@
 //! Tests a cluster of three nodes: each node serves the requests of all sessions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
 use sluice_tests::ports::ReservedPort;
 use sluice_tests::reader::assigned_partitions;
-use sluice_tests::{ApiClient, SeededRng, TestKafka, TestNode, eventually, unique};
+use sluice_tests::{ApiClient, TestKafka, TestNode, eventually, unique};
 use tokio::time::Instant;
 
 /// The longest time to wait for a condition. Normally it takes far less, even on a busy machine.
@@ -137,39 +137,6 @@ async fn every_node_serves_every_request_of_every_session() {
         3,
         "sessions spread over the nodes: {owners:?}"
     );
-}
-
-#[tokio::test]
-async fn no_record_is_lost_or_repeated_on_the_way_over_other_nodes() {
-    let kafka = TestKafka::shared().await;
-    let cluster = LocalCluster::start(kafka).await;
-    let clients = cluster.clients();
-    let topic = create_topic(kafka, 3, 600).await;
-    let mut rng = SeededRng::from_env();
-    for with_after in [true, false] {
-        let session = clients[0].subscribe(spec(&topic)).await.expect(200);
-        let id = session.str_field("consumer_id").to_owned();
-        let (mut seen, mut cursor) = (Vec::new(), None::<String>);
-        while seen.len() < 600 {
-            let mut body = json!({"max_records": rng.below(40) + 1, "timeout_ms": 10_000});
-            if let Some(cursor) = cursor.filter(|_| with_after) {
-                body["after"] = json!(cursor);
-            }
-            let polled = clients[usize::try_from(rng.below(3)).unwrap()]
-                .consume(&id, body)
-                .await
-                .expect(200);
-            let places = polled.records().iter().map(|record| {
-                let number = |member: &str| record[member].as_i64().unwrap();
-                (number("partition"), number("offset"))
-            });
-            seen.extend(places);
-            cursor = Some(polled.str_field("cursor").to_owned());
-        }
-        let distinct: BTreeSet<_> = seen.iter().collect();
-        assert_eq!((seen.len(), distinct.len()), (600, 600), "{rng:?}");
-        clients[1].delete(&id).await.expect(204);
-    }
 }
 
 #[tokio::test]

@@ -51,6 +51,7 @@ async fn end_and_restart(node: &TestNode, stop_kind: StopKind) {
 }
 
 #[tokio::test]
+#[ignore = "the simulation covers it: make soak"]
 async fn a_node_that_is_stopped_leaves_exact_positions_to_its_next_run() {
     let kafka = TestKafka::shared().await;
     let node = start(kafka).await;
@@ -75,6 +76,7 @@ async fn a_node_that_is_stopped_leaves_exact_positions_to_its_next_run() {
 }
 
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn a_poll_with_the_cursor_from_before_the_restart_repeats_what_was_not_confirmed() {
     let kafka = TestKafka::shared().await;
     let node = start(kafka).await;
@@ -176,6 +178,8 @@ async fn a_node_that_waits_for_peers_notices_when_they_are_removed_from_its_conf
         .start()
         .await;
     node.wait_for_log("waiting for other nodes").await;
+    let ready = node.client().call(Method::GET, "/readyz", ()).await;
+    ready.expect_problem(503, "no_quorum");
     fs::write(node.folder().join("sluice.toml"), peers(r#""localhost:1""#)).unwrap();
     wait_until_ready(&node).await;
 }

@@ -128,6 +128,7 @@ async fn a_stopping_node_commits_acknowledged_records_and_not_the_latest_respons
 }
 
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn a_member_elsewhere_gets_the_partitions_of_a_node_that_ends() {
     let kafka = TestKafka::shared().await;
     let (node, other) = (start(kafka).await, TestNode::shared().await);
@@ -236,6 +237,7 @@ async fn check_exit_without_kafka(stop_kafka: impl Fn(&TestKafka)) {
 }
 
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn an_idle_node_ends_at_once() {
     let kafka = TestKafka::shared().await;
     let node = start(kafka).await;

@@ -90,6 +90,12 @@ async fn a_node_whose_volume_is_nearly_full_is_not_ready_and_serves_all_the_same
     let problem = refused.expect_problem(503, "volume_nearly_full");
     assert_eq!(problem["needed_bytes"], 1_u64 << 50);
     assert!(problem["free_bytes"].as_u64() < Some(1 << 50));
+    eventually(DEADLINE, "there is an alert", async || {
+        let listed = node.admin().call(Method::GET, "/api/alerts", ()).await;
+        let kind = r#""kind":"volume_nearly_full""#;
+        listed.expect(200).text.contains(kind)
+    })
+    .await;
     client
         .position("unknown")
         .await

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sluice_tests::kafka::{ApiKey, RewritingProxy, TestRecord};
 use sluice_tests::{
     AccessFile, ApiClient, ApiResponse, ApiResult, EventReader, NativeMember, TestCluster,
-    TestKafka, TestQueue, eventually, unique,
+    TestKafka, TestNode, TestQueue, eventually, unique,
 };
 
 use super::{DEADLINE, node, topic};
@@ -178,19 +178,17 @@ async fn a_manually_assigned_session_is_moved_unless_it_shares_its_partition() {
 #[tokio::test]
 async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     let proxy = RewritingProxy::start(TestKafka::shared().await.bootstrap()).unwrap();
-    let cluster = TestCluster::builder(&proxy.bootstrap()).start().await;
+    let cluster = TestCluster::builder(&proxy.bootstrap());
+    let window = "SLUICE_ADMIN__LATE_COMMIT_WINDOW";
+    let cluster = cluster.env(window, "2min").start().await;
     let client = cluster.client(0);
-    let lose_commit = |group: &Group| {
-        let late = proxy.hold_request(ApiKey::OffsetCommit, &group.id);
-        late.reset_client();
-        late
-    };
 
     let mut group = Group::new().await;
     let id = group.subscribe(&client, json!({})).await;
     let assignment = json!({"topics": {&group.topic: [0]}});
     client.assign(&id, assignment).await.expect(200);
-    let late = lose_commit(&group);
+    let late = proxy.hold_request(ApiKey::OffsetCommit, &group.id);
+    late.reset_client();
     let commit = json!({"offsets": group.at(10)});
     client.commit(&id, commit).await.expect(200);
     let other = (cluster.owner(&id).await.unwrap() + 1) % 3;
@@ -205,10 +203,31 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     group.id = unique("g");
     let create = json!({"offsets": group.at(0), "create": true});
     group.seek(create).await.expect(200);
-    let _late = lose_commit(&group);
-    assert_eq!(group.move_to(None, 8).await, "moved");
+    let stalled = proxy.hold_request(ApiKey::OffsetCommit, &group.id);
+    let second = Group {
+        admin: cluster.node((other + 1) % 3).admin(),
+        id: group.id.clone(),
+        topic: group.topic.clone(),
+    };
+    let overtaking = async {
+        stalled.wait_until_held().await;
+        assert_eq!(second.move_to(None, 6).await, "unknown");
+        stalled.reset_client();
+    };
+    assert_eq!(tokio::join!(group.move_to(None, 8), overtaking).0, "moved");
     group.admin = cluster.node((other + 1) % 3).admin();
     assert_eq!(group.move_to(None, 2).await, "unknown");
+
+    // Only this node knows of that commit.
+    cluster.kill(other).await;
+    cluster.leader().await;
+    assert_eq!(group.move_to(None, 3).await, "unknown");
+    cluster.restart(other).await;
+    assert_eq!(group.move_to(None, 4).await, "unknown");
+    let without_volume = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let without_volume = without_volume.env(window, "2min").start().await;
+    group.admin = without_volume.admin();
+    assert_eq!(group.move_to(None, 5).await, "unknown");
 }
 
 #[tokio::test]

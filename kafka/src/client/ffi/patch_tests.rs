@@ -3,7 +3,7 @@
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext};
 use rdkafka::mocking::{MockCluster, MockCoordinator};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
@@ -139,6 +139,31 @@ fn a_late_fetch_response_does_not_skip_dropped_records() {
     drop(other_queue);
 
     (950..=1000).for_each(|offset| assert_eq!(next(&queue).offset(), offset));
+}
+
+#[test]
+fn a_consumer_reads_its_offsets_at_a_new_coordinator() {
+    let cluster = MockCluster::new(2).unwrap();
+    cluster.create_topic(TOPIC, 1, 2).unwrap();
+    let group = || MockCoordinator::Group("billing".to_owned());
+    cluster.coordinator(group(), 1).unwrap();
+    let consumer: BaseConsumer = config_for(&cluster)
+        .set("group.id", "billing")
+        .create()
+        .unwrap();
+    let mut list = TopicPartitionList::new();
+    (list.add_partition_offset(TOPIC, 0, Offset::Offset(7))).unwrap();
+    consumer.commit(&list, CommitMode::Sync).unwrap();
+
+    cluster.coordinator(group(), 2).unwrap();
+    let started = Instant::now();
+    let read = loop {
+        match consumer.committed_offsets(list.clone(), TIMEOUT) {
+            Ok(read) => break read,
+            Err(error) => assert!(started.elapsed() < TIMEOUT, "{error}"),
+        }
+    };
+    assert_eq!(read.elements()[0].offset(), Offset::Offset(7));
 }
 
 #[test]

@@ -51,9 +51,9 @@ impl<C: ConsumerContext> RecordQueue<C> {
     }
 
     /// Sets how many records of a partition come in a row. At first, that is one.
-    pub(crate) fn set_turn_length(&self, records: usize) {
+    pub(crate) fn set_quantum(&self, records: usize) {
         // SAFETY: the queue belongs to `self`, and is open.
-        unsafe { sluice_set_turn_length(self.queue, records.try_into().unwrap_or(c_int::MAX)) }
+        unsafe { sluice_set_quantum(self.queue, records.try_into().unwrap_or(c_int::MAX)) }
     }
 
     /// Returns whether this consumer waits for memory before it can read the next batch.
@@ -232,7 +232,7 @@ unsafe extern "C" {
     fn sluice_limit_memory(bytes: i64);
     fn sluice_open(queue: *mut sys::rd_kafka_queue_t);
     fn sluice_close(queue: *mut sys::rd_kafka_queue_t);
-    fn sluice_set_turn_length(queue: *mut sys::rd_kafka_queue_t, records: c_int);
+    fn sluice_set_quantum(queue: *mut sys::rd_kafka_queue_t, records: c_int);
     fn sluice_poll(
         queue: *mut sys::rd_kafka_queue_t,
         timeout_ms: c_int,

@@ -3,16 +3,34 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
+use rdkafka::client::Client;
 use rdkafka::config::FromClientConfigAndContext;
 use rdkafka::{ClientConfig, ClientContext, bindings as sys};
 
 use super::conversion::error_code;
 use crate::Error;
+use crate::client::context::CallbackContext;
 use crate::client::librdkafka_client::{LibrdkafkaClient, RdkafkaClient, RefusedLogins};
 
 unsafe extern "C" {
     /// Added by `22-response-interceptor.patch`.
     fn sluice_intercept_responses(on_response: sys::rd_kafka_interceptor_f_on_response_received_t);
+    /// Added by `25-commit-permit.patch`.
+    fn sluice_guard_commits(
+        client: *mut sys::rd_kafka_t,
+        may_commit: unsafe extern "C" fn(*mut sys::rd_kafka_t) -> c_int,
+    );
+}
+
+/// Makes a new consumer ask its context before each attempt to send a commit.
+pub(crate) fn guard_commits(client: &Client<CallbackContext>) {
+    unsafe extern "C" fn may_commit(client: *mut sys::rd_kafka_t) -> c_int {
+        // SAFETY: rdkafka stores the context as the opaque pointer, and drops it after the client.
+        let context = unsafe { &*sys::rd_kafka_opaque(client).cast::<CallbackContext>() };
+        context.may_commit().into()
+    }
+    // SAFETY: the client is alive, and its threads read the setting only when they have a commit.
+    unsafe { sluice_guard_commits(client.native_ptr(), may_commit) }
 }
 
 /// An observer that is called on librdkafka's threads, before the call that has caused the request

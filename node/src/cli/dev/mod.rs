@@ -204,6 +204,8 @@ async fn run_node(
 /// not configured.
 pub(crate) fn node_options(config: &mut Config, has_embedded_broker: bool) -> Options {
     config.access.anyone_manages_topics = true;
+    // The broker is new, and on this machine.
+    config.admin.late_commit_window = std::time::Duration::ZERO;
     if has_embedded_broker {
         for (name, value) in CONSUMER_PROPERTIES {
             let consumer = &mut config.kafka.consumer.0;

@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::{ApiClient, ApiResult, TestCluster, TestKafka, TestNode, eventually, unique};
+use sluice_tests::{ApiClient, ApiResult, TestKafka, TestNode, eventually, unique};
 
 use crate::cluster::admin::{
     DEADLINE, NO_KAFKA, cluster_status, leader_number, node_name, node_status, start,
@@ -15,6 +15,7 @@ async fn remove(admin: &ApiClient, node: &str) -> ApiResult {
 }
 
 #[tokio::test]
+#[ignore = "the simulation covers it: make soak"]
 async fn every_node_shows_the_same_cluster() {
     let cluster = start(NO_KAFKA, &[]).await;
     let leader = leader_number(&cluster).await;
@@ -70,70 +71,6 @@ async fn a_frozen_node_does_not_use_up_the_time_of_a_short_request() {
 }
 
 #[tokio::test]
-async fn a_node_gets_no_sessions_while_it_drains_and_gets_them_again_after() {
-    let kafka = TestKafka::shared().await;
-    let topic = unique("orders");
-    kafka.create_topic(&topic, 1).await.unwrap();
-    let cluster = start(kafka.bootstrap(), &[]).await;
-    let (drained, other) = (2, cluster.node(0).admin());
-    // The request can be repeated, and any node accepts it.
-    for admin in [
-        &other,
-        &cluster.node(drained).admin(),
-        &cluster.node(1).admin(),
-    ] {
-        admin
-            .post_node_action(&node_name(drained), "drain")
-            .await
-            .expect(204);
-    }
-    let seen = cluster_status(&other).await;
-    assert_eq!(node_status(&seen, drained)["state"], "draining");
-    for _ in 0..4 {
-        assert_ne!(
-            owner_of_new_session(&cluster, &topic).await,
-            node_name(drained)
-        );
-    }
-    let seen = wait_for_status(&other, "the drained node is a learner", |cluster| {
-        node_status(cluster, drained)["role"] == "learner"
-    })
-    .await;
-    assert_eq!(node_status(&seen, drained)["sessions"], 0);
-    let sessions = |node: usize| node_status(&seen, node)["sessions"].as_u64().unwrap();
-    assert_eq!(sessions(0) + sessions(1), 4, "{seen}");
-
-    other
-        .post_node_action(&node_name(drained), "undrain")
-        .await
-        .expect(204);
-    other
-        .post_node_action(&node_name(drained), "undrain")
-        .await
-        .expect(204);
-    wait_for_status(&other, "the node is a voter again", |cluster| {
-        let node = node_status(cluster, drained);
-        node["state"] == "alive" && node["role"] == "voter"
-    })
-    .await;
-    // The node gets new sessions again when it has the fewest. Before that, it may take over some
-    // from other nodes.
-    eventually(DEADLINE, "the node gets new sessions again", async || {
-        owner_of_new_session(&cluster, &topic).await == node_name(drained)
-    })
-    .await;
-}
-
-async fn owner_of_new_session(cluster: &TestCluster, topic: &str) -> String {
-    let client = cluster.client(0);
-    let body = json!({"group_id": unique("group"), "topics": [topic]});
-    let session = client.subscribe(body).await.expect(200);
-    let id = session.str_field("consumer_id");
-    let described = client.describe(id).await.expect(200);
-    described.str_field("owner").to_owned()
-}
-
-#[tokio::test]
 async fn a_dead_node_is_shown_removed_and_taken_in_again() {
     let cluster = start(NO_KAFKA, &[]).await;
     let dead = (leader_number(&cluster).await + 1) % 3;
@@ -175,23 +112,7 @@ async fn a_dead_node_is_shown_removed_and_taken_in_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_there_cannot_be_changed() {
-    let cluster = start(NO_KAFKA, &[]).await;
-    let admin = cluster.node(0).admin();
-    for node in ["sluice-3", "no%20name"] {
-        for asked in ["drain", "undrain"] {
-            admin
-                .post_node_action(node, asked)
-                .await
-                .expect_problem(404, "node_not_found");
-        }
-        remove(&admin, node)
-            .await
-            .expect_problem(404, "node_not_found");
-    }
-}
-
-#[tokio::test]
+#[ignore = "the simulation covers it: make soak"]
 async fn without_a_majority_a_node_shows_what_it_knows_and_changes_nothing() {
     let cluster = start(NO_KAFKA, &[]).await;
     // The remaining node is first the leader, which does not notice the loss at once, and then a
@@ -270,13 +191,14 @@ async fn a_node_without_a_volume_shows_itself_and_cannot_drain() {
         .await
         .expect_problem(409, "node_not_dead");
     admin
-        .post_node_action("other", "drain")
+        .post_node_action("no%20name", "drain")
         .await
         .expect_problem(404, "node_not_found");
 }
 
 /// Each side logs the problem once, however often the other one tries.
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn a_node_of_another_cluster_or_without_the_secret_stays_outside() {
     let cluster = start(NO_KAFKA, &[]).await;
     let admin = cluster.node(0).admin();

@@ -129,6 +129,9 @@ async fn check_nothing_is_decided(loss: MajorityLoss, leader_is_left: bool) {
     let group = newcomer["group_id"].as_str().unwrap();
     assert!(kafka.members(group).await.unwrap().is_empty());
 
+    let admin = cluster.node(left).admin();
+    let drained = admin.post_node_action("sluice-0", "drain").await;
+    drained.expect_problem(503, "no_quorum");
     loss.end(&cluster, left).await;
     let unknown = newcomer["consumer_id"].as_str().unwrap();
     let unknown = client.position(unknown).await;

@@ -134,6 +134,7 @@ async fn a_poll_whose_time_is_over_before_there_is_an_owner_is_empty() {
 
 /// The handover contains the records that were delivered but not committed.
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn a_client_that_comes_back_while_its_session_moves_begins_at_its_commit() {
     let kafka = TestKafka::shared().await;
     let cluster = start_three(kafka).await;

@@ -33,6 +33,11 @@ async fn a_cursor_is_valid_at_the_next_owner() {
         let lost = poll_after(&session, 5, Some(&first.cursor)).await.unwrap();
         assert_eq!(lost.partition_offsets, offsets_from(5, 5));
         let session = move_session(&fixture, &session, &other, is_planned).await;
+        for (up_to, expected) in [(3, 3), (9, 5)] {
+            let part = Commit::CursorUpTo(first.cursor.clone(), fixture.offsets([(0, up_to)]));
+            let committed = session.commit(part, deadline()).await.unwrap();
+            assert_eq!(committed.offsets, fixture.offsets([(0, expected)]));
+        }
         let again = poll_after(&session, 5, Some(&first.cursor)).await.unwrap();
         assert_eq!(
             again.partition_offsets,

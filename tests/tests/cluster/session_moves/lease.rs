@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use sluice_actors::{Commit, EndReason, SessionError, SessionHandle};
 use sluice_tests::eventually;
+use sluice_tests::kafka::{ApiKey, RewritingProxy};
 use tokio::time::timeout;
 
 use super::fixture::{
@@ -91,6 +92,30 @@ async fn an_assigned_session_ends_with_the_lease_without_any_request() {
         matches!(response, Err(SessionError::NotOnThisNode)),
         "{response:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_is_not_repeated_after_the_lease_has_ended() {
+    let fixture = MoveFixture::start(1).await;
+    let proxy = RewritingProxy::start(fixture.kafka.bootstrap()).unwrap();
+    let node = fixture.start_node_at(&proxy.bootstrap());
+    let session = assigned_session(&fixture, &node).await;
+    poll(&session, 5).await.unwrap();
+    let first = proxy.hold_request(ApiKey::OffsetCommit, &fixture.group);
+    let losing = async {
+        first.wait_until_held().await;
+        fixture.registry.set_lease(Duration::ZERO);
+        first.reset_client();
+    };
+    let (committed, ()) = tokio::join!(session.commit(Commit::Delivered, deadline()), losing);
+    committed.unwrap_err();
+    eventually(DEADLINE, "the consumer is closed", async || {
+        node.sessions.claims().is_empty() && node.sessions.closer_backlog() == 0
+    })
+    .await;
+    let topic = fixture.topic.as_str();
+    let committed = fixture.kafka.committed(&fixture.group, topic).await;
+    assert_eq!(committed.unwrap(), [].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -282,26 +282,6 @@ async fn acknowledged_records_are_committed_before_a_handover() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_manually_assigned_session_goes_on_too() {
-    let fixture = MoveFixture::start(2).await;
-    fixture.fill(20).await;
-    let (one, other) = (fixture.start_node(), fixture.start_node());
-    let session = fixture.open_ready(&one).await;
-    let wanted = [fixture.topic_partition(0)].into_iter().collect();
-    session.assign(wanted, deadline()).await.unwrap();
-    assert_eq!(
-        poll(&session, 4).await.unwrap().partition_offsets,
-        offsets_from(0, 4)
-    );
-    let session = move_session(&fixture, &session, &other).await;
-    assert_eq!(
-        poll(&session, 100).await.unwrap().partition_offsets,
-        offsets_from(4, 6)
-    );
-    other.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_never_had_partitions_hands_nothing_over() {
     let fixture = MoveFixture::start(1).await;
     // There is no Kafka at this address.

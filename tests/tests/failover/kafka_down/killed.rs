@@ -152,6 +152,7 @@ async fn a_poll_goes_on_when_the_broker_is_back_in_time() {
 }
 
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn a_commit_without_kafka_is_not_called_done_and_a_later_one_counts() {
     let kafka = TestKafka::start().await;
     let topic = create_topic(&kafka, 20).await;
@@ -272,6 +273,7 @@ async fn a_leader_that_ends_without_kafka_leaves_a_majority_to_the_other_node() 
 }
 
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn without_kafka_many_requests_at_once_all_fail_fast() {
     let node = TestNode::builder().bootstrap("127.0.0.1:1").start().await;
     let client = node.client();

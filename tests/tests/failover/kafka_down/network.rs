@@ -25,6 +25,7 @@ fn proxy(kafka: &TestKafka) -> &FaultProxy {
 }
 
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn broken_connections_are_made_again_without_an_error() {
     let (kafka, node) = start().await;
     let topic = create_topic(&kafka, 0).await;
@@ -51,6 +52,7 @@ async fn broken_connections_are_made_again_without_an_error() {
 }
 
 #[tokio::test]
+#[ignore = "a variant of a faster test: make soak"]
 async fn refused_connections_to_kafka_are_reported_until_they_work_again() {
     let (kafka, node) = start().await;
     let topic = create_topic(&kafka, 20).await;

@@ -79,7 +79,7 @@ impl DeadLetters {
     }
 
     /// Returns the dead letter of a message at `position`. Without its record, a header says so.
-    pub(crate) fn letter(
+    pub(crate) fn record(
         &self,
         to: TopicPartition,
         position: (TopicPartition, i64),
@@ -126,8 +126,8 @@ impl DeadLetters {
         }
     }
 
-    pub(crate) fn has_signed(&self, letter: &Record) -> bool {
-        let last = letter
+    pub(crate) fn has_signed(&self, dead_letter: &Record) -> bool {
+        let last = dead_letter
             .headers
             .iter()
             .last()
@@ -135,8 +135,11 @@ impl DeadLetters {
         let Some(signature) = last.and_then(|it| STANDARD.decode(it.value?).ok()) else {
             return false;
         };
-        let signed = letter.headers.iter().take(letter.headers.len() - 1);
-        let digest = self.digest([&letter.key, &letter.value], signed);
+        let signed = dead_letter
+            .headers
+            .iter()
+            .take(dead_letter.headers.len() - 1);
+        let digest = self.digest([&dead_letter.key, &dead_letter.value], signed);
         hmac::verify(&self.key, digest.as_ref(), &signature).is_ok()
     }
 
@@ -160,7 +163,7 @@ impl DeadLetters {
 
     /// Returns the message of a dead letter that this queue has written, unless it lacks its record.
     /// The message can be an older dead letter itself, so only the last group of headers is removed.
-    pub(crate) fn message(&self, letter: Record) -> Option<Record> {
+    pub(crate) fn message(&self, dead_letter: Record) -> Option<Record> {
         fn get<T: FromStr>(headers: &RecordHeaders, from: usize, name: &str) -> Option<T> {
             let found = headers
                 .iter()
@@ -168,7 +171,7 @@ impl DeadLetters {
                 .find(|it| it.name == name.as_bytes())?;
             str::from_utf8(found.value?).ok()?.parse().ok()
         }
-        let headers = Some(&letter.headers).filter(|_| self.has_signed(&letter))?;
+        let headers = Some(&dead_letter.headers).filter(|_| self.has_signed(&dead_letter))?;
         let starts = headers
             .iter()
             .enumerate()
@@ -184,8 +187,8 @@ impl DeadLetters {
                 .take(own)
                 .map(|it| (it.name, it.value))
                 .collect(),
-            key: letter.key,
-            value: letter.value,
+            key: dead_letter.key,
+            value: dead_letter.value,
         })
     }
 }

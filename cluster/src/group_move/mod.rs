@@ -1,0 +1,378 @@
+//! Moves the committed offsets of a group. Kafka accepts a commit only from a member, or from
+//! anybody while the group has none.
+//!
+//! ```text
+//!   read the commits and the members ◄───────────────────────────────────────┐
+//!     ├─ the group is not at `from` ──► outdated                             │
+//!     ├─ a native member or several sessions hold the partition ──► refused  │
+//!     ├─ a session holds it ──► the session seeks, then commits ──► moved    │
+//!     ├─ the group is empty ──► this node commits ──► moved                  │
+//!     └─ the group rebalances, or one of these two has failed ───────────────┘
+//! ```
+//! The targets are offsets, not distances, so no attempt skips what an earlier one did not.
+
+mod holders;
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use sluice_kafka::admin::{Admin, MetadataScope};
+use sluice_kafka::client::{LogBounds, require_all};
+use sluice_kafka::{Error, Kafka, LostCommits};
+use sluice_raft::RegistryHandle;
+use sluice_types::{
+    ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions, TopicName, TopicPartition,
+};
+use tokio::time::{sleep, timeout_at};
+
+pub use self::holders::Holders;
+use crate::operations::{
+    Applied, Call, CallError, Operations, OperatorSeek, PeerCall, Peers, RequestStep,
+    ask_living_nodes,
+};
+use crate::{NodeIdentity, ownership};
+
+const ROUND_DELAY: Duration = Duration::from_millis(250);
+/// Each attempt can make a session deliver records again, so their number is limited.
+const MAX_FAILED_ROUNDS: usize = 3;
+
+/// The result of a move in one partition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MoveResult {
+    Moved,
+    /// The group was not at the expected offset.
+    Outdated,
+    NotMoved,
+    Unknown,
+}
+
+/// Where the group was in each partition, and the result there.
+pub type MoveResults = PartitionMap<(Offset, MoveResult)>;
+
+/// The caller's type of error. Only the caller knows the codes of other nodes' errors.
+pub trait MoveError: From<CallError> + From<Error> {
+    fn group_has_members(detail: String) -> Self;
+
+    fn applied(&self) -> Applied;
+}
+
+/// A request to a node for its [`LostCommits`] of a group.
+#[derive(Serialize, Deserialize)]
+pub struct LostCommitsQuery(GroupId);
+
+impl PeerCall for LostCommitsQuery {
+    const PATH: &'static str = "/calls/lost-commits";
+
+    type Response = Vec<Offsets>;
+}
+
+impl LostCommitsQuery {
+    pub fn respond(&self, kafka: &Kafka) -> Vec<Offsets> {
+        kafka.lost_commits.of_group(self.0.as_str())
+    }
+}
+
+/// Returns the offset of the first record that a group has not committed.
+pub fn position(committed: Option<Offset>, log: &LogBounds) -> Offset {
+    committed.unwrap_or(log.first).max(log.first)
+}
+
+/// # Errors
+/// If the topic does not exist, or Kafka does not describe it.
+pub async fn partitions_of(admin: &Admin<'_>, topic: &TopicName) -> Result<Partitions, Error> {
+    let metadata = admin.metadata(MetadataScope::Topic(topic.clone())).await?;
+    let partitions = metadata.topics.values().flatten().map(|it| TopicPartition {
+        topic: topic.clone(),
+        partition: it.partition,
+    });
+    Ok(partitions.collect())
+}
+
+/// Returns the bounds of all these partitions.
+///
+/// # Errors
+/// If one does not exist or cannot be read.
+pub async fn log_bounds(
+    admin: &Admin<'_>,
+    partitions: &Partitions,
+) -> Result<PartitionMap<LogBounds>, Error> {
+    let mut missing = partitions.clone();
+    for topic in partitions.topics().keys() {
+        missing.take(&partitions_of(admin, topic).await?);
+    }
+    if !missing.is_empty() {
+        return Err(Error::PartitionNotFound(missing));
+    }
+    require_all(admin.bounds(partitions.clone()).await?, partitions)
+}
+
+/// # Errors
+/// If an offset is outside its log. A consumer would apply its reset policy, and skip or repeat
+/// everything.
+pub fn require_within(targets: &Offsets, logs: &PartitionMap<LogBounds>) -> Result<(), Error> {
+    for (at, to) in targets.iter() {
+        if let Some(log) = logs.get(&at).filter(|it| !(it.first..=it.end).contains(to)) {
+            return Err(Error::OffsetOutOfRange {
+                partition: at,
+                position: Some(*to),
+                first: log.first,
+                end: log.end,
+            });
+        }
+    }
+    Ok(())
+}
+
+/// A consumer group, and what an operator's call needs to move it.
+pub struct GroupMover<'a, P> {
+    pub group: &'a GroupId,
+    pub call: Call<'a>,
+    pub admin: Admin<'a>,
+    pub operations: Operations<'a, P>,
+    pub registry: &'a RegistryHandle,
+    pub identity: &'a NodeIdentity,
+    /// `admin.late_commit_window`.
+    pub late_commit_window: Duration,
+}
+
+impl<P: Peers> GroupMover<'_, P> {
+    /// Finds out who can commit in these partitions.
+    ///
+    /// # Errors
+    /// `group_has_members` if a partition cannot be moved as long as the group has these members.
+    pub async fn find_holders<E: MoveError>(&self, partitions: &Partitions) -> Result<Holders, E> {
+        let described = match self.admin.describe_groups(vec![self.group.clone()]).await {
+            Ok(mut groups) => (groups.pop(), true),
+            Err(Error::Unsupported(_)) => (None, false),
+            Err(error) => return Err(error.into()),
+        };
+        let caught_up = self.registry.catch_up().await;
+        caught_up.map_err(|_| CallError::from(ownership::Error::NoQuorum))?;
+        if self.operations.queues.lookup(self.group).is_some() {
+            let detail = "This is the group of a queue, which only shows its progress there. Cancel messages or purge the queue instead.";
+            return Err(E::group_has_members(detail.to_owned()));
+        }
+        Holders::find(self.registry, self.group, described, partitions)
+            .map_err(E::group_has_members)
+    }
+
+    /// Moves the group to `targets`; in the partitions of `expected`, only from there. Returns the
+    /// results, and the error that has stopped the other partitions. `audit` gets the results so far,
+    /// because the future can be dropped.
+    ///
+    /// # Errors
+    /// Only if nothing has changed.
+    pub async fn run<E: MoveError>(
+        &self,
+        targets: &Offsets,
+        expected: &Offsets,
+        audit: &dyn Fn(&MoveResults),
+    ) -> Result<(MoveResults, Option<E>), E> {
+        let pending = targets.partitions();
+        let logs = log_bounds(&self.admin, &pending).await?;
+        require_within(targets, &logs)?;
+        let mut moving = GroupMove {
+            mover: self,
+            targets,
+            expected,
+            audit,
+            logs,
+            results: PartitionMap::new(),
+            pending,
+        };
+        let ended = timeout_at(self.call.times.remote_deadline, moving.run_rounds::<E>()).await;
+        let ended = ended.unwrap_or_else(|_| Err(CallError::OutcomeUnknown.into()));
+        let ended = ended.and(moving.check_late_commits().await.map_err(E::from));
+        audit(&moving.results);
+        let has = |result| moving.results.iter().any(|(_, it)| it.1 == result);
+        match ended {
+            Err(error) if !has(MoveResult::Moved) && !has(MoveResult::Unknown) => Err(error),
+            Ok(()) if has(MoveResult::Unknown) => {
+                let why = "the outcome of an attempt is unknown, and the group has moved on since";
+                let error = Error::OutcomeUnknown(why.to_owned());
+                Ok((moving.results, Some(error.into())))
+            }
+            ended => Ok((moving.results, ended.err())),
+        }
+    }
+
+    /// Returns the commits that may still arrive, and whether those are all. A node that has ended or
+    /// does not respond may have sent others.
+    async fn late_commits(&self) -> (Vec<Offsets>, bool) {
+        let (nodes, query) = (self.registry.nodes(), LostCommitsQuery(self.group.clone()));
+        let (peers, own) = (self.operations.peers, || query.respond(self.admin.kafka));
+        let until = self.call.times.step_deadline(RequestStep::AskNodes);
+        let all =
+            ask_living_nodes(peers, self.identity, &nodes, &query, own, until.instant()).await;
+        let is_complete = all.iter().all(|(_, response)| response.is_some())
+            && !self.registry.has_node_ended_within(self.late_commit_window);
+        let commits = all.into_iter().filter_map(|(_, it)| it).flatten();
+        (commits.collect(), is_complete)
+    }
+}
+
+struct GroupMove<'a, P> {
+    mover: &'a GroupMover<'a, P>,
+    targets: &'a Offsets,
+    expected: &'a Offsets,
+    audit: &'a dyn Fn(&MoveResults),
+    logs: PartitionMap<LogBounds>,
+    results: MoveResults,
+    /// The partitions whose result is not final.
+    pending: Partitions,
+}
+
+impl<P: Peers> GroupMove<'_, P> {
+    /// Takes back the result `moved` where a late commit could undo it.
+    async fn check_late_commits(&mut self) -> Result<(), Error> {
+        let (commits, is_complete) = self.mover.late_commits().await;
+        let mut checked = Ok(());
+        for (at, target) in self.targets.iter() {
+            let differs = |commit: &Offsets| commit.get(&at).is_some_and(|it| it != target);
+            let commit = if commits.iter().any(differs) {
+                "an earlier commit that has got no response"
+            } else if !is_complete {
+                "a late commit of a node that has just stopped, has restarted or does not respond"
+            } else {
+                continue;
+            };
+            if let Some((_, result @ MoveResult::Moved)) = self.results.get_mut(&at) {
+                *result = MoveResult::Unknown;
+                checked = Err(Error::OutcomeUnknown(format!(
+                    "kafka has the new offsets, but {commit} could still overwrite them: check them in {} s, and move the group again only if that has happened",
+                    LostCommits::MAX_DELAY.as_secs()
+                )));
+            }
+        }
+        checked
+    }
+
+    async fn run_rounds<E: MoveError>(&mut self) -> Result<(), E> {
+        let (deadline, mut failures) = (self.mover.call.times.work_deadline, 0);
+        loop {
+            let commits = self.compare_commits().await?;
+            if self.pending.is_empty() {
+                return Ok(());
+            }
+            let holders = self.mover.find_holders::<E>(&self.pending).await?;
+            let error = self.attempt::<E>(holders, &commits).await;
+            if self.pending.is_empty() {
+                return Ok(());
+            }
+            failures += usize::from(error.is_some());
+            if failures == MAX_FAILED_ROUNDS || deadline.remaining() < 4 * ROUND_DELAY {
+                return Err(error.unwrap_or_else(|| Error::Rebalancing.into()));
+            }
+            sleep(ROUND_DELAY).await;
+        }
+    }
+
+    /// Reads where the group is, and concludes the partitions in which that is not as expected.
+    /// Returns the commits of the other partitions with an expectation.
+    async fn compare_commits(&mut self) -> Result<PartitionMap<Option<Offset>>, Error> {
+        let (admin, pending) = (&self.mover.admin, self.pending.clone());
+        let reading = admin.committed(self.mover.group.clone(), Some(pending.clone()));
+        let (commits, mut unchanged) = (reading.await?, PartitionMap::new());
+        for (at, log) in self.logs.iter().filter(|(at, _)| pending.contains(at)) {
+            let committed = commits.get(&at).map(|it| it.0);
+            let (now, expected) = (position(committed, log), self.expected.get(&at));
+            let is_outdated = expected.is_some_and(|it| *it != now);
+            let result = match self.results.get(&at) {
+                // An earlier attempt may be why the group is somewhere else.
+                Some(&(from, MoveResult::Unknown)) => {
+                    match is_outdated && self.targets.get(&at) == Some(&now) {
+                        true => (from, MoveResult::Moved),
+                        false => (from, MoveResult::Unknown),
+                    }
+                }
+                _ if is_outdated => (now, MoveResult::Outdated),
+                _ => (now, MoveResult::NotMoved),
+            };
+            self.results.insert(&at, result);
+            if is_outdated {
+                self.pending.remove(&at);
+            } else if expected.is_some() {
+                unchanged.insert(&at, committed);
+            }
+        }
+        Ok(unchanged)
+    }
+
+    /// Has all holders move their partitions at the same time. Returns one of their errors.
+    async fn attempt<E: MoveError>(
+        &mut self,
+        holders: Holders,
+        commits: &PartitionMap<Option<Offset>>,
+    ) -> Option<E> {
+        let sessions = holders.sessions.iter().map(|(id, held)| (Some(id), held));
+        let free = Some((None, &holders.free)).filter(|_| !holders.free.is_empty());
+        let parts: Vec<_> = sessions.chain(free).collect();
+        // The request can be dropped during the attempt.
+        let before = self.results.clone();
+        for at in parts.iter().flat_map(|(_, held)| held.iter()) {
+            self.set_result(&at, MoveResult::Unknown);
+        }
+        (self.audit)(&self.results);
+        let moving = parts
+            .iter()
+            .map(|(id, held)| self.move_part::<E>(*id, held, commits));
+        let outcomes = join_all(moving).await;
+        self.results = before;
+        let mut error = None;
+        for ((_, held), outcome) in parts.iter().zip(outcomes) {
+            match outcome {
+                Ok(moved) => {
+                    for at in self.pending.take(&moved).iter() {
+                        self.set_result(&at, MoveResult::Moved);
+                    }
+                }
+                Err(problem) => {
+                    let is_unknown = problem.applied() != Applied::Refused;
+                    for at in held.iter().filter(|_| is_unknown) {
+                        if self.pending.contains(&at) {
+                            self.set_result(&at, MoveResult::Unknown);
+                        }
+                    }
+                    error = Some(problem);
+                }
+            }
+        }
+        (self.audit)(&self.results);
+        error
+    }
+
+    fn set_result(&mut self, at: &TopicPartition, result: MoveResult) {
+        if let Some(known) = self.results.get_mut(at) {
+            known.1 = result;
+        }
+    }
+
+    /// Moves partitions through a session, or from this node. Returns those that are moved.
+    async fn move_part<E: MoveError>(
+        &self,
+        session: Option<&ConsumerId>,
+        partitions: &Partitions,
+        commits: &PartitionMap<Option<Offset>>,
+    ) -> Result<Partitions, E> {
+        let (mut targets, mut expected) = (self.targets.clone(), commits.clone());
+        targets.retain(|at, _| partitions.contains(at));
+        expected.retain(|at, _| partitions.contains(at));
+        let (mover, group) = (self.mover, self.mover.group.clone());
+        let Some(id) = session.cloned() else {
+            return match mover.admin.commit(group, targets).await {
+                Ok(()) => Ok(partitions.clone()),
+                // One has joined meanwhile.
+                Err(Error::GroupHasMembers) => Ok(Partitions::new()),
+                Err(error) => Err(error.into()),
+            };
+        };
+        let seek = OperatorSeek {
+            id,
+            group,
+            targets,
+            expected,
+        };
+        Ok(mover.operations.seek(&mover.call, &seek).await?)
+    }
+}

@@ -9,7 +9,6 @@ These options are for the driver:
     during       makes `produce` write numbers in four lanes while this file exists. A fifth one is refused
     impatient    a record that `produce` writes meanwhile without retries, and in a cancelled call (not `sync`)
     own_handler  handles SIGTERM by printing a line, and SIGUSR2 by `stop`
-    handler      makes `consume` call a handler
     stay         the program goes on after the call"""
 
 import asyncio
@@ -44,7 +43,7 @@ mode, urls, call, name = sys.argv[1:5]
 options = json.loads(sys.argv[5], object_hook=lambda value: bytes(value["bytes"]) if "bytes" in value else value)
 records, times, during = options.pop("records", None), options.pop("times", 1), options.pop("during", None)
 own_handler, stay = options.pop("own_handler", False), options.pop("stay", False)
-impatient, has_handler = options.pop("impatient", None), options.pop("handler", False)
+impatient = options.pop("impatient", None)
 TICK = 0.1
 
 
@@ -130,10 +129,12 @@ def run() -> None:
             for _ in range(times):
                 with showing_failure():
                     show(client.produce(name, records, **options))
-        case "consume" if has_handler:
+        case "generator":
+            client.consume(name, lambda record: (yield record), **options)
+        case "consume":
             client.consume(name, handle, **options)
-        case "consume" | "stream":
-            for record in client.consume(name, **options) if call == "consume" else client.stream(name, **options):
+        case "records" | "stream":
+            for record in client.records(name, **options) if call == "records" else client.stream(name, **options):
                 handle(record)
         case "batches":
             for batch in client.batches(name, **options):
@@ -184,11 +185,13 @@ async def run_async() -> None:
                 for _ in range(times):
                     with showing_failure():
                         show(await client.produce(name, records, **options))
-            case "consume" if has_handler:
+            case "generator":
+                await client.consume(name, lambda record: (yield record), **options)
+            case "consume":
                 await client.consume(name, handle, **options)
-            case "consume" | "stream":
+            case "records" | "stream":
                 async for record in (
-                    client.consume(name, **options) if call == "consume" else client.stream(name, **options)
+                    client.records(name, **options) if call == "records" else client.stream(name, **options)
                 ):
                     await handle(record)
             case "batches":

@@ -16,7 +16,7 @@ import {
 
 const [urls, call, name, text] = process.argv.slice(2);
 const parsed = JSON.parse(text, (_, value) => (value?.bytes ? Uint8Array.from(value.bytes) : value));
-const { records, times = 1, during, impatient, handler, own_handler, stay, ...options } = parsed;
+const { records, times = 1, during, impatient, own_handler, stay, ...options } = parsed;
 const TICK_MS = 100;
 
 function show(value: unknown) {
@@ -80,9 +80,17 @@ try {
   } else if (call === "produce") {
     for (let time = 0; time < times; time++) await client.produce(name, records, options).then(show, showFailure);
   }
-  if (handler) await client.consume(name, handle, options);
-  else if (call === "consume" || call === "stream")
+  if (call === "consume") await client.consume(name, handle, options);
+  else if (call === "records" || call === "stream")
     for await (const record of client[call](name, options)) await handle(record);
+  if (call === "generator")
+    await client.consume(
+      name,
+      function* (record) {
+        yield record;
+      },
+      options,
+    );
   if (call === "batches") {
     for await (const batch of client.batches(name, options)) {
       show(batch);

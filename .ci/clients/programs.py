@@ -142,7 +142,7 @@ def web_page(stage):
             const client = new Client(url, { token: "secret" }), seen = [];
             await client.produce(topic, [{ key: "a", value: { n: 1 } }]);
             for await (const record of client.stream(topic, { from: "earliest", until: "end" })) seen.push(record.value);
-            for await (const record of client.consume(topic, { group: topic, auto_offset_reset: "earliest" })) {
+            for await (const record of client.records(topic, { group: topic, auto_offset_reset: "earliest" })) {
                 return [...seen, record.key];
             }
         })"""

@@ -70,13 +70,13 @@ def fail_at(stage, call, offset, cause="a bad job", **options):
 def bad_record(stage):
     topic = stage.write(in_order(jobs(range(5)) + jobs([5], fail="raise") + jobs(range(6, 10))))
     program = stage.call(
-        "consume", topic, {"commit": TWICE}, group=topic, consumer_id=topic, auto_offset_reset="earliest"
+        "records", topic, {"commit": TWICE}, group=topic, consumer_id=topic, auto_offset_reset="earliest"
     )
     program.finish(code=1)
     stage.expect("the session after the exit", stage.ask("GET", f"/api/consumers/{topic}", status=404), None)
     stage.expect("the log names the record", f"{topic}[0]@5" in program.output(), True)
     stage.expect("what a loop tells the node", stage.proxies[-1].last_query["DELETE"], "")
-    again = fail_at(stage, "consume", 5, handler=True)
+    again = fail_at(stage, "consume", 5)
     stage.expect("records of the next run", numbers(again), [5])
     refused = stage.call("consume", "missing", group=topic).finish()
     stage.expect("the error for a missing topic", refused, [{"code": "topic_not_found"}])
@@ -182,7 +182,7 @@ def skip(stage):
     gate = stage.gate(1)
     topic = stage.write(in_order(jobs([0]) + jobs([1], gate=str(gate)) + jobs(range(2, 500), work_ms=200, blocks=True)))
     options = {"group": topic, "auto_offset_reset": "earliest"}
-    program = stage.call("consume", topic, consumer_id=topic, **options)
+    program = stage.call("records", topic, consumer_id=topic, **options)
     program.wait("slow work has committed its progress", lambda: stage.committed(topic) == 1)
     for action in ("seek", "commit"):
         stage.ask("POST", f"/api/consumers/{topic}/{action}", {"offsets": {topic: {"0": 100}}})
@@ -266,6 +266,7 @@ def without_server(stage):
     stage.expect("a fake message", [message["key"], message["value"]], ["a", {"number": 1}])
     for text, result in {
         "auto_commit is not an option here": call("consume", group="a", auto_commit=True),
+        "the handler must not be a generator": call("generator", group="a"),
         "concurrency must be an integer from 1 to 1000": call("work", concurrency=0),
         "expected a record such as": call("produce", records="text"),
     }.items():

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import inspect
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self, TypeVar, Unpack, cast, overload
 from urllib.parse import quote
 
@@ -26,7 +26,9 @@ from ._types import (
     WorkOptions,
     WriteFormats,
     Written,
+    check_handler,
     encode_all,
+    refuse_generator,
 )
 from ._worker import Worker
 
@@ -101,56 +103,44 @@ class AsyncClient:
         results = await self._producer.produce(topic, encode_all(records), options)
         return results[0] if isinstance(records, Mapping) else results
 
-    @overload
-    def consume(
-        self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
-    ) -> AsyncGenerator[Record, None]: ...
-    @overload
-    def consume(
+    async def consume(
         self,
         topics: str | Sequence[str],
         handler: Callable[[Record], object],
         *,
         group: str,
         **options: Unpack[ConsumeOptions],
-    ) -> Coroutine[Any, Any, None]: ...
-    def consume(
-        self,
-        topics: str | Sequence[str],
-        handler: Callable[[Record], object] | None = None,
-        *,
-        group: str,
-        **options: Unpack[ConsumeOptions],
-    ) -> AsyncGenerator[Record, None] | Coroutine[Any, Any, None]:
-        """Calls `handler` for the records of a member of a consumer group, or yields them, at least once.
+    ) -> None:
+        """Calls `handler` for the records of a member of a consumer group, at least once.
 
         If the handler raises, the records before this one are committed, the session leaves its group and
         tells operators the record, and this method raises `RecordError`.
-
-        Without a handler, a record counts as processed when the loop asks for the next one. So the record at
-        which the loop ends, by `break` or an exception, comes again. It is only logged.
         """
+        check_handler(handler)
+        async with self._open(Session, topics, group, options) as session:
+            while (polled := await session.poll()) is not None:
+                for record in session.one_by_one(polled):
+                    with session.blaming(record):
+                        if inspect.isawaitable(result := handler(record)):
+                            await result
+                    refuse_generator(result)
 
-        async def records() -> AsyncGenerator[Record, None]:
-            async with self._open(Session, topics, group, options) as session:
-                while (polled := await session.poll()) is not None:
-                    for record in session.one_by_one(polled):
-                        yield record
+    async def records(
+        self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
+    ) -> AsyncGenerator[Record, None]:
+        """As `consume`, but yields the records. One counts as processed when the loop asks for the next.
 
-        async def run(handler: Callable[[Record], object]) -> None:
-            async with self._open(Session, topics, group, options) as session:
-                while (polled := await session.poll()) is not None:
-                    for record in session.one_by_one(polled):
-                        with session.blaming(record):
-                            if inspect.isawaitable(result := handler(record)):
-                                await result
-
-        return records() if handler is None else run(handler)
+        The record at which the loop ends, by `break` or an exception, comes again. It is only logged.
+        """
+        async with self._open(Session, topics, group, options) as session:
+            while (polled := await session.poll()) is not None:
+                for record in session.one_by_one(polled):
+                    yield record
 
     async def batches(
         self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
     ) -> AsyncGenerator[list[Record], None]:
-        """As `consume`, but yields the 1 to `max_records` records of each poll, and commits them together."""
+        """As `records`, but yields the 1 to `max_records` records of each poll, and commits them together."""
         async with self._open(Session, topics, group, options) as session:
             while (records := await session.poll()) is not None:
                 for batch in session.as_batch(records):
@@ -174,6 +164,7 @@ class AsyncClient:
         A record fails if the handler raises, or if its output is invalid or too large. This ends the call as
         in `consume`. With `dead_letter_topic`, a copy of the record is written there instead of its output.
         """
+        check_handler(handler, may_yield=True)
         async with self._open(Transformer, topics, group, options, output, dead_letter_topic) as session:
             while (records := await session.poll()) is not None:
                 for record in session.inputs(records):
@@ -189,6 +180,7 @@ class AsyncClient:
         dead letter. After another exception it comes again, up to the queue's `max_deliveries`. A message
         whose value does not have `value_format` becomes a dead letter without a call.
         """
+        check_handler(handler)
 
         async def attempt(message: Message) -> Exception | None:
             try:

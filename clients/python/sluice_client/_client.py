@@ -26,7 +26,9 @@ from ._types import (
     WorkOptions,
     WriteFormats,
     Written,
+    check_handler,
     encode_all,
+    refuse_generator,
 )
 from ._worker import Worker
 
@@ -107,11 +109,6 @@ class Client:
         results = self._run(self._client._producer.produce(topic, encode_all(records), options))
         return results[0] if isinstance(records, Mapping) else results
 
-    @overload
-    def consume(
-        self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
-    ) -> Generator[Record, None, None]: ...
-    @overload
     def consume(
         self,
         topics: str | Sequence[str],
@@ -119,36 +116,29 @@ class Client:
         *,
         group: str,
         **options: Unpack[ConsumeOptions],
-    ) -> None: ...
-    def consume(
-        self,
-        topics: str | Sequence[str],
-        handler: Callable[[Record], object] | None = None,
-        *,
-        group: str,
-        **options: Unpack[ConsumeOptions],
-    ) -> Generator[Record, None, None] | None:
-        """Calls `handler` for the records of a member of a consumer group, or yields them. See `AsyncClient.consume`."""
-
-        def records() -> Generator[Record, None, None]:
-            with self._open(Session, topics, group, options) as session:
-                while (polled := self._run(session.poll())) is not None:
-                    yield from session.one_by_one(polled)
-
-        if handler is None:
-            return records()
+    ) -> None:
+        """Calls `handler` for the records of a member of a consumer group. See `AsyncClient.consume`."""
+        check_handler(handler)
         with self._open(Session, topics, group, options) as session:
             while (polled := self._run(session.poll())) is not None:
                 for record in session.one_by_one(polled):
                     with session.blaming(record):
                         result = handler(record)
                     refuse_awaitable(result)
-        return None
+                    refuse_generator(result)
+
+    def records(
+        self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
+    ) -> Generator[Record, None, None]:
+        """As `consume`, but yields the records. See `AsyncClient.records`."""
+        with self._open(Session, topics, group, options) as session:
+            while (polled := self._run(session.poll())) is not None:
+                yield from session.one_by_one(polled)
 
     def batches(
         self, topics: str | Sequence[str], *, group: str, **options: Unpack[ConsumeOptions]
     ) -> Generator[list[Record], None, None]:
-        """As `consume`, but yields the 1 to `max_records` records of each poll, and commits them together."""
+        """As `records`, but yields the 1 to `max_records` records of each poll, and commits them together."""
         with self._open(Session, topics, group, options) as session:
             while (records := self._run(session.poll())) is not None:
                 yield from session.as_batch(records)
@@ -164,6 +154,7 @@ class Client:
         **options: Unpack[ConsumeOptions],
     ) -> None:
         """Writes the output for each record exactly once. See `AsyncClient.transform`."""
+        check_handler(handler, may_yield=True)
         with self._open(Transformer, topics, group, options, output, dead_letter_topic) as session:
             while (records := self._run(session.poll())) is not None:
                 for record in session.inputs(records):
@@ -175,6 +166,7 @@ class Client:
 
     def work(self, queue: str, handler: Callable[[Message], object], **options: Unpack[WorkOptions]) -> None:
         """Calls `handler` for each message of a queue. See `AsyncClient.work`."""
+        check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             raise TypeError(ASYNC_HANDLER)
         jobs: SimpleQueue[tuple[Message, Future[BaseException | None]] | None] = SimpleQueue()

@@ -100,8 +100,9 @@ class Session:
             async with at_exit("commit"):
                 if self._processed != self._committed:
                     await self._commit_processed(EXIT_TIMEOUT / 2, self._http.call)
-                # Only now can an operator skip the record without dropping those before it.
-                query = dict(zip(("failed_topic", "failed_partition", "failed_offset"), self._failed_at or ()))
+                # Otherwise, an operator who skips the record would drop those before it.
+                if (at := self._failed_at) and self._processed.get(at[:2]) == self._committed.get(at[:2]):
+                    query = dict(zip(("failed_topic", "failed_partition", "failed_offset"), at))
             async with at_exit("leave the group"):
                 # If no node has responded yet, the program should not wait for one.
                 send = self._http.call if self._cursor else self._http.once
@@ -132,20 +133,16 @@ class Session:
     async def _commit_processed(self, timeout: float, send_commit: Callable[..., Awaitable[Json]]) -> None:
         """Also renews the session, even if there is nothing to commit."""
         processed = self._processed.copy()
-        positions = (await self._http.call("GET", f"{self._path}/position", timeout=timeout))["offsets"]
+        await self._http.call("GET", f"{self._path}/position", timeout=timeout)
         if processed == self._committed:
             return
-        committed = (await self._http.call("GET", self._path, timeout=timeout)).get("committed") or {}
-        offsets: dict[str, dict[int, int]] = {}
+        up_to: dict[str, dict[int, int]] = {}
         for (topic, partition), offset in processed.items() - self._committed.items():
-            # Since the poll, somebody may have committed more, or moved the session back, or recreated the topic.
-            lowest, highest = (each.get(topic, {}).get(str(partition), -1) for each in (committed, positions))
-            if lowest < offset <= highest:
-                offsets.setdefault(topic, {})[partition] = offset
-        if offsets:
-            async with self._committing:
-                await send_commit("POST", f"{self._path}/commit", {"offsets": offsets}, timeout=timeout)
-            self._committed = processed
+            up_to.setdefault(topic, {})[partition] = offset
+        async with self._committing:
+            body = {"cursor": self._cursor, "up_to": up_to}
+            done = (await send_commit("POST", f"{self._path}/commit", body, timeout=timeout))["offsets"]
+        self._committed |= {at: offset for at, offset in processed.items() if str(at[1]) in done.get(at[0], ())}
 
     async def _stop_renewal(self) -> None:
         # A commit that is interrupted could arrive after the next one, and undo it.

@@ -1,5 +1,6 @@
 """Records, options and errors. An option without a comment is the field of the HTTP API with that name."""
 
+import inspect
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -207,6 +208,24 @@ RANGES = {
     "retry_delay_ms": (0, 43_200_000),
     "timeout_ms": (1_000, 3_600_000),
 }
+
+
+def check_handler(handler: Callable[..., object], may_yield: bool = False) -> None:
+    """Raises `TypeError` for mistakes that would blame a good record, or commit it unprocessed."""
+    if inspect.isasyncgenfunction(handler) or (inspect.isgeneratorfunction(handler) and not may_yield):
+        raise TypeError("the handler must not be a generator")
+    try:
+        inspect.signature(handler, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        raise TypeError(f"the handler must be a function of one argument: {error}") from None
+    except ValueError:
+        pass  # Some built-in functions have no signature.
+
+
+def refuse_generator(result: object) -> None:
+    """Finds a generator that a wrapper has hidden from `check_handler`."""
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler must not be a generator")
 
 
 def check_range(name: str, value: object) -> None:

@@ -74,29 +74,38 @@ export class Client {
    * tells operators the record.
    * @throws {RecordError} for that record.
    */
-  consume<Value = Json>(
+  async consume<Value = Json>(
     topics: string | string[],
     handler: (record: KafkaRecord<Value>) => unknown,
     options: ConsumeOptions,
-  ): Promise<void>;
+  ): Promise<void> {
+    checkHandler(handler);
+    rules.check(options, rules.CONSUME);
+    const [stop, end] = this.begin(options.signal);
+    try {
+      await new Session(this.http, stop, topics, options).forEach(handler);
+    } finally {
+      await end();
+    }
+  }
+
   /**
    * Yields the records of a member of a consumer group, at least once.
    *
    * A record counts as processed when the loop asks for the next one. So the record at which the loop
    * ends, by `break` or an exception, comes again. It is logged, and the session leaves its group.
    */
-  consume<Value = Json>(topics: string | string[], options: ConsumeOptions): AsyncGenerator<KafkaRecord<Value>>;
-  consume(
-    topics: string | string[],
-    second: ((record: KafkaRecord) => unknown) | ConsumeOptions,
-    third?: ConsumeOptions,
-  ) {
-    return typeof second === "function"
-      ? this.handleRecords(topics, second, third as ConsumeOptions)
-      : this.records(topics, second);
+  async *records<Value = Json>(topics: string | string[], options: ConsumeOptions): AsyncGenerator<KafkaRecord<Value>> {
+    rules.check(options, rules.CONSUME);
+    const [stop, end] = this.begin(options.signal);
+    try {
+      yield* new Session(this.http, stop, topics, options).oneByOne();
+    } finally {
+      await end();
+    }
   }
 
-  /** As `consume`, but yields the 1 to `max_records` records of each poll, and commits them together. */
+  /** As `records`, but yields the 1 to `max_records` records of each poll, and commits them together. */
   async *batches<Value = Json>(
     topics: string | string[],
     options: ConsumeOptions,
@@ -129,6 +138,7 @@ export class Client {
     handler: (record: KafkaRecord<Value>) => Output | Promise<Output>,
     options: TransformOptions,
   ): Promise<void> {
+    checkHandler(handler);
     rules.check(options, rules.TRANSFORM);
     rules.check(options.output ?? {}, rules.WRITE);
     const [stop, end] = this.begin(options.signal);
@@ -147,7 +157,7 @@ export class Client {
    * value does not have `value_format` becomes a dead letter without a call.
    */
   async work<Value = Json>(queue: string, handler: (message: Message<Value>) => unknown, options: WorkOptions = {}) {
-    if (typeof handler !== "function") throw new TypeError("the arguments are the queue, a function, and options");
+    checkHandler(handler);
     rules.check(options, rules.WORK);
     const [stop, end] = this.begin(options.signal);
     await work(this.http, stop, queue, handler, options).finally(end);
@@ -177,30 +187,6 @@ export class Client {
     }
   }
 
-  private async *records(topics: string | string[], options: ConsumeOptions): AsyncGenerator<KafkaRecord> {
-    rules.check(options, rules.CONSUME);
-    const [stop, end] = this.begin(options.signal);
-    try {
-      yield* new Session(this.http, stop, topics, options).oneByOne();
-    } finally {
-      await end();
-    }
-  }
-
-  private async handleRecords(
-    topics: string | string[],
-    handler: (record: KafkaRecord) => unknown,
-    options: ConsumeOptions,
-  ) {
-    rules.check(options, rules.CONSUME);
-    const [stop, end] = this.begin(options.signal);
-    try {
-      await new Session(this.http, stop, topics, options).forEach(handler);
-    } finally {
-      await end();
-    }
-  }
-
   private begin(signal?: AbortSignal, bySignals = true): [Stop, end: () => Promise<void>] {
     const stop = new Stop(this.http.log);
     this.stops.add(stop);
@@ -216,4 +202,11 @@ export class Client {
     };
     return [stop, end];
   }
+}
+
+/** Throws for mistakes that would blame a good record, or commit it unprocessed. */
+function checkHandler(handler: unknown): void {
+  if (typeof handler !== "function") throw new TypeError("the second argument must be the handler, a function");
+  if (handler.constructor.name.endsWith("GeneratorFunction"))
+    throw new TypeError("the handler must not be a generator");
 }

@@ -19,7 +19,7 @@ export class Session {
   private stopRenewal?: () => void;
   /** The last processed record of each partition, unless it is committed. */
   private readonly processed = new Map<string, Place>();
-  private committing?: Promise<unknown>;
+  private committing?: Promise<Json>;
   private mayExist = false;
 
   constructor(
@@ -77,12 +77,14 @@ export class Session {
   async forEach(handler: (record: KafkaRecord) => unknown): Promise<void> {
     for await (const record of this.oneByOne()) {
       const place = placeOf(record);
+      let result: Json;
       try {
-        await handler(record);
+        result = await handler(record);
       } catch (cause) {
         this.failedAt = place;
         throw new RecordError(place, cause);
       }
+      if (/Generator$/.test(result?.[Symbol.toStringTag])) throw new TypeError("the handler must not be a generator");
     }
   }
 
@@ -106,8 +108,9 @@ export class Session {
     let query = {};
     await this.http.atExit("commit", async (limits) => {
       if (this.processed.size) await this.commitProcessed("call", limits);
-      // Only now can an operator skip the record without dropping those before it.
       const { topic, partition, offset } = this.failedAt ?? {};
+      // An operator who skips the record would drop those before it.
+      if (this.processed.has(`${topic}/${partition}`)) return;
       query = { failed_topic: topic, failed_partition: partition, failed_offset: offset };
     });
     // If no node has responded yet, the program should not wait for one.
@@ -143,19 +146,17 @@ export class Session {
   /** Also renews the session, even if there is nothing to commit. */
   private async commitProcessed(sendCommit: "once" | "call", limits: Request): Promise<void> {
     const processed = [...this.processed];
-    const positions = (await this.http.call("GET", `${this.path}/position`, limits)).offsets;
+    await this.http.call("GET", `${this.path}/position`, limits);
     if (!processed.length) return;
-    const { committed } = await this.http.call("GET", this.path, limits);
-    const offsets = Object.create(null);
-    for (const [, { topic, partition, offset }] of processed) {
-      // Since the poll, somebody may have committed more, or moved the session back, or recreated the topic.
-      if (committed?.[topic]?.[partition] > offset) continue;
-      if (positions[topic]?.[partition] > offset) offsets[topic] = { ...offsets[topic], [partition]: offset + 1 };
+    const up_to = Object.create(null);
+    for (const [, { topic, partition, offset }] of processed)
+      up_to[topic] = { ...up_to[topic], [partition]: offset + 1 };
+    const body = { cursor: this.cursor, up_to };
+    this.committing = this.http[sendCommit]("POST", `${this.path}/commit`, { ...limits, body });
+    const { offsets } = await this.committing;
+    for (const [key, place] of processed) {
+      if (this.processed.get(key) === place && offsets[place.topic]?.[place.partition]) this.processed.delete(key);
     }
-    if (!Object.keys(offsets).length) return;
-    this.committing = this.http[sendCommit]("POST", `${this.path}/commit`, { ...limits, body: { offsets } });
-    await this.committing;
-    for (const [key, place] of processed) if (this.processed.get(key) === place) this.processed.delete(key);
   }
 
   private async endRenewal(): Promise<void> {

@@ -170,10 +170,14 @@ async fn a_session_that_panics_keeps_its_member_in_a_kip_848_group() {
     let fixture = PanicTestNode::start(4).await;
     let (client, kafka, topic) = (&fixture.client, fixture.kafka, &fixture.topic);
     let id = fixture.subscribe(&fixture.group).await;
+    let alone = client.assignment(&id).await.expect(200);
     let native = NativeMember::join_with_consumer_protocol(kafka, &fixture.group, topic);
     let held = eventually(DEADLINE, "both have two partitions", async || {
-        let held = reader::assigned_partitions(&client.assignment(&id).await.expect(200), topic);
-        let fair = held.len() == 2 && native.assigned_partitions().len() == 2;
+        let now = client.assignment(&id).await.expect(200);
+        let held = reader::assigned_partitions(&now, topic);
+        // The session gives up partitions before it joins the next generation.
+        let has_joined = now["generation"] != alone["generation"];
+        let fair = has_joined && held.len() == 2 && native.assigned_partitions().len() == 2;
         if fair { Ok(held) } else { Err(held) }
     })
     .await;

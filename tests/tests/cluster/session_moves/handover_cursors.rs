@@ -33,11 +33,6 @@ async fn a_cursor_is_valid_at_the_next_owner() {
         let lost = poll_after(&session, 5, Some(&first.cursor)).await.unwrap();
         assert_eq!(lost.partition_offsets, offsets_from(5, 5));
         let session = move_session(&fixture, &session, &other, is_planned).await;
-        for (up_to, expected) in [(3, 3), (9, 5)] {
-            let part = Commit::CursorUpTo(first.cursor.clone(), fixture.offsets([(0, up_to)]));
-            let committed = session.commit(part, deadline()).await.unwrap();
-            assert_eq!(committed.offsets, fixture.offsets([(0, expected)]));
-        }
         let again = poll_after(&session, 5, Some(&first.cursor)).await.unwrap();
         assert_eq!(
             again.partition_offsets,
@@ -50,6 +45,24 @@ async fn a_cursor_is_valid_at_the_next_owner() {
             offsets_from(10, 5),
             "planned: {is_planned}"
         );
+        other.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_of_a_response_can_be_committed_at_the_next_owner() {
+    for is_planned in [true, false] {
+        let fixture = MoveFixture::start(1).await;
+        fixture.fill(20).await;
+        let (one, other) = (fixture.start_node(), fixture.start_node());
+        let session = fixture.open_ready(&one).await;
+        let first = poll(&session, 5).await.unwrap();
+        let session = move_session(&fixture, &session, &other, is_planned).await;
+        for (up_to, expected) in [(3, 3), (9, 5)] {
+            let part = Commit::CursorUpTo(first.cursor.clone(), fixture.offsets([(0, up_to)]));
+            let committed = session.commit(part, deadline()).await.unwrap();
+            assert_eq!(committed.offsets, fixture.offsets([(0, expected)]));
+        }
         other.stop().await;
     }
 }

@@ -18,6 +18,9 @@ use crate::requests::{Action, Failure, Kind, Request, Response, send};
 use crate::session::{BATCH, partition};
 use crate::{chance, ms};
 
+/// The timeout of sessions that must not expire.
+const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
+
 /// What clients must tolerate in a scenario.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Tolerance {
@@ -51,20 +54,24 @@ pub(crate) fn clients() -> MutexGuard<'static, Clients> {
 
 pub(crate) async fn run(number: usize) {
     for count in 0.. {
-        let client = Client {
-            number,
-            id: format!("c{number}-{count}").parse().unwrap(),
-            next: 0,
-            sought: 0,
-            end: 0,
-            is_assigned: false,
-        };
+        let client = Client::new(number, count);
         if chance(5) {
             client.subscribe(ms(2_000)).await;
             model().ended.push((client.id, None));
         } else {
             client.use_session().await;
         }
+    }
+}
+
+/// Keeps polling one session.
+pub(crate) async fn run_steadily(number: usize) {
+    let mut client = Client::new(number, 0);
+    let stamp = client.subscribe(LONG_TIMEOUT).await;
+    model().set_in_use(&client.id, Some(stamp));
+    loop {
+        client.poll().await;
+        sleep(ms(fastrand::u64(..600))).await;
     }
 }
 
@@ -81,9 +88,19 @@ struct Client {
 }
 
 impl Client {
+    fn new(number: usize, count: usize) -> Self {
+        Self {
+            number,
+            id: format!("c{number}-{count}").parse().unwrap(),
+            next: 0,
+            sought: 0,
+            end: 0,
+            is_assigned: false,
+        }
+    }
+
     async fn use_session(mut self) {
-        let session_timeout = Duration::from_secs(3_600);
-        let stamp = self.subscribe(session_timeout).await;
+        let stamp = self.subscribe(LONG_TIMEOUT).await;
         model().set_in_use(&self.id, Some(stamp));
         if chance(2) {
             self.insist(Kind::Use(Action::Assign), Effect::Write).await;
@@ -101,7 +118,7 @@ impl Client {
                 0 => self.seek().await,
                 1 | 2 => self.commit(Effect::Write).await,
                 3 | 4 => self.commit(Effect::WriteOnce).await,
-                5 if !self.is_assigned => assert_eq!(self.subscribe(session_timeout).await, stamp),
+                5 if !self.is_assigned => assert_eq!(self.subscribe(LONG_TIMEOUT).await, stamp),
                 _ => self.poll().await,
             }
         }

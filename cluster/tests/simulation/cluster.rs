@@ -106,16 +106,28 @@ pub(crate) struct Cluster {
     /// Runs the clients and the messages in transit.
     outside: Process,
     nodes: Vec<Option<Process>>,
+    /// The number of `cluster.peers`, which stays when the cluster is scaled.
+    peer_count: usize,
 }
 
 impl Cluster {
     pub(crate) fn new(size: usize) -> Self {
         let outside = Process::new();
         network::start(outside.runtime.handle().clone());
-        let nodes = (0..size).map(|_| None).collect();
-        let mut cluster = Self { outside, nodes };
-        (0..size).for_each(|number| cluster.start(number));
+        let mut cluster = Self {
+            outside,
+            nodes: Vec::new(),
+            peer_count: size,
+        };
+        cluster.resize(size);
         cluster
+    }
+
+    /// Starts or kills the nodes with the highest numbers.
+    pub(crate) fn resize(&mut self, size: usize) {
+        (size..self.size()).for_each(|number| self.kill(number));
+        self.nodes.resize_with(size, || None);
+        (0..size).for_each(|number| self.start(number));
     }
 
     pub(crate) fn size(&self) -> usize {
@@ -126,7 +138,7 @@ impl Cluster {
     pub(crate) fn start(&mut self, number: usize) {
         if self.nodes[number].is_none() {
             let process = Process::new();
-            process.runtime.spawn(node::start(number, self.size()));
+            process.runtime.spawn(node::start(number, self.peer_count));
             self.nodes[number] = Some(process);
         }
     }

@@ -44,6 +44,21 @@ fn requests_wait_until_the_sessions_of_a_lost_node_have_new_owners() {
 }
 
 #[test]
+fn full_nodes_take_over_the_sessions_of_a_lost_one_and_hand_some_back() {
+    simulate(scenarios::full_nodes, 2);
+}
+
+#[test]
+fn scaling_between_one_and_five_nodes_fails_no_request_and_repeats_no_record() {
+    simulate(scenarios::scaling, 2);
+}
+
+#[test]
+fn sessions_go_on_if_the_leader_is_lost_while_it_changes_the_voters() {
+    simulate(scenarios::lost_leader_while_growing, 4);
+}
+
+#[test]
 fn sessions_seeks_and_deletions_outlive_a_restart_of_all_nodes() {
     simulate(scenarios::restart_of_all_nodes, 2);
 }

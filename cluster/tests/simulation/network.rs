@@ -34,6 +34,8 @@ pub(crate) struct Network {
     pub(crate) without_kafka: BTreeSet<usize>,
     /// One in so many messages suffers each kind of fault. `None` in a healthy network.
     pub(crate) fault_rate: Option<u32>,
+    /// The limit with which nodes start.
+    pub(crate) sessions_per_node: Option<u32>,
     /// When a node was last frozen or thawed.
     pub(crate) last_freeze: Duration,
 }

@@ -38,8 +38,8 @@ pub(crate) fn volume(number: usize) -> PathBuf {
     name(number).as_str().into()
 }
 
-/// Starts a node of a cluster of `size` nodes, and opens its ports.
-pub(crate) async fn start(number: usize, size: usize) {
+/// Starts a node whose peers are the first `peer_count` nodes, and opens its ports.
+pub(crate) async fn start(number: usize, peer_count: usize) {
     let health = Arc::new(Health {
         kafka: NodeHealth::register(&prometheus::Registry::new()).unwrap(),
         ownership: OnceLock::new(),
@@ -68,7 +68,8 @@ pub(crate) async fn start(number: usize, size: usize) {
         let ownership = abandoning.clone();
         async move { ownership.abandon(Deadline::after(ms(5_000))).await }
     };
-    member.join_cluster(&tasks, move || (0..size).map(address).collect(), abandon);
+    let peers = move || (0..peer_count).map(address).collect();
+    member.join_cluster(&tasks, peers, abandon);
     let agent = &member.membership().unwrap().agent;
     let handovers = ownership.run_handovers(agent.clone(), agent.requested_moves());
     tasks.spawn("handovers", handovers);
@@ -106,7 +107,7 @@ async fn open_member(number: usize, health: Arc<Health>, clock: Arc<NodeClock>) 
         address: address(number).parse().unwrap(),
         version: ProtocolVersion::LATEST,
         release: "simulation".to_owned(),
-        capacity: 1_000,
+        capacity: network().sessions_per_node.unwrap_or(1_000),
         heartbeat_source: health,
         monotonic_clock: clock.clone(),
         wall_clock: clock.clone(),

@@ -1,5 +1,6 @@
 //! What goes wrong in a run, and what must work afterwards.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,10 +8,11 @@ use sluice_cluster::NodeAdminError;
 use sluice_cluster::ownership::SessionHost;
 use sluice_raft::NodeState;
 use sluice_raft::agent::{ClusterReport, NodeChangeError, Role};
+use sluice_raft::placement::PlacementError;
 use sluice_types::{ConsumerId, CreationStamp};
 
 use crate::client::{self, Tolerance, clients};
-use crate::cluster::{Cluster, now};
+use crate::cluster::{Cluster, TICK, now};
 use crate::model::model;
 use crate::network::{self, network};
 use crate::node::{Node, name};
@@ -31,13 +33,7 @@ pub(crate) fn planned_moves() {
             begin(&mut cluster, Fault::Drain, number);
             cluster.run_until(ms(5_000), || owns_nothing(number));
         } else {
-            clients().entry_nodes.remove(&number);
-            begin(&mut cluster, Fault::Stop, number);
-            cluster.run_until(ms(10_000), || match node(number) {
-                Some(_) => Err(format!("n{number} still runs")),
-                None => Ok(()),
-            });
-            owns_nothing(number).unwrap();
+            stop(&mut cluster, number..number + 1);
             end(&mut cluster, Fault::Stop, number);
         }
         recover(&mut cluster);
@@ -57,16 +53,60 @@ pub(crate) fn lost_node() {
         Fault::NoOutgoing,
         Fault::NoKafka,
     ]);
-    clients().entry_nodes.remove(&number);
-    clients().lost_node = Some(number);
-    begin(&mut cluster, fault, number);
-    // A subscribe that began just before an exclusion keeps its session for another 10 s.
-    cluster.run_until(ms(25_000), || owns_nothing(number));
-    let since = now();
-    cluster.run_until(ms(10_000), || all_clients_polled(since));
-    end(&mut cluster, fault, number);
-    clients().lost_node = None;
-    recover(&mut cluster);
+    lose_for_a_while(&mut cluster, fault, number);
+}
+
+/// All nodes are full when one is lost. It gets sessions again when it is back.
+pub(crate) fn full_nodes() {
+    network().sessions_per_node = Some(CLIENTS as u32 / 3);
+    let cluster = &mut start_without_clients(3, Tolerance::Failover);
+    for number in 0..CLIENTS {
+        network::spawn(client::run_steadily(number));
+        cluster.run_for(ms(500));
+    }
+    let chosen = cluster.call(0, |node| async move {
+        node.member.registry().choose_node(&name(0), |_| true, [])
+    });
+    assert_eq!(chosen, Err(PlacementError::AllFull));
+
+    let number = choose_node(cluster);
+    lose_for_a_while(cluster, Fault::Crash, number);
+    clients().tolerance = Tolerance::Nothing;
+    wait_for_share(cluster, number);
+    recover(cluster);
+}
+
+/// The cluster grows and shrinks as a StatefulSet does. Nodes return with or without their volumes.
+pub(crate) fn scaling() {
+    let cluster = &mut start_nodes(3, Tolerance::Nothing);
+    for size in choose_by_seed(&[[5, 3, 1, 3], [1, 4, 2, 5]]) {
+        let (leaving, joining) = (size..cluster.size(), cluster.size()..size);
+        tracing::info!(size, "scaling");
+        stop(cluster, leaving.clone());
+        (leaving.filter(|_| chance(2))).for_each(|number| cluster.lose_volume(number));
+        cluster.resize(size);
+        recover(cluster);
+        joining.for_each(|number| wait_for_share(cluster, number));
+    }
+}
+
+/// The leader is lost before, between or after the steps in which new nodes become voters.
+pub(crate) fn lost_leader_while_growing() {
+    let cluster = &mut start_nodes(3, Tolerance::Errors);
+    let leader = leader(cluster).unwrap();
+    let is_added = || leader.membership().consensus.status().members.len() > 3;
+    cluster.resize(fastrand::usize(4..=5));
+    while !is_added() {
+        assert!(now() < RECOVERY_TIME, "no node has joined");
+        cluster.run_for(TICK);
+    }
+    cluster.run_for(ms(fastrand::u64(..700)));
+    let (fault, number) = (
+        choose_by_seed(&[Fault::Crash, Fault::Isolation]),
+        leader.number,
+    );
+    drop(leader);
+    lose_for_a_while(cluster, fault, number);
 }
 
 /// All nodes end at once, and start again on their volumes. There may be only one.
@@ -126,12 +166,7 @@ pub(crate) fn administration() {
     };
     assert_eq!(report(cluster, other).nodes[number].role, Some(role));
     (0..2).for_each(|_| change(cluster, Change::Undrain, number).unwrap());
-    cluster.run_until(RECOVERY_TIME, || {
-        require(
-            owns_nothing(number).is_err(),
-            format!("n{number} gets no session"),
-        )
-    });
+    wait_for_share(cluster, number);
     recover(cluster);
 
     let registry = node(other).unwrap().member.registry();
@@ -350,6 +385,38 @@ fn end(cluster: &mut Cluster, fault: Fault, number: usize) {
     }
 }
 
+/// Lets a fault last until all clients get records from the other nodes.
+fn lose_for_a_while(cluster: &mut Cluster, fault: Fault, number: usize) {
+    clients().entry_nodes.remove(&number);
+    clients().lost_node = Some(number);
+    begin(cluster, fault, number);
+    // A subscribe that began just before an exclusion keeps its session for another 10 s.
+    cluster.run_until(ms(25_000), || owns_nothing(number));
+    let since = now();
+    cluster.run_until(ms(10_000), || all_clients_polled(since));
+    end(cluster, fault, number);
+    clients().lost_node = None;
+    recover(cluster);
+}
+
+/// Sends SIGTERM to these nodes at once, and waits until they have handed everything over.
+fn stop(cluster: &mut Cluster, numbers: Range<usize>) {
+    for number in numbers.clone() {
+        clients().entry_nodes.remove(&number);
+        begin(cluster, Fault::Stop, number);
+    }
+    let has_ended = |it| require(node(it).is_none(), format!("n{it} still runs"));
+    cluster.run_until(ms(10_000), || numbers.clone().try_for_each(has_ended));
+    numbers.for_each(|number| owns_nothing(number).unwrap());
+}
+
+fn wait_for_share(cluster: &mut Cluster, number: usize) {
+    cluster.run_until(RECOVERY_TIME, || {
+        let has_sessions = owns_nothing(number).is_err();
+        require(has_sessions, format!("n{number} gets no session"))
+    });
+}
+
 fn undrain(number: usize) {
     spawn_on(number, |node| async move {
         let _ = node.member.undrain(&name(node.number)).await;
@@ -366,11 +433,14 @@ fn spawn_on<F: Future<Output = ()> + Send + 'static>(number: usize, task: fn(Arc
     }
 }
 
+fn leader(cluster: &Cluster) -> Option<Arc<Node>> {
+    let is_leader = |it: &Arc<Node>| it.membership().consensus.status().is_leader;
+    (0..cluster.size()).filter_map(node).find(is_leader)
+}
+
 /// Returns any node, and the leader more often.
 fn choose_node(cluster: &Cluster) -> usize {
-    let is_leader = |it: &Arc<Node>| it.membership().consensus.status().is_leader;
-    let leader = (0..cluster.size()).filter_map(node).find(is_leader);
-    let leader = leader.filter(|_| chance(4));
+    let leader = leader(cluster).filter(|_| chance(4));
     leader.map_or_else(|| fastrand::usize(..cluster.size()), |it| it.number)
 }
 
@@ -379,12 +449,17 @@ fn start(tolerance: Tolerance) -> Cluster {
 }
 
 fn start_nodes(size: usize, tolerance: Tolerance) -> Cluster {
+    let mut cluster = start_without_clients(size, tolerance);
+    (0..CLIENTS).for_each(|number| network::spawn(client::run(number)));
+    cluster.run_for(ms(fastrand::u64(500..3_000)));
+    cluster
+}
+
+fn start_without_clients(size: usize, tolerance: Tolerance) -> Cluster {
     let mut cluster = Cluster::new(size);
     cluster.run_until(ms(10_000), || (0..size).try_for_each(|it| works(it, size)));
     clients().tolerance = tolerance;
     clients().entry_nodes.extend(0..size);
-    (0..CLIENTS).for_each(|number| network::spawn(client::run(number)));
-    cluster.run_for(ms(fastrand::u64(500..3_000)));
     cluster
 }
 

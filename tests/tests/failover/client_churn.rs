@@ -107,7 +107,7 @@ async fn subscribe_and_delete(cluster: &TestCluster, id: &str, spec: &serde_json
 }
 
 #[tokio::test]
-#[ignore = "the simulation covers it: make soak"]
+#[ignore = "a variant of a faster test: make soak"]
 async fn clients_that_come_and_go_while_nodes_are_killed_leave_nothing_behind() {
     let kafka = TestKafka::shared().await;
     run_client_churn(kafka, start_with_member_timeout(kafka).await, LEAVE_TIMEOUT).await;

@@ -6,12 +6,11 @@
 //! killed_nodes.rs     nodes are killed
 //! frozen_nodes.rs     nodes are frozen, and continue when others have taken over
 //! frozen_takeover.rs  a next owner is frozen before it has joined the groups
-//! network_faults.rs   nodes do not reach each other, or not Kafka
+//! network_faults.rs   one node does not reach Kafka for a short time
 //! excluded_nodes.rs   one node does not reach Kafka for long
 //! broker_loss.rs      a broker fails while sessions get new owners
 //! kafka_down/         what clients see while Kafka is unavailable
 //! draining_nodes.rs   nodes drain
-//! joining_nodes.rs    nodes join and get sessions
 //! scaling.rs          several nodes join or leave at a time
 //! volumes.rs          volumes are full or outdated
 //! seeks.rs            seeks, commits and new partitions around the loss of an owner
@@ -26,7 +25,6 @@ mod draining_nodes;
 mod excluded_nodes;
 mod frozen_nodes;
 mod frozen_takeover;
-mod joining_nodes;
 mod kafka_down;
 mod killed_nodes;
 mod network_faults;

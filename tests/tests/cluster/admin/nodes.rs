@@ -15,7 +15,7 @@ async fn remove(admin: &ApiClient, node: &str) -> ApiResult {
 }
 
 #[tokio::test]
-#[ignore = "the simulation covers it: make soak"]
+#[ignore = "a variant of a faster test: make soak"]
 async fn every_node_shows_the_same_cluster() {
     let cluster = start(NO_KAFKA, &[]).await;
     let leader = leader_number(&cluster).await;
@@ -112,7 +112,7 @@ async fn a_dead_node_is_shown_removed_and_taken_in_again() {
 }
 
 #[tokio::test]
-#[ignore = "the simulation covers it: make soak"]
+#[ignore = "a variant of a faster test: make soak"]
 async fn without_a_majority_a_node_shows_what_it_knows_and_changes_nothing() {
     let cluster = start(NO_KAFKA, &[]).await;
     // The remaining node is first the leader, which does not notice the loss at once, and then a

@@ -104,7 +104,7 @@ async fn without_a_leader_the_exit_status_is_1() {
 }
 
 #[tokio::test]
-#[ignore = "the simulation covers it: make soak"]
+#[ignore = "a variant of a faster test: make soak"]
 async fn a_node_that_was_stopped_in_order_has_left_and_is_no_problem() {
     let cluster = start(NO_KAFKA, &[("SLUICE_DRAIN__LINGER", "100ms")]).await;
     let stopped = (leader_number(&cluster).await + 1) % 3;

@@ -1,13 +1,10 @@
 //! Tests manually assigned sessions, which need a lease, while no majority of the nodes is
 //! reachable.
 
-use reqwest::Method;
 use serde_json::json;
-use sluice_tests::{
-    ApiClient, ApiResult, TestCluster, TestKafka, kafka::TestRecord, partition_offsets,
-};
+use sluice_tests::{ApiClient, TestCluster, TestKafka, kafka::TestRecord, partition_offsets};
 
-use crate::cluster::routing::no_majority::{MajorityLoss, has_lease, wait_until_lease_ends};
+use crate::cluster::routing::no_majority::{MajorityLoss, wait_until_lease_ends};
 use crate::cluster::routing::{
     create_session_at, create_topic, poll_body, spec, start_three, wait_until_polling,
 };
@@ -15,7 +12,6 @@ use crate::cluster::routing::{
 /// A session with a manual assignment. It has read and committed ten of twenty records.
 struct ManualSession {
     topic: String,
-    group: String,
     id: String,
     owner: usize,
 }
@@ -35,28 +31,7 @@ impl ManualSession {
         let polled = client.consume(&id, poll_body(20_000)).await.expect(200);
         assert_eq!(polled.records().len(), 10);
         client.commit(&id, ()).await.expect(200);
-        let described = client.describe(&id).await.expect(200);
-        let group = described.str_field("group_id").to_owned();
-        Self {
-            topic,
-            group,
-            id,
-            owner,
-        }
-    }
-
-    /// Sends a request with a deadline of one second. Without it, the request would wait until the
-    /// session is served again.
-    async fn send_within_second(
-        &self,
-        client: &ApiClient,
-        method: Method,
-        kind: &str,
-    ) -> ApiResult {
-        let request = client.request(method, &format!("/api/consumers/{}/{kind}", self.id));
-        client
-            .send(request.header("x-request-timeout-ms", 1_000))
-            .await
+        Self { topic, id, owner }
     }
 
     async fn check_continues(&self, client: &ApiClient) {
@@ -71,45 +46,6 @@ impl ManualSession {
         );
         client.delete(&self.id).await.expect(204);
     }
-}
-
-#[tokio::test]
-#[ignore = "the simulation covers it: make soak"]
-async fn an_assigned_session_is_served_while_the_lease_lasts_and_no_longer() {
-    let kafka = TestKafka::shared().await;
-    let cluster = start_three(kafka).await;
-    let session = ManualSession::start(&cluster, kafka, |_| true).await;
-    let client = cluster.client(session.owner);
-    MajorityLoss::Killed.begin(&cluster, session.owner).await;
-    let mut served = 0;
-    loop {
-        let had_lease = has_lease(&client).await;
-        let polled = client.consume(&session.id, poll_body(0)).await;
-        if polled.status() != Some(200) {
-            polled.expect_problem(503, "no_quorum");
-            assert!(
-                !has_lease(&client).await,
-                "a poll was refused in spite of a lease"
-            );
-            break;
-        }
-        assert!(had_lease, "a poll was answered without a lease");
-        served += 1;
-    }
-    assert!(served > 0, "the lease lasts longer than the majority");
-    for (method, kind) in [
-        (Method::POST, "commit"),
-        (Method::POST, "consume"),
-        (Method::GET, "position"),
-        (Method::GET, "assignment"),
-    ] {
-        let asked = session.send_within_second(&client, method, kind).await;
-        asked.expect_problem(503, "no_quorum");
-    }
-    let committed = kafka.committed(&session.group, &session.topic).await;
-    assert_eq!(committed.unwrap(), [(0, 10)].into());
-    MajorityLoss::Killed.end(&cluster, session.owner).await;
-    session.check_continues(&client).await;
 }
 
 /// The records arrive after the end of the lease, so the poll must not return them.

@@ -44,7 +44,7 @@ async fn send_every_request(client: &ApiClient, id: &str, subscribe: &Value) -> 
 }
 
 #[tokio::test]
-#[ignore = "the simulation covers it: make soak"]
+#[ignore = "a variant of a faster test: make soak"]
 async fn a_request_is_forwarded_once_to_the_owner_and_never_by_the_owner() {
     let kafka = TestKafka::shared().await;
     let cluster = start_three(kafka).await;

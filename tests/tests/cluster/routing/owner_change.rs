@@ -1,16 +1,12 @@
 //! Tests requests that wait for the next owner because the last one was lost.
 
-use std::time::Duration;
-
 use futures::future::join_all;
 use serde_json::{Value, json};
-use sluice_tests::{ApiClient, TestCluster, TestKafka, kafka::TestRecord, partition_offsets};
+use sluice_tests::{ApiClient, TestCluster, TestKafka, partition_offsets};
 
-use crate::cluster::routing::{
-    create_session_at, create_topic, poll_body, spec, start_three, wait_until_polling,
-};
+use crate::cluster::routing::{create_session_at, create_topic, poll_body, spec, start_three};
 
-/// A session that has read and committed the ten records of its topic, and its latest cursor.
+/// A manually assigned session that has committed the ten records of its topic, and its latest cursor.
 struct OwnedSession {
     topic: String,
     id: String,
@@ -19,16 +15,14 @@ struct OwnedSession {
 }
 
 impl OwnedSession {
-    async fn create(kafka: &TestKafka, cluster: &TestCluster, is_manual: bool) -> Self {
+    async fn create(kafka: &TestKafka, cluster: &TestCluster) -> Self {
         let topic = create_topic(kafka, 10).await;
         let leader = cluster.leader().await;
         let client = cluster.client(leader);
         let spec = || spec(&topic, &json!({}));
         let (id, owner) = create_session_at(cluster, leader, spec, |at| at != leader).await;
-        if is_manual {
-            let assign = json!({"topics": {&topic: [0]}});
-            client.assign(&id, assign).await.expect(200);
-        }
+        let assign = json!({"topics": {&topic: [0]}});
+        client.assign(&id, assign).await.expect(200);
         let polled = client.consume(&id, poll_body(20_000)).await.expect(200);
         assert_eq!(polled.records().len(), 10);
         client.commit(&id, ()).await.expect(200);
@@ -47,60 +41,6 @@ impl OwnedSession {
     }
 }
 
-/// Checks requests that were forwarded to the owner before its process is killed, and requests that
-/// arrive before there is a new owner. All must be answered as if nothing had happened.
-#[tokio::test]
-#[ignore = "the simulation covers it: make soak"]
-async fn requests_under_way_when_an_owner_is_killed_wait_for_the_next() {
-    let kafka = TestKafka::shared().await;
-    let cluster = start_three(kafka).await;
-    let session = OwnedSession::create(kafka, &cluster, false).await;
-    let (topic, id) = (&session.topic, &*session.id);
-    let others = session.other_clients(&cluster);
-    let polling = tokio::spawn({
-        let (client, id) = (others[0].clone(), session.id.clone());
-        async move { client.consume(&id, poll_body(90_000)).await }
-    });
-    wait_until_polling(&cluster.client(session.owner), id).await;
-    // The poll is older than the time limit of other requests when it reaches the next owner.
-    tokio::time::sleep(Duration::from_secs(31)).await;
-    cluster.kill(session.owner).await;
-
-    let positions = join_all(others.iter().map(|other| other.position(id)));
-    let commits = join_all(others.iter().map(|other| other.commit(id, ())));
-    let assignments = join_all(others.iter().map(|other| other.assignment(id)));
-    let (positions, commits, assignments) = tokio::join!(positions, commits, assignments);
-    for position in positions {
-        assert_eq!(position.expect(200)["offsets"][topic]["0"], 10);
-    }
-    for commit in commits {
-        // The response has the position, or no offsets if the next owner has started at this
-        // commit.
-        let committed = commit.expect(200)["offsets"].clone();
-        assert!(
-            committed == json!({}) || committed[topic]["0"] == 10,
-            "{committed}"
-        );
-    }
-    for assignment in assignments {
-        let assignment = assignment.expect(200);
-        // The next owner may have no assignment yet, and then the response says so.
-        let stands = assignment["generation"] != 0;
-        let expected = if stands { json!([0]) } else { Value::Null };
-        assert_eq!(assignment["assignment"][topic], expected);
-    }
-    kafka
-        .produce(topic, [TestRecord::value("next")])
-        .await
-        .unwrap();
-    // The earlier poll has continued to wait at the next owner.
-    let polled = polling.await.unwrap().expect(200);
-    assert_eq!(partition_offsets(polled.records()), [(0, 10)]);
-    let described = others[0].describe(id).await.expect(200);
-    assert_ne!(described["owner"], format!("sluice-{}", session.owner));
-    others[1].delete(id).await.expect(204);
-}
-
 /// An assigned session has no owner until the former owner's lease must have ended.
 #[tokio::test]
 async fn a_poll_whose_time_is_over_before_there_is_an_owner_is_empty() {
@@ -109,7 +49,7 @@ async fn a_poll_whose_time_is_over_before_there_is_an_owner_is_empty() {
     let cluster = TestCluster::builder(kafka.bootstrap()).env("SLUICE_CLUSTER__LEASE", "12s");
     let cluster = cluster.env("SLUICE_CLUSTER__DEATH_AFTER", "15s");
     let cluster = cluster.start().await;
-    let session = OwnedSession::create(kafka, &cluster, true).await;
+    let session = OwnedSession::create(kafka, &cluster).await;
     let others = session.other_clients(&cluster);
     kafka.fill(&session.topic, 10, 0).await.unwrap();
     cluster.kill(session.owner).await;

@@ -126,7 +126,7 @@ fn choose_two(rng: &mut SeededRng) -> [usize; 2] {
 }
 
 #[tokio::test]
-#[ignore = "the simulation covers it: make soak"]
+#[ignore = "a variant of a faster test: make soak"]
 async fn random_faults_of_two_nodes_at_once_lose_nothing() {
     let kafka = TestKafka::shared().await;
     run_random_faults(

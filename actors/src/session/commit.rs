@@ -120,13 +120,8 @@ impl SessionActor {
             Commit::Delivered => Ok((self.member.state.delivered_offsets(), Partitions::new())),
             Commit::Offsets(offsets) => Ok(self.split_committable(offsets)),
             Commit::Held(offsets) => {
-                let (state, starts) = (&self.member.state, &self.member.metadata.start_overrides);
-                let (mut held, _) = split_assigned(state, offsets);
-                held.retain(|at, offset| {
-                    let start = starts.get(at);
-                    !start.is_some_and(|start| state.is_before_seek(at, start, *offset))
-                });
-                Ok(self.split_committable(&held))
+                let (held, _) = split_assigned(&self.member.state, offsets);
+                Ok(self.split_committable(&self.without_skipped(held)))
             }
             Commit::Operator(targets) => {
                 let mut targets = targets.clone();
@@ -142,11 +137,21 @@ impl SessionActor {
                     let limited = ends
                         .iter()
                         .filter_map(|(at, end)| Some((at.clone(), *valid.get(&at)?.min(end))));
-                    valid = limited.collect();
+                    valid = self.without_skipped(limited.collect());
                 }
                 Ok((valid, Partitions::new()))
             }
         }
+    }
+
+    /// Removes the offsets that an operator has moved the group past.
+    fn without_skipped(&self, mut offsets: Offsets) -> Offsets {
+        let (state, starts) = (&self.member.state, &self.member.metadata.start_overrides);
+        offsets.retain(|at, offset| {
+            let start = starts.get(at);
+            !start.is_some_and(|start| state.is_before_seek(at, start, *offset))
+        });
+        offsets
     }
 
     /// An offset from before an operator's seek would undo it. It is treated like one of a partition

@@ -59,7 +59,6 @@ class Session:
                 response = await self._advance("consume", self._poll, timeout=self._poll_timeout)
         if not response or self._stop.is_set:
             return None
-        self._processed, self._committed = {}, {}
         seconds = min(self._spec.get("session_timeout_ms", 30_000) / 4_000, EXIT_TIMEOUT)
         self._renewal = repeat(min(seconds, COMMIT_INTERVAL), partial(self._commit_processed, seconds, self._http.once))
         return [Record(**decode(record, self._spec)) for record in response["records"]]
@@ -109,7 +108,7 @@ class Session:
                 await send("DELETE", self._path, timeout=EXIT_TIMEOUT / 2, query=query)
 
     async def _subscribe(self) -> None:
-        self._may_exist, self._processed, self._committed = True, {}, {}
+        self._may_exist = True
         try:
             self._cursor = (await self._http.call("POST", "/api/consumers/subscribe", self._spec))["cursor"]
         except SluiceError:
@@ -125,9 +124,10 @@ class Session:
             if error.code != "consumer_not_found":
                 raise
             log.warning("the session has ended: subscribing again")
-            self._cursor = None
-            return None
-        self._cursor = response["cursor"]
+            response = None
+        # These offsets belong to the old cursor.
+        self._processed, self._committed = {}, {}
+        self._cursor = response["cursor"] if response else None
         return response
 
     async def _commit_processed(self, timeout: float, send_commit: Callable[..., Awaitable[Json]]) -> None:

@@ -44,7 +44,6 @@ export class Session {
       while (!this.stop.isSet) {
         const response = await this.stop.interrupts((signal) => this.poll(signal));
         if (!response || this.stop.isSet) return;
-        this.processed.clear();
         const timeout = Math.min((this.options.session_timeout_ms ?? 30_000) / 4, EXIT_TIMEOUT_MS);
         const renew = (signal: AbortSignal) => this.commitProcessed("once", { signal, timeout });
         this.stopRenewal = this.http.repeat(Math.min(timeout, COMMIT_INTERVAL_MS), renew);
@@ -120,7 +119,6 @@ export class Session {
 
   private async subscribe(signal: AbortSignal): Promise<string> {
     this.mayExist = true;
-    this.processed.clear();
     try {
       return (await this.http.call("POST", "/api/consumers/subscribe", { body: this.spec, signal })).cursor;
     } catch (error) {
@@ -132,15 +130,14 @@ export class Session {
 
   /** Sends a request whose response has the next cursor. Returns nothing if the session has ended. */
   protected async advance(action: string, request: Request): Promise<Json> {
-    try {
-      const response = await this.http.call("POST", `${this.path}/${action}`, request);
-      this.cursor = response.cursor;
-      return response;
-    } catch (error) {
+    const response = await this.http.call("POST", `${this.path}/${action}`, request).catch((error) => {
       if (!hasCode(error, "consumer_not_found")) throw error;
       this.http.log("the session has ended: subscribing again");
-      this.cursor = undefined;
-    }
+    });
+    // These offsets belong to the old cursor.
+    this.processed.clear();
+    this.cursor = response?.cursor;
+    return response;
   }
 
   /** Also renews the session, even if there is nothing to commit. */

@@ -109,7 +109,10 @@ async fn a_record_is_skipped_once_and_no_earlier_commit_brings_it_back() {
         client.commit(&id, body).await.expect(200);
     }
     let body = json!({"after": old["cursor"], "commit": true});
-    assert_eq!(poll(&client, &id, body).await.0, 8);
+    let (first, new) = poll(&client, &id, body).await;
+    assert_eq!(first, 8);
+    let body = json!({"cursor": new["cursor"], "up_to": group.at(7)});
+    client.commit(&id, body).await.expect(200);
     assert_eq!(group.committed().await, [8]);
 
     // The client goes on, and a copy of the skip arrives late.

@@ -75,7 +75,7 @@ fn push_keys(
         [VecDeque::new(), VecDeque::new()],
         BTreeMap::<_, (Attempt, Option<FailureKind>)>::new(),
     );
-    // As in a queue, new messages and retries take turns.
+    // As in a queue, new messages and retries have the same chance to be next.
     let (mut ms, mut turn) = (0, 0);
     while ms < seconds * 1_000 {
         let now = start + Duration::from_millis(ms);
@@ -116,7 +116,7 @@ fn push_keys(
             let busy = open.values().filter(|it| it.1.is_none()).count();
             let (time, failure) = endpoint(ms, attempt.id.as_u128(), busy);
             rules.sent(now);
-            turn = 1 - class;
+            turn = fastrand::usize(..2);
             open.insert((ms + time, attempt.id.as_u128()), (attempt, failure));
         }
         let step = match open.is_empty() && ready.iter().all(VecDeque::is_empty) {
@@ -272,6 +272,19 @@ fn a_replica_that_fails_makes_no_dead_letter() {
                 results.dead
             );
         }
+    }
+}
+
+#[test]
+fn a_replica_that_fails_behind_a_round_robin_balancer_makes_no_dead_letter() {
+    for (per_key, keys, good_ms) in [(1, 2_000, 100), (1, 2_000, 3), (50, 40, 100)] {
+        let mut requests = 0;
+        fastrand::seed(1);
+        let results = push_keys(per_key, backlog(keys), 50_000, |_, _, _| {
+            requests += 1;
+            [(good_ms, None), (3, Some(Other))][requests % 2]
+        });
+        assert_eq!(results.succeeded.len(), 2_000, "{:?}", results.dead);
     }
 }
 

@@ -37,12 +37,15 @@ impl Engine {
 
     /// Takes ready messages for a request. They can be sent when the next frame is written.
     pub(crate) fn lease(&mut self, wanted: Wanted) -> Vec<Message> {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let (mut messages, mut bytes, mut round) = (Vec::new(), 0, Vec::new());
         while messages.len() < wanted.messages {
-            let classes = (0..CLASSES).map(|step| (self.next_class + step) % CLASSES);
-            let mut classes = classes.filter(|class| wanted.takes_retries || class + 1 < CLASSES);
-            let first = |class: usize| Some((class, self.indexes.ready[class].loaded.first()?.1));
-            let Some((class, id)) = classes.find_map(first) else {
+            let ready = &self.indexes.ready[..CLASSES - usize::from(!wanted.takes_retries)];
+            if round.is_empty() {
+                round.extend(ready.iter().filter_map(|it| it.loaded.first().copied()));
+                // In a fixed order, a round-robin balancer would send all retries to one replica.
+                fastrand::shuffle(&mut round);
+            }
+            let Some((_, id)) = round.pop() else {
                 break;
             };
             let record = self.cache[&id].0.clone();
@@ -72,7 +75,6 @@ impl Engine {
                 postponements: entry.postponements,
             });
             self.put(id, Some(entry));
-            self.next_class = class + 1;
         }
         messages
     }

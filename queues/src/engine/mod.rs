@@ -99,8 +99,6 @@ pub(crate) struct Engine {
     /// The most by which `now` is ahead of the wall clock.
     ahead_of_wall: Option<i64>,
     next_rank: i64,
-    /// The class whose turn it is.
-    next_class: usize,
     /// The latest actions, so that a repeated one is confirmed again.
     recent: VecDeque<(Receipt, Discriminant<Action>)>,
     /// The keys of copies and pages that are not needed once the next frame is written.
@@ -148,7 +146,6 @@ impl Engine {
             now,
             ahead_of_wall: None,
             next_rank,
-            next_class: 0,
             recent: VecDeque::new(),
             garbage: Vec::new(),
             changes: Vec::new(),

@@ -70,8 +70,8 @@ impl Engine {
             has_workers || (is_deleted && self.locate(*id).0 != Location::Copies)
         };
         let share = self.limits.records / 8;
-        let classes =
-            (0..CLASSES).map(|step| &self.indexes.ready[(self.next_class + step) % CLASSES]);
+        let first = fastrand::usize(..CLASSES);
+        let classes = (0..CLASSES).map(|step| &self.indexes.ready[(first + step) % CLASSES]);
         let with_capacity =
             classes.filter(|it| it.loaded.len() < PREFETCH && it.loaded_bytes <= share);
         let mut with_capacity = with_capacity.filter(|_| !self.is_backed_up());

@@ -1,7 +1,7 @@
 /* Makes the partitions of a consumer advance evenly.
  *
  * librdkafka puts the records of all partitions into one queue, in runs of up to half a megabyte.
- * When that queue has room again, the same few partitions fill it. Here, each partition keeps its
+ * When that queue has capacity again, the same few partitions fill it. Here, each partition keeps its
  * own queue:
  *
  *   broker --fetch--> queue of partition 0 --+
@@ -765,16 +765,16 @@ static int compare_ranks(const void *a, const void *b) {
  * how large its batches are, and how much they expand. Without one, `first_bytes` is the limit. */
 static int32_t bytes_to_request(rd_kafka_toppar_t *rktp, int64_t first_bytes) {
         const struct sluice_partition *partition = &rktp->rktp_sluice;
-        int64_t room    = RD_MAX(partition->share - queue_load(rktp->rktp_fetchq), 1);
-        int64_t batches = partition->response.read_batches;
-        int64_t bytes   = RD_MIN(room, first_bytes);
+        int64_t headroom = RD_MAX(partition->share - queue_load(rktp->rktp_fetchq), 1);
+        int64_t batches  = partition->response.read_batches;
+        int64_t bytes    = RD_MIN(headroom, first_bytes);
 
         if (batches > 0 && partition->response.read_load >= batches) {
                 int64_t batch_bytes = partition->response.read_bytes / batches;
                 int64_t batch_load  = partition->response.read_load / batches;
 
                 /* The broker cuts the last batch off if it is a little larger than the others. */
-                bytes = (room / batch_load + 1) * batch_bytes + batch_bytes / 8;
+                bytes = (headroom / batch_load + 1) * batch_bytes + batch_bytes / 8;
         }
         return (int32_t)RD_MAX(RD_MIN(bytes, rktp->rktp_fetch_msg_max_bytes), 1);
 }

@@ -456,7 +456,7 @@ int sluice_main_timeout(rd_kafka_t *rk) {
                         due = RD_MIN(due, end_of(&rkcg->rkcg_heartbeat_intvl, sluice_heartbeat_interval(rk, now)));
                 earliest = latest = RD_MIN(RD_MAX(due - now, 0), MAX_SLEEP) + 2 * MILLISECOND;
         }
-        /* These two only look for trouble, so in an idle consumer they wait for the next request. */
+        /* These two only detect failures, so in an idle consumer they wait for the next request. */
         move_timer(rk, &rk->one_s_tmr, earliest, latest);
         move_timer(rk, &rkcg->rkcg_max_poll_interval_tmr, earliest, latest);
         return (int)RD_MIN(latest, limit);

@@ -10,8 +10,8 @@
 //!     +----------------------------> time: what was used decreases steadily, by the limit
 //! ```
 //! A request passes if at least one whole request or byte of the allowance is left. So a body may
-//! be larger than the allowance of one second, but no part of a request is enough for a whole one.
-//! There is no fixed second at whose end many requests could pass at once.
+//! be larger than the allowance of one second, but a fraction of a request's allowance admits no
+//! request. There is no fixed second at whose end many requests could pass at once.
 
 use std::num::NonZeroU32;
 use std::time::Duration;

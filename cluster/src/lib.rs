@@ -9,7 +9,7 @@
 //!   identity.rs    the incarnation and the lease of this process
 //!   health.rs      what the heartbeats report
 //!   admin.rs       lists, drains and removes nodes
-//!   group_move/       an operator's move of a group's offsets
+//!   group_move/    an operator's move of a group's offsets
 //!   kafka_check.rs which features work with this Kafka
 //!   transaction_recovery.rs  ends the open transactions of dead nodes
 //! ```

@@ -91,7 +91,7 @@ pub(crate) struct Endpoint {
     pub(crate) closes_next: AtomicBool,
     pub(crate) encoder: RecordEncoder,
     pub(crate) clock: Arc<dyn Clock>,
-    /// Counts connections and converted values. The queue counts the messages.
+    /// The budget for connections and converted values. The queue counts the messages.
     pub(crate) memory: ResponseBudget,
     pub(crate) conversion_memory: WaitingShare,
 }

@@ -58,7 +58,7 @@ pub(crate) fn trace_of(message: &Message) -> Option<TraceContext> {
     TraceContext::parse(parent?)
 }
 
-/// Explains why a message has no event.
+/// The reason why a message has no event.
 #[derive(Debug)]
 pub(crate) enum EventError {
     /// It will never have one.

@@ -10,8 +10,8 @@
 //!             └─ resolver.rs  the allowed addresses
 //! ```
 //! The owner of a queue pushes it, so its concurrency, its rate and the state of its endpoint
-//! are in one place. For the queue, a message is still being sent until its request has ended. So
-//! the loss of a node costs no delivery.
+//! are in one place. A delivery counts only when its request has ended, so losing a node uses up
+//! none.
 
 #![forbid(unsafe_code)]
 

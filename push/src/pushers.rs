@@ -74,7 +74,7 @@ pub struct FailedMessage {
 
 pub type PushStatuses = BTreeMap<GroupId, PushStatus>;
 
-/// Asks a node about its pusher for this queue, or about all.
+/// A query to a node about its pusher for this queue, or about all.
 #[derive(Serialize, Deserialize)]
 pub struct PushQuery(pub Option<GroupId>);
 
@@ -99,10 +99,10 @@ pub struct PushParts {
 
 pub(crate) struct Shared {
     pub(crate) parts: PushParts,
-    /// Divides a quarter of the memory for queues between the pushers, so that a slow
+    /// A quarter of the memory for queues, divided between the pushers so that a slow
     /// endpoint leaves capacity for other queues.
     pub(crate) memory: Budget,
-    /// Divides a quarter of the open files in the same way.
+    /// A quarter of the open files, divided in the same way.
     pub(crate) connections: Budget<Count>,
     client: OnceLock<Result<Client, String>>,
     attempts: IntCounterVec,

@@ -1,4 +1,4 @@
-//! Turns messages into dead letters and into copies, and back.
+//! Encodes and decodes dead letters and the stored copies of messages.
 //!
 //! Whoever may write to the topic for dead letters can write any headers. So only a signature proves
 //! that a record was a message of the topic that it names.
@@ -66,7 +66,7 @@ pub(crate) fn reason_of(entry: &Entry) -> &'static str {
     REASONS[usize::from(entry.stage == Stage::Exhausted)]
 }
 
-/// Writes and reads the dead letters of one queue.
+/// The writer and reader of the dead letters of one queue.
 pub(crate) struct DeadLetters {
     queue: GroupId,
     key: hmac::Key,

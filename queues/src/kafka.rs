@@ -1,4 +1,4 @@
-//! Gives queues their Kafka, and creates and deletes what they have there.
+//! Connects queues to Kafka, and creates and deletes their topics.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -128,7 +128,7 @@ pub(crate) struct Inner {
     /// An instant, and the queue time then.
     origin: (Instant, i64),
     shared: Mutex<Shared>,
-    /// Makes the task that writes the log look at the engine.
+    /// The signal that wakes the task that writes the log.
     pub wake: Notify,
     /// Notified whenever that task has looked, and when the queue closes.
     pub changed: Notify,
@@ -136,7 +136,7 @@ pub(crate) struct Inner {
     /// The number of the last survey, with its result.
     pub surveys: tokio::sync::Mutex<(u64, Result<(), Error>)>,
     redriving: tokio::sync::Mutex<()>,
-    /// Has a clone for each response that is being sent.
+    /// A token that is cloned for each response that is being sent.
     sending: Arc<()>,
 }
 
@@ -297,7 +297,7 @@ impl Inner {
     }
 }
 
-/// Takes a request out of the waiting ones when it ends.
+/// A guard that removes a waiting request when it ends.
 struct Waiting<'a>(&'a Inner, u64);
 
 impl Drop for Waiting<'_> {

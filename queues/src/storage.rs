@@ -1,4 +1,4 @@
-//! Defines what a queue needs from the outside.
+//! Defines the storage and the clock that a queue needs.
 
 use std::ops::Range;
 

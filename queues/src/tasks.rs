@@ -35,7 +35,7 @@ const REPUBLISH_INTERVAL: Duration = Duration::from_secs(3_600);
 /// A task ends only with the queue.
 type Ended = Result<Infallible, Error>;
 
-/// Closes a queue when its tasks end, for whatever reason.
+/// A guard that closes a queue when its tasks end, for whatever reason.
 struct Running<'a>(&'a Inner);
 
 impl Drop for Running<'_> {

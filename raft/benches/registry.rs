@@ -1,5 +1,5 @@
 //! Measures what the registry needs: memory, the size of a snapshot, and the time to create and to
-//! restore one. See `docs/internals/benchmarks.md`.
+//! restore one.
 //!
 //! Each figure comes from a separate process, for which this program starts itself again. The
 //! memory is what such a process holds (RSS) in addition to what it held before. The sessions are
@@ -36,7 +36,7 @@ const SESSIONS: [usize; 3] = [1_000, 10_000, 100_000];
 /// The number of partitions of a session's topic.
 const PARTITIONS: i32 = 8;
 
-/// Selects whether the sessions of the benchmark have start overrides.
+/// Whether the sessions of the benchmark have start overrides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scenario {
     /// The state of a session directly after the subscribe.

@@ -14,7 +14,7 @@
 //! | `try_reserve`, `try_grow` | fails, and takes nothing |
 //! | `force_reserve`, `force_grow`, `force_set` | exceeds the limit, so that later tries fail |
 //!
-//! Force only what exists already, or what has a bound of its own.
+//! Use `force_*` only for what is already allocated, or limited elsewhere.
 //! [`ResponseBudget`](crate::ResponseBudget) can also wait.
 
 use std::collections::HashMap;

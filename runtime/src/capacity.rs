@@ -11,7 +11,7 @@
 //!    the admin port, the volume, a few connections of each port -----^
 //! ```
 //! A Kafka client opens its threads and connections after it was admitted. Until a measurement
-//! shows them, it counts with the most that it can need, but only against other Kafka clients.
+//! shows them, its maximum need is reserved, which holds back only other Kafka clients.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, OnceLock};

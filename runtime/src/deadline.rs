@@ -1,4 +1,4 @@
-//! Defines until when a client waits.
+//! Defines the deadline of a request.
 
 use std::time::Duration;
 

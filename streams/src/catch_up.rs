@@ -29,8 +29,8 @@ const MAX_BATCH_BYTES: u64 = 4 << 20;
 const FETCH_WAIT: Duration = Duration::from_millis(20);
 const POLL_WAIT: Duration = Duration::from_millis(50);
 /// How long a read lasts at most if it has read something, and if it has not.
-const TURN_TIME: Duration = Duration::from_millis(500);
-const TURN_TIMEOUT: Duration = Duration::from_secs(10);
+const SLICE_TIME: Duration = Duration::from_millis(500);
+const SLICE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct CatchUp {
     permits: Permits,
@@ -146,8 +146,8 @@ impl ReadPermit {
                 }
                 Some(LogEvent::End { partition, offset }) => (partition, offset, None),
                 Some(LogEvent::OutOfRange) => return Ok(None),
-                None if started_at.elapsed() > TURN_TIME && positions != from => break,
-                None if started_at.elapsed() > TURN_TIMEOUT => break,
+                None if started_at.elapsed() > SLICE_TIME && positions != from => break,
+                None if started_at.elapsed() > SLICE_TIMEOUT => break,
                 None => continue,
             };
             let index = positions.binary_search_by_key(&partition, |position| position.0);
@@ -160,7 +160,7 @@ impl ReadPermit {
             bytes += record.as_ref().map_or(0, |record| record.size);
             batch.records.extend(record);
             // Live records of other partitions must not keep the read going.
-            if batch.records.len() % 16 == 0 && started_at.elapsed() > TURN_TIME {
+            if batch.records.len() % 16 == 0 && started_at.elapsed() > SLICE_TIME {
                 break;
             }
         }

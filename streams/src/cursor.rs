@@ -3,7 +3,7 @@
 //! ```text
 //!   s | topic id, number of partitions, offset, offset, … | the next topic … | checksum
 //! ```
-//! Every record is sent with the text. So one offset can change without work for the others: a
+//! Every record carries the cursor's text, so changing one offset must be cheap: a
 //! number has 5 bits in each character, and the checksum is a sum.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Defines as whom Kafka sees a request.
+//! Defines the Kafka identity of a request.
 
 use crate::PrincipalName;
 use crate::id::text_id;

@@ -4,8 +4,8 @@
 //! # A seek of an operator
 //! The client does not know of it, and may still commit what it has received before. Its cursors
 //! are invalid, as after any seek. Plain offsets count only if reading has reached them since. The
-//! start override says who has made the seek, so this also holds on the next owner. One that starts
-//! beyond where the log ended at the seek refuses only offsets below the target.
+//! start override says who has made the seek, so this also holds on the next owner. If that owner
+//! starts beyond the log's end at the time of the seek, it refuses only offsets below the target.
 //!
 //! # Rewind
 //! When a client subscribes its session again, reading restarts where the partitions start. The

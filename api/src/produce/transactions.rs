@@ -123,7 +123,7 @@ struct ApiTransaction {
     /// order.
     #[schema(min_items = 1, max_items = 10000)]
     records: Vec<TopicRecord>,
-    /// Names the sender, so that a repetition is recognised. Needs `sequence`.
+    /// The sender's name, so that a repetition is recognised. Needs `sequence`.
     writer: Option<ApiWriterName>,
     /// 1 for the first transaction of the writer, then one more for each.
     #[schema(minimum = 1, maximum = 9007199254740991i64)]

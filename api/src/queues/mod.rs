@@ -7,7 +7,7 @@
 //! configuration.rs     creates, changes and deletes a queue
 //! description.rs       describes it
 //! purge.rs             empties it
-//! dead_letters.rs      lists its dead letters, gives them back to it, or discards one
+//! dead_letters.rs      lists its dead letters, redrives them, or discards one
 //! workers.rs           notes who works on it, and lists them
 //! push.rs              configures, describes and pauses its push
 //! list.rs              lists all queues

@@ -15,7 +15,7 @@ pub(super) struct TopicStreamQuery {
     /// Where the stream begins: `latest` (the default), `earliest`, or a time, such as
     /// `2026-01-31T12:00:00Z` or milliseconds since 1970-01-01 UTC
     from: Option<StartPoint>,
-    /// Begins with the newest records of each topic that match: at most this many, {min} to {max}.
+    /// How many of each topic's newest matching records come first, {min} to {max}.
     /// Not together with `from`, `offsets` or `partitions`
     last: Option<Limit<1_000>>,
     /// Partitions that begin at an offset instead of at `from`, such as `0:15,2:7`. Only for one
@@ -24,7 +24,7 @@ pub(super) struct TopicStreamQuery {
     /// The cursor of the last event that the client has received. It replaces `from`, `last` and
     /// `offsets`, and the header `Last-Event-ID` replaces it
     after: Option<Text<{ Cursor::MAX_BYTES }>>,
-    /// Reads only these partitions of each topic, such as `0,2`
+    /// The partitions to read in each topic, such as `0,2`
     partitions: Option<PartitionList>,
     /// With `end`, the stream stops where the log ends when it is opened
     until: Option<Until>,

@@ -129,8 +129,8 @@ export class Transformer extends Session {
     const { key = null, value = null, headers = {} } = original ?? {};
     for (const [name, each] of Object.entries(added)) if (each !== null) headers[`sluice-${name}`] = `${each}`;
     // The API refuses a record that has neither.
-    const letter = { topic, key, value: key === null && value === null ? new Uint8Array() : value, headers };
-    return encodeAll(letter);
+    const deadLetter = { topic, key, value: key === null && value === null ? new Uint8Array() : value, headers };
+    return encodeAll(deadLetter);
   }
 
   /** Decoding has lost the exact bytes. Returns nothing if Kafka has deleted the record since. */

@@ -9,7 +9,7 @@
 //!     ├─ the group is empty ──► this node commits ──► moved                  │
 //!     └─ the group rebalances, or one of these two has failed ───────────────┘
 //! ```
-//! The targets are offsets, not distances, so no attempt skips what an earlier one did not.
+//! The targets are offsets, not distances, so repeating an attempt skips nothing more.
 
 mod holders;
 
@@ -162,7 +162,8 @@ impl<P: Peers> GroupMover<'_, P> {
     /// because the future can be dropped.
     ///
     /// # Errors
-    /// Only if nothing has changed.
+    /// If an offset is outside its log, the move is refused, or Kafka or a node fails. Nothing has
+    /// changed then.
     pub async fn run<E: MoveError>(
         &self,
         targets: &Offsets,

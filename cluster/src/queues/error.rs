@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sluice_access::AccessDenied;
 use sluice_types::{QueueOrder, QueueSpec};
 
-/// Explains why a queue could not be used, changed or deleted.
+/// The reason why a queue could not be used, changed or deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]

@@ -34,7 +34,7 @@ const PARALLEL_OPENS: usize = 8;
 
 pub type QueueStatuses = BTreeMap<GroupId, QueueStatus>;
 
-/// Asks a node about this queue if it runs there, or about all that do.
+/// A query to a node about this queue if it runs there, or about all that do.
 #[derive(Serialize, Deserialize)]
 pub struct StatusQuery(pub Option<GroupId>);
 

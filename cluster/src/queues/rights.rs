@@ -17,7 +17,7 @@ use super::{ClusterQueues, Error, KnownQueue};
 /// How long Kafka is not asked again whether a user may work on a queue.
 const ACL_TTL: Duration = Duration::from_secs(5);
 
-/// Names what a request does with a queue. Each has its own key in a role.
+/// What a request does with a queue. Each has its own key in a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueueAccess {
     /// It receives or finishes messages.

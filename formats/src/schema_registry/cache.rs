@@ -4,7 +4,8 @@
 //! that would free nothing. So readers hold only weak references between their steps.
 //!
 //! A schema counts for the principal that has needed it first. A principal's schemas that are in
-//! use may have as many bytes as are not in use, so there is always capacity for those of others.
+//! use may take half of the bytes that others do not use, so there is always capacity for those of
+//! others.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -19,8 +19,8 @@ use crate::schema::{
 /// The part of a worker's memory that is its stack. Libraries follow references by recursion.
 const STACK_BYTES: u64 = 8 << 20;
 /// After this time or this much output, the next request has its turn.
-const TURN_TIME: Duration = Duration::from_millis(20);
-const TURN_BYTES: usize = 256 << 10;
+const SLICE_TIME: Duration = Duration::from_millis(20);
+const SLICE_BYTES: usize = 256 << 10;
 
 /// Serves the node that has started this process, over the socket that is its standard input. The
 /// kernel ends the process if it exceeds the limits that the node sends first.
@@ -107,7 +107,7 @@ fn encode(
 ) -> (Vec<Result<(), SchemaMismatch>>, Vec<Vec<u8>>) {
     let (started_at, mut bytes) = (Instant::now(), 0);
     let results = texts.iter().map_while(|json| {
-        if bytes > 0 && (bytes >= TURN_BYTES || started_at.elapsed() >= TURN_TIME) {
+        if bytes > 0 && (bytes >= SLICE_BYTES || started_at.elapsed() >= SLICE_TIME) {
             return None;
         }
         let mut data = Vec::new();

@@ -6,7 +6,7 @@
 //!                               a principal can have as many                 idle, probes, TLS
 //!                               as are still free                            handshakes, ...
 //! ```
-//! A request without a place is refused, unless it is a probe or an acknowledgement. A full port
+//! A request beyond the limit is refused, unless it is a probe or an acknowledgement. A full port
 //! closes some of the other connections (`node/src/app/connections.rs`), so it always accepts new
 //! ones. The client port has further connections for streams. Requests and streams also need capacity in
 //! the open files of the process.

@@ -585,10 +585,10 @@ impl From<sluice_queues::Error> for Problem {
                     "Kafka already has a consumer group with the name {group}, and a queue needs a name of its own: choose another one, or delete that group."
                 ),
             ),
-            Error::CompactedTopic(topic) => invalid_letter_topic(format!(
+            Error::CompactedTopic(topic) => invalid_dead_letter_topic(format!(
                 "is {topic}, which is compacted: Kafka would delete dead letters that have the same key, so choose another topic, or set its cleanup.policy to delete"
             )),
-            Error::InvalidDeadLetterTopic { topic, reason } => invalid_letter_topic(format!(
+            Error::InvalidDeadLetterTopic { topic, reason } => invalid_dead_letter_topic(format!(
                 "is {topic}, which Kafka refuses to create, so choose another topic: {reason}"
             )),
             Error::DeadLetterNotFound(reason) => {
@@ -598,7 +598,7 @@ impl From<sluice_queues::Error> for Problem {
     }
 }
 
-fn invalid_letter_topic(message: String) -> Problem {
+fn invalid_dead_letter_topic(message: String) -> Problem {
     invalid_fields(vec![FieldError {
         field: "dead_letter_topic".to_owned(),
         message,

@@ -13,7 +13,7 @@
 //! broker keeps its connections, and one lost broker leaves others, so neither raises a doubt.
 //!
 //! The checks use one client of the node. If no new connection can be made, the others may still
-//! have theirs. So producers and sessions report that too, before the time is over.
+//! have theirs. So a response to any producer or session also keeps the breaker closed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -16,7 +16,7 @@ use super::record::{ProducerRecord, RecordError};
 use crate::Error;
 
 /// After this time, a request gives its thread to the next one, behind the current record.
-const TURN_TIME: Duration = Duration::from_millis(20);
+const SLICE_TIME: Duration = Duration::from_millis(20);
 
 /// The converter of the records of one request. It counts the bytes by which they grow until it is
 /// dropped.
@@ -114,7 +114,7 @@ impl Converter {
         while job.next < job.records.len() {
             let converting = work::on_pool(self.memory.added.principal(), move || {
                 let started_at = Instant::now();
-                while job.convert_next()? && started_at.elapsed() < TURN_TIME {}
+                while job.convert_next()? && started_at.elapsed() < SLICE_TIME {}
                 Ok::<_, Error>(job)
             });
             let ended = Box::pin(timeout_at(self.deadline.instant(), converting)).await;

@@ -26,14 +26,14 @@ export function Workers({ name }) {
 /** The newest dead letters that are not redriven or discarded. `counted` includes the records that others have written to `topic`. */
 export function DeadLetters({ name, topic, counted }) {
   const list = useData(`api/queues/${name}/dead-letters`, 5000);
-  const letters = list.data?.dead_letters ?? [];
-  const isListed = record => letters.some(it => it.partition === record.partition && it.offset === record.offset);
-  const parts = [...Map.groupBy(letters, it => it.partition)].map(([partition, newestFirst]) => ({
+  const listed = list.data?.dead_letters ?? [];
+  const isListed = record => listed.some(it => it.partition === record.partition && it.offset === record.offset);
+  const parts = [...Map.groupBy(listed, it => it.partition)].map(([partition, newestFirst]) => ({
     path: fromOffset(topic, partition, newestFirst.at(-1).offset),
     last: newestFirst[0].offset,
     keep: isListed,
   }));
-  const read = useRecords(parts, JSON.stringify(letters));
+  const read = useRecords(parts, JSON.stringify(listed));
   const actions = ({ partition, offset }) => html`
     <${Action} label="Redrive" question="Redrive this dead letter?" path="api/queues/${name}/redrive" body=${() => ({ partition, offset })}>
       <p>The workers of ${name} get the message at ${partition} / ${offset} again.</p>
@@ -45,7 +45,7 @@ export function DeadLetters({ name, topic, counted }) {
   const records = (read.data ?? []).filter(isListed).sort((a, b) => b.timestamp - a.timestamp);
   const noneAtAll = counted ? `This queue has none of its own. The count includes records that others write to ${topic}.` : 'There are no dead letters.';
   const unlisted = list.data?.complete ? noneAtAll : `The newest records of ${topic} include none. There may be older ones.`;
-  const none = letters.length ? 'You cannot read the records of the newest dead letters.' : unlisted;
+  const none = listed.length ? 'You cannot read the records of the newest dead letters.' : unlisted;
   return html`<${Records} records=${records} actions=${actions} note=${note}
     empty=${(list.error ?? read.error)?.message ?? (list.data && read.isDone ? none : 'Reading…')} />`;
 }

@@ -1,7 +1,6 @@
 //! Tests that deleted and expired sessions end completely.
 
 use sluice_raft::agent::NodePhase;
-
 use sluice_types::Partitions;
 
 use super::*;

@@ -1,7 +1,8 @@
 //! Decides whether a transaction may commit the records that a client has processed.
 //!
-//! Kafka compares no offsets. So a transaction runs only if the group has committed none of its
-//! input, and all responses before it. Those may be with another client, or wait for a repetition.
+//! Kafka compares no offsets. So a transaction runs only if the group has committed all earlier
+//! responses, and nothing of this one. Another client may still hold an earlier response, or its
+//! transaction may need a retry.
 //!
 //! ```text
 //!   committed offset:  ...before...  |  previous end ..= start  |  ...after...

@@ -109,6 +109,9 @@ pub(crate) struct Rules {
     last_success: Option<(Instant, Instant)>,
     /// When the last new messages have succeeded in a row, and when the last retries have failed.
     streaks: [VecDeque<Instant>; 2],
+    /// When a new message has last failed. Failures can overtake successes, so a streak has only
+    /// requests that were sent later.
+    failed_at: Instant,
     /// When a retry has last succeeded.
     recovered_at: Option<Instant>,
 }
@@ -136,6 +139,7 @@ impl Rules {
             down: None,
             last_success: None,
             streaks: Default::default(),
+            failed_at: now,
             recovered_at: None,
         }
     }
@@ -227,8 +231,9 @@ impl Rules {
         let is_retry = attempt.earlier_failures() > 0;
         let [new, retries] = &mut self.streaks;
         match (is_retry, has_failed) {
+            (false, false) if attempt.sent_at < self.failed_at => {}
             (false, false) => new.push_front(now),
-            (false, true) => new.clear(),
+            (false, true) => (*new, self.failed_at) = (VecDeque::new(), now),
             (true, true) if self.down.is_none() => retries.push_front(now),
             (true, true) => retries.clear(),
             (true, false) => (self.streaks, self.recovered_at) = (Default::default(), Some(now)),

@@ -33,20 +33,9 @@ impl Results {
     }
 }
 
-fn push(arrivals: impl IntoIterator<Item = u64>, seconds: u64, endpoint: impl Endpoint) -> Results {
-    fastrand::seed(1);
-    push_keys(1, arrivals, seconds, endpoint)
-}
-
-/// Pushes with the default settings. At each of these milliseconds, `per_key` messages of a new key
-/// arrive, of which each waits for the previous one.
-fn push_keys(
-    per_key: u128,
-    arrivals: impl IntoIterator<Item = u64>,
-    seconds: u64,
-    mut endpoint: impl Endpoint,
-) -> Results {
-    let spec = PushSpec {
+/// Returns the default settings.
+fn spec() -> PushSpec {
+    PushSpec {
         url: String::new(),
         secret: None,
         concurrency: 10.try_into().unwrap(),
@@ -60,9 +49,24 @@ fn push_keys(
         is_paused: false,
         principal: None,
         headers: None,
-    };
+    }
+}
+
+fn push(arrivals: impl IntoIterator<Item = u64>, seconds: u64, endpoint: impl Endpoint) -> Results {
+    fastrand::seed(1);
+    push_keys(1, arrivals, seconds, endpoint)
+}
+
+/// Pushes with the default settings. At each of these milliseconds, `per_key` messages of a new key
+/// arrive, of which each waits for the previous one.
+fn push_keys(
+    per_key: u128,
+    arrivals: impl IntoIterator<Item = u64>,
+    seconds: u64,
+    mut endpoint: impl Endpoint,
+) -> Results {
     let (start, mut results) = (Instant::now() + MAX_PAUSE, Results::default());
-    let mut rules = Rules::new(&spec, 5, start);
+    let mut rules = Rules::new(&spec(), 5, start);
     let new = |number| Attempt {
         id: Uuid::from_u128(number),
         sent_at: start,
@@ -286,6 +290,27 @@ fn a_replica_that_fails_behind_a_round_robin_balancer_makes_no_dead_letter() {
         });
         assert_eq!(results.succeeded.len(), 2_000, "{:?}", results.dead);
     }
+}
+
+#[test]
+fn successes_that_failures_have_overtaken_are_no_streak() {
+    let start = Instant::now();
+    let mut rules = Rules::new(&spec(), 5, start);
+    let attempt = |number, delivery_count| Attempt {
+        id: Uuid::from_u128(number),
+        sent_at: start,
+        delivery_count,
+        postponements: 0,
+    };
+    let (failure, later) = ((Other, Duration::ZERO), start + MIN_PAUSE);
+    rules.failed(attempt(0, 1), failure, STREAK, later);
+    (1..=STREAK).for_each(|it| rules.succeeded(attempt(it as u128, 1), later));
+    let last = Attempt {
+        sent_at: later,
+        ..attempt(100, 5)
+    };
+    let retry = rules.failed(last, failure, 0, later);
+    assert!(matches!(retry, Retry::Uncounted(_)), "{retry:?}");
 }
 
 #[test]

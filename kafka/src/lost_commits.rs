@@ -13,7 +13,7 @@ use tokio::time::Instant;
 #[derive(Default)]
 pub struct LostCommits {
     lost: Mutex<Vec<LostCommit>>,
-    in_flight: Mutex<Vec<(String, Weak<Offsets>)>>,
+    in_flight: Mutex<Vec<(String, Weak<Offsets>, Instant)>>,
 }
 
 struct LostCommit {
@@ -41,17 +41,20 @@ impl LostCommits {
     pub(crate) fn begin(&self, group: &str, offsets: &Offsets) -> Arc<Offsets> {
         let (offsets, mut commits) = (Arc::new(offsets.clone()), self.in_flight.lock());
         commits.retain(|it| it.1.strong_count() > 0);
-        commits.push((group.to_owned(), Arc::downgrade(&offsets)));
+        commits.push((group.to_owned(), Arc::downgrade(&offsets), Instant::now()));
         offsets
     }
 
-    /// Returns the offsets of each commit to this group that may still arrive.
-    pub fn of_group(&self, group: &str) -> Vec<Offsets> {
+    /// Returns the offsets of each commit to this group that may still arrive: those that are lost,
+    /// and those that have awaited their response for at least `min_age`.
+    pub fn of_group(&self, group: &str, min_age: Duration) -> Vec<Offsets> {
         let (lost, in_flight) = (self.lost.lock(), self.in_flight.lock());
         let lost = lost
             .iter()
             .filter(|it| it.group == group && it.may_arrive());
-        let in_flight = in_flight.iter().filter(|it| it.0 == group);
+        let in_flight = in_flight
+            .iter()
+            .filter(|it| it.0 == group && it.2.elapsed() >= min_age);
         let in_flight = in_flight.filter_map(|it| it.1.upgrade().map(Arc::unwrap_or_clone));
         lost.map(|it| it.offsets.clone()).chain(in_flight).collect()
     }
@@ -73,8 +76,12 @@ mod tests {
         for _ in 0..2 {
             lost.add("a", Offsets::new());
         }
-        assert_eq!((lost.of_group("a").len(), lost.of_group("b").len()), (1, 0));
+        let count = |group| lost.of_group(group, Duration::from_secs(1)).len();
+        let in_flight = lost.begin("b", &Offsets::new());
+        assert_eq!((count("a"), count("b")), (1, 0));
         tokio::time::advance(LostCommits::MAX_DELAY).await;
-        assert_eq!(lost.of_group("a"), []);
+        assert_eq!((count("a"), count("b")), (0, 1));
+        drop(in_flight);
+        assert_eq!(count("b"), 0);
     }
 }

@@ -126,14 +126,6 @@ impl RegistryHandle {
         sessions.take(limit).cloned().collect()
     }
 
-    /// Returns the sessions of a group, including those being deleted, from this node's replica.
-    pub fn of_group(&self, group: &GroupId) -> Vec<SessionView> {
-        let registry = self.inner.replica.read();
-        let all = registry.sessions_after(None);
-        let of_group = all.filter(|session| session.spec.group_id == *group);
-        of_group.cloned().collect()
-    }
-
     /// Returns the sessions of a node, including those being deleted, from this node's replica.
     pub fn owned_by(&self, node: &NodeId) -> Vec<SessionView> {
         let registry = self.inner.replica.read();

@@ -16,8 +16,7 @@ fn name_some(mut names: Vec<String>) -> String {
     names.join(", ")
 }
 
-/// Who can commit in which partitions now. The others must wait for a rebalance, or for the
-/// end of a session.
+/// Who can commit in which partitions now. The others must wait for a rebalance.
 #[derive(Default)]
 pub struct Holders {
     pub sessions: BTreeMap<ConsumerId, Partitions>,
@@ -38,22 +37,11 @@ impl Holders {
         (described, knows_members): (Option<GroupDescription>, bool),
         partitions: &Partitions,
     ) -> Result<Self, String> {
-        let (sessions, deleted): (Vec<_>, _) =
-            (registry.of_group(group).into_iter()).partition(|it| it.is_active());
-        let mut partitions = partitions.clone();
-        // Until a deleted session is closed, its pending commits are not among the lost ones.
-        for session in deleted {
-            if let AssignmentMode::Assigned {
-                partitions: own, ..
-            } = &session.mode
-            {
-                partitions.take(own);
-            }
-        }
         let (mut holders, mut left) = (Self::default(), partitions.clone());
         let members = described.as_ref().map_or(&[][..], |it| &it.members);
         holders.add_members(members, registry, group, &mut left)?;
-        let manual = holders.add_others(&sessions, knows_members, &partitions, &mut left);
+        let sessions = registry.list(Some(group), None, usize::MAX);
+        let manual = holders.add_others(&sessions, knows_members, partitions, &mut left);
         holders.refuse_shared(&manual)?;
         holders.free = free_partitions(described.as_ref(), &sessions, left)?;
         Ok(holders)

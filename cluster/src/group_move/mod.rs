@@ -24,7 +24,7 @@ use sluice_raft::RegistryHandle;
 use sluice_types::{
     ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions, TopicName, TopicPartition,
 };
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::holders::Holders;
 use crate::operations::{
@@ -59,7 +59,11 @@ pub trait MoveError: From<CallError> + From<Error> {
 
 /// A request to a node for its [`LostCommits`] of a group.
 #[derive(Serialize, Deserialize)]
-pub struct LostCommitsQuery(GroupId);
+pub struct LostCommitsQuery {
+    group: GroupId,
+    /// The time since the move's last attempt began. Commits that were sent later follow the move.
+    min_age: Duration,
+}
 
 impl PeerCall for LostCommitsQuery {
     const PATH: &'static str = "/calls/lost-commits";
@@ -69,7 +73,9 @@ impl PeerCall for LostCommitsQuery {
 
 impl LostCommitsQuery {
     pub fn respond(&self, kafka: &Kafka) -> Vec<Offsets> {
-        kafka.lost_commits.of_group(self.0.as_str())
+        kafka
+            .lost_commits
+            .of_group(self.group.as_str(), self.min_age)
     }
 }
 
@@ -181,6 +187,7 @@ impl<P: Peers> GroupMover<'_, P> {
             logs,
             results: PartitionMap::new(),
             pending,
+            attempted_at: Instant::now(),
         };
         let ended = timeout_at(self.call.times.remote_deadline, moving.run_rounds::<E>()).await;
         let ended = ended.unwrap_or_else(|_| Err(CallError::OutcomeUnknown.into()));
@@ -200,8 +207,9 @@ impl<P: Peers> GroupMover<'_, P> {
 
     /// Returns the commits that may still arrive, and whether those are all. A node that has ended or
     /// does not respond may have sent others.
-    async fn late_commits(&self) -> (Vec<Offsets>, bool) {
-        let (nodes, query) = (self.registry.nodes(), LostCommitsQuery(self.group.clone()));
+    async fn late_commits(&self, sent_before: Instant) -> (Vec<Offsets>, bool) {
+        let (group, min_age) = (self.group.clone(), sent_before.elapsed());
+        let (nodes, query) = (self.registry.nodes(), LostCommitsQuery { group, min_age });
         let (peers, own) = (self.operations.peers, || query.respond(self.admin.kafka));
         let until = self.call.times.step_deadline(RequestStep::AskNodes);
         let all =
@@ -222,12 +230,14 @@ struct GroupMove<'a, P> {
     results: MoveResults,
     /// The partitions whose result is not final.
     pending: Partitions,
+    /// When the last attempt began.
+    attempted_at: Instant,
 }
 
 impl<P: Peers> GroupMove<'_, P> {
     /// Takes back the result `moved` where a late commit could undo it.
     async fn check_late_commits(&mut self) -> Result<(), Error> {
-        let (commits, is_complete) = self.mover.late_commits().await;
+        let (commits, is_complete) = self.mover.late_commits(self.attempted_at).await;
         let mut checked = Ok(());
         for (at, target) in self.targets.iter() {
             let differs = |commit: &Offsets| commit.get(&at).is_some_and(|it| it != target);
@@ -257,6 +267,7 @@ impl<P: Peers> GroupMove<'_, P> {
                 return Ok(());
             }
             let holders = self.mover.find_holders::<E>(&self.pending).await?;
+            self.attempted_at = Instant::now();
             let error = self.attempt::<E>(holders, &commits).await;
             if self.pending.is_empty() {
                 return Ok(());

@@ -60,7 +60,8 @@ struct PendingCommits {
 
 struct PendingCommit {
     outcome: oneshot::Sender<CommitEvent>,
-    offsets: Offsets,
+    /// Empty unless the session is assigned manually.
+    offsets: Arc<Offsets>,
     /// How many commits the Kafka consumer had lost before this one was sent.
     lost_before: u64,
 }
@@ -69,7 +70,7 @@ impl Drop for GroupConnection {
     fn drop(&mut self) {
         self.dispatch_outcomes();
         for commit in std::mem::take(&mut self.pending_commits.get_mut().pending).into_values() {
-            self.note_lost(commit.offsets);
+            self.note_lost(&commit.offsets);
         }
     }
 }
@@ -185,7 +186,10 @@ impl GroupConnection {
             let number = commits.last_number;
             let commit = PendingCommit {
                 outcome: sender,
-                offsets: offsets.clone(),
+                offsets: match &self.manual {
+                    Some(manual) => manual.lost.begin(&self.consumer.group_id, &offsets),
+                    None => Arc::default(),
+                },
                 lost_before: self.consumer.lost_commit_count(),
             };
             commits.pending.insert(number, commit);
@@ -233,7 +237,7 @@ impl GroupConnection {
             let Some(commit) = commit else { continue };
             // librdkafka repeats a commit without reporting it.
             if self.consumer.lost_commit_count() > commit.lost_before {
-                self.note_lost(commit.offsets);
+                self.note_lost(&commit.offsets);
             }
             // The op may have stopped waiting at its deadline.
             let _ = commit.outcome.send(outcome);
@@ -243,9 +247,9 @@ impl GroupConnection {
         }
     }
 
-    fn note_lost(&self, offsets: Offsets) {
+    fn note_lost(&self, offsets: &Offsets) {
         if let Some(manual) = &self.manual {
-            manual.lost.add(&self.consumer.group_id, offsets);
+            manual.lost.add(&self.consumer.group_id, offsets.clone());
         }
     }
 

@@ -189,7 +189,7 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     let mut group = Group::new().await;
     let id = group.subscribe(&client, json!({})).await;
     let assignment = json!({"topics": {&group.topic: [0]}});
-    client.assign(&id, assignment).await.expect(200);
+    client.assign(&id, &assignment).await.expect(200);
     let late = proxy.hold_request(ApiKey::OffsetCommit, &group.id);
     late.reset_client();
     let commit = json!({"offsets": group.at(10)});
@@ -201,6 +201,25 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     assert_eq!(group.move_to(None, 4).await, "unknown");
     late.deliver().await;
     assert_eq!(group.committed().await, [10]);
+
+    // The commit still awaits its response, and a description keeps the Kafka consumer open.
+    group.id = unique("g");
+    let id = group.subscribe(&client, json!({})).await;
+    client.assign(&id, &assignment).await.expect(200);
+    let commit = async |offset| {
+        let body = json!({"offsets": group.at(offset)});
+        client.commit(&id, body).await
+    };
+    commit(1).await.expect(200);
+    let stalled = proxy.hold_request(ApiKey::OffsetCommit, &group.id);
+    let ending = async {
+        client.delete(&id).await.expect(204);
+        assert_eq!(group.move_to(None, 4).await, "unknown");
+    };
+    let _ = tokio::join!(commit(10), async {
+        stalled.wait_until_held().await;
+        let _ = tokio::join!(client.describe(&id), ending);
+    });
 
     // The lost commit is that of an earlier move.
     group.id = unique("g");

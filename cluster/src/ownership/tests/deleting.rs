@@ -1,10 +1,8 @@
 //! Tests that deleted and expired sessions end completely.
 
 use sluice_raft::agent::NodePhase;
-use sluice_types::Partitions;
 
 use super::*;
-use crate::group_move::Holders;
 
 #[tokio::test(start_paused = true)]
 async fn a_delete_leaves_the_group_and_frees_the_id() {
@@ -405,35 +403,4 @@ async fn an_id_whose_group_was_not_left_stays_taken_when_the_node_stops() {
         let session = node.registry.lookup(&id());
         assert!(session.is_some_and(|session| session.is_deleting()));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_group_is_not_moved_while_a_manually_assigned_session_is_being_closed() {
-    let node = node_with(FakeBehavior {
-        leaves_after: Duration::from_secs(5),
-        ..FakeBehavior::default()
-    });
-    node.subscribed().await;
-    let session = node.registry.lookup(&id()).unwrap();
-    let partitions = Partitions::all_of([(&"orders".parse().unwrap(), &1)]);
-    let assign = Command::Assign {
-        claim: session.claim(),
-        partitions: partitions.clone(),
-        revision: 1,
-        start_overrides: PartitionMap::new(),
-    };
-    node.registry.propose(assign).await.unwrap();
-    let group = &session.spec.group_id;
-    let holders = || Holders::find(&node.registry, group, (None, true), &partitions).unwrap();
-    assert_eq!(holders().sessions[&id()], partitions);
-
-    let deleting = (node.ownership).delete_session(
-        session.clone(),
-        DeleteReason::Requested,
-        default_deadline(),
-    );
-    deleting.await.unwrap();
-    assert!(holders().sessions.is_empty() && holders().free.is_empty());
-    node.wait_until_free().await;
-    assert_eq!(holders().free, partitions);
 }

@@ -315,8 +315,14 @@ impl Rules {
             && attempt.earlier_failures() > 0
             && !is_repeated
             && (kind != FailureKind::Overloaded || self.successes > 0);
-        // Bad messages that remain when the others have succeeded are no outage.
-        let is_suspected = may_be_its_fault && has_worked_since && attempt.delivery_count > 1;
+        // Bad messages that remain when the others have succeeded are no outage. But if successes
+        // have stopped while retries were among them, these messages may be as good as those.
+        let last_successes = self.recovered_at.zip(self.last_success);
+        let patience = MAX_PAUSE.min(self.backoff.delay(MAX_UNCOUNTED.into()));
+        let has_collapsed = last_successes
+            .is_some_and(|(retry, (_, any))| any - retry < MAX_PAUSE && now - any > patience);
+        let has_counted = attempt.delivery_count > 1 || self.max_deliveries == 1;
+        let is_suspected = may_be_its_fault && has_worked_since && has_counted && !has_collapsed;
         let mut is_failing = kind != FailureKind::Overloaded;
         let is_overtaken = self.last_success.is_some_and(|it| it.0 > attempt.sent_at);
         if matches!(kind, FailureKind::Overloaded | FailureKind::TimedOut) {

@@ -362,6 +362,37 @@ fn an_outage_while_only_retries_wait_makes_no_dead_letter() {
 }
 
 #[test]
+fn a_bad_rollout_is_an_outage_although_all_keys_wait_for_a_retry() {
+    for seed in 0..10 {
+        fastrand::seed(seed);
+        let results = push_keys(500, backlog(40), 7_200, |ms, _, _| {
+            (5, (ms > 8_000 || fastrand::bool()).then_some(Other))
+        });
+        assert!(results.dead.is_empty(), "seed {seed}: {:?}", results.dead);
+        assert!(results.down_ms > 7_100_000, "{}", results.down_ms);
+    }
+}
+
+#[test]
+fn with_a_short_backoff_a_bad_rollout_is_an_outage_before_the_repetitions_are_used_up() {
+    let (start, mut spec) = (Instant::now(), spec());
+    (spec.backoff_ms, spec.max_backoff_ms) = (300, 300);
+    let mut rules = Rules::new(&spec, 5, start);
+    let retry = |number, sent_at| Attempt {
+        id: Uuid::from_u128(number),
+        sent_at,
+        delivery_count: 2,
+        postponements: 0,
+    };
+    rules.succeeded(retry(0, start), start);
+    let later = start + Duration::from_secs(1);
+    for number in 1..=5 {
+        rules.failed(retry(number, later), (Other, Duration::ZERO), 0, later);
+    }
+    assert!(rules.is_down());
+}
+
+#[test]
 fn a_replica_that_hangs_does_not_lower_the_rate() {
     let results = push(backlog(10_000), 60, |_, _, _| match fastrand::u8(..10) {
         0 => (1_000, Some(TimedOut)),

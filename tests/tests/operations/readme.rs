@@ -161,7 +161,6 @@ async fn the_loop_of_the_consumer_guide_commits_what_it_reads() {
     assert_eq!(deleted.status, 204);
 }
 
-/// Runs the commands with a real Kafka, because the embedded broker has no queues.
 #[tokio::test]
 async fn the_queue_of_the_guide_delivers_a_message() {
     let commands = commands_in("docs/guides/queues.md", "## A worker over HTTP");

@@ -132,7 +132,7 @@ impl Monitor {
         let mut partitions = Vec::new();
         let ends = self.log_ends.lock();
         for it in &status.partitions {
-            let unread_for = ends.age(&it.partition, it.position, now);
+            let unread_for = ends.age(&it.partition, first_unread(it), now);
             seen.unread_for = seen.unread_for.max(unread_for);
             partitions.push(describe_partition(it, &ends, seen.lacks_kafka, now));
         }
@@ -295,6 +295,11 @@ impl Monitor {
     }
 }
 
+/// After a takeover, the client may commit records that it got from the previous owner.
+fn first_unread(status: &PartitionStatus) -> Offset {
+    status.position.max(status.committed)
+}
+
 fn describe_partition(
     status: &PartitionStatus,
     ends: &LogEnds,
@@ -304,12 +309,12 @@ fn describe_partition(
     // Transaction markers, and records that a filter has left out, need no commit.
     let done = match status.has_uncommitted {
         true => status.committed,
-        false => status.position,
+        false => first_unread(status),
     };
     let end = ends.end(&status.partition).max(status.end);
     let end = end
         .filter(|_| !lacks_kafka)
-        .map(|end| end.max(status.position).get());
+        .map(|end| end.max(first_unread(status)).get());
     SessionPartition {
         topic: status.partition.topic.clone(),
         partition: status.partition.partition.get(),
@@ -318,5 +323,29 @@ fn describe_partition(
         end,
         lag_records: end.map(|end| end - done.get()),
         lag_ms: end.map(|_| millis(ends.age(&status.partition, done, now))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sluice_types::Partition;
+
+    use super::*;
+
+    #[test]
+    fn records_that_are_committed_beyond_the_position_are_no_lag() {
+        let [position, committed, end] = [50, 70, 100].map(|it| Offset::new(it).unwrap());
+        let status = PartitionStatus {
+            partition: TopicPartition {
+                topic: "orders".parse().unwrap(),
+                partition: Partition::new(0).unwrap(),
+            },
+            position,
+            committed,
+            has_uncommitted: false,
+            end: Some(end),
+        };
+        let described = describe_partition(&status, &LogEnds::default(), false, Instant::now());
+        assert_eq!(described.lag_records, Some(30));
     }
 }

@@ -13,9 +13,7 @@ use sluice_types::{
     TopicName, TopicPartition,
 };
 
-use crate::client::{
-    KafkaCluster, LogBounds, code_to_error, ffi, offset_list, partition_list, to_topic_partition,
-};
+use crate::client::{KafkaCluster, LogBounds, code_to_error, ffi, offset_list, partition_list};
 use crate::{Error, Kafka, SeekTarget};
 
 /// How long to wait until the brokers know of a new topic, between two requests.
@@ -491,10 +489,8 @@ impl Admin<'_> {
                 listed => listed.map_err(code_to_error)?,
             };
             let commits = listed.into_iter().filter_map(|listed| {
-                Some((
-                    to_topic_partition(&listed)?,
-                    (Offset::new(listed.offset).ok()?, listed.metadata),
-                ))
+                let offset = Offset::new(listed.offset).ok()?;
+                Some((listed.at, (offset, listed.metadata)))
             });
             Ok(commits.collect())
         })

@@ -12,14 +12,14 @@ use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, RebalanceProtocol};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::types::RDKafkaRespErr;
-use sluice_types::Partitions;
+use sluice_types::{Partitions, TopicPartition};
 use tokio::time::Instant;
 
 use super::ffi;
 use super::ffi::{NativeRecord, ResponseObserver};
 use super::librdkafka_client::RefusedLogins;
 use super::librdkafka_log::forward_log;
-use super::offset_lookup::to_topic_partition;
+use super::offset_lookup::partition_list;
 
 const OFFSET_COMMIT: i16 = 8;
 const OFFSET_FETCH: i16 = 9;
@@ -101,7 +101,7 @@ impl CallbackContext {
         what: RDKafkaRespErr,
         list: &[RawTopicPartition],
     ) {
-        let partitions: Partitions = list.iter().filter_map(to_topic_partition).collect();
+        let partitions: Partitions = list.iter().map(|listed| listed.at.clone()).collect();
         let assigns = what == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS;
         let (rebalance, event) = if assigns {
             (PendingRebalance::Assign, KafkaEvent::Assign(partitions))
@@ -215,17 +215,9 @@ fn unassign_revoked(
         RebalanceProtocol::Cooperative => {}
         RebalanceProtocol::Eager | RebalanceProtocol::None => return consumer.unassign(),
     }
-    let mut held = TopicPartitionList::new();
-    let assigned = ffi::read_list(&consumer.assignment()?);
-    for topic_partition in assigned.iter().filter_map(to_topic_partition) {
-        if revoked.contains(&topic_partition) {
-            held.add_partition(
-                topic_partition.topic.as_str(),
-                topic_partition.partition.get(),
-            );
-        }
-    }
-    consumer.incremental_unassign(&held)
+    let assigned = ffi::read_list(&consumer.assignment()?).into_iter();
+    let held = assigned.map(|it| it.at).filter(|at| revoked.contains(at));
+    consumer.incremental_unassign(&partition_list(&held.collect()))
 }
 
 /// The first event in a consumer's queue, such as a record or a rebalance.
@@ -259,8 +251,7 @@ pub(crate) struct CommitEvent {
 /// A partition from a list of librdkafka, with its committed offset.
 #[derive(Debug)]
 pub(crate) struct RawTopicPartition {
-    pub topic: String,
-    pub partition: i32,
+    pub at: TopicPartition,
     /// The raw offset. It is negative if there is none.
     pub offset: i64,
     /// The text that the committing client stored. Bytes that are not UTF-8 are replaced.

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::context::{QueueEvent, auto_apply_rebalances};
 use super::errors::code_to_error;
 use super::ffi::{self, CommitQueue, NativeRecord, RecordQueue};
-use super::offset_lookup::{OffsetLookup, offset_list, partition_list, to_topic_partition};
+use super::offset_lookup::{OffsetLookup, offset_list, partition_list};
 use super::topic_ids::topic_ids;
 use super::{
     CallbackContext, ClosedOnDrop, Closer, CommitEvent, KafkaCredentials, KafkaEvent,
@@ -223,7 +223,7 @@ impl KafkaConsumer {
                 partition,
             } => {
                 context.error(KafkaError::Global(error), reason.trim());
-                PollOutcome::Failed(error, partition.as_ref().and_then(to_topic_partition))
+                PollOutcome::Failed(error, partition.map(|listed| listed.at))
             }
             QueueEvent::Rebalance { what, partitions } => {
                 context.handle_rebalance(self.consumer(), what, &partitions);
@@ -337,12 +337,7 @@ impl KafkaConsumer {
     /// returns, such as transaction markers.
     pub fn positions(&self, partitions: &Partitions) -> Offsets {
         let read = ffi::read_list(&ffi::positions(self.consumer(), partition_list(partitions)));
-        let position = |listed| {
-            Some((
-                to_topic_partition(&listed)?,
-                Offset::new(listed.offset).ok()?,
-            ))
-        };
+        let position = |it: RawTopicPartition| Some((it.at, Offset::new(it.offset).ok()?));
         read.into_iter().filter_map(position).collect()
     }
 
@@ -513,12 +508,7 @@ impl KafkaConsumer {
         let failed: Offsets = ffi::read_list(&sought)
             .into_iter()
             .filter(|listed| listed.error.is_some())
-            .filter_map(|listed| to_topic_partition(&listed))
-            .filter_map(|topic_partition| {
-                targets
-                    .get(&topic_partition)
-                    .map(|offset| (topic_partition.clone(), *offset))
-            })
+            .filter_map(|listed| Some((listed.at.clone(), *targets.get(&listed.at)?)))
             .collect();
         if failed.is_empty() {
             return Ok(());
@@ -558,9 +548,9 @@ pub(crate) fn to_commits(
         if let Some(code) = listed.error {
             return Err(code);
         }
-        if let (Some(at), Ok(offset)) = (to_topic_partition(&listed), Offset::new(listed.offset)) {
+        if let Ok(offset) = Offset::new(listed.offset) {
             let metadata = listed.metadata;
-            commits.insert(&at, OffsetAndMetadata { offset, metadata });
+            commits.insert(&listed.at, OffsetAndMetadata { offset, metadata });
         }
     }
     Ok(commits)

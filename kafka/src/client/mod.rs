@@ -54,7 +54,7 @@ pub use login::{AccountLogin, KafkaCredentials, KafkaUsers, NoKafkaUsers};
 pub use memory::trim_memory_soon;
 pub use oauth::{InvalidProperty, check_login};
 pub use offset_lookup::{LogBounds, SeekTarget, require_all};
-pub(crate) use offset_lookup::{offset_list, partition_list, to_topic_partition};
+pub(crate) use offset_lookup::{offset_list, partition_list};
 pub use rdkafka::error::RDKafkaErrorCode;
 pub use reachability::ReachabilityCache;
 pub(crate) use reader::{OffsetRange, PartitionReader};

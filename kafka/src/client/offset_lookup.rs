@@ -10,7 +10,6 @@ use sluice_types::{
     Offset, Offsets, Partition, PartitionMap, Partitions, Timestamp, TopicName, TopicPartition,
 };
 
-use super::context::RawTopicPartition;
 use super::errors::{code_to_error, is_read_error};
 use super::ffi;
 use crate::Error;
@@ -182,11 +181,7 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
                 // This error is temporary, and the other partitions need not wait for it.
                 Some(Error::KafkaUnavailable(_)) => {}
                 Some(error) => return Err(error),
-                None => {
-                    if let Some(topic_partition) = to_topic_partition(&listed) {
-                        offsets.insert(&topic_partition, Offset::new(listed.offset).ok());
-                    }
-                }
+                None => drop(offsets.insert(&listed.at, Offset::new(listed.offset).ok())),
             }
         }
         let left_out = requests
@@ -241,14 +236,6 @@ pub fn require_all<T>(
             "kafka did not return the offsets of {topic_partition}"
         ))),
     }
-}
-
-/// Returns the partition of an entry in librdkafka's list.
-pub(crate) fn to_topic_partition(listed: &RawTopicPartition) -> Option<TopicPartition> {
-    Some(TopicPartition {
-        topic: listed.topic.parse().ok()?,
-        partition: Partition::new(listed.partition).ok()?,
-    })
 }
 
 /// Makes a librdkafka list of these partitions.

@@ -15,7 +15,7 @@ use super::client_config::{UNUSED_GROUP_ID, base_config};
 use super::context::QueueEvent;
 use super::errors::code_to_error;
 use super::ffi::{NativeRecord, RecordQueue};
-use super::offset_lookup::{offset_list, to_topic_partition};
+use super::offset_lookup::offset_list;
 use super::{
     AccountLogin, ClosedOnDrop, Closer, FetchFailures, LibrdkafkaClient, RefusedLogins, forward_log,
 };
@@ -179,7 +179,7 @@ impl PartitionReader {
                     reason,
                     partition,
                 }) => {
-                    match (error, partition.as_ref().and_then(to_topic_partition)) {
+                    match (error, partition.map(|listed| listed.at)) {
                         (Code::PartitionEOF, Some(ended)) => {
                             unread.remove(&ended.partition.get());
                         }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_types::{
-    CreationStamp, OffsetAndMetadata, Offsets, Partition, PartitionMap, Partitions, SeekSeq,
-    TopicId, TopicName, TopicPartition,
+    CreationStamp, OffsetAndMetadata, Offsets, PartitionMap, Partitions, SeekSeq, TopicId,
+    TopicName, TopicPartition,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -17,8 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::commits::{CommitMetadata, CommitResult, OffsetOrigin};
 use super::transaction::KnownCommits;
 use crate::client::{
-    CommitEvent, KafkaCluster, KafkaConsumer, KafkaEvent, LogBounds, RawTopicPartition,
-    code_to_error,
+    CommitEvent, KafkaCluster, KafkaConsumer, KafkaEvent, LogBounds, code_to_error,
 };
 use crate::{Error, LostCommits, SeekTarget};
 
@@ -407,17 +406,13 @@ enum CommitError {
 }
 
 fn partition_error(outcome: &CommitEvent, topic_partition: &TopicPartition) -> Option<Code> {
-    let is_same = |part: &&RawTopicPartition| {
-        part.topic == topic_partition.topic.as_str()
-            && Partition::new(part.partition) == Ok(topic_partition.partition)
-    };
-    match outcome.partitions.iter().find(is_same) {
-        Some(RawTopicPartition {
-            error: Some(error), ..
-        }) => Some(*error),
-        // If the whole commit failed, the partitions have no errors of their own.
-        _ => outcome.error.filter(|code| *code != Code::NoOffset),
-    }
+    let listed = outcome
+        .partitions
+        .iter()
+        .find(|it| it.at == *topic_partition);
+    // If the whole commit failed, the partitions have no errors of their own.
+    let of_commit = outcome.error.filter(|code| *code != Code::NoOffset);
+    listed.and_then(|it| it.error).or(of_commit)
 }
 
 /// Leaves the group, and returns whether that was done by `until`. A Kafka consumer that is closed

@@ -14,9 +14,7 @@ use sluice_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::client::{
-    FetchFailures, NativeRecord, PartitionReader, QueueEvent, code_to_error, to_topic_partition,
-};
+use crate::client::{FetchFailures, NativeRecord, PartitionReader, QueueEvent, code_to_error};
 use crate::{Error, Kafka};
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(250);
@@ -236,7 +234,7 @@ impl Reading {
             } => (error, reason, partition),
             QueueEvent::Rebalance { .. } | QueueEvent::Other => return Some(Ok(Event::Other)),
         };
-        let partition = partition.and_then(|it| Some((to_topic_partition(&it)?, it.offset)));
+        let partition = partition.map(|it| (it.at, it.offset));
         Some(Ok(match (code, partition) {
             (Code::PartitionEOF, Some((at, offset))) => Event::End(at, offset),
             (Code::TopicAuthorizationFailed, _) => return Some(Err(code_to_error(code))),

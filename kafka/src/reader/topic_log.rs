@@ -14,7 +14,6 @@ use sluice_types::{
 use crate::accounts::KafkaAccount;
 use crate::client::{
     FetchFailures, PartitionReader, QueueEvent, SeekTarget, code_to_error, require_all,
-    to_topic_partition,
 };
 use crate::{Error, Kafka};
 
@@ -215,7 +214,7 @@ impl LogReader {
                 partition,
             }) => match (error, partition) {
                 (Code::PartitionEOF, Some(ended)) => Some(LogEvent::End {
-                    partition: ended.partition as usize,
+                    partition: ended.at.partition.get() as usize,
                     offset: ended.offset,
                 }),
                 (Code::AutoOffsetReset | Code::OffsetOutOfRange | Code::LogTruncation, _) => {
@@ -229,7 +228,7 @@ impl LogReader {
                 }
                 (Code::TopicAuthorizationFailed, _) => return Err(code_to_error(error)),
                 (_, failed) => {
-                    match failed.as_ref().and_then(to_topic_partition) {
+                    match failed.map(|listed| listed.at) {
                         Some(failed) => self.failures.note_error(failed, error),
                         None => self.reader.note_error(error, &reason),
                     }

@@ -13,7 +13,6 @@ use rdkafka::{ClientContext, TopicPartitionList, bindings as sys};
 use super::conversion::{copy_list, copy_text, error_code};
 use super::writer_offsets::{admin_request, c_string};
 use crate::admin::{GroupDescription, MemberDescription, TopicSettings};
-use crate::client::to_topic_partition;
 
 /// An error, with the broker's explanation if there is one.
 pub(crate) type Refusal = (Code, String);
@@ -329,7 +328,7 @@ unsafe fn copy_group(
                 instance_id: Some(instance_id).filter(|id| !id.is_empty()),
                 client_id: copy_text(sys::rd_kafka_MemberDescription_client_id(member)),
                 host: copy_text(sys::rd_kafka_MemberDescription_host(member)),
-                partitions: partitions.iter().filter_map(to_topic_partition).collect(),
+                partitions: partitions.into_iter().map(|listed| listed.at).collect(),
             }
         };
         let state = sys::rd_kafka_ConsumerGroupDescription_state(group);

@@ -5,6 +5,7 @@ use std::ffi::{CStr, c_char, c_void};
 use rdkafka::error::RDKafkaErrorCode;
 use rdkafka::types::RDKafkaRespErr;
 use rdkafka::{TopicPartitionList, bindings as sys};
+use sluice_types::{Partition, TopicPartition};
 
 use crate::client::RawTopicPartition;
 
@@ -59,29 +60,28 @@ pub(super) unsafe fn copy_list(
             Ok(count) if count > 0 => std::slice::from_raw_parts((*list).elems, count),
             _ => &[],
         };
-        let copies = elements.iter().map(|element| copy_partition(element));
+        let copies = elements.iter().filter_map(|it| copy_partition(it));
         copies.collect()
     }
 }
 
-/// Copies a partition of librdkafka.
+/// Copies a partition of librdkafka. Returns `None` if its topic or its number is not valid.
 ///
 /// # Safety
 /// `element` has a NUL-terminated topic, and metadata of the given size.
 pub(super) unsafe fn copy_partition(
     element: &sys::rd_kafka_topic_partition_t,
-) -> RawTopicPartition {
+) -> Option<RawTopicPartition> {
     // SAFETY: as promised by the caller.
     unsafe {
-        RawTopicPartition {
-            topic: copy_text(element.topic),
-            partition: element.partition,
+        let topic = copy_text(element.topic).parse().ok()?;
+        let partition = Partition::new(element.partition).ok()?;
+        let metadata = borrow_bytes(element.metadata, element.metadata_size);
+        Some(RawTopicPartition {
+            at: TopicPartition { topic, partition },
             offset: element.offset,
-            metadata: borrow_bytes(element.metadata, element.metadata_size)
-                .map_or_else(String::new, |text| {
-                    String::from_utf8_lossy(text).into_owned()
-                }),
+            metadata: String::from_utf8_lossy(metadata.unwrap_or_default()).into_owned(),
             error: error_code(element.err),
-        }
+        })
     }
 }

@@ -119,7 +119,7 @@ unsafe fn failed_event(
     unsafe {
         let reason = copy_text(sys::rd_kafka_event_error_string(event));
         let native = sys::rd_kafka_event_topic_partition(event);
-        let partition = native.as_ref().map(|native| copy_partition(native));
+        let partition = native.as_ref().and_then(|native| copy_partition(native));
         if !native.is_null() {
             sys::rd_kafka_topic_partition_destroy(native);
         }

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::context::{QueueEvent, auto_apply_rebalances};
 use super::errors::code_to_error;
-use super::ffi::{self, CommitQueue, NativeRecord, RecordQueue};
+use super::ffi::{self, CommitQueue, RecordQueue};
 use super::offset_lookup::{OffsetLookup, offset_list, partition_list};
 use super::topic_ids::topic_ids;
 use super::{
@@ -32,18 +32,6 @@ use crate::Error;
 
 /// A topic that does not exist.
 pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
-
-/// The record, error or other event that [`KafkaConsumer::poll`] returns.
-pub enum PollOutcome<'a> {
-    Record(NativeRecord<'a>),
-    /// An error, with its partition if it concerns only one. It was posted as an event.
-    Failed(Code, Option<TopicPartition>),
-    /// The group assigns or revokes partitions. This was posted as an event, and librdkafka waits
-    /// for the response.
-    Rebalance,
-    /// An event that needs no action.
-    Other,
-}
 
 /// A consumer that reads records from Kafka and commits offsets for a session. When it is dropped,
 /// the closer's threads close it, without leaving the group.
@@ -69,7 +57,7 @@ impl Drop for ConsumerParts {
 
 impl KafkaConsumer {
     /// Creates a Kafka consumer. This *blocks* with TLS. librdkafka's threads call `wake` when
-    /// [`poll`](Self::poll) or `next_commit` has something to return.
+    /// `poll` or `next_commit` has something to return.
     ///
     /// # Errors
     /// If the login or a property is not valid, or the client cannot be created.
@@ -201,7 +189,7 @@ impl KafkaConsumer {
         (self.generation() >= 0 && self.is_member() && !self.assignment_lost()).then_some(metadata)
     }
 
-    /// Sets how many records of a partition [`poll`](Self::poll) returns in a row.
+    /// Sets how many records of a partition `poll` returns in a row.
     pub(crate) fn set_quantum(&self, records: usize) {
         self.parts.records.set_quantum(records);
     }
@@ -213,24 +201,19 @@ impl KafkaConsumer {
 
     /// Takes the next record or event. Events are posted, see [`next_event`](Self::next_event).
     /// Returns `None` if there is nothing to take.
-    pub fn poll(&self) -> Option<PollOutcome<'_>> {
+    pub(crate) fn poll(&self) -> Option<QueueEvent<'_>> {
         let context = self.consumer().context();
-        Some(match self.parts.records.poll(Duration::ZERO)? {
-            QueueEvent::Record(message) => PollOutcome::Record(message),
-            QueueEvent::Failed {
-                error,
-                reason,
-                partition,
-            } => {
-                context.error(KafkaError::Global(error), reason.trim());
-                PollOutcome::Failed(error, partition.map(|listed| listed.at))
+        let event = self.parts.records.poll(Duration::ZERO)?;
+        match &event {
+            QueueEvent::Failed { error, reason, .. } => {
+                context.error(KafkaError::Global(*error), reason.trim());
             }
             QueueEvent::Rebalance { what, partitions } => {
-                context.handle_rebalance(self.consumer(), what, &partitions);
-                PollOutcome::Rebalance
+                context.handle_rebalance(self.consumer(), *what, partitions);
             }
-            QueueEvent::Other => PollOutcome::Other,
-        })
+            QueueEvent::Record(_) | QueueEvent::Other => {}
+        }
+        Some(event)
     }
 
     /// Takes the next rebalance or error that `poll` has posted.
@@ -333,7 +316,7 @@ impl KafkaConsumer {
     }
 
     /// Returns the positions of those partitions from which the consumer has returned something. A
-    /// position is after everything that [`poll`](Self::poll) has passed, including what it never
+    /// position is after everything that `poll` has passed, including what it never
     /// returns, such as transaction markers.
     pub fn positions(&self, partitions: &Partitions) -> Offsets {
         let read = ffi::read_list(&ffi::positions(self.consumer(), partition_list(partitions)));

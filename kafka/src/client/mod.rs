@@ -46,7 +46,7 @@ pub use ffi::{
     limit_retained_memory,
 };
 pub use kafka_consumer::KafkaConsumer;
-pub(crate) use kafka_consumer::{NONEXISTENT_TOPIC, PollOutcome, commit_list, to_commits};
+pub(crate) use kafka_consumer::{NONEXISTENT_TOPIC, commit_list, to_commits};
 pub(crate) use librdkafka_client::{LibrdkafkaClient, RefusedLogins, admit_client};
 pub(crate) use librdkafka_log::forward_log;
 pub(crate) use login::KafkaLogin;

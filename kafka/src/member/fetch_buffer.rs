@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::state::SubscriptionState;
 use crate::Error;
 use crate::client::{
-    CopiedMemory, FetchFailures, KafkaConsumer, LargeMemory, PollOutcome, is_memory_short,
+    CopiedMemory, FetchFailures, KafkaConsumer, LargeMemory, QueueEvent, is_memory_short,
     is_memory_wanted,
 };
 
@@ -432,7 +432,7 @@ impl FetchBuffer {
     ) {
         loop {
             match consumer.poll() {
-                Some(PollOutcome::Record(message)) => {
+                Some(QueueEvent::Record(message)) => {
                     summary.has_records = true;
                     let (topic, partition) = (message.topic(), message.partition());
                     self.failures.note_record(topic, partition);
@@ -465,15 +465,16 @@ impl FetchBuffer {
                         return;
                     }
                 }
-                Some(PollOutcome::Failed(Code::AutoOffsetReset, _)) => {
-                    summary.has_out_of_range = true
-                }
-                Some(PollOutcome::Failed(code, Some(partition))) => {
-                    self.failures.note_error(partition, code)
-                }
-                Some(PollOutcome::Failed(_, None) | PollOutcome::Other) => {}
+                Some(QueueEvent::Failed {
+                    error, partition, ..
+                }) => match (error, partition) {
+                    (Code::AutoOffsetReset, _) => summary.has_out_of_range = true,
+                    (_, Some(failed)) => self.failures.note_error(failed.at, error),
+                    (_, None) => {}
+                },
+                Some(QueueEvent::Other) => {}
                 // Records behind a rebalance event are read after the event has been handled.
-                Some(PollOutcome::Rebalance) | None => return,
+                Some(QueueEvent::Rebalance { .. }) | None => return,
             }
         }
     }

@@ -246,7 +246,7 @@ unsafe extern "C" {
 }
 
 /// Access to a Kafka record in librdkafka's memory.
-pub struct NativeRecord<'q> {
+pub(crate) struct NativeRecord<'q> {
     event: *mut sys::rd_kafka_event_t,
     native: *const sys::rd_kafka_message_t,
     _queue: PhantomData<&'q ()>,

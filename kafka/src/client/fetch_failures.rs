@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use sluice_types::{Partitions, TopicPartition};
+use sluice_types::TopicPartition;
 use tokio::time::Instant;
 
 use super::errors::is_read_error;
@@ -63,10 +63,9 @@ impl FetchFailures {
         });
     }
 
-    /// Forgets the errors of partitions that are no longer read from the same offset.
-    pub(crate) fn forget(&mut self, partitions: &Partitions) {
-        self.0
-            .retain(|failure| !partitions.contains(&failure.partition));
+    /// Keeps only the errors of the partitions that are still read from the same offset.
+    pub(crate) fn retain(&mut self, is_read: impl Fn(&TopicPartition) -> bool) {
+        self.0.retain(|failure| is_read(&failure.partition));
     }
 
     /// Returns the error of a partition whose fetches keep failing.

@@ -57,5 +57,5 @@ pub use offset_lookup::{LogBounds, SeekTarget, require_all};
 pub(crate) use offset_lookup::{offset_list, partition_list};
 pub use rdkafka::error::RDKafkaErrorCode;
 pub use reachability::ReachabilityCache;
-pub(crate) use reader::{OffsetRange, PartitionReader};
+pub(crate) use reader::{OffsetRange, PartitionReader, ReadEvent};
 pub use topic_ids::TopicIdCache;

@@ -9,7 +9,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as RawOffset, TopicPartitionList};
 use sluice_runtime::{Deadline, Headroom};
-use sluice_types::{Offsets, Partition, TopicName};
+use sluice_types::{Offsets, Partition, RecordRef, TopicName, TopicPartition};
 
 use super::client_config::{UNUSED_GROUP_ID, base_config};
 use super::context::QueueEvent;
@@ -51,6 +51,22 @@ pub(crate) struct OffsetRange {
 /// closer's threads close it.
 pub(crate) struct PartitionReader {
     parts: ClosedOnDrop<ReaderParts>,
+    /// The errors that [`poll`](Self::poll) has seen for single partitions.
+    pub(crate) failures: FetchFailures,
+}
+
+/// What a [`PartitionReader`] has found.
+pub(crate) enum ReadEvent<'a> {
+    Record(NativeRecord<'a>),
+    /// The partition has no more records before this offset, which is its end for now.
+    End(TopicPartition, i64),
+    /// A log does not have a position any more. Its partition is not read further.
+    OutOfRange,
+    TopicMissing,
+    PartitionMissing,
+    Denied(Error),
+    /// An error from which librdkafka recovers by itself, or an event that needs no action.
+    Other,
 }
 
 struct ReaderParts {
@@ -96,6 +112,7 @@ impl PartitionReader {
             .ok_or_else(|| Error::Internal("kafka settings: no group.id".to_owned()))?;
         Ok(Self {
             parts: ClosedOnDrop::new(ReaderParts { records, consumer }, closer),
+            failures: FetchFailures::default(),
         })
     }
 
@@ -117,14 +134,39 @@ impl PartitionReader {
         Ok(self.parts.consumer.assign(&offset_list(positions)?)?)
     }
 
-    pub(crate) fn poll(&self, wait: Duration) -> Option<QueueEvent<'_>> {
-        self.parts.records.poll(wait)
-    }
-
-    /// Notes an error from which librdkafka recovers by itself.
-    pub(crate) fn note_error(&self, error: Code, reason: &str) {
-        let context = self.parts.consumer.context();
-        context.error(KafkaError::Global(error), reason.trim());
+    /// Returns the next event, if one comes within `wait`.
+    pub(crate) fn poll(&mut self, wait: Duration) -> Option<ReadEvent<'_>> {
+        let (code, reason, partition) = match self.parts.records.poll(wait)? {
+            QueueEvent::Record(record) => {
+                self.failures
+                    .note_record(record.topic(), record.partition());
+                return Some(ReadEvent::Record(record));
+            }
+            QueueEvent::Failed {
+                error,
+                reason,
+                partition,
+            } => (error, reason, partition),
+            QueueEvent::Rebalance { .. } | QueueEvent::Other => return Some(ReadEvent::Other),
+        };
+        Some(match (code, partition) {
+            (Code::PartitionEOF, Some(ended)) => ReadEvent::End(ended.at, ended.offset),
+            (Code::AutoOffsetReset | Code::OffsetOutOfRange | Code::LogTruncation, _) => {
+                ReadEvent::OutOfRange
+            }
+            (Code::UnknownTopicOrPartition | Code::UnknownTopic, _) => ReadEvent::TopicMissing,
+            (Code::UnknownPartition, _) => ReadEvent::PartitionMissing,
+            (Code::TopicAuthorizationFailed, _) => ReadEvent::Denied(code_to_error(code)),
+            (_, Some(failed)) => {
+                self.failures.note_error(failed.at, code);
+                ReadEvent::Other
+            }
+            (_, None) => {
+                let context = self.parts.consumer.context();
+                context.error(KafkaError::Global(code), reason.trim());
+                ReadEvent::Other
+            }
+        })
     }
 
     /// Reads these offset ranges and calls `each` for every record, with the index of its range.
@@ -135,12 +177,12 @@ impl PartitionReader {
     /// [`Error::TopicNotFound`], [`Error::AccessDenied`], [`Error::PartitionUnavailable`];
     /// [`Error::KafkaTimeout`] at the deadline.
     pub(crate) fn read(
-        &self,
+        &mut self,
         topic: &TopicName,
         ranges: &[OffsetRange],
         deadline: Deadline,
         is_wanted: impl Fn() -> bool,
-        mut each: impl FnMut(usize, &NativeRecord<'_>),
+        mut each: impl FnMut(usize, &RecordRef<'_>),
     ) -> Result<(), Error> {
         let starts = ranges.iter();
         self.assign(
@@ -151,50 +193,39 @@ impl PartitionReader {
         let mut unread: HashMap<i32, usize> = places
             .map(|(index, range)| (range.partition.get(), index))
             .collect();
-        let mut failures = FetchFailures::default();
+        self.failures = FetchFailures::default();
         while !unread.is_empty() && is_wanted() {
             if deadline.remaining().is_zero() {
                 return Err(Error::KafkaTimeout);
             }
-            if let Some(error) = failures.lasting_error() {
+            let is_unread = |at: &TopicPartition| unread.contains_key(&at.partition.get());
+            self.failures.retain(is_unread);
+            if let Some(error) = self.failures.lasting_error() {
                 return Err(error);
             }
             match self.poll(POLL_TIMEOUT) {
-                Some(QueueEvent::Record(message)) => {
+                Some(ReadEvent::Record(message)) => {
                     let (partition, offset) = (message.partition(), message.offset());
-                    failures.note_record(topic.as_str(), partition);
                     let Some(index) = unread.get(&partition).copied() else {
                         continue;
                     };
                     let range = ranges[index];
-                    if (range.from..range.until).contains(&offset) {
-                        each(index, &message);
+                    if (range.from..range.until).contains(&offset)
+                        && let Some(record) = message.with_headers(&message.headers().collect())
+                    {
+                        each(index, &record);
                     }
                     if offset >= range.until - 1 {
                         unread.remove(&partition);
                     }
                 }
-                Some(QueueEvent::Failed {
-                    error,
-                    reason,
-                    partition,
-                }) => {
-                    match (error, partition.map(|listed| listed.at)) {
-                        (Code::PartitionEOF, Some(ended)) => {
-                            unread.remove(&ended.partition.get());
-                        }
-                        (Code::UnknownTopicOrPartition | Code::UnknownTopic, _) => {
-                            return Err(Error::TopicNotFound(vec![topic.clone()]));
-                        }
-                        (Code::TopicAuthorizationFailed, _) => return Err(code_to_error(error)),
-                        (_, Some(failed)) if unread.contains_key(&failed.partition.get()) => {
-                            failures.note_error(failed, error);
-                        }
-                        // librdkafka recovers from other errors by itself, or the deadline passes.
-                        _ => self.note_error(error, &reason),
-                    }
+                Some(ReadEvent::End(ended, _)) => drop(unread.remove(&ended.partition.get())),
+                Some(ReadEvent::TopicMissing) => {
+                    return Err(Error::TopicNotFound(vec![topic.clone()]));
                 }
-                Some(QueueEvent::Rebalance { .. } | QueueEvent::Other) | None => {}
+                Some(ReadEvent::Denied(error)) => return Err(error),
+                // librdkafka recovers from other errors by itself, or the deadline passes.
+                _ => {}
             }
         }
         // Records that are already fetched are dropped.

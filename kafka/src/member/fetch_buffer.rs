@@ -177,7 +177,7 @@ impl FetchBuffer {
     }
 
     pub(crate) fn discard(&mut self, partitions: &Partitions) {
-        self.failures.forget(partitions);
+        self.failures.retain(|at| !partitions.contains(at));
         self.partitions
             .retain(|buffer| !partitions.contains(&buffer.topic_partition));
         self.recount();

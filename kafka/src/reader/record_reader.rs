@@ -6,7 +6,6 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::{Deadline, Headroom};
 use sluice_types::{
     IsolationLevel, Limit, Offset, Offsets, Partition, Partitions, RecordHeaders, TopicName,
@@ -14,7 +13,7 @@ use sluice_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::client::{FetchFailures, NativeRecord, PartitionReader, QueueEvent, code_to_error};
+use crate::client::{FetchFailures, NativeRecord, PartitionReader, ReadEvent};
 use crate::{Error, Kafka};
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(250);
@@ -129,7 +128,6 @@ impl RecordReader {
                 Ok(reader) => Reading {
                     reader,
                     positions: Offsets::new(),
-                    failures: FetchFailures::default(),
                 },
                 Err(error) => return drop(report.send(Err(error))),
             };
@@ -200,14 +198,6 @@ fn has_ended() -> Error {
 struct Reading {
     reader: PartitionReader,
     positions: Offsets,
-    failures: FetchFailures,
-}
-
-enum Event<'a> {
-    Record(NativeRecord<'a>),
-    End(TopicPartition, i64),
-    Outdated(Code),
-    Other,
 }
 
 impl Reading {
@@ -215,47 +205,6 @@ impl Reading {
         self.reader.assign_all(&positions)?;
         self.positions = positions;
         Ok(())
-    }
-
-    fn poll<'a>(
-        reader: &'a PartitionReader,
-        failures: &mut FetchFailures,
-        wait: Duration,
-    ) -> Option<Result<Event<'a>, Error>> {
-        let (code, reason, partition) = match reader.poll(wait)? {
-            QueueEvent::Record(record) => {
-                failures.note_record(record.topic(), record.partition());
-                return Some(Ok(Event::Record(record)));
-            }
-            QueueEvent::Failed {
-                error,
-                reason,
-                partition,
-            } => (error, reason, partition),
-            QueueEvent::Rebalance { .. } | QueueEvent::Other => return Some(Ok(Event::Other)),
-        };
-        let partition = partition.map(|it| (it.at, it.offset));
-        Some(Ok(match (code, partition) {
-            (Code::PartitionEOF, Some((at, offset))) => Event::End(at, offset),
-            (Code::TopicAuthorizationFailed, _) => return Some(Err(code_to_error(code))),
-            (
-                Code::AutoOffsetReset
-                | Code::OffsetOutOfRange
-                | Code::LogTruncation
-                | Code::UnknownTopicOrPartition
-                | Code::UnknownTopic
-                | Code::UnknownPartition,
-                _,
-            ) => Event::Outdated(code),
-            (_, Some((at, _))) => {
-                failures.note_error(at, code);
-                Event::Other
-            }
-            (_, None) => {
-                reader.note_error(code, &reason);
-                Event::Other
-            }
-        }))
     }
 
     fn follow(&mut self, positions: Offsets, max_bytes: u64) -> Result<Followed, Error> {
@@ -266,11 +215,11 @@ impl Reading {
         let mut topic: Option<TopicName> = None;
         while bytes < max_bytes.max(1)
             && followed.records.len() < MAX_FOLLOWED_RECORDS
-            && let Some(event) = Self::poll(&self.reader, &mut self.failures, wait)
+            && let Some(event) = self.reader.poll(wait)
         {
             wait = Duration::ZERO;
             let (at, next) = match event {
-                Ok(Event::Record(native)) => {
+                ReadEvent::Record(native) => {
                     let same = topic.filter(|it| it.as_str() == native.topic());
                     topic = same.or_else(|| native.topic().parse().ok());
                     let Some(record) = topic.clone().and_then(|it| Record::copy(&native, it))
@@ -283,16 +232,16 @@ impl Reading {
                     followed.records.push(record);
                     (at, Some(next))
                 }
-                Ok(Event::End(at, offset)) => {
+                ReadEvent::End(at, offset) => {
                     followed.ended.insert(at.clone());
                     (at, Offset::new(offset).ok())
                 }
-                Ok(Event::Outdated(_)) => {
+                ReadEvent::OutOfRange | ReadEvent::TopicMissing | ReadEvent::PartitionMissing => {
                     followed.is_outdated = true;
                     continue;
                 }
-                Ok(Event::Other) => continue,
-                Err(error) => {
+                ReadEvent::Other => continue,
+                ReadEvent::Denied(error) => {
                     followed.error = Some(error);
                     continue;
                 }
@@ -302,7 +251,9 @@ impl Reading {
             }
         }
         followed.positions = self.positions.clone();
-        followed.error = followed.error.or_else(|| self.failures.lasting_error());
+        followed.error = followed
+            .error
+            .or_else(|| self.reader.failures.lasting_error());
         if followed.is_outdated {
             // librdkafka has stopped reading a partition.
             self.assign(Offsets::new())?;
@@ -319,7 +270,7 @@ impl Reading {
         fetched: &mut Fetched,
     ) -> Result<(), Error> {
         let (mut bytes, mut is_assigned) = (0, false);
-        self.failures = FetchFailures::default();
+        self.reader.failures = FetchFailures::default();
         while bytes < max_bytes.max(1) {
             wanted = &wanted[wanted.partition_point(|range| range.end <= fetched.end)..];
             let Some(next) = wanted.first() else {
@@ -333,9 +284,9 @@ impl Reading {
             if deadline.remaining().is_zero() {
                 return Err(Error::KafkaTimeout);
             }
-            self.failures.lasting_error().map_or(Ok(()), Err)?;
-            match Self::poll(&self.reader, &mut self.failures, POLL_TIMEOUT).transpose()? {
-                Some(Event::Record(native)) if native.offset() >= fetched.end => {
+            self.reader.failures.lasting_error().map_or(Ok(()), Err)?;
+            match self.reader.poll(POLL_TIMEOUT) {
+                Some(ReadEvent::Record(native)) if native.offset() >= fetched.end => {
                     let offset = native.offset();
                     fetched.end = offset + 1;
                     let range = wanted.get(wanted.partition_point(|range| range.end <= offset));
@@ -346,8 +297,9 @@ impl Reading {
                         fetched.records.push(record);
                     }
                 }
-                Some(Event::End(_, offset)) => fetched.end = fetched.end.max(offset),
-                Some(Event::Outdated(Code::UnknownTopicOrPartition | Code::UnknownTopic)) => {
+                Some(ReadEvent::End(_, offset)) => fetched.end = fetched.end.max(offset),
+                Some(ReadEvent::Denied(error)) => return Err(error),
+                Some(ReadEvent::TopicMissing) => {
                     return Err(Error::TopicNotFound(vec![at.topic.clone()]));
                 }
                 _ => {}

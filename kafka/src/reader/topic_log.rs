@@ -4,17 +4,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rdkafka::error::RDKafkaErrorCode as Code;
 use sluice_runtime::{Deadline, Headroom};
 use sluice_types::{
-    KafkaIdentity, Offset, PartitionMap, Partitions, RecordRef, Timestamp, TopicId, TopicName,
+    KafkaIdentity, PartitionMap, Partitions, RecordRef, Timestamp, TopicId, TopicName,
     TopicPartition,
 };
 
 use crate::accounts::KafkaAccount;
-use crate::client::{
-    FetchFailures, PartitionReader, QueueEvent, SeekTarget, code_to_error, require_all,
-};
+use crate::client::{FetchFailures, PartitionReader, ReadEvent, SeekTarget, require_all};
 use crate::{Error, Kafka};
 
 /// A topic at one moment, as one Kafka user sees it.
@@ -143,7 +140,6 @@ impl TopicLog {
         Ok(LogReader {
             reader: PartitionReader::create(config, login, closer.clone(), &properties, headroom)?,
             topic: self.topic.clone(),
-            failures: FetchFailures::default(),
         })
     }
 }
@@ -152,7 +148,6 @@ impl TopicLog {
 pub struct LogReader {
     reader: PartitionReader,
     topic: TopicName,
-    failures: FetchFailures,
 }
 
 /// What a [`LogReader`] has found.
@@ -173,7 +168,7 @@ impl LogReader {
     /// # Errors
     /// [`Error::Internal`].
     pub fn assign(&mut self, positions: &[(usize, i64)]) -> Result<(), Error> {
-        self.failures = FetchFailures::default();
+        self.reader.failures = FetchFailures::default();
         let positions = positions.iter();
         let positions = positions.map(|(partition, offset)| (*partition as i32, *offset));
         self.reader.assign(&self.topic, positions)
@@ -189,53 +184,25 @@ impl LogReader {
         wait: Duration,
         copy: impl FnOnce(&RecordRef<'_>) -> R,
     ) -> Result<Option<LogEvent<R>>, Error> {
-        if let Some(error) = self.failures.lasting_error() {
+        if let Some(error) = self.reader.failures.lasting_error() {
             return Err(error);
         }
-        let topic = self.topic.as_str();
         Ok(match self.reader.poll(wait) {
-            Some(QueueEvent::Record(message)) => {
-                self.failures.note_record(topic, message.partition());
-                Offset::new(message.offset()).ok().map(|offset| {
-                    LogEvent::Record(copy(&RecordRef {
-                        topic,
-                        partition: message.partition(),
-                        offset,
-                        timestamp: message.timestamp(),
-                        key: message.key(),
-                        value: message.value(),
-                        headers: &message.headers().collect(),
-                    }))
-                })
+            Some(ReadEvent::Record(message)) => {
+                let headers = message.headers().collect();
+                let record = message.with_headers(&headers);
+                record.map(|record| LogEvent::Record(copy(&record)))
             }
-            Some(QueueEvent::Failed {
-                error,
-                reason,
-                partition,
-            }) => match (error, partition) {
-                (Code::PartitionEOF, Some(ended)) => Some(LogEvent::End {
-                    partition: ended.at.partition.get() as usize,
-                    offset: ended.offset,
-                }),
-                (Code::AutoOffsetReset | Code::OffsetOutOfRange | Code::LogTruncation, _) => {
-                    Some(LogEvent::OutOfRange)
-                }
-                (
-                    Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition,
-                    _,
-                ) => {
-                    return Err(Error::TopicNotFound(vec![self.topic.clone()]));
-                }
-                (Code::TopicAuthorizationFailed, _) => return Err(code_to_error(error)),
-                (_, failed) => {
-                    match failed.map(|listed| listed.at) {
-                        Some(failed) => self.failures.note_error(failed, error),
-                        None => self.reader.note_error(error, &reason),
-                    }
-                    None
-                }
-            },
-            Some(QueueEvent::Rebalance { .. } | QueueEvent::Other) | None => None,
+            Some(ReadEvent::End(at, offset)) => {
+                let partition = at.partition.get() as usize;
+                Some(LogEvent::End { partition, offset })
+            }
+            Some(ReadEvent::OutOfRange) => Some(LogEvent::OutOfRange),
+            Some(ReadEvent::TopicMissing | ReadEvent::PartitionMissing) => {
+                return Err(Error::TopicNotFound(vec![self.topic.clone()]));
+            }
+            Some(ReadEvent::Denied(error)) => return Err(error),
+            Some(ReadEvent::Other) | None => None,
         })
     }
 }

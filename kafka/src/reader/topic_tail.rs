@@ -13,8 +13,7 @@ use sluice_formats::{
 use sluice_runtime::work::{Allowance, Stop};
 use sluice_runtime::{Deadline, Headroom, HeldBytes, ResponseBudget, WaitingShare};
 use sluice_types::{
-    KafkaIdentity, Limit, Offset, Partitions, PrincipalName, ReadFilter, RecordHeaders, RecordRef,
-    TopicName,
+    KafkaIdentity, Limit, Partitions, PrincipalName, ReadFilter, RecordRef, TopicName,
 };
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -23,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::partition_tail::PartitionTail;
 use super::selection::{TailSelection, select_newest};
 use crate::accounts::KafkaAccount;
-use crate::client::{NativeRecord, OffsetRange, PartitionReader, require_all};
+use crate::client::{OffsetRange, PartitionReader, require_all};
 use crate::{Error, Kafka};
 
 /// The maximum number of topics that are read at the same time. Each needs a Kafka consumer and a
@@ -391,7 +390,7 @@ impl TailRead {
     /// Reads some of the partitions further back.
     fn read_further(
         &self,
-        reader: &PartitionReader,
+        reader: &mut PartitionReader,
         tails: &mut [PartitionTail],
         unread: &[usize],
         schemas: &mut KnownSchemas,
@@ -418,16 +417,13 @@ impl TailRead {
             &ranges,
             self.deadline,
             is_wanted,
-            |place, message| {
+            |place, record| {
                 let tail = &mut tails[unread[place]];
                 held -= tail.bytes();
-                let headers = message.headers().collect();
-                if let Some(record) = to_record_ref(message, &headers) {
-                    match self.matches(&record, schemas) {
-                        Ok(true) => tail.add_record(&record, self.limit),
-                        Ok(false) => {}
-                        Err(error) => drop(failure.set(error)),
-                    }
+                match self.matches(record, schemas) {
+                    Ok(true) => tail.add_record(record, self.limit),
+                    Ok(false) => {}
+                    Err(error) => drop(failure.set(error)),
                 }
                 held += tail.bytes();
                 // There are so many newer records that the oldest one is not among the newest.
@@ -500,19 +496,4 @@ fn truncate_oldest(tails: &mut [PartitionTail]) -> u64 {
         }
         None => 0,
     }
-}
-
-fn to_record_ref<'m>(
-    message: &'m NativeRecord<'_>,
-    headers: &'m RecordHeaders,
-) -> Option<RecordRef<'m>> {
-    Some(RecordRef {
-        topic: message.topic(),
-        partition: message.partition(),
-        offset: Offset::new(message.offset()).ok()?,
-        timestamp: message.timestamp(),
-        key: message.key(),
-        value: message.value(),
-        headers,
-    })
 }

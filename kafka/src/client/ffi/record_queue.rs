@@ -10,6 +10,7 @@ use std::time::Duration;
 use rdkafka::bindings as sys;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::types::RDKafkaRespErr;
+use sluice_types::{Offset, RecordHeaders, RecordRef};
 
 use super::conversion::{borrow_bytes, copy_list, copy_partition, copy_text, error_code};
 use crate::client::context::QueueEvent;
@@ -312,6 +313,20 @@ impl NativeRecord<'_> {
     pub(crate) fn value(&self) -> Option<&[u8]> {
         // SAFETY: as long as the event lives, the value has the given size or is null.
         unsafe { borrow_bytes(self.native().payload, self.native().len) }
+    }
+
+    /// Borrows the record together with a copy of its [`headers`](Self::headers). Returns `None` if
+    /// its offset is not valid.
+    pub(crate) fn with_headers<'a>(&'a self, headers: &'a RecordHeaders) -> Option<RecordRef<'a>> {
+        Some(RecordRef {
+            topic: self.topic(),
+            partition: self.partition(),
+            offset: Offset::new(self.offset()).ok()?,
+            timestamp: self.timestamp(),
+            key: self.key(),
+            value: self.value(),
+            headers,
+        })
     }
 
     /// Returns the name and the value of every header, in order. Names are bytes, as in Kafka.

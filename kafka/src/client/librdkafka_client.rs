@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use rdkafka::ClientConfig;
 use rdkafka::client::{Client, ClientContext};
-use rdkafka::config::FromClientConfigAndContext;
+use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{Producer, ProducerContext, ThreadedProducer};
 use sluice_runtime::{Admission, Capacity, Headroom};
 
 use super::oauth::{OauthToken, TokenFeed, TokenSource};
-use super::{ffi, known_brokers};
+use super::{ffi, forward_log, known_brokers};
 use crate::Error;
 
 /// A Kafka consumer or producer of librdkafka. If it logs in with tokens (SASL mechanism
@@ -146,3 +146,20 @@ impl RefusedLogins {
         }
     }
 }
+
+/// The context of a client that needs no events. It forwards librdkafka's log lines and errors to
+/// Sluice's log.
+pub(crate) struct LoggingContext(pub(crate) RefusedLogins);
+
+impl ClientContext for LoggingContext {
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        forward_log(level as i32, facility, message);
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        self.0.note(&error);
+        tracing::debug!(%error, reason, "kafka error");
+    }
+}
+
+impl ConsumerContext for LoggingContext {}

@@ -47,7 +47,7 @@ pub use ffi::{
 };
 pub use kafka_consumer::KafkaConsumer;
 pub(crate) use kafka_consumer::{NONEXISTENT_TOPIC, commit_list, to_commits};
-pub(crate) use librdkafka_client::{LibrdkafkaClient, RefusedLogins, admit_client};
+pub(crate) use librdkafka_client::{LibrdkafkaClient, LoggingContext, RefusedLogins, admit_client};
 pub(crate) use librdkafka_log::forward_log;
 pub(crate) use login::KafkaLogin;
 pub use login::{AccountLogin, KafkaCredentials, KafkaUsers, NoKafkaUsers};

@@ -4,8 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use rdkafka::client::ClientContext;
-use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::{Offset as RawOffset, TopicPartitionList};
 use sluice_runtime::{Deadline, Headroom};
@@ -16,9 +15,7 @@ use super::context::QueueEvent;
 use super::errors::code_to_error;
 use super::ffi::{NativeRecord, RecordQueue};
 use super::offset_lookup::offset_list;
-use super::{
-    AccountLogin, ClosedOnDrop, Closer, FetchFailures, LibrdkafkaClient, RefusedLogins, forward_log,
-};
+use super::{AccountLogin, ClosedOnDrop, Closer, FetchFailures, LibrdkafkaClient, LoggingContext};
 use crate::{Config, Error};
 
 /// How long one poll takes. After each poll, the reader checks whether the caller still waits.
@@ -71,25 +68,9 @@ pub(crate) enum ReadEvent<'a> {
 
 struct ReaderParts {
     // The queue must be dropped before the client is destroyed.
-    records: RecordQueue<ReaderContext>,
-    consumer: LibrdkafkaClient<BaseConsumer<ReaderContext>>,
+    records: RecordQueue<LoggingContext>,
+    consumer: LibrdkafkaClient<BaseConsumer<LoggingContext>>,
 }
-
-/// A context that forwards librdkafka's log lines to Sluice's log.
-struct ReaderContext(RefusedLogins);
-
-impl ClientContext for ReaderContext {
-    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        forward_log(level as i32, facility, message);
-    }
-
-    fn error(&self, error: KafkaError, reason: &str) {
-        self.0.note(&error);
-        tracing::debug!(%error, reason, "kafka error");
-    }
-}
-
-impl ConsumerContext for ReaderContext {}
 
 impl PartitionReader {
     /// `properties` replace the usual ones.
@@ -107,7 +88,7 @@ impl PartitionReader {
         login.apply(&mut client)?;
         let _admission = super::admit_client(headroom)?;
         let consumer: LibrdkafkaClient<BaseConsumer<_>> =
-            LibrdkafkaClient::create(&client, ReaderContext)?;
+            LibrdkafkaClient::create(&client, LoggingContext)?;
         let records = RecordQueue::new(consumer.shared())
             .ok_or_else(|| Error::Internal("kafka settings: no group.id".to_owned()))?;
         Ok(Self {

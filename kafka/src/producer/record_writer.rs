@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rdkafka::client::ClientContext;
-use rdkafka::config::RDKafkaLogLevel;
+
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::{DeliveryResult, Message};
 use rdkafka::producer::{BaseRecord, Producer, ProducerContext, ThreadedProducer};
@@ -16,9 +15,7 @@ use tokio::sync::{Mutex, oneshot};
 use super::config::{Linger, ProducerConfig};
 use super::enqueue::to_owned_headers;
 use super::record::Compression;
-use crate::client::{
-    ClosedOnDrop, LibrdkafkaClient, RefusedLogins, admit_client, code_to_error, forward_log,
-};
+use crate::client::{ClosedOnDrop, LibrdkafkaClient, LoggingContext, admit_client, code_to_error};
 use crate::{Error, Kafka};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,7 +43,7 @@ pub struct NewRecord {
     pub headers: RecordHeaders,
 }
 
-type Client = ClosedOnDrop<LibrdkafkaClient<ThreadedProducer<Reporter>>>;
+type Client = ClosedOnDrop<LibrdkafkaClient<ThreadedProducer<LoggingContext>>>;
 
 /// A producer of the node's own user, which is created when it is first used.
 pub struct RecordWriter {
@@ -81,7 +78,7 @@ impl RecordWriter {
         let closer = kafka.closer.clone();
         let creating = kafka.blocking.run(move || {
             let _admission = admit_client(Headroom::NEEDED)?;
-            let client = LibrdkafkaClient::create(&config, Reporter)?;
+            let client = LibrdkafkaClient::create(&config, LoggingContext)?;
             Ok::<_, Error>(ClosedOnDrop::new(client, closer))
         });
         Ok(Arc::clone(slot.insert(Arc::new(creating.await??))))
@@ -152,20 +149,7 @@ impl RecordWriter {
     }
 }
 
-struct Reporter(RefusedLogins);
-
-impl ClientContext for Reporter {
-    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
-        forward_log(level as i32, facility, message);
-    }
-
-    fn error(&self, error: KafkaError, reason: &str) {
-        self.0.note(&error);
-        tracing::debug!(%error, reason, "kafka error");
-    }
-}
-
-impl ProducerContext for Reporter {
+impl ProducerContext for LoggingContext {
     type DeliveryOpaque = Box<oneshot::Sender<Result<i64, KafkaError>>>;
 
     fn delivery(&self, result: &DeliveryResult<'_>, reply: Self::DeliveryOpaque) {

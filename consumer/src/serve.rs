@@ -173,7 +173,7 @@ impl Worker {
             return false;
         };
         let mut collector = Collector::new(self.settings.max_records_per_partition);
-        let summary = self.member.fetch_buffer.drain_with_limit(
+        let summary = self.member.fetch_buffer.drain(
             &connection.consumer,
             &mut self.member.state,
             self.settings.max_records_per_partition,

@@ -277,6 +277,7 @@ impl SessionActor {
             &connection.consumer,
             &mut self.member.state,
             (max_records / MAX_QUANTUM).clamp(1, MAX_QUANTUM),
+            (usize::MAX, u64::MAX),
             |record| {
                 let size = record.size();
                 if response.count > 0

@@ -266,20 +266,9 @@ impl FetchBuffer {
 
     /// Passes records to `visit`, first the buffered ones, then those of the Kafka consumer. It
     /// stops when `visit` wants no more or no record is left. Records that `visit` does not take
-    /// stay in the buffer. A turn of a partition has up to `quantum` records.
+    /// stay in the buffer, and it also stops when that has reached `limit`, a number of records and a
+    /// number of bytes. A turn of a partition has up to `quantum` records.
     pub fn drain(
-        &mut self,
-        consumer: &KafkaConsumer,
-        state: &mut SubscriptionState,
-        quantum: usize,
-        visit: impl FnMut(&RecordRef<'_>) -> DrainControl,
-    ) -> FetchSummary {
-        self.drain_with_limit(consumer, state, quantum, (usize::MAX, u64::MAX), visit)
-    }
-
-    /// Passes records to `visit` as [`drain`](Self::drain) does, but stops when the buffer has
-    /// reached `limit`, a number of records and a number of bytes.
-    pub fn drain_with_limit(
         &mut self,
         consumer: &KafkaConsumer,
         state: &mut SubscriptionState,
@@ -287,7 +276,6 @@ impl FetchBuffer {
         limit: (usize, u64),
         mut visit: impl FnMut(&RecordRef<'_>) -> DrainControl,
     ) -> FetchSummary {
-        let mut summary = FetchSummary::default();
         consumer.set_quantum(quantum);
         let mut skipped_in_a_row = 0;
         while skipped_in_a_row < self.partitions.len() {
@@ -296,37 +284,12 @@ impl FetchBuffer {
                 DrainControl::SkipPartition => skipped_in_a_row += 1,
                 DrainControl::TakeLast | DrainControl::Stop => {
                     self.count_memory();
-                    return summary;
+                    return FetchSummary::default();
                 }
             }
         }
         self.count_memory();
-        self.for_each_fetched(
-            consumer,
-            state,
-            &mut summary,
-            |fetch_buffer, state, index, record| {
-                let control = visit(record);
-                match control {
-                    DrainControl::Take | DrainControl::TakeLast => {
-                        fetch_buffer.is_refetching = false;
-                        state.add_to_response(index, record.offset)
-                    }
-                    DrainControl::Discard => {}
-                    DrainControl::Stop | DrainControl::SkipPartition => {
-                        fetch_buffer.push(&state.partition_states()[index].topic_partition, record)
-                    }
-                }
-                match control {
-                    DrainControl::Take | DrainControl::Discard => true,
-                    DrainControl::SkipPartition => {
-                        fetch_buffer.record_count < limit.0 && fetch_buffer.memory_size < limit.1
-                    }
-                    DrainControl::TakeLast | DrainControl::Stop => false,
-                }
-            },
-        );
-        summary
+        self.drain_consumer(consumer, state, limit, visit)
     }
 
     /// Passes up to `quantum` records of the first buffered partition to `visit`, and returns its
@@ -380,17 +343,7 @@ impl FetchBuffer {
         state: &mut SubscriptionState,
         limit: (usize, u64),
     ) -> FetchSummary {
-        let mut summary = FetchSummary::default();
-        self.for_each_fetched(
-            consumer,
-            state,
-            &mut summary,
-            |fetch_buffer, state, index, record| {
-                fetch_buffer.push(&state.partition_states()[index].topic_partition, record);
-                fetch_buffer.record_count < limit.0 && fetch_buffer.memory_size < limit.1
-            },
-        );
-        summary
+        self.drain_consumer(consumer, state, limit, |_| DrainControl::SkipPartition)
     }
 
     pub(super) fn push(&mut self, topic_partition: &TopicPartition, record: &RecordRef<'_>) {
@@ -422,14 +375,15 @@ impl FetchBuffer {
         self.count_memory();
     }
 
-    /// Calls `visit` for each record of the Kafka consumer, until it returns false.
-    fn for_each_fetched(
+    /// Passes the records of the Kafka consumer to `visit`, and buffers those that it does not take.
+    fn drain_consumer(
         &mut self,
         consumer: &KafkaConsumer,
         state: &mut SubscriptionState,
-        summary: &mut FetchSummary,
-        mut visit: impl FnMut(&mut Self, &mut SubscriptionState, usize, &RecordRef<'_>) -> bool,
-    ) {
+        limit: (usize, u64),
+        mut visit: impl FnMut(&RecordRef<'_>) -> DrainControl,
+    ) -> FetchSummary {
+        let mut summary = FetchSummary::default();
         loop {
             match consumer.poll() {
                 Some(QueueEvent::Record(message)) => {
@@ -458,11 +412,24 @@ impl FetchBuffer {
                         value: message.value(),
                         headers: &headers,
                     };
-                    let go_on = visit(self, state, index, &record);
+                    let control = visit(&record);
+                    match control {
+                        DrainControl::Take | DrainControl::TakeLast => {
+                            self.is_refetching = false;
+                            state.add_to_response(index, offset);
+                        }
+                        DrainControl::Discard => {}
+                        DrainControl::Stop | DrainControl::SkipPartition => {
+                            self.push(&state.partition_states()[index].topic_partition, &record);
+                        }
+                    }
                     headers.clear();
                     self.headers = headers;
-                    if !go_on {
-                        return;
+                    let has_capacity = self.record_count < limit.0 && self.memory_size < limit.1;
+                    match control {
+                        DrainControl::Take | DrainControl::Discard => {}
+                        DrainControl::SkipPartition if has_capacity => {}
+                        _ => return summary,
                     }
                 }
                 Some(QueueEvent::Failed {
@@ -474,7 +441,7 @@ impl FetchBuffer {
                 },
                 Some(QueueEvent::Other) => {}
                 // Records behind a rebalance event are read after the event has been handled.
-                Some(QueueEvent::Rebalance { .. }) | None => return,
+                Some(QueueEvent::Rebalance { .. }) | None => return summary,
             }
         }
     }

@@ -165,7 +165,7 @@ impl Buffer {
             if record.offset() < partition.end {
                 continue;
             }
-            if let Some(key) = record.key.as_deref().map(hash_key) {
+            if let Some(key) = record.content.key.as_deref().map(hash_key) {
                 partition.by_key.insert((key, record.offset()));
                 for (id, wake) in self.groups.get(&Some(key)).into_iter().flatten() {
                     // The others pull again anyway.
@@ -207,7 +207,7 @@ impl Buffer {
         for record in records.filter(|record| reaching.contains(&record.partition)) {
             let partition = &mut self.partitions[record.partition];
             if record.offset() < partition.start {
-                let key = record.key.as_deref().map(hash_key);
+                let key = record.content.key.as_deref().map(hash_key);
                 partition.by_key.extend(key.zip(Some(record.offset())));
                 record.enter(&self.bytes);
                 partition.records.push_front(Arc::clone(record));
@@ -227,7 +227,7 @@ impl Buffer {
             && let partition = &mut self.partitions[number as usize]
             && let Some(record) = partition.records.pop_front()
         {
-            if let Some(key) = record.key.as_deref() {
+            if let Some(key) = record.content.key.as_deref() {
                 partition.by_key.remove(&(hash_key(key), record.offset()));
             }
             partition.start = record.offset() + 1;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use sluice_formats::{HeadersFormat, MessageFormat, filtered_key};
 use sluice_runtime::work::{self, Allowance, Stop};
-use sluice_types::{Offset, RecordHeaders, RecordRef};
+use sluice_types::{OwnedRecord, RecordRef};
 
 /// The memory of a record besides its bytes: this struct, and its entries in the buffer.
 const OVERHEAD_BYTES: u64 = 320;
@@ -17,11 +17,7 @@ pub(crate) type Encoding = (MessageFormat, HeadersFormat);
 
 pub(crate) struct Record {
     pub(crate) partition: usize,
-    offset: Offset,
-    timestamp: i64,
-    pub(crate) key: Option<Box<[u8]>>,
-    value: Option<Box<[u8]>>,
-    headers: RecordHeaders,
+    pub(crate) content: OwnedRecord,
     /// The memory without the JSON, in bytes.
     pub(crate) size: u64,
     json: Mutex<JsonCache>,
@@ -43,11 +39,7 @@ impl Record {
     pub(crate) fn copy(record: &RecordRef<'_>) -> Arc<Self> {
         Arc::new(Self {
             partition: record.partition as usize,
-            offset: record.offset,
-            timestamp: record.timestamp,
-            key: record.key.map(Into::into),
-            value: record.value.map(Into::into),
-            headers: record.headers.clone(),
+            content: OwnedRecord::copy(record),
             size: record.memory_size() + OVERHEAD_BYTES,
             json: Mutex::default(),
             pooled: Mutex::default(),
@@ -55,19 +47,11 @@ impl Record {
     }
 
     pub(crate) fn offset(&self) -> i64 {
-        self.offset.get()
+        self.content.offset.get()
     }
 
     pub(crate) fn borrow<'a>(&'a self, topic: &'a str) -> RecordRef<'a> {
-        RecordRef {
-            topic,
-            partition: self.partition as i32,
-            offset: self.offset,
-            timestamp: self.timestamp,
-            key: self.key.as_deref(),
-            value: self.value.as_deref(),
-            headers: &self.headers,
-        }
+        self.content.borrow(topic, self.partition as i32)
     }
 
     /// Returns the JSON of the record. While it is in a buffer, it is encoded only once for each

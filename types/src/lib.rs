@@ -42,7 +42,7 @@ pub use partition_map::{Offsets, PartitionMap, Partitions};
 pub use principal::{IssuerName, Principal, PrincipalName, RoleName};
 pub use push::{PushSpec, SecretName};
 pub use queue::{QueueOrder, QueueSpec, QueueStart};
-pub use record::{HeaderRef, RecordHeaders, RecordRef};
+pub use record::{HeaderRef, OwnedRecord, RecordHeaders, RecordRef};
 pub use right::{AdminRight, Right};
 pub use since::{Since, in_lowest_version, in_version};
 pub use spec::{

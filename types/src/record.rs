@@ -32,6 +32,40 @@ impl RecordRef<'_> {
     }
 }
 
+/// A copy of a Kafka record, without its topic and partition.
+pub struct OwnedRecord {
+    pub offset: Offset,
+    pub timestamp: i64,
+    pub key: Option<Box<[u8]>>,
+    pub value: Option<Box<[u8]>>,
+    pub headers: RecordHeaders,
+}
+
+impl OwnedRecord {
+    pub fn copy(record: &RecordRef<'_>) -> Self {
+        Self {
+            offset: record.offset,
+            timestamp: record.timestamp,
+            key: record.key.map(Into::into),
+            value: record.value.map(Into::into),
+            headers: record.headers.clone(),
+        }
+    }
+
+    /// Borrows the copy as a record of this partition.
+    pub fn borrow<'a>(&'a self, topic: &'a str, partition: i32) -> RecordRef<'a> {
+        RecordRef {
+            topic,
+            partition,
+            offset: self.offset,
+            timestamp: self.timestamp,
+            key: self.key.as_deref(),
+            value: self.value.as_deref(),
+            headers: &self.headers,
+        }
+    }
+}
+
 /// The headers of a Kafka record, in their order. All names and values are in one buffer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordHeaders {

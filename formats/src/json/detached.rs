@@ -1,6 +1,6 @@
 //! Copies a record, so that a thread of the pool can filter and convert it.
 
-use sluice_types::{Offset, RecordHeaders, RecordRef};
+use sluice_types::{OwnedRecord, RecordRef};
 
 use super::{KnownSchemas, PayloadWriter};
 use crate::MessageFormat;
@@ -9,11 +9,7 @@ use crate::MessageFormat;
 pub struct DetachedRecord {
     topic: String,
     partition: i32,
-    offset: Offset,
-    timestamp: i64,
-    key: Option<Box<[u8]>>,
-    value: Option<Box<[u8]>>,
-    headers: RecordHeaders,
+    record: OwnedRecord,
     format: MessageFormat,
     schemas: KnownSchemas,
 }
@@ -23,26 +19,14 @@ impl DetachedRecord {
         Self {
             topic: record.topic.to_owned(),
             partition: record.partition,
-            offset: record.offset,
-            timestamp: record.timestamp,
-            key: record.key.map(Into::into),
-            value: record.value.map(Into::into),
-            headers: record.headers.clone(),
+            record: OwnedRecord::copy(record),
             format: payloads.format,
             schemas: payloads.schemas_of([*record].into_iter()),
         }
     }
 
     pub fn record(&self) -> RecordRef<'_> {
-        RecordRef {
-            topic: &self.topic,
-            partition: self.partition,
-            offset: self.offset,
-            timestamp: self.timestamp,
-            key: self.key.as_deref(),
-            value: self.value.as_deref(),
-            headers: &self.headers,
-        }
+        self.record.borrow(&self.topic, self.partition)
     }
 
     pub fn payloads(&self) -> PayloadWriter<'_> {

@@ -9,7 +9,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use rdkafka::error::RDKafkaErrorCode as Code;
-use sluice_types::{Offset, Offsets, Partitions, RecordHeaders, RecordRef, TopicPartition};
+use sluice_types::{
+    Offset, Offsets, OwnedRecord, Partitions, RecordHeaders, RecordRef, TopicPartition,
+};
 use tokio::time::Instant;
 
 use super::state::SubscriptionState;
@@ -43,42 +45,9 @@ pub enum DrainControl {
 }
 
 /// An owned copy of a Kafka record, until a visitor takes it.
-pub(crate) struct BufferedRecord {
-    offset: Offset,
-    timestamp: i64,
-    key: Option<Box<[u8]>>,
-    value: Option<Box<[u8]>>,
-    headers: RecordHeaders,
+struct BufferedRecord {
+    record: OwnedRecord,
     large: Option<LargeMemory>,
-}
-
-impl BufferedRecord {
-    /// Copies a borrowed Kafka record.
-    pub(crate) fn new(record: &RecordRef<'_>) -> Self {
-        Self {
-            offset: record.offset,
-            timestamp: record.timestamp,
-            key: record.key.map(Into::into),
-            value: record.value.map(Into::into),
-            headers: record.headers.clone(),
-            large: None,
-        }
-    }
-
-    pub(crate) fn as_record_ref<'a>(
-        &'a self,
-        topic_partition: &'a TopicPartition,
-    ) -> RecordRef<'a> {
-        RecordRef {
-            topic: topic_partition.topic.as_str(),
-            partition: topic_partition.partition.get(),
-            offset: self.offset,
-            timestamp: self.timestamp,
-            key: self.key.as_deref(),
-            value: self.value.as_deref(),
-            headers: &self.headers,
-        }
-    }
 }
 
 /// The buffered records of one partition. It is never empty between calls.
@@ -150,8 +119,7 @@ impl FetchBuffer {
 
     /// Offset of the first buffered record, for each partition that has some.
     fn first_offsets(&self) -> impl Iterator<Item = (&TopicPartition, Offset)> {
-        let first =
-            |buffer: &PartitionBuffer| buffer.records.front().map(|buffered| buffered.offset);
+        let first = |buffer: &PartitionBuffer| buffer.records.front().map(|it| it.record.offset);
         self.partitions
             .iter()
             .filter_map(move |buffer| Some((&buffer.topic_partition, first(buffer)?)))
@@ -229,8 +197,8 @@ impl FetchBuffer {
             if (has_large || !only_large)
                 && let Some(mut first) = buffer.records.pop_front()
             {
-                (first.key, first.value) = (None, None);
-                (first.headers, first.large) = Default::default();
+                (first.record.key, first.record.value) = (None, None);
+                (first.record.headers, first.large) = Default::default();
                 (buffer.records, buffer.memory_size) = ([first].into(), 0);
                 (buffer.is_evicted, self.is_refetching) = (true, true);
                 self.has_evicted_large |= has_large;
@@ -247,14 +215,13 @@ impl FetchBuffer {
     /// Returns the first buffered offset of each partition with evicted records.
     pub(super) fn evicted(&self) -> Offsets {
         let evicted = self.partitions.iter().filter(|buffer| buffer.is_evicted);
-        evicted
-            .filter_map(|buffer| {
-                Some((
-                    buffer.topic_partition.clone(),
-                    buffer.records.front()?.offset,
-                ))
-            })
-            .collect()
+        let first = |it: &PartitionBuffer| {
+            Some((
+                it.topic_partition.clone(),
+                it.records.front()?.record.offset,
+            ))
+        };
+        evicted.filter_map(first).collect()
     }
 
     /// Discards all buffered records.
@@ -308,7 +275,10 @@ impl FetchBuffer {
             && taken < quantum
             && let Some(buffered) = buffer.records.front()
         {
-            let record = buffered.as_record_ref(&buffer.topic_partition);
+            let at = &buffer.topic_partition;
+            let record = buffered
+                .record
+                .borrow(at.topic.as_str(), at.partition.get());
             control = visit(&record);
             match control {
                 DrainControl::Stop if taken == 0 => return control,
@@ -365,10 +335,8 @@ impl FetchBuffer {
             self.keep_until = Some(Instant::now() + KEEP_REFETCHED);
         }
         let buffer = &mut self.partitions[self.last_index];
-        buffer.records.push_back(BufferedRecord {
-            large,
-            ..BufferedRecord::new(record)
-        });
+        let record = OwnedRecord::copy(record);
+        buffer.records.push_back(BufferedRecord { record, large });
         buffer.memory_size += size;
         self.record_count += 1;
         self.memory_size += size;

@@ -47,7 +47,7 @@ pub use assignment::AssignmentSource;
 pub use commits::{CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult};
 pub use connection::{GroupConnection, ManualCommits, leave_group};
 pub use cursor::{Cursor, initial_cursor};
-pub(crate) use fetch_buffer::BufferedRecord;
+
 pub use fetch_buffer::{DrainControl, FetchSummary};
 pub use group_member::{
     AssignmentStatus, FetchTopicIds, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,

@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use sluice_types::{RecordRef, TopicPartition};
-
-use crate::member::BufferedRecord;
+use sluice_types::{OwnedRecord, RecordRef, TopicPartition};
 
 /// How many times more offsets the next read covers. The second factor applies if many offsets have
 /// no record.
@@ -23,9 +21,9 @@ pub(super) struct PartitionTail {
     /// How many offsets the next read covers.
     span: u64,
     /// The records, oldest first.
-    records: VecDeque<BufferedRecord>,
+    records: VecDeque<OwnedRecord>,
     /// The records of the current read, which are older than `records`.
-    being_read: VecDeque<BufferedRecord>,
+    being_read: VecDeque<OwnedRecord>,
     bytes: u64,
     /// Whether older records were dropped, because the newer ones have too many bytes.
     is_truncated: bool,
@@ -69,7 +67,12 @@ impl PartitionTail {
 
     /// Returns a record by its index. The oldest one has index 0.
     pub(super) fn record(&self, place: usize) -> RecordRef<'_> {
-        self.records[place].as_record_ref(&self.topic_partition)
+        self.borrow(&self.records[place])
+    }
+
+    fn borrow<'a>(&'a self, record: &'a OwnedRecord) -> RecordRef<'a> {
+        let TopicPartition { topic, partition } = &self.topic_partition;
+        record.borrow(topic.as_str(), partition.get())
     }
 
     /// Begins to read older records of the partition. Returns its first offset, and the offset
@@ -85,7 +88,7 @@ impl PartitionTail {
     /// Adds the next record of the current read. If there are more than `max_records`, the oldest
     /// one is dropped.
     pub(super) fn add_record(&mut self, record: &RecordRef<'_>, max_records: usize) {
-        self.being_read.push_back(BufferedRecord::new(record));
+        self.being_read.push_back(OwnedRecord::copy(record));
         self.bytes += record.memory_size();
         if self.record_count() > max_records {
             self.drop_oldest();
@@ -127,7 +130,7 @@ impl PartitionTail {
     /// Returns the timestamp of the oldest record.
     pub(super) fn oldest_timestamp(&self) -> Option<i64> {
         let oldest = self.being_read.front().or(self.records.front())?;
-        Some(oldest.as_record_ref(&self.topic_partition).timestamp)
+        Some(oldest.timestamp)
     }
 
     /// Drops the oldest record, because the others need the memory.
@@ -142,7 +145,7 @@ impl PartitionTail {
             .pop_front()
             .or_else(|| self.records.pop_front());
         if let Some(oldest) = oldest {
-            self.bytes -= oldest.as_record_ref(&self.topic_partition).memory_size();
+            self.bytes -= self.borrow(&oldest).memory_size();
         }
     }
 }

@@ -10,11 +10,11 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
-use sluice_formats::{HeadersFormat, OutputFormat, RecordEncoder, RecordParts, needs_schema};
+use sluice_formats::{HeadersFormat, MessageFormat, RecordEncoder, needs_schema};
 use sluice_queues::Message;
 use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceContext};
 use sluice_runtime::{Deadline, WaitingShare};
-use sluice_types::{Format, GroupId, PushSpec, RecordHeaders, Timestamp};
+use sluice_types::{Format, GroupId, PushSpec, RecordHeaders, RecordRef, Timestamp};
 use uuid::Uuid;
 
 /// No common server accepts more.
@@ -135,9 +135,9 @@ impl Event {
             .value_format
             .filter(|format| needs_schema(*format) && !is_structured);
         let others = RecordHeaders::from_iter(others);
-        let record = RecordParts {
-            topic: &message.topic,
-            partition: message.partition,
+        let record = RecordRef {
+            topic: message.topic.as_str(),
+            partition: message.partition.get(),
             offset: message.offset,
             timestamp: message.timestamp,
             key: message.key.as_deref().filter(|_| !has_large_key),
@@ -145,12 +145,9 @@ impl Event {
             headers: &others,
         };
         if record.key.is_some() || record.value.is_some() || !others.is_empty() {
-            let format = OutputFormat {
-                key: push.key_format,
-                value: value_format.unwrap_or(Format::Binary),
-                headers: HeadersFormat::Object,
-                protobuf: push.protobuf,
-            };
+            let value_format = value_format.or(Some(Format::Binary));
+            let format = MessageFormat::new(Some(push.key_format), value_format);
+            let format = (format.with(push.protobuf), HeadersFormat::Object);
             let mut json = b"{".to_vec();
             let writing = encoder.write_members(&mut json, record, format, share, true, deadline);
             // Its future is large, and would be copied with the task of each request.
@@ -205,7 +202,7 @@ impl Event {
     }
 
     /// Adds the parts of a record from its JSON.
-    fn add_converted(&mut self, json: &Bytes, record: RecordParts<'_>) -> Result<(), String> {
+    fn add_converted(&mut self, json: &Bytes, record: RecordRef<'_>) -> Result<(), String> {
         let parsed: RecordJson<'_> = serde_json::from_slice(json).map_err(|it| it.to_string())?;
         if let Some(error) = parsed.value_error {
             return Err(error);

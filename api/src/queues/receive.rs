@@ -8,10 +8,10 @@ use sluice_cluster::ownership::{self, SessionLeft};
 use sluice_cluster::queues::{
     self, QueueResponse, QueueTemplate, Receive, configure_rights, default_dead_letter_topic,
 };
-use sluice_formats::{OutputFormat, RecordParts};
+use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_queues::{Action, Outcome, Queue, Receipt};
 use sluice_runtime::{Deadline, StreamedResponse};
-use sluice_types::Limit;
+use sluice_types::{Limit, RecordRef};
 use tokio::time::timeout_at;
 
 use super::configuration::{ApiQueueOrder, INTERNAL_NAME, looks_internal, named_topics};
@@ -128,7 +128,8 @@ pub(super) struct ReceiveParameters {
     pub(super) wait: Duration,
     /// The receipts of earlier messages, which are acknowledged first.
     pub(super) ack: Option<Vec<Receipt>>,
-    pub(super) format: OutputFormat,
+    pub(super) format: MessageFormat,
+    pub(super) headers_format: HeadersFormat,
 }
 
 /// `is_new` says whether the request would create the queue.
@@ -170,12 +171,9 @@ pub(super) fn parse(
             visibility: body.visibility_ms.millis(),
         },
         ack: body.ack.map(|_| receipts),
-        format: OutputFormat {
-            key: body.key_format.0,
-            value: body.value_format.0,
-            headers: body.headers_format.0,
-            protobuf: body.protobuf_names.with_defaults(body.protobuf_defaults),
-        },
+        format: MessageFormat::new(Some(body.key_format.0), Some(body.value_format.0))
+            .with(body.protobuf_names.with_defaults(body.protobuf_defaults)),
+        headers_format: body.headers_format.0,
     })
 }
 
@@ -387,9 +385,9 @@ async fn write_reply(
         let receipt = message.receipt.to_text(&input.queue.name);
         // Writing to a vector cannot fail.
         let _ = write!(body, "{separator}{{\"receipt\":\"{receipt}\",");
-        let record = RecordParts {
-            topic: &message.topic,
-            partition: message.partition,
+        let record = RecordRef {
+            topic: message.topic.as_str(),
+            partition: message.partition.get(),
             offset: message.offset,
             timestamp: message.timestamp,
             key: message.key.as_deref(),
@@ -398,7 +396,7 @@ async fn write_reply(
         };
         let headers = message.headers.iter();
         trace.link_record(headers.map(|it| (it.name, it.value)));
-        let format = input.parameters.format;
+        let format = (input.parameters.format, input.parameters.headers_format);
         let encoder = &state.record_encoder;
         // Only the first message waits for memory, because the response holds none yet.
         let writing = encoder.write_members(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use sluice_cluster::queues::{DEFAULT_DELIVERIES, QueueTemplate, Receive};
-use sluice_formats::{HeadersFormat, OutputFormat};
+use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_http::error::Problem;
 use sluice_http::input::test_inputs::{any_json, assert_parsed_or_refused, error_fields};
 use sluice_http::input::{FieldErrors, RequestType};
@@ -47,12 +47,8 @@ fn a_receive_request_needs_no_field() {
             visibility: Duration::from_secs(60),
         },
         ack: None,
-        format: OutputFormat {
-            key: Format::String,
-            value: Format::String,
-            protobuf: Default::default(),
-            headers: HeadersFormat::Object,
-        },
+        format: MessageFormat::new(Some(Format::String), Some(Format::String)),
+        headers_format: HeadersFormat::Object,
     };
     assert_eq!(defaults, expected);
     assert_eq!(receive(json!({"ack": []})).unwrap().ack, Some(Vec::new()));

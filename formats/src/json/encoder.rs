@@ -5,51 +5,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use sluice_runtime::work::{self, Allowance};
 use sluice_runtime::{Deadline, WaitingShare};
-use sluice_types::{
-    Format, Offset, Partition, PrincipalName, ProtobufJson, RecordHeaders, RecordRef, TopicName,
-};
+use sluice_types::{PrincipalName, RecordRef};
 
 use super::encode::{PayloadWriter, write_members};
 use super::{DetachedRecord, KnownSchemas};
 use crate::schema_registry::CachedSchemaRegistry;
-use crate::{Error, HeadersFormat, MessageFormat, needs_schema};
-
-#[derive(Clone, Copy, Debug)]
-pub struct RecordParts<'a> {
-    pub topic: &'a TopicName,
-    pub partition: Partition,
-    pub offset: Offset,
-    /// Milliseconds since 1970-01-01 UTC; -1 if Kafka has none.
-    pub timestamp: i64,
-    /// The key; `None` is a Kafka null.
-    pub key: Option<&'a [u8]>,
-    /// The value; `None` is a Kafka null.
-    pub value: Option<&'a [u8]>,
-    pub headers: &'a RecordHeaders,
-}
-
-/// The format in which a client gets records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct OutputFormat {
-    pub key: Format,
-    pub value: Format,
-    pub headers: HeadersFormat,
-    pub protobuf: ProtobufJson,
-}
-
-impl OutputFormat {
-    /// Returns whether keys or values need the schema registry.
-    pub fn needs_schemas(self) -> bool {
-        needs_schema(self.key) || needs_schema(self.value)
-    }
-
-    fn payloads(self, schemas: &KnownSchemas) -> PayloadWriter<'_> {
-        PayloadWriter {
-            format: MessageFormat::new(Some(self.key), Some(self.value)).with(self.protobuf),
-            schemas,
-        }
-    }
-}
+use crate::{Error, HeadersFormat, MessageFormat};
 
 /// A writer of records as JSON. Clones share the schemas.
 #[derive(Clone)]
@@ -80,32 +41,21 @@ impl RecordEncoder {
     pub async fn write_members(
         &self,
         out: &mut Vec<u8>,
-        record: RecordParts<'_>,
-        format: OutputFormat,
+        record: RecordRef<'_>,
+        (format, headers): (MessageFormat, HeadersFormat),
         share: &WaitingShare,
         may_wait: bool,
         deadline: Deadline,
     ) -> Result<bool, Error> {
-        let record = RecordRef {
-            topic: record.topic.as_str(),
-            partition: record.partition.get(),
-            offset: record.offset,
-            timestamp: record.timestamp,
-            key: record.key,
-            value: record.value,
-            headers: record.headers,
-        };
-        let schemas = match format.needs_schemas() {
+        let schemas = &match format.needs_schemas() {
             true => {
                 self.schemas_of(&record, format, share.principal(), deadline)
                     .await?
             }
             false => KnownSchemas::default(),
         };
-        let (payloads, mut inline) = (format.payloads(&schemas), Allowance::INLINE);
-        let written = inline.append(out, |out| {
-            write_members(out, &record, payloads, format.headers)
-        });
+        let (payloads, mut inline) = (PayloadWriter { format, schemas }, Allowance::INLINE);
+        let written = inline.append(out, |out| write_members(out, &record, payloads, headers));
         match written {
             Ok(()) => work::pause(inline.spent() + record.size()).await,
             Err(_) if !may_wait => return Ok(false),
@@ -114,7 +64,7 @@ impl RecordEncoder {
                 let converting = share.convert(stop, move |allowance| {
                     let (mut json, record) = (Vec::new(), detached.record());
                     allowance.append(&mut json, |json| {
-                        write_members(json, &record, detached.payloads(), format.headers);
+                        write_members(json, &record, detached.payloads(), headers);
                     })?;
                     Ok(json)
                 });
@@ -130,14 +80,15 @@ impl RecordEncoder {
     async fn schemas_of(
         &self,
         record: &RecordRef<'_>,
-        format: OutputFormat,
+        format: MessageFormat,
         principal: Option<&PrincipalName>,
         deadline: Deadline,
     ) -> Result<KnownSchemas, Error> {
         loop {
             let missing = {
                 let mut known = self.0.known.lock();
-                let payloads = format.payloads(&known);
+                let schemas = &*known;
+                let payloads = PayloadWriter { format, schemas };
                 let found = match payloads.missing_schema(record) {
                     None => Ok(payloads.schemas_of([*record].into_iter())),
                     Some(missing) => Err(missing),
@@ -162,28 +113,24 @@ impl RecordEncoder {
 mod tests {
     use serde_json::{Value, json};
     use sluice_runtime::ResponseBudget;
+    use sluice_types::{Format, Offset, RecordHeaders};
 
     use super::*;
 
     #[tokio::test]
     async fn the_members_are_those_of_a_record_in_a_session() {
-        let topic = "orders".parse().unwrap();
         let headers = RecordHeaders::from_iter([(&b"a"[..], Some(&b"1"[..]))]);
-        let record = RecordParts {
-            topic: &topic,
-            partition: Partition::new(2).unwrap(),
+        let record = RecordRef {
+            topic: "orders",
+            partition: 2,
             offset: Offset::new(7).unwrap(),
             timestamp: -1,
             key: None,
             value: Some(b"{\"n\": 1.10}"),
             headers: &headers,
         };
-        let format = OutputFormat {
-            key: Format::String,
-            value: Format::Json,
-            headers: HeadersFormat::Object,
-            protobuf: ProtobufJson::default(),
-        };
+        let format = MessageFormat::new(Some(Format::String), Some(Format::Json));
+        let format = (format, HeadersFormat::Object);
         let encoder = RecordEncoder::new(None);
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
         let mut out = b"{".to_vec();
@@ -198,22 +145,17 @@ mod tests {
 
     #[tokio::test]
     async fn avro_without_a_schema_registry_is_an_error_and_not_base64() {
-        let topic = "orders".parse().unwrap();
-        let record = RecordParts {
-            topic: &topic,
-            partition: Partition::new(0).unwrap(),
+        let record = RecordRef {
+            topic: "orders",
+            partition: 0,
             offset: Offset::ZERO,
             timestamp: 0,
             key: None,
             value: Some(b"\0\0\0\0\x01x"),
             headers: RecordHeaders::empty(),
         };
-        let format = OutputFormat {
-            key: Format::String,
-            value: Format::Avro,
-            headers: HeadersFormat::Object,
-            protobuf: ProtobufJson::default(),
-        };
+        let format = MessageFormat::new(Some(Format::String), Some(Format::Avro));
+        let format = (format, HeadersFormat::Object);
         let (encoder, mut out) = (RecordEncoder::new(None), Vec::new());
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
         let share = ResponseBudget::new(1).waiting_share(None);

@@ -25,7 +25,7 @@ mod readable;
 pub use detached::DetachedRecord;
 pub use encode::{PayloadWriter, write_integer, write_position, write_record};
 pub(crate) use encode::{UNREADABLE, write_json};
-pub use encoder::{OutputFormat, RecordEncoder, RecordParts};
+pub use encoder::RecordEncoder;
 pub use escape::write_string;
 pub use fields::filtered_key;
 pub use headers::write_headers_object;

@@ -45,9 +45,8 @@ pub use lost_commits::LostCommits;
 pub use member::{Cursor, SessionMetadata, initial_cursor};
 pub use producer::transaction;
 pub use producer::{
-    Compression, Converter, Delivery, NewRecord, ProduceRequest, ProducerConfig, ProducerHeaders,
-    ProducerRecord, Producers, RecordError, RecordMetadata, RecordOutcome, RecordWriter,
-    RefusedRecords,
+    Compression, Converter, Delivery, NewRecord, ProduceRequest, ProducerConfig, ProducerRecord,
+    Producers, RecordError, RecordMetadata, RecordOutcome, RecordWriter, RefusedRecords,
 };
 pub use reader::{
     Fetched, Followed, LogEvent, LogReader, Record, RecordReader, TailRecords, TailWriter,

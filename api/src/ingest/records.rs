@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use sluice_formats::json_at;
 use sluice_http::input::json::unreadable_body;
-use sluice_kafka::{ProduceRequest, ProducerHeaders, ProducerRecord};
+use sluice_kafka::{ProduceRequest, ProducerRecord};
 use sluice_types::JsonPointer;
 
 use super::mapping::{Mapping, Split};
@@ -106,7 +106,7 @@ impl Records {
         Ok(ProducerRecord {
             key,
             value: Some(value),
-            headers: ProducerHeaders::of(headers),
+            headers,
             ..ProducerRecord::default()
         })
     }

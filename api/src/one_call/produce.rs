@@ -11,7 +11,7 @@ use sluice_http::input::json::{
     AnyJson, JsonVisitor, error_reason, parse_headers, parse_scalar, unreadable_body,
 };
 use sluice_http::openapi::{field_among, fields_absent};
-use sluice_kafka::{Compression, ProduceRequest, ProducerHeaders, ProducerRecord};
+use sluice_kafka::{Compression, ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
 
 use crate::prelude::*;
@@ -244,7 +244,7 @@ pub(super) fn parse(body: &Bytes, mut errors: FieldErrors) -> Result<ProduceRequ
             value: value.filter(|text| text.get() != "null").map(slice),
             is_key_base64: message.key_encoding.is_some(),
             is_value_base64: message.value_encoding.is_some(),
-            headers: ProducerHeaders::of(headers),
+            headers,
             ..ProducerRecord::default()
         }],
     })

@@ -20,7 +20,7 @@ use sluice_formats::SchemaDefinition;
 use sluice_http::input::json::{
     AnyJson, JsonVisitor, NULL, parse_headers, parse_scalar, unreadable_body,
 };
-use sluice_kafka::{ProduceRequest, ProducerHeaders, ProducerRecord};
+use sluice_kafka::{ProduceRequest, ProducerRecord};
 use sluice_queues::{SharedClock, add_delay_header};
 
 use super::new_schema::{self, NewSchema};
@@ -381,7 +381,7 @@ impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
             );
         }
         self.body_parser.header_count += headers.len();
-        self.record.headers = ProducerHeaders::of(headers);
+        self.record.headers = headers;
         if has_topics {
             self.parse_topic(topic);
         }

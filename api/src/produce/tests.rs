@@ -38,11 +38,8 @@ fn records_are_slices_of_the_request_body() {
     assert_eq!(first.partition.map(Partition::get), Some(2));
     assert_eq!((&second.key, &second.value), (&None, &None));
     assert_eq!(second.timestamp, Some(Timestamp::from_millis(5)));
-    let headers = &second.headers;
-    assert!(matches!(
-        headers,
-        sluice_kafka::ProducerHeaders::Sent(headers) if headers.len() == 2
-    ));
+    assert_eq!(second.headers.len(), 2);
+    assert!(!second.may_be_empty);
 }
 
 #[test]

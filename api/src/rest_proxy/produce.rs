@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use sluice_formats::{SchemaId, needs_schema};
 use sluice_http::error::record_problem;
 use sluice_http::input::body::parse_body;
-use sluice_kafka::{ProduceRequest, ProducerHeaders, ProducerRecord, RecordError, RecordOutcome};
+use sluice_kafka::{ProduceRequest, ProducerRecord, RecordError, RecordOutcome};
 use sluice_types::RestServer;
 
 use super::errors::{Numbered, REFUSED, RETRIABLE};
@@ -124,7 +124,7 @@ fn parse(
             value: sent.value.map(slice),
             partition: partition.or(sent.partition.map(|it| it.0.0)),
             timestamp: sent.timestamp.map(|it| Timestamp::from_millis(it.0)),
-            headers: ProducerHeaders::of(headers),
+            headers,
             ..ProducerRecord::default()
         });
     }

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use sluice_formats::{SchemaError, SchemaId, SchemaRef, needs_schema};
 use sluice_http::error::{kafka_timeout, record_problem};
 use sluice_http::input::record_stream::RecordStream;
-use sluice_kafka::{Converter, ProduceRequest, ProducerHeaders, ProducerRecord};
+use sluice_kafka::{Converter, ProduceRequest, ProducerRecord};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -322,7 +322,7 @@ impl Batch<'_> {
             value: data(&sent.value),
             partition: sent.partition_id.map(|it| it.0.0),
             timestamp: sent.timestamp.as_deref().map(parse_time).transpose()?,
-            headers: ProducerHeaders::of(headers),
+            headers,
             ..ProducerRecord::default()
         };
         let encodings = [

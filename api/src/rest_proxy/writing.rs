@@ -11,8 +11,7 @@ use sluice_formats::{
     SchemaRef, Serializer,
 };
 use sluice_kafka::{
-    Compression, Converter, Error, ProduceRequest, ProducerHeaders, ProducerRecord, RecordOutcome,
-    RefusedRecords,
+    Compression, Converter, Error, ProduceRequest, ProducerRecord, RecordOutcome, RefusedRecords,
 };
 use sluice_runtime::work;
 use sluice_types::{RecordHeaders, RestServer};
@@ -181,16 +180,7 @@ fn prepare(record: &mut ProducerRecord, has_json_keys: bool) {
     if let Some(key) = record.key.as_mut().filter(|_| has_json_keys) {
         compact(key);
     }
-    if record.key.is_none() && record.value.is_none() {
-        // Only the copy of a record may have neither.
-        let copy = record.headers.sent().iter().map(|it| {
-            (
-                Bytes::copy_from_slice(it.name),
-                it.value.map(Bytes::copy_from_slice),
-            )
-        });
-        record.headers = ProducerHeaders::Copied(copy.collect());
-    }
+    record.may_be_empty = true;
 }
 
 /// Returns the number of bytes of key and value.

@@ -176,7 +176,7 @@ impl Job {
             let values = pending.iter().map(|index| {
                 let record = &self.records[*index];
                 let text = text_of(record, part).0.map_or(&[][..], |text| text);
-                (text, record.headers.sent())
+                (text, &record.headers)
             });
             let serializer = &self.serializers[part];
             let results = serializer
@@ -249,7 +249,7 @@ impl Job {
         loop {
             let converted = self.allowance.run(|| {
                 work::spend(2 * text.len())?;
-                Ok(serializer.serialize(text, is_base64, record.headers.sent(), max_bytes))
+                Ok(serializer.serialize(text, is_base64, &record.headers, max_bytes))
             });
             let needed = match converted.and_then(|it| it) {
                 Ok(Ok(Cow::Borrowed(bytes))) => return Ok(Some(text.slice_ref(bytes))),

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
 use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceSpan};
+use sluice_types::{HeaderRef, RecordHeaders};
 
 use super::convert::RefusedRecords;
 use super::delivery::{DeliveryTracker, PendingRecord};
 use super::delivery_error::{self, WriteStatus};
 use super::kafka_producer::{KafkaProducer, SerializedRecord};
 use super::metrics::ProducerMetrics;
-use super::record::{ProduceRequest, ProducerHeaders, ProducerRecord, RecordError};
+use super::record::{ProduceRequest, ProducerRecord, RecordError};
 
 /// How far the records of a request were put into the producer's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,25 +99,14 @@ impl RecordSerializer {
         {
             return Err(RecordError::PartitionNotFound(partition));
         }
-        // The copy of another record may have neither, as that one.
-        let is_copy = matches!(record.headers, ProducerHeaders::Copied(_));
-        if record.key.is_none() && record.value.is_none() && !is_copy {
+        let is_empty = record.key.is_none() && record.value.is_none();
+        if is_empty && !record.may_be_empty {
             return Err(RecordError::Invalid(
                 "a record needs a key or a value".into(),
             ));
         }
         let (key, value) = (record.key.as_deref(), record.value.as_deref());
-        let (mut headers, header_bytes) = match &record.headers {
-            ProducerHeaders::None => (None, 0),
-            ProducerHeaders::Sent(headers) => {
-                to_owned_headers(headers.iter().map(|it| (it.name, it.value)))
-            }
-            ProducerHeaders::Copied(headers) => to_owned_headers(
-                headers
-                    .iter()
-                    .map(|(name, value)| (&**name, value.as_deref())),
-            ),
-        };
+        let (mut headers, header_bytes) = to_owned_headers(&record.headers);
         let lengths = [key, value].map(|part| part.map_or(0, <[u8]>::len));
         let mut bytes = lengths.iter().sum::<usize>() + header_bytes;
         if bytes > self.max_record_bytes {
@@ -124,11 +114,12 @@ impl RecordSerializer {
             return Err(RecordError::TooLarge { limit });
         }
         if let Some(traceparent) = &self.traceparent {
-            let has_own = (record.headers.sent())
+            let has_own = record
+                .headers
                 .iter()
                 .any(|it| it.name == TRACEPARENT.as_bytes());
             let with_header = bytes + TRACEPARENT.len() + traceparent.len();
-            if !is_copy && !has_own && with_header <= self.max_record_bytes {
+            if !is_empty && !has_own && with_header <= self.max_record_bytes {
                 let (key, value) = (TRACEPARENT, Some(traceparent));
                 headers = Some(headers.unwrap_or_default().insert(Header { key, value }));
                 bytes = with_header;
@@ -208,11 +199,12 @@ impl From<RecordError> for EnqueueError {
 }
 
 /// Converts headers for librdkafka. Returns them with their number of bytes.
-pub(super) fn to_owned_headers<'h>(
-    headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)>,
-) -> (Option<OwnedHeaders>, usize) {
-    let (mut all, mut bytes) = (OwnedHeaders::new_with_capacity(headers.size_hint().0), 0);
-    for (name, value) in headers {
+pub(super) fn to_owned_headers(headers: &RecordHeaders) -> (Option<OwnedHeaders>, usize) {
+    if headers.is_empty() {
+        return (None, 0);
+    }
+    let (mut all, mut bytes) = (OwnedHeaders::new_with_capacity(headers.len()), 0);
+    for HeaderRef { name, value } in headers.iter() {
         let key = String::from_utf8_lossy(name);
         bytes += key.len() + value.map_or(0, <[u8]>::len);
         all = all.insert(Header { key: &key, value });

@@ -42,7 +42,6 @@ pub use convert::{Converter, RefusedRecords};
 pub use delivery::Delivery;
 pub use producers::Producers;
 pub use record::{
-    Compression, ProduceRequest, ProducerHeaders, ProducerRecord, RecordError, RecordMetadata,
-    RecordOutcome,
+    Compression, ProduceRequest, ProducerRecord, RecordError, RecordMetadata, RecordOutcome,
 };
 pub use record_writer::{NewRecord, RecordWriter};

@@ -44,53 +44,6 @@ impl Compression {
     }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum ProducerHeaders {
-    /// The record has no headers.
-    #[default]
-    None,
-    /// Headers as their client sent them.
-    Sent(RecordHeaders),
-    /// The names and values of the headers of another record, whose copy this one is.
-    Copied(Vec<(Bytes, Option<Bytes>)>),
-}
-
-impl ProducerHeaders {
-    pub fn of(headers: RecordHeaders) -> Self {
-        match headers.is_empty() {
-            true => Self::None,
-            false => Self::Sent(headers),
-        }
-    }
-
-    /// Returns the headers that the client has sent.
-    pub fn sent(&self) -> &RecordHeaders {
-        match self {
-            Self::Sent(headers) => headers,
-            Self::None | Self::Copied(_) => RecordHeaders::empty(),
-        }
-    }
-
-    fn count(&self) -> usize {
-        match self {
-            Self::None => 0,
-            Self::Sent(headers) => headers.len(),
-            Self::Copied(headers) => headers.len(),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        let length = |(name, value): &(Bytes, Option<Bytes>)| {
-            name.len() + value.as_ref().map_or(0, Bytes::len)
-        };
-        match self {
-            Self::None => 0,
-            Self::Sent(headers) => headers.size(),
-            Self::Copied(headers) => headers.iter().map(length).sum(),
-        }
-    }
-}
-
 /// A record to write to Kafka. Key and value are still as their client sent them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerRecord {
@@ -106,7 +59,9 @@ pub struct ProducerRecord {
     pub partition: Option<Partition>,
     /// The timestamp of the record. Without it, the time of writing is used.
     pub timestamp: Option<Timestamp>,
-    pub headers: ProducerHeaders,
+    pub headers: RecordHeaders,
+    /// Whether the record is written even if it has neither a key nor a value.
+    pub may_be_empty: bool,
 }
 
 impl ProducerRecord {
@@ -114,8 +69,8 @@ impl ProducerRecord {
     /// schema can make the record longer than its text: the converter counts that.
     pub(super) fn buffer_cost(&self) -> u64 {
         let texts = [&self.key, &self.value].into_iter().flatten();
-        let bytes = texts.map(Bytes::len).sum::<usize>() + self.headers.bytes();
-        bytes as u64 + RECORD_OVERHEAD + HEADER_OVERHEAD * self.headers.count() as u64
+        let bytes = texts.map(Bytes::len).sum::<usize>() + self.headers.size();
+        bytes as u64 + RECORD_OVERHEAD + HEADER_OVERHEAD * self.headers.len() as u64
     }
 }
 

@@ -99,7 +99,7 @@ impl RecordWriter {
             let mut sent = BaseRecord::with_opaque_to(record.to.topic.as_str(), Box::new(reply));
             sent.partition = Some(record.to.partition.get());
             (sent.key, sent.payload) = (record.key.as_deref(), record.value.as_deref());
-            sent.headers = to_owned_headers(record.headers.iter().map(|it| (it.name, it.value))).0;
+            sent.headers = to_owned_headers(&record.headers).0;
             if let Err((error, refused)) = client.send(sent) {
                 let _ = refused.delivery_opaque.send(Err(error));
             }

@@ -80,19 +80,12 @@ pub(super) fn traceparent(span: &TraceSpan) -> Option<String> {
     span.context().map(|context| context.to_string())
 }
 
-/// The serialized parts of a record, and their number of bytes.
-pub(super) struct RecordParts<'r> {
-    pub(super) key: Option<&'r [u8]>,
-    pub(super) value: Option<&'r [u8]>,
-    pub(super) headers: Option<OwnedHeaders>,
-    pub(super) bytes: usize,
-}
-
 impl RecordSerializer {
+    /// Returns the record as Kafka gets it, and its number of bytes.
     pub(super) fn serialize<'r>(
         &self,
         record: &'r ProducerRecord,
-    ) -> Result<RecordParts<'r>, RecordError> {
+    ) -> Result<(SerializedRecord<'r>, usize), RecordError> {
         if let Some(partition) = record
             .partition
             .filter(|at| at.get() >= self.partition_count)
@@ -125,30 +118,20 @@ impl RecordSerializer {
                 bytes = with_header;
             }
         }
-        Ok(RecordParts {
-            key,
-            value,
-            headers,
-            bytes,
-        })
-    }
-}
-
-impl Enqueuer {
-    fn enqueue_record(&self, record: &ProducerRecord) -> Result<(), EnqueueError> {
-        let RecordParts {
-            key,
-            value,
-            headers,
-            bytes,
-        } = self.serializer.serialize(record)?;
-        let encoded = SerializedRecord {
+        let serialized = SerializedRecord {
             key,
             value,
             partition: record.partition,
             timestamp: record.timestamp,
             headers,
         };
+        Ok((serialized, bytes))
+    }
+}
+
+impl Enqueuer {
+    fn enqueue_record(&self, record: &ProducerRecord) -> Result<(), EnqueueError> {
+        let (encoded, bytes) = self.serializer.serialize(record)?;
         let pending_record = PendingRecord::new(&self.tracker, self.next);
         let topic = self.request.topic.as_str();
         match self.producer.send(topic, encoded, pending_record) {

@@ -267,12 +267,12 @@ fn serialize(
         let record = std::mem::take(&mut records[in_topic]);
         let refused = refused.remove(&in_topic);
         let parts = refused.map_or_else(|| serializer.serialize(&record), Err);
-        let parts = parts.map_err(|error| Error::RecordRefused {
+        let (parts, record_bytes) = parts.map_err(|error| Error::RecordRefused {
             index,
             topic: topic.clone(),
             error: Box::new(error),
         })?;
-        bytes += parts.bytes as u64;
+        bytes += record_bytes as u64;
         all.push(TransactionRecord {
             topic: topic.clone(),
             key: parts.key.map(Into::into),

@@ -190,8 +190,8 @@ impl EngineParts {
         let producers = Producers::start(kafka, config.producer_config(), metrics)
             .map_err(StartError::Producers)?;
         let prefix = &config.kafka.transaction_prefix;
-        let transactions = Transactions::start(kafka, &producers, prefix, metrics)
-            .map_err(StartError::Producers)?;
+        let transactions =
+            Transactions::start(&producers, prefix, metrics).map_err(StartError::Producers)?;
         let topic_tail = TopicTail::new(kafka, response_budget);
         let limits = StreamsConfig {
             max_topics: config.limits.stream_topics,

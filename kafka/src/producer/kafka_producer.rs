@@ -20,7 +20,7 @@ use super::metrics::{ProducerMetrics, SentByteCounters};
 use super::record::{RecordError, RecordMetadata};
 use super::single_retry::SingleRetry;
 use crate::client::{self, CircuitBreaker, LibrdkafkaClient, RefusedLogins};
-use crate::{Config, Error};
+use crate::{Error, Kafka};
 
 /// How long a replaced producer may continue to send its records. This is longer than a record is
 /// tried.
@@ -48,17 +48,12 @@ pub(super) struct ProducerResources {
 
 impl ProducerResources {
     /// Collects the resources that a Kafka producer needs.
-    pub(super) fn new(
-        kafka: &Config,
-        metrics: &Arc<ProducerMetrics>,
-        blocking: &BlockingPool,
-        breaker: &Arc<CircuitBreaker>,
-    ) -> Self {
+    pub(super) fn new(kafka: &Kafka, metrics: &Arc<ProducerMetrics>) -> Self {
         Self {
             metrics: Arc::clone(metrics),
-            blocking: blocking.clone(),
-            breaker: Arc::clone(breaker),
-            has_embedded_broker: kafka.has_embedded_broker,
+            blocking: kafka.blocking.clone(),
+            breaker: Arc::clone(kafka.accounts.breaker()),
+            has_embedded_broker: kafka.config.has_embedded_broker,
         }
     }
 }

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
-use sluice_runtime::{BlockingPool, Budget, Deadline, Reservation};
+use sluice_runtime::{Budget, Deadline, Reservation};
 use sluice_types::{KafkaIdentity, Limit, PrincipalName, TopicName};
 use tokio::time::Instant;
 
@@ -17,8 +16,8 @@ use super::kafka_producer::{KafkaProducer, ProducerResources};
 use super::metrics::ProducerMetrics;
 use super::record::{Compression, ProduceRequest, trace_cost};
 use super::topic_cache::TopicCache;
-use crate::accounts::{KafkaAccount, KafkaAccounts};
-use crate::{Config, Error, Feature, Kafka};
+use crate::accounts::KafkaAccount;
+use crate::{Error, Feature, Kafka};
 
 /// If a request has more bytes or more records than this, they are put into the queue on the
 /// blocking pool, because it takes longer.
@@ -34,14 +33,11 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Producers(pub(super) Arc<ProducersInner>);
 
 pub(super) struct ProducersInner {
-    pub(super) kafka: Config,
+    pub(super) kafka: Arc<Kafka>,
     pub(super) config: ProducerConfig,
     /// Whether the operator has set `linger.ms`.
     has_own_linger: bool,
-    pub(super) accounts: Arc<KafkaAccounts>,
-    pub(super) schemas: Option<CachedSchemaRegistry>,
     budget: Budget,
-    pub(super) blocking: BlockingPool,
     pub(super) metrics: Arc<ProducerMetrics>,
 }
 
@@ -54,51 +50,28 @@ impl Producers {
     /// [`Error::Internal`]: librdkafka refuses the properties, or the name of a metric is already
     /// registered.
     pub fn start(
-        kafka: &Kafka,
-        config: ProducerConfig,
-        metrics: &prometheus::Registry,
-    ) -> Result<Self, Error> {
-        let (accounts, blocking) = (Arc::clone(&kafka.accounts), kafka.blocking.clone());
-        let schemas = kafka.schemas.clone();
-        Self::new(
-            kafka.config.clone(),
-            accounts,
-            schemas,
-            blocking,
-            config,
-            metrics,
-        )
-    }
-
-    /// Prepares the producers for these Kafka accounts, and registers their metrics.
-    pub(super) fn new(
-        kafka: Config,
-        accounts: Arc<KafkaAccounts>,
-        schemas: Option<CachedSchemaRegistry>,
-        blocking: BlockingPool,
+        kafka: &Arc<Kafka>,
         config: ProducerConfig,
         metrics: &prometheus::Registry,
     ) -> Result<Self, Error> {
         let metrics = ProducerMetrics::register(metrics)
             .map_err(|error| Error::Internal(error.to_string()))?;
         let metrics = Arc::new(metrics);
-        if !kafka.properties.is_empty() || !config.properties.is_empty() {
+        if !kafka.config.properties.is_empty() || !config.properties.is_empty() {
             // If librdkafka accepts the short linger, it also accepts none.
-            let client = config.client_config(&kafka, Compression::None, Linger::Short);
-            let breaker = accounts.breaker();
-            let resources = ProducerResources::new(&kafka, &metrics, &blocking, breaker);
-            drop(KafkaProducer::new(&client, resources)?);
+            let client = config.client_config(&kafka.config, Compression::None, Linger::Short);
+            drop(KafkaProducer::new(
+                &client,
+                ProducerResources::new(kafka, &metrics),
+            )?);
         }
         Ok(Self(Arc::new(ProducersInner {
-            accounts,
-            schemas,
             budget: Budget::bytes(config.max_buffer_bytes)
                 .with_min_share(config.max_request_bytes)
                 .with_gauge(metrics.buffered_bytes.clone()),
-            has_own_linger: config.sets_linger(&kafka),
-            kafka,
+            has_own_linger: config.sets_linger(&kafka.config),
+            kafka: Arc::clone(kafka),
             config,
-            blocking,
             metrics,
         })))
     }
@@ -124,8 +97,8 @@ impl Producers {
         identity: &KafkaIdentity,
         deadline: Deadline,
     ) -> Result<i32, Error> {
-        self.0.accounts.breaker().check()?;
-        let account = self.0.accounts.get(identity).await?;
+        self.0.kafka.check_circuit_breaker()?;
+        let account = self.0.kafka.accounts.get(identity).await?;
         account
             .producers
             .topics
@@ -158,11 +131,11 @@ impl Producers {
         deadline: Deadline,
     ) -> Result<Delivery, Error> {
         let inner = &*self.0;
-        let schemas = inner.schemas.as_ref();
+        let schemas = inner.kafka.schemas.as_ref();
         if request.needs_schemas() && schemas.is_none() {
             return Err(Error::SchemaRegistryNotConfigured);
         }
-        inner.accounts.breaker().check()?;
+        inner.kafka.check_circuit_breaker()?;
         let mut charge = body.begin_more();
         let topic = Some(request.topic.as_str());
         let span = TraceSpan::current().kafka(SpanKind::Producer, "send", topic);
@@ -172,7 +145,7 @@ impl Producers {
             .try_grow(cost)
             .map_err(|_| Error::LimitReached(Limit::ProduceBufferBytes))?;
         charge.force_grow(trace_cost(&span, request.records.len()));
-        let account = inner.accounts.get(identity).await?;
+        let account = inner.kafka.accounts.get(identity).await?;
         let topics = &account.producers.topics;
         let partitions = partition_count(topics, &request, deadline).await?;
         let (key, value) = request.serializers(schemas, principal, deadline).await?;
@@ -215,7 +188,7 @@ impl Producers {
             let progress = match is_large {
                 false => enqueuer.enqueue_all(),
                 true => {
-                    let run = inner.blocking.run(move || {
+                    let run = inner.kafka.blocking.run(move || {
                         let progress = enqueuer.enqueue_all();
                         (enqueuer, progress)
                     });
@@ -228,7 +201,7 @@ impl Producers {
                 EnqueueProgress::Done => break,
                 EnqueueProgress::UnknownPartition => {
                     let wait = METADATA_TIMEOUT.min(deadline.remaining());
-                    let learning = inner.blocking.run(move || {
+                    let learning = inner.kafka.blocking.run(move || {
                         let topic = enqueuer.request.topic.as_str();
                         enqueuer.producer.refresh_metadata(topic, wait);
                         enqueuer.has_refreshed_metadata = true;
@@ -282,13 +255,11 @@ impl Producers {
         Feature::IdempotentProducers.require(account.cluster.native())?;
         let mut client = inner
             .config
-            .client_config(&inner.kafka, compression, linger);
+            .client_config(&inner.kafka.config, compression, linger);
         account.login.apply(&mut client)?;
-        let (metrics, blocking) = (&inner.metrics, &inner.blocking);
-        let breaker = inner.accounts.breaker();
-        let resources = ProducerResources::new(&inner.kafka, metrics, blocking, breaker);
+        let resources = ProducerResources::new(&inner.kafka, &inner.metrics);
         let topic = topic.clone();
-        let made = inner.blocking.run(move || {
+        let made = inner.kafka.blocking.run(move || {
             let producer = KafkaProducer::new(&client, resources)?;
             producer.init_producer_id(topic.as_str());
             Ok::<_, Error>(producer)
@@ -314,20 +285,25 @@ impl Producers {
         linger: Linger,
         topic: &TopicName,
     ) -> Arc<KafkaProducer> {
-        let producer = self.producer(self.0.accounts.own(), Compression::None, linger, topic);
+        let producer = self.producer(
+            self.0.kafka.accounts.own(),
+            Compression::None,
+            linger,
+            topic,
+        );
         producer.await.unwrap()
     }
 
     /// Waits until Kafka has acknowledged all records in the queues, but not longer than the
     /// deadline. Returns how many records are left.
     pub async fn flush(&self, deadline: Deadline) -> usize {
-        let accounts = self.0.accounts.all();
+        let accounts = self.0.kafka.accounts.all();
         let producers = accounts
             .iter()
             .flat_map(|account| account.producers.current());
         let flushing = producers.map(|producer| {
             let wait = deadline.remaining();
-            self.0.blocking.run(move || producer.flush(wait))
+            self.0.kafka.blocking.run(move || producer.flush(wait))
         });
         let left = futures::future::join_all(flushing).await;
         let left = left.into_iter().filter_map(Result::ok);

@@ -10,7 +10,7 @@ use prometheus::Registry;
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::DefaultProducerContext;
 use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
-use sluice_runtime::{BlockingPool, Deadline};
+use sluice_runtime::Deadline;
 use sluice_types::{
     Clock, Format, KafkaIdentity, Limit, Offset, Partition, SystemClock, Timestamp,
 };
@@ -18,9 +18,8 @@ use sluice_types::{
 use super::config::Linger;
 use super::kafka_producer::KafkaProducer;
 use super::*;
-use crate::accounts::KafkaAccounts;
-use crate::client::{Closer, NoKafkaUsers};
-use crate::{Config, Error};
+use crate::client::NoKafkaUsers;
+use crate::{Config, Error, Kafka};
 
 const TOPIC: &str = "orders";
 
@@ -57,14 +56,9 @@ fn producers_with(
         max_request_bytes: 0,
         max_record_bytes: 1 << 20,
     };
-    let (closer, blocking) = (
-        Closer::new(kafka.close_timeout),
-        BlockingPool::new().unwrap(),
-    );
-    let users = Arc::new(NoKafkaUsers);
-    let accounts = KafkaAccounts::new(kafka.clone(), users, closer, blocking.clone()).unwrap();
     let metrics = Registry::new();
-    Producers::new(kafka, Arc::new(accounts), None, blocking, config, &metrics).unwrap()
+    let kafka = Kafka::start(kafka, Arc::new(NoKafkaUsers), &metrics).unwrap();
+    Producers::start(&kafka, config, &metrics).unwrap()
 }
 
 fn produce_request(values: impl IntoIterator<Item = String>) -> ProduceRequest {

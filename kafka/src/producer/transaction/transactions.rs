@@ -17,14 +17,12 @@ use super::pool::{POOL_SIZE, ProducerPool, ProducerSettings, TransactionalId};
 use super::producer::{Failure, TransactionRecord, TransactionalProducer};
 use super::{ConditionalCommit, ConditionalResult, TransactionOutcome};
 use crate::accounts::KafkaAccount;
-use crate::client::{AccountLogin, Closer};
+use crate::client::AccountLogin;
 use crate::producer::convert::{Converter, RefusedRecords};
 use crate::producer::enqueue::{RecordSerializer, traceparent};
 use crate::producer::producers::{ProducersInner, partition_count};
 use crate::producer::record::{ProducerRecord, trace_cost};
-use crate::{
-    Compression, Error, Feature, Kafka, ProduceRequest, Producers, RecordError, RecordMetadata,
-};
+use crate::{Compression, Error, Feature, ProduceRequest, Producers, RecordError, RecordMetadata};
 
 /// The records of a transaction as their client sent them.
 #[derive(Debug, Default)]
@@ -69,7 +67,6 @@ pub struct Transactions(Arc<TransactionsInner>);
 struct TransactionsInner {
     producers: Producers,
     prefix: String,
-    closer: Closer,
     pools: Mutex<HashMap<Option<KafkaUserName>, Arc<ProducerPool>>>,
     /// The limit that leaves half of a pool to the other principals.
     shares: Permits,
@@ -84,7 +81,6 @@ impl Transactions {
     /// # Errors
     /// [`Error::Internal`]: the name of a metric is already registered.
     pub fn start(
-        kafka: &Kafka,
         producers: &Producers,
         prefix: &str,
         metrics: &prometheus::Registry,
@@ -93,7 +89,7 @@ impl Transactions {
         Ok(Self(Arc::new(TransactionsInner {
             producers: producers.clone(),
             prefix: prefix.to_owned(),
-            closer: kafka.closer.clone(),
+
             pools: Mutex::default(),
             shares: Permits::per_key(POOL_SIZE / 2),
             used_ids: watch::Sender::default(),
@@ -112,10 +108,10 @@ impl Transactions {
     /// Returns the Kafka account of an identity, if Kafka can run transactions now.
     pub(super) async fn account(&self, of: &KafkaIdentity) -> Result<Arc<KafkaAccount>, Error> {
         // Its consumers would get the records of aborted transactions.
-        if self.shared().kafka.has_embedded_broker {
+        if self.shared().kafka.config.has_embedded_broker {
             return Err(Error::Unsupported("run transactions"));
         }
-        let accounts = &self.shared().accounts;
+        let accounts = &self.shared().kafka.accounts;
         accounts.breaker().check()?;
         Feature::Transactions.require(accounts.own().cluster.native())?;
         accounts.get(of).await
@@ -151,7 +147,7 @@ impl Transactions {
             let partition_count = partition_count(&account.producers.topics, topic, deadline);
             let partition_count = partition_count.await?;
             let (key, value) = topic
-                .serializers(shared.schemas.as_ref(), principal, deadline)
+                .serializers(shared.kafka.schemas.as_ref(), principal, deadline)
                 .await?;
             let mut records = topic.records.clone();
             let refused = converter.convert([key, value], &mut records).await?;
@@ -202,8 +198,8 @@ impl Transactions {
             let (user, id) = (owner.clone(), id.to_owned());
             used_ids.send_modify(|all| drop(all.insert((user.clone(), slot), UsedId { user, id })));
         };
-        let (shared, closer) = (self.shared(), self.0.closer.clone());
-        let pool = ProducerPool::new(&shared.kafka, &shared.config, closer, on_open)?;
+        let ProducersInner { kafka, config, .. } = self.shared();
+        let pool = ProducerPool::new(&kafka.config, config, kafka.closer.clone(), on_open)?;
         pools.insert(user, Arc::clone(&pool));
         Ok(pool)
     }
@@ -230,7 +226,7 @@ impl Transactions {
     /// Those of a transaction. Kafka then aborts it after its timeout.
     pub async fn fence(&self, used: UsedId, deadline: Deadline) -> Result<(), Error> {
         let UsedId { user, id } = used;
-        let accounts = &self.shared().accounts;
+        let accounts = &self.shared().kafka.accounts;
         let login = AccountLogin {
             user: user.as_ref().map(|user| accounts.login(user)).transpose()?,
             client_id: None,

@@ -251,7 +251,7 @@ impl Transactions {
                 Err(Error::TopicNotFound(_)) => {}
                 found => return found.map(drop),
             }
-            let cluster = Arc::clone(&self.shared().accounts.own().cluster);
+            let cluster = Arc::clone(&self.shared().kafka.accounts.own().cluster);
             let create =
                 move || cluster.create_topic(writers_topic().as_str(), deadline.remaining());
             account.blocking.run(create).await??;

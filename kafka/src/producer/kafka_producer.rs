@@ -76,16 +76,9 @@ impl KafkaProducer {
         Self::create(client, resources, Some(single_retry))
     }
 
-    /// Creates a producer whose batches have one record each, so that Kafka's error is final.
-    /// Blocks for a short time.
-    pub(super) fn single_record(
-        client: &ClientConfig,
-        resources: ProducerResources,
-    ) -> Result<Self, Error> {
-        Self::create(client, resources, None)
-    }
-
-    fn create(
+    /// Creates a producer. Without `single_retry`, its batches must have one record each, so that
+    /// Kafka's error is final. Blocks for a short time.
+    pub(super) fn create(
         client: &ClientConfig,
         resources: ProducerResources,
         single_retry: Option<SingleRetry>,
@@ -107,6 +100,10 @@ impl KafkaProducer {
         })
     }
 
+    fn producer(&self) -> &ThreadedProducer<DeliveryContext> {
+        self.producer.as_ref().expect("taken only by drop")
+    }
+
     /// Puts a record into the producer's queue. Does not wait. If this is not possible, returns the
     /// error code and the pending record.
     pub(super) fn send(
@@ -115,9 +112,7 @@ impl KafkaProducer {
         record: SerializedRecord<'_>,
         mut pending_record: PendingRecord,
     ) -> Result<(), (Code, PendingRecord)> {
-        let Some(producer) = &self.producer else {
-            return Err((Code::Fail, pending_record));
-        };
+        let producer = self.producer();
         pending_record.timestamp = match record.timestamp {
             None if producer.context().has_embedded_broker => Some(SystemClock.now()),
             given => given,
@@ -147,14 +142,14 @@ impl KafkaProducer {
 
     /// Returns whether the producer has failed permanently, and accepts no more records.
     pub(super) fn has_fatal_error(&self) -> bool {
-        let context = self.producer.as_ref().map(|producer| producer.context());
-        context.is_none_or(|context| context.has_fatal_error.load(Ordering::Acquire))
+        let context = self.producer().context();
+        context.has_fatal_error.load(Ordering::Acquire)
     }
 
     /// Returns the reason if Kafka refuses this producer completely. A producer that may not write
     /// to any topic cannot become idempotent.
     pub(super) fn authorization_error(&self) -> Option<String> {
-        let (code, _) = self.producer.as_ref()?.client().fatal_error()?;
+        let (code, _) = self.producer().client().fatal_error()?;
         let is_denied = matches!(
             code,
             Code::ClusterAuthorizationFailed | Code::TopicAuthorizationFailed
@@ -173,17 +168,13 @@ impl KafkaProducer {
 
     /// Makes the producer fetch the current partitions of a topic. Blocks.
     pub(super) fn refresh_metadata(&self, topic: &str, wait: Duration) {
-        if let Some(producer) = &self.producer {
-            // If this fails, the error appears when the record is sent.
-            let _ = producer.client().fetch_metadata(Some(topic), wait);
-        }
+        // If this fails, the error appears when the record is sent.
+        let _ = self.producer().client().fetch_metadata(Some(topic), wait);
     }
 
     /// Waits until the producer's queue has no records. Returns how many records are left. Blocks.
     pub(super) fn flush(&self, wait: Duration) -> i32 {
-        let Some(producer) = &self.producer else {
-            return 0;
-        };
+        let producer = self.producer();
         let began = Instant::now();
         let left = match producer.flush(wait) {
             Ok(()) => 0,
@@ -202,9 +193,7 @@ impl KafkaProducer {
     /// Makes the producer fail permanently, for tests.
     #[cfg(test)]
     pub(super) fn raise_fatal_error(&self) {
-        if let Some(producer) = &self.producer {
-            client::raise_fatal_error(producer.client());
-        }
+        client::raise_fatal_error(self.producer().client());
     }
 }
 

@@ -85,10 +85,7 @@ impl SingleRetry {
         if let Some(existing) = &*producer {
             return Ok(Arc::clone(existing));
         }
-        let made = Arc::new(KafkaProducer::single_record(
-            &self.client,
-            self.resources.clone(),
-        )?);
-        Ok(Arc::clone(producer.insert(made)))
+        let made = KafkaProducer::create(&self.client, self.resources.clone(), None)?;
+        Ok(Arc::clone(producer.insert(Arc::new(made))))
     }
 }

@@ -129,18 +129,16 @@ impl ProducerConfig {
 /// Returns the properties of a producer that sends records alone, for the one with `shared_config`.
 pub(super) fn single_record_config(shared_config: &ClientConfig) -> ClientConfig {
     let mut client = shared_config.clone();
-    for (alias, _) in ALIASES
-        .iter()
-        .filter(|(_, key)| contains_key(SINGLE_RECORD_PROPERTIES, key))
-    {
-        client.remove(alias);
-    }
-    for (key, value) in SINGLE_RECORD_PROPERTIES {
-        client.set(*key, *value);
-    }
+    override_properties(&mut client, SINGLE_RECORD_PROPERTIES);
     client
 }
 
-fn contains_key(properties: &[(&str, &str)], key: &str) -> bool {
-    properties.iter().any(|(set, _)| *set == key)
+/// Sets these properties, under whichever name the operator has set them.
+pub(super) fn override_properties(client: &mut ClientConfig, properties: &[(&str, &str)]) {
+    for (key, value) in properties {
+        if let Some((alias, _)) = ALIASES.iter().find(|(_, ours)| ours == key) {
+            client.remove(alias);
+        }
+        client.set(*key, *value);
+    }
 }

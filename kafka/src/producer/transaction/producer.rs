@@ -22,6 +22,7 @@ use sluice_types::{Partition, Timestamp, TopicName};
 use super::Commits;
 use crate::client::ffi::{ResponseObserver, create_observed};
 use crate::client::{self, ClosedOnDrop, Closer, LibrdkafkaClient, RefusedLogins};
+use crate::producer::config::override_properties;
 use crate::producer::delivery_error::{WriteStatus, may_concern_other_record, record_error};
 use crate::producer::kafka_producer::confirmed_metadata;
 use crate::{Error, Feature, RecordMetadata};
@@ -141,11 +142,7 @@ impl TransactionalProducer {
         closer: Closer,
         deadline: Deadline,
     ) -> Result<Self, Failure> {
-        config.remove("message.timeout.ms");
-        config.remove("queue.buffering.max.ms");
-        for (key, value) in PROPERTIES {
-            config.set(*key, *value);
-        }
+        override_properties(&mut config, PROPERTIES);
         config.set("transactional.id", &id);
         let timeout = TRANSACTION_TIMEOUT.as_millis().to_string();
         config.set("transaction.timeout.ms", timeout);

@@ -342,12 +342,24 @@ async fn the_node_asks_for_the_memory_of_a_tree_before_it_builds_it() {
 struct Failing;
 
 impl Codec for Failing {
-    fn decode(&self, out: &mut Vec<u8>, _: &[u8], _: ProtobufJson) -> Result<(), Reason> {
+    fn decode(
+        &self,
+        _: JsonDialect,
+        out: &mut Vec<u8>,
+        _: &[u8],
+        _: ProtobufJson,
+    ) -> Result<(), Reason> {
         out.extend_from_slice(b"{\"half");
         panic!("on purpose");
     }
 
-    fn encode(&self, _: &mut Vec<u8>, _: &[u8], _: usize) -> Result<(), SchemaMismatch> {
+    fn encode(
+        &self,
+        _: JsonDialect,
+        _: &mut Vec<u8>,
+        _: &[u8],
+        _: usize,
+    ) -> Result<(), SchemaMismatch> {
         panic!("on purpose");
     }
 }
@@ -373,7 +385,8 @@ fn a_format_that_panics_ends_nothing() {
     assert_eq!(got["value"], "AAAAAAE=");
     assert_eq!(got["value_error"], "the value has made the decoder fail");
 
-    let refused = encode_guarded(|| Failing.encode(&mut Vec::new(), b"1", 100));
+    let refused =
+        encode_guarded(|| Failing.encode(JsonDialect::Sluice, &mut Vec::new(), b"1", 100));
     assert_eq!(
         refused.unwrap_err().to_string(),
         "it has made the encoder fail"
@@ -402,7 +415,9 @@ pub(crate) fn encode(
 ) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
     let (codec, json) = (schema.find_type(name)?, json.as_bytes());
-    let encoded = codec.encode(&mut out, json, 1 << 20).map(|()| out);
+    let encoded = codec
+        .encode(JsonDialect::Sluice, &mut out, json, 1 << 20)
+        .map(|()| out);
     encoded.map_err(|it| codec.explain(json).unwrap_or(it).to_string())
 }
 

@@ -71,11 +71,7 @@ fn add_references<'d>(
 }
 
 impl Codec for Schema {
-    fn decode(&self, out: &mut Vec<u8>, data: &[u8], _: ProtobufJson) -> Result<(), Reason> {
-        decode(out, self, data, JsonDialect::Sluice)
-    }
-
-    fn decode_as(
+    fn decode(
         &self,
         dialect: JsonDialect,
         out: &mut Vec<u8>,
@@ -85,7 +81,7 @@ impl Codec for Schema {
         decode(out, self, data, dialect)
     }
 
-    fn encode_as(
+    fn encode(
         &self,
         dialect: JsonDialect,
         out: &mut Vec<u8>,
@@ -93,10 +89,6 @@ impl Codec for Schema {
         max_len: usize,
     ) -> Result<(), SchemaMismatch> {
         encode_json(out, self, json, max_len, dialect)
-    }
-
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8], max_len: usize) -> Result<(), SchemaMismatch> {
-        encode_json(out, self, json, max_len, JsonDialect::Sluice)
     }
 
     fn record_name(&self) -> Option<&str> {

@@ -278,7 +278,7 @@ impl Serializer {
                     return Err(SerializeError::TooLarge { limit });
                 }
                 let bytes = schema.serialize(self.part, headers, record_bytes, |codec, out| {
-                    codec.encode_as(schema.dialect, out, text, record_bytes)
+                    codec.encode(schema.dialect, out, text, record_bytes)
                 })?;
                 Ok(Cow::Owned(bytes))
             }

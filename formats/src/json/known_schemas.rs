@@ -190,7 +190,7 @@ impl KnownSchemas {
                 [] => schema.read_type(&mut data)?,
                 _ => schema.read_type(&mut in_header)?,
             };
-            codec.decode_as(options.dialect, out, data, options.protobuf)?;
+            codec.decode(options.dialect, out, data, options.protobuf)?;
             Ok(RecordSchema {
                 id,
                 schema_type,

@@ -25,6 +25,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use sluice_types::{Format, ProtobufJson};
 
+use crate::JsonDialect;
 use crate::json::write_json;
 use crate::schema::{Codec, Document, Reason, SchemaMismatch, SchemaType};
 use references::References;
@@ -65,7 +66,13 @@ impl JsonSchema {
 }
 
 impl Codec for JsonSchema {
-    fn decode(&self, out: &mut Vec<u8>, data: &[u8], _: ProtobufJson) -> Result<(), Reason> {
+    fn decode(
+        &self,
+        _: JsonDialect,
+        out: &mut Vec<u8>,
+        data: &[u8],
+        _: ProtobufJson,
+    ) -> Result<(), Reason> {
         write_json(out, data)
     }
 
@@ -73,7 +80,13 @@ impl Codec for JsonSchema {
         self.title.as_deref()
     }
 
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: usize) -> Result<(), SchemaMismatch> {
+    fn encode(
+        &self,
+        _: JsonDialect,
+        out: &mut Vec<u8>,
+        json: &[u8],
+        _: usize,
+    ) -> Result<(), SchemaMismatch> {
         let value = SchemaMismatch::parse_json(json)?;
         if !(self.validator.as_ref()).is_some_and(|it| it.is_valid(&value)) {
             return Err(SchemaMismatch::new("is not valid"));

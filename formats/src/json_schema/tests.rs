@@ -259,7 +259,9 @@ fn no_url_and_no_file_is_fetched_and_records_are_read_all_the_same() {
         );
         let (codec, mut out) = (fetching.read_type(&mut &[][..]).unwrap(), Vec::new());
         let options = ProtobufJson::default();
-        codec.decode(&mut out, b"[1]", options).unwrap();
+        codec
+            .decode(JsonDialect::Sluice, &mut out, b"[1]", options)
+            .unwrap();
         assert_eq!(out, b"[1]");
     }
 }

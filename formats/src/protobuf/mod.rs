@@ -131,11 +131,7 @@ impl Schema for ProtobufSchema {
 }
 
 impl Codec for MessageType {
-    fn decode(&self, out: &mut Vec<u8>, data: &[u8], options: ProtobufJson) -> Result<(), Reason> {
-        self.decode_as(JsonDialect::Sluice, out, data, options)
-    }
-
-    fn decode_as(
+    fn decode(
         &self,
         dialect: JsonDialect,
         out: &mut Vec<u8>,
@@ -145,7 +141,13 @@ impl Codec for MessageType {
         decode::decode(out, &self.descriptor, data, options, dialect)
     }
 
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8], _: usize) -> Result<(), SchemaMismatch> {
+    fn encode(
+        &self,
+        _: JsonDialect,
+        out: &mut Vec<u8>,
+        json: &[u8],
+        _: usize,
+    ) -> Result<(), SchemaMismatch> {
         encode::encode(out, &self.descriptor, self.has_renamed_fields, json)
     }
 

@@ -43,7 +43,7 @@ fn check_both_ways(schema: &dyn Schema, json: &Value, data: &[u8]) {
 fn decode(schema: &dyn Schema, data: &[u8], options: ProtobufJson) -> Result<Value, Reason> {
     let mut out = Vec::new();
     let codec = schema.find_type(None).unwrap();
-    codec.decode(&mut out, data, options)?;
+    codec.decode(JsonDialect::Sluice, &mut out, data, options)?;
     Ok(serde_json::from_slice(&out).unwrap())
 }
 

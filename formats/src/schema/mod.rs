@@ -48,32 +48,22 @@ pub(crate) const STOPPED: Reason = Reason::Borrowed("was not decoded");
 /// caller drops what was appended.
 pub(crate) trait Codec: Debug + Send + Sync {
     /// Appends the data as JSON that the parsers of clients accept.
-    fn decode(&self, out: &mut Vec<u8>, data: &[u8], options: ProtobufJson) -> Result<(), Reason>;
-
-    /// Appends a JSON text as data. It may fail as soon as `out` has more than `max_len` bytes.
-    fn encode(&self, out: &mut Vec<u8>, json: &[u8], max_len: usize) -> Result<(), SchemaMismatch>;
-
-    /// Like [`decode`](Self::decode), for a format whose JSON depends on the dialect.
-    fn decode_as(
+    fn decode(
         &self,
-        _: JsonDialect,
+        dialect: JsonDialect,
         out: &mut Vec<u8>,
         data: &[u8],
         options: ProtobufJson,
-    ) -> Result<(), Reason> {
-        self.decode(out, data, options)
-    }
+    ) -> Result<(), Reason>;
 
-    /// The reverse of [`decode_as`](Self::decode_as).
-    fn encode_as(
+    /// Appends a JSON text as data. It may fail as soon as `out` has more than `max_len` bytes.
+    fn encode(
         &self,
-        _: JsonDialect,
+        dialect: JsonDialect,
         out: &mut Vec<u8>,
         json: &[u8],
         max_len: usize,
-    ) -> Result<(), SchemaMismatch> {
-        self.encode(out, json, max_len)
-    }
+    ) -> Result<(), SchemaMismatch>;
 
     /// Says more exactly why a JSON text was not encoded, if that can cost far more than encoding.
     fn explain(&self, _json: &[u8]) -> Option<SchemaMismatch> {

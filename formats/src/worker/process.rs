@@ -114,7 +114,7 @@ fn encode(
         let result = encode_guarded(|| {
             let codec = schema.find_type(encoding.message_type.as_deref());
             let codec = codec.map_err(SchemaMismatch::new)?;
-            let encoded = codec.encode_as(encoding.dialect, &mut data, json, encoding.max_len);
+            let encoded = codec.encode(encoding.dialect, &mut data, json, encoding.max_len);
             encoded.map_err(|it| {
                 explains
                     .then(|| codec.explain(json))

@@ -357,7 +357,7 @@ impl Worker {
         let topics = partitions.topics().keys().cloned().collect();
         let ids = self
             .has_group()
-            .then(|| self.member.fetch_topic_ids(&connection, topics));
+            .then(|| finder.topic_ids(&connection, topics));
         let finding = async move {
             // If the ids cannot be fetched, the next regular check notices a new topic. A session waits
             // for them instead, because it knows whether its broker is librdkafka's mock cluster, which

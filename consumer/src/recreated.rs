@@ -32,9 +32,8 @@ impl Worker {
 
     /// Fetches the ids of the consumer's topics from Kafka.
     pub(crate) fn fetch_topic_ids(&self, connection: &Arc<GroupConnection>) -> OpFuture {
-        let ids = self
-            .member
-            .fetch_topic_ids(connection, self.settings.topics.clone());
+        let topics = self.settings.topics.clone();
+        let ids = self.member.finder().topic_ids(connection, topics);
         op_future(ids, Self::check_topic_ids)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use sluice_kafka::client::KafkaEvent;
 use sluice_kafka::member::{
-    GroupConnection, GroupMember, MemberSettings, RequestQueue, leave_group, own_topic_id_fetcher,
+    GroupConnection, GroupMember, MemberSettings, RequestQueue, leave_group,
 };
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::BlockingPool;
@@ -112,7 +112,7 @@ impl Worker {
             &settings.topics,
             metadata,
             blocking.clone(),
-            own_topic_id_fetcher(blocking.clone()),
+            None,
             span,
         );
         member.connection = Some(connection);

@@ -7,16 +7,13 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, ActorState, AsyncContext, Context, StreamHandler,
     WrapFuture,
 };
-use futures::{FutureExt, stream};
+use futures::stream;
 use prometheus::IntGauge;
 use sluice_kafka::client::{KafkaEvent, RDKafkaErrorCode};
-use sluice_kafka::member::{
-    AssignmentStatus, FetchTopicIds, GroupMember, MemberSettings, REQUEST_TIMEOUT,
-    own_topic_id_fetcher,
-};
+use sluice_kafka::member::{AssignmentStatus, GroupMember, MemberSettings, REQUEST_TIMEOUT};
 use sluice_kafka::{Kafka, KafkaCredentials};
 use sluice_runtime::{Admission, ResponseBudget};
-use sluice_types::{AssignmentMode, Clock, KafkaIdentity, Offset, Offsets, PartitionMap};
+use sluice_types::{AssignmentMode, Clock, Offset, Offsets, PartitionMap};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -109,10 +106,7 @@ impl SessionActor {
             epoch = %claim.epoch
         );
         // Another Kafka user may see other topics than the node's own.
-        let fetch_topic_ids = match spec.kafka_user {
-            None => topic_id_fetcher(env.clone()),
-            Some(_) => own_topic_id_fetcher(env.kafka.blocking.clone()),
-        };
+        let node_kafka = spec.kafka_user.is_none().then(|| env.kafka.clone());
         let settings = MemberSettings {
             creation_stamp: open_request.creation_stamp,
             offset_reset: spec.auto_offset_reset,
@@ -130,7 +124,7 @@ impl SessionActor {
                 &spec.topics,
                 metadata.clone(),
                 env.kafka.blocking.clone(),
-                fetch_topic_ids,
+                node_kafka,
                 span.clone(),
             ),
             span,
@@ -383,14 +377,6 @@ impl SessionActor {
             created_at: self.open_request.created_at,
         }
     }
-}
-
-/// Returns a function that fetches topic ids through the client that all sessions share.
-fn topic_id_fetcher(env: Arc<Environment>) -> FetchTopicIds {
-    Arc::new(move |_, topics| {
-        let env = env.clone();
-        async move { env.kafka.topic_ids(topics, &KafkaIdentity::NODE).await }.boxed()
-    })
 }
 
 impl Actor for SessionActor {

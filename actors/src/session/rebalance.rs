@@ -42,7 +42,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use sluice_kafka::client::{GroupMembership, KafkaConsumer, consumer_config};
 use sluice_kafka::member::{
     AssignmentError, AssignmentSource, AssignmentStatus, FoundStarts, GroupConnection,
-    ManualCommits, RETRY_DELAY, TopicIdChanges, TopicIdsResult, compare_topic_ids, leave_group,
+    ManualCommits, RETRY_DELAY, StartFinder, TopicIdChanges, compare_topic_ids, leave_group,
     recorded_topic_ids, start_overrides_at,
 };
 use sluice_kafka::{Error, SessionMetadata};
@@ -144,7 +144,7 @@ impl SessionActor {
         // applied, even if librdkafka has joined the group again by itself.
         let pending_handover = metadata.pending_handover.clone();
         let source = assignment_source(self.mode());
-        let fetch_topic_ids = self.member.topic_id_fetcher();
+
         let offset_reset = self.open_request.spec.auto_offset_reset;
         let is_first = confirmed_id.is_none();
         let is_fresh = is_first && !self.open_request.is_takeover;
@@ -173,10 +173,7 @@ impl SessionActor {
             let recorded = recorded_topic_ids(&partitions, &metadata.known_topics);
             let ids = match is_fresh && recorded.len() == partitions.topics().len() {
                 true => recorded,
-                false => {
-                    let fetch = |topics| fetch_topic_ids(&connection, topics);
-                    wait_for_topic_ids(fetch, &partitions).await
-                }
+                false => wait_for_topic_ids(&finder, &connection, &partitions).await,
             };
             let overridden = metadata.start_overrides.partitions();
             let finding =
@@ -457,7 +454,7 @@ impl SessionActor {
         if !self.member.begin_topic_check(OWN_CHECK_INTERVAL) {
             return;
         }
-        let request = self.member.fetch_topic_ids(&connection, topics);
+        let request = self.member.finder().topic_ids(&connection, topics);
         ctx.spawn(request.into_actor(self).map(|ids, actor, ctx| {
             if let Ok(ids) = ids
                 && actor.is_steady()
@@ -655,12 +652,13 @@ async fn write_registry(
 
 /// Fetches the topic ids of these partitions. Retries until Kafka responds.
 async fn wait_for_topic_ids(
-    fetch_topic_ids: impl AsyncFn(Vec<TopicName>) -> TopicIdsResult,
+    finder: &StartFinder,
+    connection: &Arc<GroupConnection>,
     partitions: &Partitions,
 ) -> BTreeMap<TopicName, TopicId> {
     let topics: Vec<TopicName> = partitions.topics().keys().cloned().collect();
     loop {
-        match fetch_topic_ids(topics.clone()).await {
+        match finder.topic_ids(connection, topics.clone()).await {
             Ok(ids) => return ids,
             Err(_) => sleep(RETRY_DELAY).await,
         }

@@ -16,12 +16,9 @@ use super::fetch_buffer::{FetchBuffer, FetchSummary};
 use super::ops::{MemberOp, MemberOpQueue, QueuedRequest, RequestQueue};
 use super::start_finder::StartFinder;
 use super::state::SubscriptionState;
-use super::topic_ids::ignore_refusal;
 use crate::client::{NONEXISTENT_TOPIC, code_to_error};
-use crate::{Error, SessionMetadata};
+use crate::{Error, Kafka, SessionMetadata};
 
-/// How long Kafka may take to return topic ids.
-const TOPIC_IDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker may take to answer a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the brokers usually need at most to respond to the first fetch of an assignment.
@@ -29,25 +26,6 @@ const FIRST_FETCH_TIME: Duration = Duration::from_secs(1);
 
 /// The ids of topics in Kafka, or the error of the request for them.
 pub type TopicIdsResult = Result<BTreeMap<TopicName, TopicId>, Error>;
-
-/// A function that fetches the ids of topics from Kafka. Topics that do not exist are left out.
-pub type FetchTopicIds = Arc<
-    dyn Fn(&Arc<GroupConnection>, Vec<TopicName>) -> BoxFuture<'static, TopicIdsResult>
-        + Send
-        + Sync,
->;
-
-/// Returns a function that fetches topic ids through the member's own connection.
-pub fn own_topic_id_fetcher(blocking: BlockingPool) -> FetchTopicIds {
-    Arc::new(move |connection, topics| {
-        let connection = connection.clone();
-        let asking =
-            blocking.run(move || connection.consumer.topic_ids(&topics, TOPIC_IDS_TIMEOUT));
-        asking
-            .map(|ids| ignore_refusal(ids.unwrap_or_else(|error| Err(error.into()))))
-            .boxed()
-    })
-}
 
 /// The settings that say how a group member reads records and commits offsets.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +74,9 @@ pub struct GroupMember<U> {
     /// The Kafka consumer is seeking to other offsets.
     pub(super) is_reposition_running: bool,
     pub(super) blocking: BlockingPool,
-    pub(super) fetch_topic_ids: FetchTopicIds,
+    /// If it is set, topic ids are fetched with the node's own client, and otherwise through the
+    /// member's connection.
+    node_kafka: Option<Arc<Kafka>>,
     pub span: tracing::Span,
     pub(super) last_auto_commit: Instant,
     /// When the ids of its topics were last fetched for a check.
@@ -110,7 +90,7 @@ impl<U> GroupMember<U> {
         topics: &[TopicName],
         metadata: SessionMetadata,
         blocking: BlockingPool,
-        fetch_topic_ids: FetchTopicIds,
+        node_kafka: Option<Arc<Kafka>>,
         span: tracing::Span,
     ) -> Self {
         Self {
@@ -128,7 +108,7 @@ impl<U> GroupMember<U> {
             recreated_topics: BTreeSet::new(),
             is_reposition_running: false,
             blocking,
-            fetch_topic_ids,
+            node_kafka,
             span,
             last_auto_commit: Instant::now(),
             last_topic_check: None,
@@ -154,22 +134,11 @@ impl<U> GroupMember<U> {
     pub fn finder(&self) -> StartFinder {
         StartFinder {
             blocking: self.blocking.clone(),
+            node_kafka: self.node_kafka.clone(),
             settings: self.settings,
             seek_seq: self.state.seek_seq(),
             span: self.span.clone(),
         }
-    }
-
-    pub fn topic_id_fetcher(&self) -> FetchTopicIds {
-        self.fetch_topic_ids.clone()
-    }
-
-    pub fn fetch_topic_ids(
-        &self,
-        connection: &Arc<GroupConnection>,
-        topics: Vec<TopicName>,
-    ) -> BoxFuture<'static, TopicIdsResult> {
-        (self.fetch_topic_ids)(connection, topics)
     }
 
     /// Checks whether a broker answers the member's Kafka consumer. It asks for the metadata of

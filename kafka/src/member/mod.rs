@@ -50,8 +50,7 @@ pub use cursor::{Cursor, initial_cursor};
 
 pub use fetch_buffer::{DrainControl, FetchSummary};
 pub use group_member::{
-    AssignmentStatus, FetchTopicIds, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,
-    own_topic_id_fetcher,
+    AssignmentStatus, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,
 };
 pub(crate) use group_watch::GroupWatch;
 pub use ops::{

@@ -107,7 +107,7 @@ impl<U> GroupMember<U> {
             return None;
         }
         let topics = suspects.topics().keys().cloned().collect();
-        let ids = self.fetch_topic_ids(&connection, topics);
+        let ids = self.finder().topic_ids(&connection, topics);
         let positions = self.state.fetch_positions();
         let known = self.metadata.known_topics.clone();
         let blocking = self.blocking.clone();

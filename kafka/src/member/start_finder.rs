@@ -8,20 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use sluice_runtime::BlockingPool;
 use sluice_types::{
-    Offset, OffsetReset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq, StartOverride,
-    TopicId, TopicName, TopicPartition,
+    KafkaIdentity, Offset, OffsetReset, Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq,
+    StartOverride, TopicId, TopicName, TopicPartition,
 };
 use tokio::time::{Instant, sleep};
 
 use super::commits::GroupCommits;
 use super::connection::GroupConnection;
-use super::group_member::MemberSettings;
+use super::group_member::{MemberSettings, TopicIdsResult};
 use super::start::{self, StartInputs, StartPosition};
 use super::state::OutOfRange;
-use super::topic_ids::{TopicIdChanges, compare_topic_ids, recorded_topic_ids};
-use crate::{Error, SeekTarget, SessionMetadata};
+use super::topic_ids::{TopicIdChanges, compare_topic_ids, ignore_refusal, recorded_topic_ids};
+use crate::{Error, Kafka, SeekTarget, SessionMetadata};
 
 /// The limit on how long one request to Kafka may take.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,6 +32,8 @@ pub const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a partition may be without a leader before the others start without it. The election of
 /// a leader takes a moment.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long Kafka may take to return topic ids.
+const TOPIC_IDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a member warns while it cannot find where its partitions start.
 const WARNING_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -57,6 +61,7 @@ pub struct FoundStarts {
 /// A search for where partitions start, while the member can do other things.
 pub struct StartFinder {
     pub(super) blocking: BlockingPool,
+    pub(super) node_kafka: Option<Arc<Kafka>>,
     pub(super) settings: MemberSettings,
     pub(super) seek_seq: SeekSeq,
     pub(super) span: tracing::Span,
@@ -212,6 +217,23 @@ impl StartFinder {
             found.starts.insert(&topic_partition, Offset::ZERO);
         }
         Ok(found)
+    }
+
+    /// Fetches the ids of topics from Kafka. Topics that do not exist are left out.
+    pub fn topic_ids(
+        &self,
+        connection: &Arc<GroupConnection>,
+        topics: Vec<TopicName>,
+    ) -> BoxFuture<'static, TopicIdsResult> {
+        if let Some(kafka) = self.node_kafka.clone() {
+            return async move { kafka.topic_ids(topics, &KafkaIdentity::NODE).await }.boxed();
+        }
+        let connection = connection.clone();
+        let request = move || connection.consumer.topic_ids(&topics, TOPIC_IDS_TIMEOUT);
+        let asking = self.blocking.run(request);
+        asking
+            .map(|ids| ignore_refusal(ids.unwrap_or_else(|error| Err(error.into()))))
+            .boxed()
     }
 
     /// Reads the committed offsets of the group.

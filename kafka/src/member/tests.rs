@@ -2,10 +2,8 @@
 //! them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use sluice_runtime::BlockingPool;
 use sluice_types::{
     AssignmentMode, CreationStamp, Offset, OffsetReset, Offsets, Partition, PartitionMap,
@@ -59,7 +57,7 @@ pub(super) fn member(offset_reset: OffsetReset, starts: &Offsets) -> GroupMember
         &["t".parse().unwrap()],
         metadata,
         BlockingPool::new().unwrap(),
-        Arc::new(|_, _| async { Ok(BTreeMap::new()) }.boxed()),
+        None,
         tracing::Span::none(),
     );
     member.state.assign(starts, 1, true);

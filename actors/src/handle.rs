@@ -8,7 +8,7 @@ use sluice_kafka::transaction::TransactionOutcome;
 use sluice_kafka::{Error, SessionMetadata};
 use sluice_runtime::Deadline;
 use sluice_runtime::telemetry::traces::{SpanKind, TraceSpan};
-use sluice_types::{Claim, CreationStamp, Handover, Partitions, SessionSpec, Timestamp};
+use sluice_types::{Claim, CreationStamp, Handover, Offsets, Partitions, SessionSpec, Timestamp};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
@@ -18,7 +18,7 @@ use crate::session::{
 };
 use crate::{
     Assignment, Commit, Committed, PollRequest, PollResponse, Positions, ReadySession, ResumeFrom,
-    Seek, SeekResult, SessionError, SessionSnapshot, WriteAndCommit,
+    Seek, SessionError, SessionSnapshot, WriteAndCommit,
 };
 
 /// How long after its deadline a request still waits for the session's own response.
@@ -176,12 +176,13 @@ impl SessionHandle {
             .await
     }
 
-    /// Moves the positions of all these partitions, or of none. Renews the session.
+    /// Moves the positions of all these partitions, or of none, and returns their new offsets. Renews
+    /// the session.
     ///
     /// # Errors
     /// [`Error::NotAssigned`], [`Error::KafkaUnavailable`], [`SessionError::NoQuorum`],
     /// [`Error::OutcomeUnknown`] if a rebalance interrupted the seek.
-    pub async fn seek(&self, what: Seek, deadline: Deadline) -> Result<SeekResult, SessionError> {
+    pub async fn seek(&self, what: Seek, deadline: Deadline) -> Result<Offsets, SessionError> {
         self.run_op(deadline, |reply| ClientOp::Seek(what, reply))
             .await
     }

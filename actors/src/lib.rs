@@ -20,7 +20,7 @@ pub use error::SessionError;
 pub use handle::{EndReason, OpenRequest, SessionEnd, SessionHandle};
 pub use request::{
     Assignment, BodyChunks, Commit, Committed, PollRequest, PollResponse, Positions, ReadySession,
-    ResumeFrom, Seek, SeekResult, SessionSnapshot, SharedPoll, SnapshotState, WriteAndCommit,
+    ResumeFrom, Seek, SessionSnapshot, SharedPoll, SnapshotState, WriteAndCommit,
 };
 pub use session::{DeliveryAck, GroupMembershipOperation, ResponseSummary, ResponseWriter};
 pub use session_registry::{ClaimStatus, SessionRegistry, SessionRegistryError};

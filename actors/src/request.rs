@@ -156,13 +156,6 @@ pub enum Seek {
     },
 }
 
-/// The offsets to which a seek has moved the partitions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SeekResult {
-    /// The new offset of each partition.
-    pub offsets: Offsets,
-}
-
 /// The partitions that a session has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Assignment {

@@ -16,7 +16,7 @@ use sluice_kafka::member::{
     MemberOp, MemberOpResult, NextOp, QueuedMemberOp, QueuedRequest, RequestPrecondition,
 };
 use sluice_kafka::transaction::TransactionOutcome;
-use sluice_types::Partitions;
+use sluice_types::{Offsets, Partitions};
 use tokio::time::Instant;
 
 use super::actor::SessionActor;
@@ -24,9 +24,7 @@ use super::commit::ClientCommit;
 use super::ending::{EndOp, EndStep};
 use super::mailbox::SessionReply;
 use crate::session_registry::SessionRegistryError;
-use crate::{
-    Assignment, Commit, EndReason, Positions, Seek, SeekResult, SessionError, WriteAndCommit,
-};
+use crate::{Assignment, Commit, EndReason, Positions, Seek, SessionError, WriteAndCommit};
 
 /// How long a rebalance, or the end of the session, waits for the op that is running.
 const OP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -54,7 +52,7 @@ pub(super) enum SessionOp {
 pub(crate) enum ClientOp {
     Commit(ClientCommit),
     Transaction(WriteAndCommit, SessionReply<TransactionOutcome>),
-    Seek(Seek, SessionReply<SeekResult>),
+    Seek(Seek, SessionReply<Offsets>),
     Positions(SessionReply<Positions>),
     Assign(Partitions, SessionReply<Assignment>),
     AutoCommit,

@@ -34,13 +34,15 @@ use sluice_kafka::member::{
 };
 use sluice_kafka::{Cursor, Error, SeekTarget, SessionMetadata};
 use sluice_runtime::Deadline;
-use sluice_types::{OverrideSource, PartitionMap, Partitions, SeekSeq, StartOverride, TopicName};
+use sluice_types::{
+    Offsets, OverrideSource, PartitionMap, Partitions, SeekSeq, StartOverride, TopicName,
+};
 use tokio::time::Instant;
 
 use super::actor::{Environment, SessionActor};
 use super::mailbox::SessionReply;
 use super::ops::{OpFuture, SessionOp, TimeoutAction, refuse, refuse_unrecorded, then};
-use crate::{EndReason, Seek, SeekResult, SessionError};
+use crate::{EndReason, Seek, SessionError};
 
 /// How long a seek waits for commits that were sent before it.
 const PENDING_COMMITS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,7 +56,7 @@ pub(super) struct Rewind {
 
 impl SessionActor {
     /// Moves the positions to where the client wants to read.
-    pub(super) fn seek(&mut self, what: Seek, reply: SessionReply<SeekResult>) -> Option<OpFuture> {
+    pub(super) fn seek(&mut self, what: Seek, reply: SessionReply<Offsets>) -> Option<OpFuture> {
         let seq = self.member.state.seek_seq().next();
         let (is_operator, expected) = match &what {
             Seek::Operator { expected, .. } => (true, expected.clone()),
@@ -83,8 +85,7 @@ impl SessionActor {
                 expected.get(at).is_none_or(|it| *it == committed)
             });
             if start_overrides.is_empty() {
-                let offsets = PartitionMap::new();
-                return then(move |_, _| drop(reply.send(Ok(SeekResult { offsets }))));
+                return then(move |_, _| drop(reply.send(Ok(Offsets::new()))));
             }
             timeout_action.set(TimeoutAction::Reopen);
             let recording = env
@@ -103,25 +104,19 @@ impl SessionActor {
         &mut self,
         start_overrides: PartitionMap<StartOverride>,
         seq: SeekSeq,
-        reply: SessionReply<SeekResult>,
+        reply: SessionReply<Offsets>,
         ctx: &mut Context<Self>,
     ) {
         let offsets = start_overrides.map(|_, start| start.offset);
         self.member.metadata.seek_seq = seq;
         self.member.metadata.start_overrides.append(start_overrides);
-        let assigned = self.member.state.partitions();
+        let (_, revoked) = split_assigned(&self.member.state, &offsets);
         self.discard_gathered();
-        let was_revoked = offsets
-            .partitions()
-            .iter()
-            .any(|topic_partition| !assigned.contains(&topic_partition));
-        let response = if was_revoked {
+        let response = if revoked.is_empty() {
+            Ok(offsets.clone())
+        } else {
             let reason = "the group revoked a partition during the seek";
             Err(Error::OutcomeUnknown(reason.to_owned()).into())
-        } else {
-            Ok(SeekResult {
-                offsets: offsets.clone(),
-            })
         };
         self.member.seek(offsets, seq);
         self.start_next_op(ctx);
@@ -143,21 +138,15 @@ impl SessionActor {
                 assigned.map(|_, offset| SeekTarget::Offset(*offset))
             }
             Seek::Topic(topic, target) => {
-                let of_topic = self.member.state.partitions_of_topic(&topic);
-                if of_topic.is_empty() {
+                let assigned = self.member.state.partitions();
+                if !assigned.topics().contains_key(&topic) {
                     return Err(Error::NotAssigned(self.partitions_of(&topic)));
                 }
-                of_topic
-                    .into_iter()
-                    .map(|topic_partition| (topic_partition, target))
-                    .collect()
+                let of_topic = assigned.iter().filter(|at| at.topic == topic);
+                of_topic.map(|at| (at, target)).collect()
             }
         };
-        let foreign: Partitions = targets
-            .partitions()
-            .iter()
-            .filter(|topic_partition| !self.member.state.has_partition(topic_partition))
-            .collect();
+        let (_, foreign) = split_assigned(&self.member.state, &targets);
         if !foreign.is_empty() {
             return Err(Error::NotAssigned(foreign));
         }

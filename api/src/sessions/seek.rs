@@ -200,14 +200,13 @@ async fn seek(
     let deadline = request.times().work_deadline;
     let sought = session.seek(input.seek.clone(), deadline).await?;
     let Some(at) = &input.single_partition else {
-        let offsets = Some(ApiOffsets(sought.offsets));
+        let offsets = Some(ApiOffsets(sought));
         return Ok(Reply::json(&SeekResponse {
             offsets,
             ..SeekResponse::default()
         })?);
     };
     let offset = sought
-        .offsets
         .get(at)
         .ok_or_else(|| Problem::internal(format!("the result of a seek has no offset for {at}")))?;
     Ok(Reply::json(&SeekResponse {

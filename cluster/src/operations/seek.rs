@@ -74,7 +74,7 @@ impl<P> Seeking<'_, P> {
         }
         let (targets, expected) = (self.seek.targets.clone(), self.seek.expected.clone());
         let sought = handle.seek(Seek::Operator { targets, expected }, deadline);
-        let offsets = sought.await?.offsets;
+        let offsets = sought.await?;
         let partitions = offsets.partitions();
         if partitions.is_empty() {
             return Ok(partitions);

@@ -286,15 +286,6 @@ impl SubscriptionState {
         })
     }
 
-    pub fn partitions_of_topic(&self, topic: &TopicName) -> Vec<TopicPartition> {
-        let of = |partition: &&PartitionState| partition.topic_partition.topic == *topic;
-        self.partition_states
-            .iter()
-            .filter(of)
-            .map(|partition| partition.topic_partition.clone())
-            .collect()
-    }
-
     /// Replaces all partitions by a manual assignment. Earlier cursors are no longer valid.
     pub(crate) fn assign_manually(&mut self, starts: &Offsets, revision: i32) {
         self.is_manual = true;

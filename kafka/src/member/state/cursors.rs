@@ -59,6 +59,14 @@ impl SubscriptionState {
         self.is_streamed
     }
 
+    /// Returns the partition to which a position of a cursor belongs.
+    pub(super) fn partition_at(&self, position: &CursorPosition) -> Option<TopicPartition> {
+        Some(TopicPartition {
+            topic: self.topics.get(position.topic as usize)?.clone(),
+            partition: position.partition,
+        })
+    }
+
     pub fn valid_positions(&self, cursor: &Cursor) -> Offsets {
         if cursor.creation_stamp != self.creation_stamp || cursor.is_manual != self.is_manual {
             return Offsets::new();
@@ -67,11 +75,7 @@ impl SubscriptionState {
             .positions
             .iter()
             .filter_map(|position| {
-                let topic = self.topics.get(position.topic as usize)?.clone();
-                let topic_partition = TopicPartition {
-                    topic,
-                    partition: position.partition,
-                };
+                let topic_partition = self.partition_at(position)?;
                 let partition = self.partition_state(&topic_partition)?;
                 let counts = partition.since_generation <= cursor.generation
                     && partition.last_seek <= cursor.seek_seq
@@ -98,14 +102,8 @@ impl SubscriptionState {
     pub fn response_cursor(&self, record_count: usize) -> Cursor {
         let cursor = self.next_cursor();
         let records_at = |position: &CursorPosition| {
-            let wanted = (
-                self.topics.get(position.topic as usize)?,
-                position.partition,
-            );
-            let found = self.partition_states.binary_search_by(|it| {
-                (&it.topic_partition.topic, it.topic_partition.partition).cmp(&wanted)
-            });
-            self.partition_states[found.ok()?].in_response
+            self.partition_state(&self.partition_at(position)?)?
+                .in_response
         };
         let count = |positions: &[CursorPosition], covers: fn(Offset, ResponseRecords) -> bool| {
             let covered = |at| records_at(at).filter(|records| covers(at.offset, *records));

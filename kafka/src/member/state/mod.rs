@@ -111,22 +111,17 @@ impl SubscriptionState {
         self.partition_state(topic_partition).is_some()
     }
 
-    fn partition_state(&self, topic_partition: &TopicPartition) -> Option<&PartitionState> {
-        let index = self
-            .partition_states
-            .binary_search_by(|partition| partition.topic_partition.cmp(topic_partition))
-            .ok()?;
-        self.partition_states.get(index)
+    fn index_of(&self, at: &TopicPartition) -> Option<usize> {
+        let order = |state: &PartitionState| state.topic_partition.cmp(at);
+        self.partition_states.binary_search_by(order).ok()
     }
 
-    fn partition_state_mut(
-        &mut self,
-        topic_partition: &TopicPartition,
-    ) -> Option<&mut PartitionState> {
-        let index = self
-            .partition_states
-            .binary_search_by(|partition| partition.topic_partition.cmp(topic_partition))
-            .ok()?;
+    fn partition_state(&self, at: &TopicPartition) -> Option<&PartitionState> {
+        self.partition_states.get(self.index_of(at)?)
+    }
+
+    fn partition_state_mut(&mut self, at: &TopicPartition) -> Option<&mut PartitionState> {
+        let index = self.index_of(at)?;
         self.partition_states.get_mut(index)
     }
 
@@ -180,11 +175,9 @@ impl SubscriptionState {
 
     /// Returns the next offset that a poll returns, for each partition that can be read.
     pub fn positions(&self) -> Offsets {
-        self.partition_states
-            .iter()
-            .filter(|partition| partition.out_of_range.is_none() && !partition.start_uncommitted)
-            .map(|partition| (partition.topic_partition.clone(), partition.position))
-            .collect()
+        self.collect_offsets(|it| {
+            (!it.is_out_of_range() && !it.start_uncommitted).then_some(it.position)
+        })
     }
 
     /// Returns the positions at which the next owner continues. For a stream, they are those that

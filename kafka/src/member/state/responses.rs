@@ -50,22 +50,8 @@ impl SubscriptionState {
     pub fn discard_response(&mut self) -> Offsets {
         debug_assert!(self.in_flight.is_none(), "a response is in flight");
         self.forget_response_records();
-        let begun = self
-            .partition_states
-            .iter()
-            .filter(|partition| partition.returned_position != partition.position);
-        let positions = begun
-            .map(|partition| {
-                (
-                    partition.topic_partition.clone(),
-                    partition.returned_position,
-                )
-            })
-            .collect();
-        self.roll_back(InFlightResponse {
-            number: self.last_response_number,
-            positions,
-        })
+        let begun = self.partitions_where(|it| it.returned_position != it.position);
+        self.roll_back(begun.iter())
     }
 
     fn forget_response_records(&mut self) {
@@ -91,7 +77,7 @@ impl SubscriptionState {
                 }
                 Offsets::new()
             }
-            Some(response) => self.roll_back(response),
+            Some(response) => self.roll_back(response.positions.into_iter().map(|(at, _)| at)),
             None => Offsets::new(),
         }
     }
@@ -132,9 +118,9 @@ impl SubscriptionState {
         }
     }
 
-    fn roll_back(&mut self, response: InFlightResponse) -> Offsets {
+    fn roll_back(&mut self, partitions: impl Iterator<Item = TopicPartition>) -> Offsets {
         let mut seek_to = Offsets::new();
-        for (topic_partition, _) in response.positions {
+        for topic_partition in partitions {
             if let Some(partition) = self.partition_state_mut(&topic_partition) {
                 partition.returned_position = partition.position;
                 partition.fetch_position = partition.position;

@@ -64,11 +64,7 @@ impl SubscriptionState {
     /// cursor.
     pub fn input_of_cursor(&self, cursor: &Cursor, text: &str) -> TransactionInput {
         let by_partition = |positions: &[CursorPosition]| -> Offsets {
-            let named = |position: &CursorPosition| {
-                let topic = self.topics.get(position.topic as usize)?.clone();
-                let partition = position.partition;
-                Some((TopicPartition { topic, partition }, position.offset))
-            };
+            let named = |it: &CursorPosition| Some((self.partition_at(it)?, it.offset));
             positions.iter().filter_map(named).collect()
         };
         let response = &cursor.response;

@@ -10,7 +10,7 @@
 //! skip the records before this offset. So a member ignores commits with another topic id.
 
 use std::fmt;
-use std::str::FromStr;
+
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -267,29 +267,21 @@ impl fmt::Display for CommitMetadata {
     }
 }
 
-/// The error for a commit whose metadata was not written by Sluice.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct InvalidCommitMetadata;
-
-impl FromStr for CommitMetadata {
-    type Err = InvalidCommitMetadata;
-
-    fn from_str(text: &str) -> Result<Self, InvalidCommitMetadata> {
-        let parse = || {
-            let mut fields = text.strip_prefix("sluice/1 ")?.split(' ');
-            let creation_stamp = u64::from_str_radix(fields.next()?, 16).ok()?;
-            let metadata = Self {
-                creation_stamp: CreationStamp::from_number(creation_stamp),
-                seek_seq: SeekSeq::from_number(fields.next()?.parse().ok()?),
-                number: fields.next()?.parse().ok()?,
-                origin: match fields.next() {
-                    Some(origin) => Some(OffsetOrigin::parse(origin)?),
-                    None => None,
-                },
-            };
-            fields.next().is_none().then_some(metadata)
+impl CommitMetadata {
+    /// Returns `None` if Sluice has not written this metadata.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.strip_prefix("sluice/1 ")?.split(' ');
+        let creation_stamp = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let metadata = Self {
+            creation_stamp: CreationStamp::from_number(creation_stamp),
+            seek_seq: SeekSeq::from_number(fields.next()?.parse().ok()?),
+            number: fields.next()?.parse().ok()?,
+            origin: match fields.next() {
+                Some(origin) => Some(OffsetOrigin::parse(origin)?),
+                None => None,
+            },
         };
-        parse().ok_or(InvalidCommitMetadata)
+        fields.next().is_none().then_some(metadata)
     }
 }
 
@@ -419,7 +411,7 @@ impl GroupConnection {
         let topic_ids = self.topic_ids().clone();
         let mut outdated = Partitions::new();
         for (topic_partition, commit) in commits.iter() {
-            let metadata = commit.metadata.parse::<CommitMetadata>().ok();
+            let metadata = CommitMetadata::parse(&commit.metadata);
             if let Some(origin) = metadata.and_then(|metadata| metadata.origin)
                 && let Some(topic_id) = topic_ids.get(&topic_partition.topic)
                 && origin.topic_id != *topic_id
@@ -572,7 +564,7 @@ mod tests {
                 origin,
             };
             assert_eq!(metadata.to_string(), text);
-            assert_eq!(text.parse(), Ok(metadata));
+            assert_eq!(CommitMetadata::parse(text), Some(metadata));
         }
     }
 
@@ -588,11 +580,7 @@ mod tests {
             "sluice/1 0 0 0 0/AAAAAAAAAAAAAAAAAAAABw 0",
             "sluice/1 x 0 0",
         ] {
-            assert_eq!(
-                text.parse::<CommitMetadata>(),
-                Err(InvalidCommitMetadata),
-                "{text:?}"
-            );
+            assert_eq!(CommitMetadata::parse(text), None, "{text:?}");
         }
     }
 

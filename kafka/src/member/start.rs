@@ -87,7 +87,7 @@ fn is_valid(
     if committed == start_override.commit_at_write.as_ref() {
         return true;
     }
-    let metadata = committed.and_then(|commit| commit.metadata.parse::<CommitMetadata>().ok());
+    let metadata = committed.and_then(|commit| CommitMetadata::parse(&commit.metadata));
     metadata.is_some_and(|metadata| {
         metadata.creation_stamp == creation_stamp
             && metadata.seek_seq < start_override.source.seek_seq()

@@ -151,7 +151,7 @@ impl TransactionInput {
         let (mut offsets, mut is_superseded) = (Offsets::new(), false);
         for (at, input) in self.partitions.iter() {
             let commit = commits.get(&at);
-            let metadata = commit.and_then(|commit| commit.metadata.parse::<CommitMetadata>().ok());
+            let metadata = commit.and_then(|commit| CommitMetadata::parse(&commit.metadata));
             let own = metadata.filter(|metadata| metadata.creation_stamp == self.creation_stamp);
             if own.is_some_and(|metadata| metadata.number == self.key) {
                 return Decision::Repeated;

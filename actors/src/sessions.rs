@@ -9,7 +9,7 @@ use actix::{Actor, Arbiter, ArbiterHandle, System};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use sluice_kafka::{Error, Kafka};
-use sluice_runtime::{Admission, Deadline, ResponseBudget};
+use sluice_runtime::{Admission, Budget, Deadline, ResponseBudget};
 use sluice_types::{Claim, Clock, ConsumerId, Offsets};
 use tokio::sync::mpsc;
 
@@ -63,9 +63,11 @@ impl Sessions {
     ) -> Result<(Self, mpsc::Receiver<SessionEnd>), Error> {
         let arbiters = start_arbiters(config.session_threads.max(1))?;
         let (events, receiver) = mpsc::channel(MAX_QUEUED_EVENTS);
+        let metrics = Metrics::register(metrics)?;
         let env = Environment {
             chunk_pool: ChunkPool::new(kafka.blocking.clone()),
-            metrics: Metrics::register(metrics)?,
+            joining: Budget::count(u64::MAX).with_gauge(metrics.joining.clone()),
+            metrics,
             statuses: Default::default(),
             uncommitted: Default::default(),
             response_budget: config.response_budget,

@@ -449,4 +449,16 @@ mod tests {
         assert!(principals.by_name.contains_key(&"active".parse().ok()));
         drop((principals, active));
     }
+
+    #[test]
+    fn the_gauge_follows_a_reservation_that_is_set() {
+        let (budget, gauge) = budget(u64::MAX, 0);
+        let mut reservation = budget.begin();
+        for amount in [1_u8, 1, 0, 0, 1] {
+            reservation.force_set(amount.into());
+            assert_eq!(gauge.get(), i64::from(amount));
+        }
+        drop(reservation);
+        assert_eq!(gauge.get(), 0);
+    }
 }

@@ -60,6 +60,8 @@ pub(crate) struct Shared {
     pub(crate) kafka: Arc<Kafka>,
     pub(crate) tail: TopicTail,
     pub(crate) catch_up: CatchUp,
+    /// The streams that need a catch-up reader. It has no limit, and only feeds their gauge.
+    pub(crate) catching_up: Budget<Count>,
     pub(crate) in_flight: JsonInFlight,
     pub(crate) metrics: Metrics,
     feeds: Mutex<Vec<Weak<Feed>>>,
@@ -86,6 +88,7 @@ impl TopicStreams {
             kafka: Arc::clone(kafka),
             tail,
             catch_up: CatchUp::new(ResponseBudget::new(config.buffer_bytes / 2)),
+            catching_up: Budget::count(u64::MAX).with_gauge(metrics.catching_up.clone()),
             in_flight: JsonInFlight::default(),
             feeds: Mutex::default(),
             places: Budget::count(config.max_topics as u64).with_gauge(metrics.topics.clone()),

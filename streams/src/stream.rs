@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use prometheus::IntGauge;
 use sluice_formats::{KnownSchemas, PayloadWriter, SchemaId, needs_schema};
 use sluice_kafka::Error as KafkaError;
 use sluice_runtime::work::{self, Allowance, Stop};
@@ -319,7 +318,7 @@ impl TopicStream {
     async fn catch_up(&mut self) -> Result<(), KafkaError> {
         let feed = Arc::clone(&self.topics[self.current].feed);
         let (shared, principal) = (&feed.shared, self.spec.principal.as_ref());
-        let _counted = Counted::new(&shared.metrics.catching_up);
+        let _counted = shared.catching_up.clone().force_reserve(1);
         let permit = shared.catch_up.acquire(principal).await;
         // Another client may have put the records into the buffer meanwhile.
         let (description, until) = match self.available()? {
@@ -579,20 +578,4 @@ impl TopicStream {
 
 fn ends(description: &Description) -> Vec<i64> {
     description.log.offsets.iter().map(|log| log.end).collect()
-}
-
-/// A guard that counts itself in a gauge while it exists.
-struct Counted<'a>(&'a IntGauge);
-
-impl<'a> Counted<'a> {
-    fn new(gauge: &'a IntGauge) -> Self {
-        gauge.inc();
-        Self(gauge)
-    }
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
 }

@@ -8,11 +8,10 @@ use actix::{
     WrapFuture,
 };
 use futures::stream;
-use prometheus::IntGauge;
 use sluice_kafka::client::{KafkaEvent, RDKafkaErrorCode};
 use sluice_kafka::member::{AssignmentStatus, GroupMember, MemberSettings, REQUEST_TIMEOUT};
 use sluice_kafka::{Kafka, KafkaCredentials};
-use sluice_runtime::{Admission, ResponseBudget};
+use sluice_runtime::{Admission, Budget, Count, Reservation, ResponseBudget};
 use sluice_types::{AssignmentMode, Clock, Offset, Offsets, PartitionMap};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -46,7 +45,10 @@ pub(crate) struct SessionActor {
     pub(super) span: tracing::Span,
     pub(super) wake: Arc<Notify>,
     pub(super) phase: SessionPhase,
-    pub(super) joining: JoiningCount,
+    /// 1 while the session waits for its partitions, otherwise 0.
+    joining: Reservation<Count>,
+    /// Kept until the session has joined for the first time.
+    admission: Option<Admission>,
     /// The session's partitions, positions and Kafka consumer.
     pub(super) member: GroupMember<SessionOp>,
     /// The group member id for which the registry has confirmed the claim.
@@ -131,7 +133,8 @@ impl SessionActor {
             latest_delivery: Arc::new(LatestDelivery::new(wake.clone())),
             wake,
             phase: SessionPhase::default(),
-            joining: JoiningCount::new(env.metrics.joining.clone(), admission),
+            joining: env.joining.clone().begin(),
+            admission: Some(admission),
             confirmed_member_id: None,
             denied_access: None,
             new_partitions: NewPartitions::new(open_request.is_takeover),
@@ -169,7 +172,8 @@ impl SessionActor {
     /// Updates the count of joining sessions after the phase or the assignment has changed.
     pub(super) fn count_joining(&mut self) {
         let is_joining = !self.member.is_assigned() && !self.phase.is_ending();
-        self.joining.set(is_joining);
+        self.joining.force_set(is_joining.into());
+        self.admission.take_if(|_| !is_joining);
     }
 
     /// Returns the session's partitions and their generation.
@@ -425,59 +429,10 @@ pub(crate) struct Environment {
     pub(crate) registry: Arc<dyn SessionRegistry>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
+    /// The sessions that wait for their partitions. It has no limit, and only feeds their gauge.
+    pub(crate) joining: Budget<Count>,
     pub(crate) statuses: Statuses,
     pub(crate) uncommitted: Uncommitted,
     pub(crate) response_budget: ResponseBudget,
     pub(crate) chunk_pool: ChunkPool,
-}
-
-/// A guard that counts a session in the gauge of joining sessions, as long as it waits for its
-/// partitions.
-pub(super) struct JoiningCount {
-    gauge: IntGauge,
-    is_counted: bool,
-    /// Kept until the session has joined for the first time.
-    admission: Option<Admission>,
-}
-
-impl JoiningCount {
-    /// Creates a count that does not include the session yet.
-    pub(super) fn new(gauge: IntGauge, admission: Admission) -> Self {
-        Self {
-            gauge,
-            is_counted: false,
-            admission: Some(admission),
-        }
-    }
-
-    /// Adds the session to the gauge if `is_joining`, and removes it otherwise.
-    pub(super) fn set(&mut self, is_joining: bool) {
-        self.gauge
-            .add(i64::from(is_joining) - i64::from(self.is_counted));
-        self.is_counted = is_joining;
-        self.admission.take_if(|_| !is_joining);
-    }
-}
-
-impl Drop for JoiningCount {
-    fn drop(&mut self) {
-        self.set(false);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_gauge_counts_joining_sessions() {
-        let gauge = IntGauge::new("joining", "Sessions that join").unwrap();
-        let mut count = JoiningCount::new(gauge.clone(), Admission::default());
-        for (is_joining, total) in [(true, 1), (true, 1), (false, 0), (false, 0), (true, 1)] {
-            count.set(is_joining);
-            assert_eq!(gauge.get(), total);
-        }
-        drop(count);
-        assert_eq!(gauge.get(), 0);
-    }
 }

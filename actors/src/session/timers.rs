@@ -159,8 +159,8 @@ impl SessionActor {
                 reason: EndReason::Expired,
             });
             self.phase.end(true);
-            self.joining.set(false);
         }
+        self.count_joining();
         self.queue_auto_commit(ctx);
         self.report_status();
     }

@@ -9,16 +9,14 @@ use sluice_types::{HeaderRef, RecordHeaders};
 
 use super::convert::RefusedRecords;
 use super::delivery::{DeliveryTracker, PendingRecord};
-use super::delivery_error::{self, WriteStatus};
+use super::delivery_error::{WriteStatus, record_error};
 use super::kafka_producer::{KafkaProducer, SerializedRecord};
 use super::metrics::ProducerMetrics;
 use super::record::{ProduceRequest, ProducerRecord, RecordError};
 
-/// How far the records of a request were put into the producer's queue.
+/// Why the remaining records of a request cannot be put into the producer's queue now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EnqueueProgress {
-    /// All records of the request are in the producer's queue, or were refused.
-    Done,
+pub(super) enum Interruption {
     /// The partition of the next record exists, but the producer does not know it yet.
     UnknownPartition,
     /// The producer has failed permanently, before it accepted any record of this request.
@@ -44,26 +42,24 @@ pub(super) struct Enqueuer {
 
 impl Enqueuer {
     /// Puts as many records as possible into the producer's queue. Does not wait.
-    pub(super) fn enqueue_all(&mut self) -> EnqueueProgress {
+    pub(super) fn enqueue_all(&mut self) -> Result<(), Interruption> {
         while let Some(record) = self.request.records.get(self.next) {
             let enqueued = match self.refused.remove(&self.next) {
-                Some(error) => Err(error.into()),
-                None => self.enqueue_record(record),
+                Some(error) => Err(error),
+                None => self.enqueue_record(record)?,
             };
             match enqueued {
                 Ok(()) => self.sent += 1,
-                Err(EnqueueError::Refused(error)) => {
+                Err(error) => {
                     self.metrics.count_error(&error);
                     self.tracker.complete(self.next, Err(error));
                 }
-                Err(EnqueueError::UnknownPartition) => return EnqueueProgress::UnknownPartition,
-                Err(EnqueueError::FatalError) => return EnqueueProgress::FatalError,
             }
             // The budget counts one copy, and that is now librdkafka's.
             self.request.records[self.next] = ProducerRecord::default();
             self.next += 1;
         }
-        EnqueueProgress::Done
+        Ok(())
     }
 }
 
@@ -130,54 +126,36 @@ impl RecordSerializer {
 }
 
 impl Enqueuer {
-    fn enqueue_record(&self, record: &ProducerRecord) -> Result<(), EnqueueError> {
-        let (encoded, bytes) = self.serializer.serialize(record)?;
+    /// The inner error refuses only this record.
+    fn enqueue_record(
+        &self,
+        record: &ProducerRecord,
+    ) -> Result<Result<(), RecordError>, Interruption> {
+        let (encoded, bytes) = match self.serializer.serialize(record) {
+            Ok(serialized) => serialized,
+            Err(error) => return Ok(Err(error)),
+        };
         let pending_record = PendingRecord::new(&self.tracker, self.next);
         let topic = self.request.topic.as_str();
-        match self.producer.send(topic, encoded, pending_record) {
-            Ok(()) => {
-                self.metrics.record_bytes.inc_by(bytes as u64);
-                Ok(())
-            }
-            Err((code, pending_record)) => {
-                pending_record.withdraw();
-                Err(self.to_enqueue_error(code, record))
-            }
-        }
-    }
-
-    fn to_enqueue_error(&self, code: Code, record: &ProducerRecord) -> EnqueueError {
+        let Err((code, pending_record)) = self.producer.send(topic, encoded, pending_record) else {
+            self.metrics.record_bytes.inc_by(bytes as u64);
+            return Ok(Ok(()));
+        };
+        pending_record.withdraw();
         match code {
             Code::UnknownPartition | Code::UnknownTopic | Code::UnknownTopicOrPartition
                 if !self.has_refreshed_metadata =>
             {
-                EnqueueError::UnknownPartition
+                Err(Interruption::UnknownPartition)
             }
-            Code::Fatal if self.sent == 0 => EnqueueError::FatalError,
+            Code::Fatal if self.sent == 0 => Err(Interruption::FatalError),
             code => {
                 let partition = record.partition.map_or(-1, |partition| partition.get());
                 let has_key = record.key.is_some();
-                EnqueueError::Refused(delivery_error::record_error(
-                    code,
-                    WriteStatus::NotWritten,
-                    partition,
-                    has_key,
-                ))
+                let error = record_error(code, WriteStatus::NotWritten, partition, has_key);
+                Ok(Err(error))
             }
         }
-    }
-}
-
-/// Why a record was not put into the queue.
-enum EnqueueError {
-    Refused(RecordError),
-    UnknownPartition,
-    FatalError,
-}
-
-impl From<RecordError> for EnqueueError {
-    fn from(error: RecordError) -> Self {
-        Self::Refused(error)
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::config::{Linger, ProducerConfig};
 use super::convert::Converter;
 use super::delivery::{Delivery, DeliveryTracker};
-use super::enqueue::{EnqueueProgress, Enqueuer, RecordSerializer, traceparent};
+use super::enqueue::{Enqueuer, Interruption, RecordSerializer, traceparent};
 use super::kafka_producer::{KafkaProducer, ProducerResources};
 use super::metrics::ProducerMetrics;
 use super::record::{Compression, ProduceRequest, trace_cost};
@@ -198,8 +198,8 @@ impl Producers {
                 }
             };
             match progress {
-                EnqueueProgress::Done => break,
-                EnqueueProgress::UnknownPartition => {
+                Ok(()) => break,
+                Err(Interruption::UnknownPartition) => {
                     let wait = METADATA_TIMEOUT.min(deadline.remaining());
                     let learning = inner.kafka.blocking.run(move || {
                         let topic = enqueuer.request.topic.as_str();
@@ -209,11 +209,11 @@ impl Producers {
                     });
                     enqueuer = learning.await?;
                 }
-                EnqueueProgress::FatalError if has_replaced => {
+                Err(Interruption::FatalError) if has_replaced => {
                     let reason = "new producers fail immediately";
                     return Err(Error::KafkaUnavailable(reason.to_owned()));
                 }
-                EnqueueProgress::FatalError => {
+                Err(Interruption::FatalError) => {
                     let request = &enqueuer.request;
                     let replacing =
                         self.producer(&account, request.compression, linger, &request.topic);

@@ -102,50 +102,33 @@ impl AvroEncoder<'_> {
             }
             ValueSource::Client(_) | ValueSource::Default => kind.underlying_kind(),
         };
+        let expected = |what: &str| SchemaMismatch::expected(what, json);
         match underlying.as_ref().unwrap_or(kind) {
-            TypeKind::Null => match json {
-                JsonValue::Null => Ok(()),
-                other => Err(SchemaMismatch::expected("null", other)),
+            TypeKind::Null if matches!(json, JsonValue::Null) => {}
+            TypeKind::Null => return Err(expected("null")),
+            TypeKind::Boolean => match json {
+                JsonValue::Bool(value) => self.out.push(u8::from(*value)),
+                _ => return Err(expected("a boolean")),
             },
-            TypeKind::Boolean => {
-                let JsonValue::Bool(value) = json else {
-                    return Err(SchemaMismatch::expected("a boolean", json));
-                };
-                self.out.push(u8::from(*value));
-                Ok(())
-            }
             TypeKind::Int => {
                 let number = json.as_integer();
                 let number = number.and_then(|number| i32::try_from(number).ok());
                 let what = "an int, an integer from -2147483648 to 2147483647";
-                self.write_long(i64::from(
-                    number.ok_or_else(|| SchemaMismatch::expected(what, json))?,
-                ));
-                Ok(())
+                self.write_long(number.ok_or_else(|| expected(what))?.into());
             }
             TypeKind::Long => {
                 let what = "a long, an integer of 64 bits";
-                let number = json.as_integer();
-                self.write_long(number.ok_or_else(|| SchemaMismatch::expected(what, json))?);
-                Ok(())
+                self.write_long(json.as_integer().ok_or_else(|| expected(what))?);
             }
-            TypeKind::Float => self.encode_float(json),
+            TypeKind::Float => self.encode_float(json)?,
             TypeKind::Double => {
-                let number =
-                    parse_number(json).ok_or_else(|| SchemaMismatch::expected("a double", json))?;
+                let number = parse_number(json).ok_or_else(|| expected("a double"))?;
                 self.out.extend_from_slice(&number.to_le_bytes());
-                Ok(())
             }
-            TypeKind::Bytes => {
-                let bytes = parse_bytes(json, source)?;
-                self.write_sized(&bytes);
-                Ok(())
-            }
+            TypeKind::Bytes => self.write_sized(&parse_bytes(json, source)?),
             TypeKind::String => {
-                let text = json.as_str();
-                let text = text.ok_or_else(|| SchemaMismatch::expected("a string", json))?;
+                let text = json.as_str().ok_or_else(|| expected("a string"))?;
                 self.write_sized(text.as_bytes());
-                Ok(())
             }
             TypeKind::Fixed(size) => {
                 let bytes = parse_bytes(json, source)?;
@@ -154,37 +137,31 @@ impl AvroEncoder<'_> {
                     return Err(SchemaMismatch::new(message));
                 }
                 self.out.extend_from_slice(&bytes);
-                Ok(())
             }
-            TypeKind::Uuid => {
-                self.out.extend_from_slice(parse_uuid(json)?.as_bytes());
-                Ok(())
-            }
+            TypeKind::Uuid => self.out.extend_from_slice(parse_uuid(json)?.as_bytes()),
             TypeKind::Decimal(decimal) => {
                 let bytes = decimal.encode(json)?;
                 match decimal.fixed_size {
                     Some(_) => self.out.extend_from_slice(&bytes),
                     None => self.write_sized(&bytes),
                 }
-                Ok(())
             }
-            TypeKind::Duration => self.encode_duration(json),
+            TypeKind::Duration => self.encode_duration(json)?,
             TypeKind::Enum(symbols) => {
                 let text = json.as_str();
-                let text =
-                    text.ok_or_else(|| SchemaMismatch::expected("a symbol of its enum", json))?;
+                let text = text.ok_or_else(|| expected("a symbol of its enum"))?;
                 let index = symbols.iter().position(|symbol| symbol == text);
                 let index = index.ok_or_else(|| {
                     SchemaMismatch::new(format!("must be one of {}", symbols.join(", ")))
                 })?;
                 self.write_length(index);
-                Ok(())
             }
-            TypeKind::Array(items) => self.encode_array(*items, json, depth, source),
-            TypeKind::Map(values) => self.encode_map(*values, json, depth, source),
-            TypeKind::Union(branches) => self.encode_union(branches, json, depth, source),
-            TypeKind::Record(fields) => self.encode_record(fields, json, depth, source),
+            TypeKind::Array(items) => self.encode_array(*items, json, depth, source)?,
+            TypeKind::Map(values) => self.encode_map(*values, json, depth, source)?,
+            TypeKind::Union(branches) => self.encode_union(branches, json, depth, source)?,
+            TypeKind::Record(fields) => self.encode_record(fields, json, depth, source)?,
         }
+        Ok(())
     }
 
     fn encode_float(&mut self, json: &JsonValue<'_>) -> Result<(), SchemaMismatch> {

@@ -27,6 +27,7 @@ use sluice_types::Clock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
 
 use crate::connection::client_progress::ClientProgress;
 use crate::connection::missing_length::FirstHead;
@@ -53,10 +54,8 @@ pub struct Connection {
     pub usage: Option<ConnectionUse>,
 }
 
-enum Stream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
+/// A connection without TLS (left) or with it (right).
+type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// Whether the kernel has taken everything that was written to a connection, and whether more
 /// responses follow. The connection shares this with its requests and responses: the HTTP server
@@ -114,12 +113,12 @@ impl SendState {
 impl Connection {
     /// Wraps a connection without TLS.
     pub fn plain(stream: TcpStream) -> Self {
-        Self::new(Stream::Plain(stream))
+        Self::new(Either::Left(stream))
     }
 
     /// Wraps a connection on which TLS is established.
     pub fn tls(stream: TlsStream<TcpStream>) -> Self {
-        Self::new(Stream::Tls(Box::new(stream)))
+        Self::new(Either::Right(Box::new(stream)))
     }
 
     fn new(stream: Stream) -> Self {
@@ -142,11 +141,27 @@ impl Connection {
 
     /// Returns the certificate of the client, if it has shown one.
     pub fn client_certificate(&self) -> Option<ClientCertificate> {
-        let Stream::Tls(stream) = &self.stream else {
+        let Either::Right(stream) = &self.stream else {
             return None;
         };
         let chain = stream.get_ref().1.peer_certificates()?;
         Some(ClientCertificate::new(chain.first()?.clone()))
+    }
+
+    /// Flushes the stream, and then writes up to `length` bytes with `write`. Without the flush, the
+    /// TLS library would take more while the client reads nothing.
+    fn flush_and_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        length: usize,
+        write: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        self.written_bytes = length;
+        let written = match Pin::new(&mut self.stream).poll_flush(cx) {
+            Poll::Ready(Ok(())) => write(Pin::new(&mut self.stream), cx),
+            unflushed => unflushed.map_ok(|()| 0),
+        };
+        self.check_client(cx, written)
     }
 
     /// Returns the result of a write, a flush or a shutdown, or an error if the client has stalled
@@ -175,51 +190,13 @@ impl Connection {
             self.stall_timer.stop();
             return sent;
         }
-        let socket = self.stream.socket();
+        let socket = match &self.stream {
+            Either::Left(plain) => plain,
+            Either::Right(tls) => tls.get_ref().0,
+        };
         let progress = || ClientProgress::of(socket);
         ready!(self.stall_timer.poll_stalled(cx, progress));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, ClientStalled)))
-    }
-}
-
-impl Stream {
-    fn socket(&self) -> &TcpStream {
-        match self {
-            Self::Plain(stream) => stream,
-            Self::Tls(stream) => stream.get_ref().0,
-        }
-    }
-
-    fn poll_write(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        match self {
-            Self::Plain(stream) => Pin::new(stream).poll_write(cx, data),
-            Self::Tls(stream) => {
-                // Otherwise, the TLS library would take more while the client reads nothing.
-                ready!(Pin::new(&mut *stream).poll_flush(cx))?;
-                Pin::new(stream).poll_write(cx, data)
-            }
-        }
-    }
-
-    fn poll_write_vectored(
-        &mut self,
-        cx: &mut Context<'_>,
-        data: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match self {
-            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, data),
-            Self::Tls(stream) => {
-                ready!(Pin::new(&mut *stream).poll_flush(cx))?;
-                Pin::new(stream).poll_write_vectored(cx, data)
-            }
-        }
-    }
-
-    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self {
-            Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
-        }
     }
 }
 
@@ -274,21 +251,18 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let (this, before) = (self.get_mut(), buffer.filled().len());
-        let read = match &mut this.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Stream::Tls(stream) => match ready!(Pin::new(stream).poll_read(cx, buffer)) {
-                // Many clients close the connection without the message that ends TLS. This is a
-                // normal end: HTTP itself shows whether a request is complete. As an error, it
-                // would drop a response that the client has already read.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-                read => Poll::Ready(read),
-            },
+        let read = match ready!(Pin::new(&mut this.stream).poll_read(cx, buffer)) {
+            // Many clients close the connection without the message that ends TLS. This is a
+            // normal end: HTTP itself shows whether a request is complete. As an error, it
+            // would drop a response that the client has already read.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            read => read,
         };
         this.first_head.add_missing_length(buffer, before);
-        if let Some(usage) = this.usage.as_ref().filter(|_| read.is_ready()) {
+        if let Some(usage) = &this.usage {
             usage.note_received(buffer.filled().len() - before);
         }
-        read
+        Poll::Ready(read)
     }
 }
 
@@ -298,10 +272,8 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        this.written_bytes = data.len();
-        let written = this.stream.poll_write(cx, data);
-        this.check_client(cx, written)
+        self.get_mut()
+            .flush_and_write(cx, data.len(), |stream, cx| stream.poll_write(cx, data))
     }
 
     fn poll_write_vectored(
@@ -309,23 +281,20 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        this.written_bytes = data.iter().map(|part| part.len()).sum();
-        let written = this.stream.poll_write_vectored(cx, data);
-        this.check_client(cx, written)
+        let (this, length) = (self.get_mut(), data.iter().map(|part| part.len()).sum());
+        this.flush_and_write(cx, length, |stream, cx| {
+            stream.poll_write_vectored(cx, data)
+        })
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.stream {
-            Stream::Plain(stream) => stream.is_write_vectored(),
-            Stream::Tls(stream) => stream.is_write_vectored(),
-        }
+        self.stream.is_write_vectored()
     }
 
     /// The HTTP server calls this when it has written everything that it had.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let flushed = this.stream.poll_flush(cx);
+        let flushed = Pin::new(&mut this.stream).poll_flush(cx);
         ready!(this.check_client(cx, flushed))?;
         this.sending.set_sent(cx);
         if this.sending.0.is_closing.get() {
@@ -338,11 +307,8 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let closed = match &mut this.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            // Sends the message that ends TLS, and does not wait for that of the client.
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-        };
+        // With TLS, this sends the message that ends it, and does not wait for that of the client.
+        let closed = Pin::new(&mut this.stream).poll_shutdown(cx);
         this.check_client(cx, closed)
     }
 }

@@ -18,6 +18,13 @@ impl Timestamp {
         Self(millis)
     }
 
+    /// Parses a time in UTC as in RFC 3339, from 1970 on: `2024-01-06T10:40:00Z`.
+    pub fn parse_rfc3339(text: &str) -> Option<Self> {
+        let time = humantime::parse_rfc3339(text).ok()?;
+        let since = time.duration_since(UNIX_EPOCH).ok()?;
+        since.as_millis().try_into().ok().map(Self)
+    }
+
     /// Returns the timestamp as Kafka counts it: in milliseconds since 1970-01-01 UTC.
     pub fn as_millis(self) -> i64 {
         self.0

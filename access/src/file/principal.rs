@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use sluice_types::{RoleName, Timestamp};
 
@@ -47,10 +46,10 @@ impl FromStr for ListedKey {
 
 /// Returns the end of a day, in UTC: `2027-03-31` includes this day.
 fn end_of_day(day: &str) -> Option<Timestamp> {
-    let begin: SystemTime = humantime::parse_rfc3339(&format!("{day}T00:00:00Z")).ok()?;
-    let end = begin + Duration::from_secs(24 * 60 * 60);
-    let millis = end.duration_since(UNIX_EPOCH).ok()?.as_millis();
-    Some(Timestamp::from_millis(i64::try_from(millis).ok()?))
+    let begin = Timestamp::parse_rfc3339(&format!("{day}T00:00:00Z"))?;
+    Some(Timestamp::from_millis(
+        begin.as_millis() + 24 * 60 * 60 * 1_000,
+    ))
 }
 
 /// Reads the roles and credentials of a principal.

@@ -8,7 +8,6 @@ use sluice_types::Offsets;
 use super::groups::group_in_path;
 use crate::prelude::*;
 use crate::sessions::by_partition::ByPartition;
-use crate::streams::query::rfc3339_millis;
 
 const ERRORS: &[Code] = &[
     Code::TopicNotFound,
@@ -114,18 +113,18 @@ inline_schema!(Destination = json!({"type": "string", "examples": ["earliest"]})
 impl Destination {
     fn parse(text: &str) -> Result<Self, String> {
         let millis = text.parse().ok().filter(|it| *it >= MIN_TIME_MS);
-        Ok(Self(
-            match (text, millis.or_else(|| rfc3339_millis(text))) {
-                ("earliest", _) => SeekTarget::Earliest,
-                ("latest", _) => SeekTarget::Latest,
-                (_, Some(millis)) => SeekTarget::Timestamp(Timestamp::from_millis(millis)),
-                _ => {
-                    return Err(format!(
-                        "must be earliest, latest, a time in UTC such as 2026-01-31T12:00:00Z, or milliseconds since 1970, not {text:?}: for an offset, use offset"
-                    ));
-                }
-            },
-        ))
+        let time = millis.map(Timestamp::from_millis);
+        let time = time.or_else(|| Timestamp::parse_rfc3339(text));
+        Ok(Self(match (text, time) {
+            ("earliest", _) => SeekTarget::Earliest,
+            ("latest", _) => SeekTarget::Latest,
+            (_, Some(time)) => SeekTarget::Timestamp(time),
+            _ => {
+                return Err(format!(
+                    "must be earliest, latest, a time in UTC such as 2026-01-31T12:00:00Z, or milliseconds since 1970, not {text:?}: for an offset, use offset"
+                ));
+            }
+        }))
     }
 }
 

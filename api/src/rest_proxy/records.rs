@@ -3,7 +3,7 @@
 //! still arrives.
 
 use std::collections::HashMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use actix_web::http::header::TRANSFER_ENCODING;
 use bytes::{Buf, Bytes, BytesMut};
@@ -480,12 +480,7 @@ impl Batch<'_> {
 }
 
 fn parse_time(text: &str) -> Result<Timestamp, Problem> {
-    let time = humantime::parse_rfc3339(text).ok();
-    let millis =
-        time.and_then(|time| i64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
-    let time = millis
-        .filter(|millis| *millis > 0)
-        .map(Timestamp::from_millis);
+    let time = Timestamp::parse_rfc3339(text).filter(|time| time.as_millis() > 0);
     time.ok_or_else(|| {
         invalid_field(
             "timestamp",

@@ -5,7 +5,7 @@
 //! topic.rs   opens the stream, and writes its events
 //! ```
 
-pub(crate) mod query;
+mod query;
 mod topic;
 
 use crate::prelude::*;

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_streams::{Cursor, Selection, Start, StreamSpec};
@@ -48,21 +47,18 @@ inline_schema!(StartPoint = json!({"type": "string", "examples": ["earliest"]}))
 
 impl StartPoint {
     fn parse(text: &str) -> Result<Self, String> {
-        let millis = || {
-            text.parse()
-                .ok()
-                .filter(|millis| *millis >= 0)
-                .or_else(|| rfc3339_millis(text))
-        };
+        let millis = text.parse().ok().filter(|millis| *millis >= 0);
+        let time = millis.map(Timestamp::from_millis);
+        let time = time.or_else(|| Timestamp::parse_rfc3339(text));
         Ok(Self(match text {
             "latest" => Start::End,
             "earliest" => Start::Beginning,
-            _ => Start::Time(Timestamp::from_millis(millis().ok_or_else(|| {
+            _ => Start::Time(time.ok_or_else(|| {
                 format!(
                     "must be latest, earliest, a time in UTC such as 2026-01-31T12:00:00Z, or \
                      milliseconds since 1970, not {text:?}"
                 )
-            })?)),
+            })?),
         }))
     }
 }
@@ -103,13 +99,6 @@ impl PartitionList {
         let numbers = numbers.map(Self);
         numbers.ok_or_else(|| format!("must be numbers of partitions, such as 0,2, not {text:?}"))
     }
-}
-
-/// Parses a time in UTC, and returns the milliseconds since 1970.
-pub(crate) fn rfc3339_millis(text: &str) -> Option<i64> {
-    let time = humantime::parse_rfc3339(text).ok()?;
-    let since_1970 = time.duration_since(UNIX_EPOCH).ok()?;
-    since_1970.as_millis().try_into().ok()
 }
 
 fn parse_partition(text: &str) -> Option<usize> {

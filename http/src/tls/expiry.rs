@@ -1,7 +1,5 @@
 //! Reads the expiry date of a certificate, which the TLS library checks but does not expose.
 
-use std::time::UNIX_EPOCH;
-
 use sluice_types::Timestamp;
 
 /// The tags of the elements that are read (X.690).
@@ -60,11 +58,7 @@ fn timestamp(tag: u8, text: &str) -> Option<Timestamp> {
     let [year, month, day] = [part(0, 4)?, part(4, 6)?, part(6, 8)?];
     let [hour, minute, second] = [part(8, 10)?, part(10, 12)?, part(12, 14)?];
     let rfc3339 = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
-    let time = humantime::parse_rfc3339(&rfc3339).ok()?;
-    let since = time.duration_since(UNIX_EPOCH).ok()?;
-    Some(Timestamp::from_millis(
-        i64::try_from(since.as_millis()).ok()?,
-    ))
+    Timestamp::parse_rfc3339(&rfc3339)
 }
 
 #[cfg(test)]

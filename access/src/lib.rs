@@ -37,7 +37,7 @@ mod token;
 
 pub use bucket::{Bucket, NodeShare};
 pub use caller::{AccessDenied, Caller, IdentifiedSender, SessionAccessError, needed_rights};
-pub use certificate::{CertificateNames, InvalidMeshHeader, RemoteEnd};
+pub use certificate::{CertificateNames, InvalidMeshHeader, RemoteEnd, der_values};
 pub use credential::CredentialKind;
 pub use decisions::{DecisionSubject, Decisions};
 pub use explain::{Explanation, RoleEntry, section_header};

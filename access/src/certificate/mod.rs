@@ -12,5 +12,5 @@ mod rule;
 
 pub use mesh_header::{InvalidMeshHeader, RemoteEnd};
 pub(crate) use mesh_header::{MeshHeader, TrustedHeader};
-pub use names::CertificateNames;
+pub use names::{CertificateNames, der_values};
 pub(crate) use rule::{CertificateRule, NamePattern, find_principal};

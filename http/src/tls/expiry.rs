@@ -1,5 +1,6 @@
 //! Reads the expiry date of a certificate, which the TLS library checks but does not expose.
 
+use sluice_access::der_values;
 use sluice_types::Timestamp;
 
 /// The tags of the elements that are read (X.690).
@@ -8,40 +9,16 @@ const GENERALIZED_TIME: u8 = 0x18;
 /// The tag of the version, the only optional field before the validity (RFC 5280, section 4.1).
 const VERSION: u8 = 0xa0;
 
-/// One DER element: its tag, its content, and the bytes after it.
-type Element<'a> = (u8, &'a [u8], &'a [u8]);
-
 /// Returns the time at which a certificate (DER) expires, or `None` if this is not a certificate.
 pub(super) fn expiry(certificate: &[u8]) -> Option<Timestamp> {
-    let (_, certificate, _) = element(certificate)?;
-    let (_, mut fields, _) = element(certificate)?;
-    if fields.first() == Some(&VERSION) {
-        (_, _, fields) = element(fields)?;
-    }
-    // The serial number, the signature algorithm and the issuer.
-    for _ in 0..3 {
-        (_, _, fields) = element(fields)?;
-    }
-    let (_, validity, _) = element(fields)?;
-    let (_, _, not_after) = element(validity)?;
-    let (tag, text, _) = element(not_after)?;
+    let (_, certificate) = *der_values(certificate)?.first()?;
+    let (_, signed) = *der_values(certificate)?.first()?;
+    let fields = der_values(signed)?;
+    let mut fields = fields.into_iter().skip_while(|(tag, _)| *tag == VERSION);
+    // It follows the serial number, the signature algorithm and the issuer.
+    let (_, validity) = fields.nth(3)?;
+    let (tag, text) = *der_values(validity)?.get(1)?;
     timestamp(tag, std::str::from_utf8(text).ok()?)
-}
-
-fn element(der: &[u8]) -> Option<Element<'_>> {
-    let (&[tag, length], rest) = der.split_first_chunk::<2>()?;
-    let (length, rest) = match length {
-        0..0x80 => (usize::from(length), rest),
-        // The lower bits are the number of bytes of the length.
-        _ => {
-            let (bytes, rest) = rest.split_at_checked(usize::from(length & 0x7f))?;
-            let is_short = bytes.len() <= 4;
-            let append = |length, byte: &u8| length << 8 | usize::from(*byte);
-            (is_short.then(|| bytes.iter().fold(0, append))?, rest)
-        }
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    Some((tag, content, rest))
 }
 
 /// Parses `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`, the only forms that certificates may have.

@@ -11,7 +11,7 @@ use sluice_types::{
 };
 
 use super::decisions::{DecisionSubject, Decisions};
-use crate::{CredentialKind, Grant, Identity, Mode, RequiredRights, Rules, Validity};
+use crate::{CredentialKind, Grant, Identity, Mode, RequiredRights, RoleList, Rules, Validity};
 
 /// The sender of an HTTP request in access checks. Clones are cheap, and share the
 /// decisions about the request.
@@ -252,12 +252,16 @@ impl Caller {
 
     /// Returns whether there can be a topic to which the caller may write.
     pub fn can_write_any(&self) -> bool {
-        self.is_allowed(|identity| identity.rights().write().next().is_some())
+        self.has_any(|role| &role.write)
     }
 
     /// Returns whether there can be a subject under which the caller may register schemas.
     pub fn can_register_any(&self) -> bool {
-        self.is_allowed(|identity| identity.rights().register_schemas().next().is_some())
+        self.has_any(|role| &role.register_schemas)
+    }
+
+    fn has_any(&self, list: RoleList) -> bool {
+        self.is_allowed(|identity| identity.rights().patterns(list).next().is_some())
     }
 
     /// Returns whether the caller is this principal. What belongs to one principal does not exist

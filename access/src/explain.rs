@@ -6,9 +6,7 @@ use sluice_types::{Principal, Right, RoleName, TopicName};
 use toml::Value;
 use toml::de::{DeTable, DeValue};
 
-use crate::pattern_list::PatternList;
-use crate::rights::RoleRights;
-use crate::{Pattern, Rights, Rules};
+use crate::{Pattern, Rights, RoleList, Rules};
 
 /// The reason why a principal has a right or lacks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +35,7 @@ impl Rules {
     /// [`Rights::missing`](crate::Rights::missing).
     pub fn explain(&self, principal: &Principal, right: &Right) -> Explanation {
         // The first role with an entry under this key that includes the name.
-        let find = |key, patterns: fn(&RoleRights) -> &PatternList, name: &str| {
+        let find = |key, patterns: RoleList, name: &str| {
             self.roles_of(principal).find_map(|(role, rights)| {
                 let mut patterns = patterns(rights).iter();
                 let including = patterns.find(|pattern| match key {
@@ -125,7 +123,7 @@ impl Rules {
         let warning = |(section, roles): (String, Vec<RoleName>)| {
             let rights =
                 Rights::from_iter(roles.iter().filter_map(|it| self.roles.get(it).cloned()));
-            let denied = rights.deny().next()?;
+            let denied = rights.patterns(|role| &role.deny).next()?;
             let topic = self.readable_dead_letters(&rights)?;
             Some(format!(
                 "{section} may not read {denied}, but may read topics such as {topic}, to which a \
@@ -141,7 +139,8 @@ impl Rules {
         let examples =
             |pattern: &Pattern| ["jobs", "work"].map(|it| pattern.to_string().replace('*', it));
         let managed = || self.roles.values().flat_map(|it| it.manage_queues.iter());
-        let queues = managed().chain(rights.read()).flat_map(examples);
+        let readable = rights.patterns(|role| &role.read);
+        let queues = managed().chain(readable).flat_map(examples);
         let queues = queues.map(|name| name.trim_end_matches(SUFFIX).to_owned());
         queues
             .filter(|queue| managed().any(|pattern| pattern.matches(queue)))

@@ -8,7 +8,7 @@ use crate::Pattern;
 
 /// The patterns for topics or groups under one key of a role.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct PatternList {
+pub struct PatternList {
     /// All patterns, in the order of the access file.
     patterns: Vec<Pattern>,
     /// The names of the exact ones.

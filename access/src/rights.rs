@@ -80,19 +80,28 @@ impl<'a> FromIterator<&'a Right> for RequiredRights<'a> {
 
 /// The rights of one role for topics, groups and the admin port, and its limits.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct RoleRights {
-    pub(crate) read: PatternList,
+pub struct RoleRights {
+    /// The topics that can be read, unless they are denied.
+    pub read: PatternList,
     pub(crate) read_where: Vec<FilterRule>,
-    pub(crate) write: PatternList,
-    pub(crate) groups: PatternList,
-    pub(crate) view_queues: PatternList,
-    pub(crate) manage_queues: PatternList,
-    pub(crate) push_queues: PatternList,
-    pub(crate) view_schemas: PatternList,
-    pub(crate) register_schemas: PatternList,
-    pub(crate) manage_topics: PatternList,
+    /// The topics to which records can be written, unless they are denied.
+    pub write: PatternList,
+    /// The groups that can be used.
+    pub groups: PatternList,
+    /// The queues that can be described, besides those that can be managed.
+    pub view_queues: PatternList,
+    /// The queues that can be created, changed and deleted.
+    pub manage_queues: PatternList,
+    /// The queues whose messages can be sent to a URL.
+    pub push_queues: PatternList,
+    /// The subjects whose schemas can be looked up, besides those that can be registered.
+    pub view_schemas: PatternList,
+    /// The subjects under which schemas can be registered.
+    pub register_schemas: PatternList,
+    /// The topics that can be created and deleted, unless they are denied.
+    pub manage_topics: PatternList,
     /// Topics that are neither read nor written, whatever the other lists say.
-    pub(crate) deny: PatternList,
+    pub deny: PatternList,
     pub(crate) admin: Option<AdminRight>,
     /// The maximum number of sessions in the whole cluster.
     pub(crate) sessions: Option<u32>,
@@ -102,6 +111,9 @@ pub(crate) struct RoleRights {
     /// Whether each principal with this role gets Kafka clients that no other principal uses.
     pub(crate) has_own_kafka_clients: bool,
 }
+
+/// A function that selects one list of a role.
+pub type RoleList = fn(&RoleRights) -> &PatternList;
 
 /// The combined rights of all roles of a principal. A principal without a role has no rights.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -211,54 +223,9 @@ impl Rights {
             .collect()
     }
 
-    /// Returns the topics that can be read, unless they are denied.
-    pub fn read(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.read)
-    }
-
-    /// Returns the topics to which records can be written, unless they are denied.
-    pub fn write(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.write)
-    }
-
-    /// Returns the groups that can be used.
-    pub fn groups(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.groups)
-    }
-
-    /// Returns the queues that can be described, besides those that can be managed.
-    pub fn view_queues(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.view_queues)
-    }
-
-    /// Returns the queues that can be created, changed and deleted.
-    pub fn manage_queues(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.manage_queues)
-    }
-
-    /// Returns the queues whose messages can be sent to a URL.
-    pub fn push_queues(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.push_queues)
-    }
-
-    /// Returns the subjects whose schemas can be looked up, besides those that can be registered.
-    pub fn view_schemas(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.view_schemas)
-    }
-
-    /// Returns the subjects under which schemas can be registered.
-    pub fn register_schemas(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.register_schemas)
-    }
-
-    /// Returns the topics that can be created and deleted, unless they are denied.
-    pub fn manage_topics(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.manage_topics)
-    }
-
-    /// Returns the topics that are neither read nor written, whatever else is allowed.
-    pub fn deny(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns(|role| &role.deny)
+    /// Returns the patterns that all roles together have in one of their lists.
+    pub fn patterns(&self, list: RoleList) -> impl Iterator<Item = &Pattern> {
+        self.roles.iter().flat_map(move |role| list(role).iter())
     }
 
     pub fn admin(&self) -> Option<AdminRight> {
@@ -298,7 +265,7 @@ impl Rights {
     }
 
     /// Returns whether a topic is in one of these lists, and no role denies it.
-    fn allows_topic(&self, allowed: fn(&RoleRights) -> &PatternList, topic: &TopicName) -> bool {
+    fn allows_topic(&self, allowed: RoleList, topic: &TopicName) -> bool {
         self.roles
             .iter()
             .any(|role| allowed(role).grants_topic(topic))
@@ -309,12 +276,8 @@ impl Rights {
         self.includes(|role| &role.deny, topic.as_str())
     }
 
-    fn includes(&self, list: fn(&RoleRights) -> &PatternList, name: &str) -> bool {
+    fn includes(&self, list: RoleList, name: &str) -> bool {
         self.roles.iter().any(|role| list(role).includes(name))
-    }
-
-    fn patterns(&self, list: fn(&RoleRights) -> &PatternList) -> impl Iterator<Item = &Pattern> {
-        self.roles.iter().flat_map(move |role| list(role).iter())
     }
 
     /// Returns the largest limit of all roles. A role without a limit means that there is none.

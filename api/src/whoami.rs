@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sluice_access::{CredentialKind, Pattern, Rate};
-use sluice_auth::AccessMode;
+use sluice_access::{CredentialKind, Identity, Pattern, Rate, Rights, RoleList};
 use sluice_types::AdminRight;
 
 use crate::prelude::*;
@@ -95,7 +94,7 @@ struct FilteredTopics {
 }
 
 /// The limits of a principal; `null` for what is not limited.
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 struct PrincipalLimits {
     /// How many bytes it can write.
     #[schema(required)]
@@ -127,76 +126,45 @@ choice! {
 }
 
 async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
-    let access = &request.state().access;
-    let Some(identity) = request.caller().identity() else {
-        return Reply::json(&unrestricted(
-            access.mode(),
-            request.state().config.access.anyone_manages_topics,
-        ));
+    let (state, caller) = (request.state(), request.caller());
+    // No rules apply to a caller without an identity: there are none, or they are only observed and
+    // the caller has no valid credential.
+    let (principal, rights) = (caller.principal(), caller.identity().map(Identity::rights));
+    let listed = |list: RoleList, has_all_without_rules: bool| match rights {
+        Some(rights) => sorted_texts(rights.patterns(list)),
+        None => BTreeSet::from_iter(has_all_without_rules.then(|| "*".to_owned())),
     };
-    let (principal, rights) = (identity.principal(), identity.rights());
+    let admin = rights.map_or(Some(AdminRight::Write), Rights::admin);
+    let filters = rights.into_iter().flat_map(|rights| rights.read_where());
+    let read_where = filters.map(|(topics, filter)| FilteredTopics {
+        filter: ApiFilter(filter.clone()),
+        topics: sorted_texts(topics),
+    });
+    let roles = principal.iter().flat_map(|it| state.access.role_names(it));
+    let manages_topics = state.config.access.anyone_manages_topics;
     Reply::json(&WhoamiResponse {
-        access: ApiAccessMode(access.mode()),
-        admin: rights.admin().map(ApiAdminRight),
-        credential: request.caller().credential().map(ApiCredentialKind),
-        deny: sorted_texts(rights.deny()),
-        groups: sorted_texts(rights.groups()),
+        access: ApiAccessMode(state.access.mode()),
+        admin: admin.map(ApiAdminRight),
+        credential: caller.credential().map(ApiCredentialKind),
+        deny: listed(|role| &role.deny, false),
+        groups: listed(|role| &role.groups, true),
         limits: PrincipalLimits {
-            produce_bytes_per_second: rights.produce_rate().map(Rate::per_second),
-            requests_per_second: rights.request_rate().map(Rate::per_second),
-            sessions: rights.max_sessions(),
+            produce_bytes_per_second: rights.and_then(Rights::produce_rate).map(Rate::per_second),
+            requests_per_second: rights.and_then(Rights::request_rate).map(Rate::per_second),
+            sessions: rights.and_then(Rights::max_sessions),
         },
-        manage_queues: sorted_texts(rights.manage_queues()),
-        principal: Some(principal.name.to_string()),
-        push_queues: sorted_texts(rights.push_queues()),
-        read: sorted_texts(rights.read()),
-        read_where: rights
-            .read_where()
-            .map(|(topics, filter)| FilteredTopics {
-                filter: ApiFilter(filter.clone()),
-                topics: sorted_texts(topics),
-            })
-            .collect(),
-        roles: access
-            .role_names(principal)
-            .iter()
-            .map(ToString::to_string)
-            .collect(),
-        view_queues: sorted_texts(rights.view_queues()),
-        view_schemas: sorted_texts(rights.view_schemas()),
-        manage_topics: sorted_texts(rights.manage_topics()),
-        register_schemas: sorted_texts(rights.register_schemas()),
-        write: sorted_texts(rights.write()),
+        manage_queues: listed(|role| &role.manage_queues, true),
+        manage_topics: listed(|role| &role.manage_topics, manages_topics),
+        principal: principal.map(|it| it.name.to_string()),
+        push_queues: listed(|role| &role.push_queues, true),
+        read: listed(|role| &role.read, true),
+        read_where: read_where.collect(),
+        register_schemas: listed(|role| &role.register_schemas, true),
+        roles: roles.map(|role| role.to_string()).collect(),
+        view_queues: listed(|role| &role.view_queues, true),
+        view_schemas: listed(|role| &role.view_schemas, true),
+        write: listed(|role| &role.write, true),
     })
-}
-
-/// Returns the response for a caller to whom no rules apply: there are none, or they are only
-/// observed and the caller has no valid credential.
-fn unrestricted(mode: AccessMode, manages_topics: bool) -> WhoamiResponse {
-    let all = || BTreeSet::from(["*".to_owned()]);
-    WhoamiResponse {
-        access: ApiAccessMode(mode),
-        admin: Some(ApiAdminRight(AdminRight::Write)),
-        credential: None,
-        deny: BTreeSet::new(),
-        groups: all(),
-        limits: PrincipalLimits::default(),
-        manage_queues: all(),
-        principal: None,
-        push_queues: all(),
-        read: all(),
-        read_where: Vec::new(),
-        roles: Vec::new(),
-        view_queues: all(),
-        view_schemas: all(),
-        manage_topics: if manages_topics {
-            all()
-        } else {
-            BTreeSet::new()
-        },
-        register_schemas: all(),
-        write: all(),
-    }
 }
 
 /// Returns each pattern once: several roles can have the same entry.

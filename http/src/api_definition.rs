@@ -3,10 +3,8 @@
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use serde_json::Value;
-use utoipa::openapi::Ref;
 
 use crate::error::Problem;
-use crate::openapi::{ApiProblem, Schemas};
 use crate::reply::JSON;
 use crate::route::{PortKind, Route};
 use crate::state::AppState;
@@ -41,8 +39,6 @@ pub struct Dialect {
     /// A function that returns whether a request means this API, if an earlier one has the same
     /// path.
     pub is_preferred: fn(&HeaderMap, &AppState) -> bool,
-    /// A function that adds the schema of `error_body` to the OpenAPI document.
-    pub error_schema: fn(&mut Schemas) -> Ref,
 }
 
 impl Dialect {
@@ -56,7 +52,6 @@ impl Dialect {
         error_status: |problem| problem.code.info().status,
         correct_path: |_| None,
         is_preferred: |_, _| false,
-        error_schema: Schemas::add::<ApiProblem>,
     };
 }
 

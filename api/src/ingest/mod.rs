@@ -63,7 +63,7 @@ operation! {
         operation_id = "ingest",
         params(("topic" = ApiTopicName, Path, description = "The topic"), HeaderParameters),
         request_body(description = "Any bytes, with any `Content-Type`", content((inline(AnyBytes) = "application/octet-stream"))),
-        responses((status = 200, description = "All records were written, or the body is the sender's challenge", content((IngestResponse = "application/json"), (String = "text/plain")))),
+        responses((status = 200, description = "All records were written, or the body is the sender's challenge", content((String = "text/plain"), (IngestResponse = "application/json")))),
     }
 }
 

@@ -37,7 +37,6 @@ const ACCESS_ERRORS: &[Code] = &[
 /// Returns the error responses of a route, sorted by status.
 pub(super) fn error_responses(
     route: &Route,
-    dialect: &Dialect,
     schema: Ref,
 ) -> impl Iterator<Item = (String, Response)> {
     let mut by_status: BTreeMap<u16, Vec<Code>> = BTreeMap::new();
@@ -61,25 +60,25 @@ pub(super) fn error_responses(
     by_status.map(move |(status, codes)| {
         (
             status.to_string(),
-            problem_response(status, &codes, dialect, schema.clone()),
+            problem_response(status, &codes, schema.clone()),
         )
     })
 }
 
-fn problem_response(status: u16, codes: &[Code], dialect: &Dialect, schema: Ref) -> Response {
+fn problem_response(status: u16, codes: &[Code], schema: Ref) -> Response {
     let names: Vec<&str> = codes.iter().map(|code| code.info().code).collect();
     let mut content = ContentBuilder::new().schema(Some(schema));
     for code in codes {
         let info = code.info();
         let example = ExampleBuilder::new()
             .summary(info.title)
-            .value(Some((dialect.error_body)(&example_problem(*code))))
+            .value(Some(example_problem(*code).body()))
             .build();
         content = content.examples_from_iter([(info.code, example)]);
     }
     let mut response = ResponseBuilder::new()
         .description(names.join(", "))
-        .content(dialect.error_type, content.build())
+        .content(Dialect::SLUICE.error_type, content.build())
         .header("x-request-id", request_id_header());
     if matches!(status, 429 | 503) {
         let description = "The seconds to wait before the request is sent again";

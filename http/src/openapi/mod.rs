@@ -16,10 +16,11 @@ use utoipa::openapi::{
     Type,
 };
 
-pub(crate) use errors::{ApiLimit, ApiProblem};
+pub(crate) use errors::ApiLimit;
+use errors::ApiProblem;
 pub use schemas::{INLINE, Schemas, field_among, fields_absent, fields_present, schema_from_json};
 
-use crate::api_definition::{ApiDefinition, Dialect};
+use crate::api_definition::ApiDefinition;
 use crate::api_types::ApiTopicName;
 use crate::reply::JSON;
 use crate::request::times::TIMEOUT_HEADER;
@@ -49,7 +50,7 @@ pub struct Document {
 }
 
 /// Describes the APIs that a port serves. With access rules, the document says which requests need
-/// a credential.
+/// a credential. Only APIs with the dialect of Sluice can have described routes.
 pub fn create_document(
     apis: &[&ApiDefinition],
     port: PortKind,
@@ -70,7 +71,7 @@ pub fn create_document(
             };
             let mut operation = describe(&mut schemas);
             operation.tags = Some(vec![api.tag.to_owned()]);
-            complete_operation(&mut operation, route, api.dialect, &mut schemas);
+            complete_operation(&mut operation, route, &mut schemas);
             if has_access_rules {
                 require_credential(&mut operation, route);
             }
@@ -91,36 +92,23 @@ pub fn create_document(
     }
 }
 
-/// Adds what all operations have in common, the media types, and the errors of the route.
-fn complete_operation(
-    operation: &mut Operation,
-    route: &Route,
-    dialect: &Dialect,
-    schemas: &mut Schemas,
-) {
+/// Adds what all operations have in common, and the errors of the route.
+fn complete_operation(operation: &mut Operation, route: &Route, schemas: &mut Schemas) {
     let parameters = operation.parameters.get_or_insert_default();
     parameters.extend(common_headers().map(RefOr::T));
     schemas.add_body_keywords(operation, json!({"additionalProperties": false}));
     if let Some(RefOr::T(body)) = &mut operation.request_body
-        && let Some(mut content) = body.content.remove(JSON)
+        && let Some(content) = body.content.get_mut(JSON)
     {
-        refuse_null(&mut content);
-        let types = dialect.request_types.iter();
-        body.content
-            .extend(types.map(|name| ((*name).to_owned(), content.clone())));
+        refuse_null(content);
     }
     for response in operation.responses.responses.values_mut() {
         if let RefOr::T(response) = response {
             let id = RefOr::T(request_id_header());
             response.headers.insert("x-request-id".to_owned(), id);
-            if let Some(content) = response.content.shift_remove(JSON) {
-                response
-                    .content
-                    .insert(dialect.media_type.to_owned(), content);
-            }
         }
     }
-    let errors = errors::error_responses(route, dialect, (dialect.error_schema)(schemas));
+    let errors = errors::error_responses(route, schemas.add::<ApiProblem>());
     let errors = errors.map(|(status, response)| (status, RefOr::T(response)));
     operation.responses.responses.extend(errors);
 }

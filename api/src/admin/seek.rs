@@ -1,6 +1,6 @@
 //! Moves a consumer group to other offsets, and shows beforehand what that would do.
 
-use sluice_cluster::group_move::{self, MoveResults};
+use sluice_cluster::group_move::{self, MoveResult, MoveResults};
 use sluice_kafka::client::require_all;
 use sluice_kafka::{Error, SeekTarget};
 use sluice_types::Offsets;
@@ -20,16 +20,13 @@ const ERRORS: &[Code] = &[
 /// The most partitions in a line of the audit log.
 const MAX_AUDITED: usize = 100;
 
-/// `moved`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, and was
-/// left there. `not_moved`: nothing has changed. `unknown`: the partition may have moved; check
-/// the group's offset before you send the request again.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum MoveResult {
-    Moved,
-    Outdated,
-    NotMoved,
-    Unknown,
+choice! {
+    /// `moved`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, and was
+    /// left there. `not_moved`: nothing has changed. `unknown`: the partition may have moved; check
+    /// the group's offset before you send the request again.
+    ApiMoveResult(MoveResult) as "MoveResult" {
+        Moved = "moved", Outdated = "outdated", NotMoved = "not_moved", Unknown = "unknown",
+    }
 }
 
 /// The move of a group in one partition.
@@ -49,7 +46,7 @@ struct PartitionMove {
     /// How many committed records are delivered again, counted in the same way. Uncommitted records
     /// from `to` on also come again, and are not counted.
     repeated: i64,
-    result: MoveResult,
+    result: ApiMoveResult,
 }
 
 impl PartitionMove {
@@ -65,7 +62,7 @@ impl PartitionMove {
             to,
             skipped: distance.max(0),
             repeated: (-distance).max(0),
-            result,
+            result: ApiMoveResult(result),
         }
     }
 }
@@ -316,7 +313,7 @@ async fn seek(request: &RequestContext, input: GroupSeek) -> Result<Reply, Probl
     let (results, error) = moving.await?;
     let partitions = Vec::from_iter(moves(&results, &input.targets));
     Reply::json(&GroupSeekResponse {
-        complete: partitions.iter().all(|it| it.result == MoveResult::Moved),
+        complete: partitions.iter().all(|it| it.result.0 == MoveResult::Moved),
         error: error.map(|it| it.detail.into_owned()),
         partitions,
     })
@@ -325,12 +322,6 @@ async fn seek(request: &RequestContext, input: GroupSeek) -> Result<Reply, Probl
 fn moves(results: &MoveResults, targets: &Offsets) -> impl Iterator<Item = PartitionMove> {
     results.iter().filter_map(|(at, (from, result))| {
         let to = *targets.get(&at)?;
-        let result = match result {
-            group_move::MoveResult::Moved => MoveResult::Moved,
-            group_move::MoveResult::Outdated => MoveResult::Outdated,
-            group_move::MoveResult::NotMoved => MoveResult::NotMoved,
-            group_move::MoveResult::Unknown => MoveResult::Unknown,
-        };
-        Some(PartitionMove::new(at, *from, to, result))
+        Some(PartitionMove::new(at, *from, to, *result))
     })
 }

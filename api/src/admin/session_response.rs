@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use sluice_monitor::{Cause, ClientRequests, Event, LiveSession, SessionPartition};
 use sluice_raft::Session;
-use sluice_types::{AssignmentMode, ConsumerId, GroupId, NodeName, PrincipalName, TopicName};
+use sluice_types::{ConsumerId, GroupId, NodeName, PrincipalName, TopicName};
 use utoipa::ToSchema;
 
 use crate::prelude::{ApiAssignmentMode, ApiConsumerId, ApiGroupId, ApiTopicName};
@@ -43,8 +43,7 @@ pub(super) struct ListedConsumer {
     pub(super) epoch: u64,
     #[schema(value_type = ApiGroupId)]
     pub(super) group_id: GroupId,
-    #[schema(value_type = ApiAssignmentMode)]
-    pub(super) mode: String,
+    pub(super) mode: ApiAssignmentMode,
     /// The name of the node that runs the session.
     #[schema(value_type = String)]
     pub(super) owner: NodeName,
@@ -68,10 +67,7 @@ impl ListedConsumer {
             created_at: session.created_at.as_millis(),
             epoch: session.epoch.get(),
             group_id: spec.group_id.clone(),
-            mode: match session.mode {
-                AssignmentMode::Subscribed => "subscribed".to_owned(),
-                AssignmentMode::Assigned { .. } => "assigned".to_owned(),
-            },
+            mode: (&session.mode).into(),
             owner: session.owner.name.clone(),
             principal: spec.principal.as_ref().map(|by| by.name.clone()),
             session_timeout_ms: spec.session_timeout.as_millis().try_into().unwrap_or(0),

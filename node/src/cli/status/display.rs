@@ -1,9 +1,7 @@
 //! Describes a cluster in text: whether it is healthy, and tables of its alerts and its nodes.
 
-use serde_json::Value;
-use sluice_api::admin::cluster_response::{
-    ClusterNode, ClusterNodeRole, ClusterNodeState, ClusterResponse,
-};
+use serde_json::{Value, json};
+use sluice_api::admin::cluster_response::{ClusterNode, ClusterNodeState, ClusterResponse};
 
 use super::Readiness;
 use crate::cli::terminal::{align, cell, items, or_dash};
@@ -118,22 +116,10 @@ const NUMERIC_COLUMNS: [usize; 4] = [3, 5, 6, 7];
 const UNKNOWN: &str = "-";
 
 /// Returns the state to print. To the registry, a node that was shut down gracefully is dead.
-fn display_state(node: &ClusterNode) -> &'static str {
+fn display_state(node: &ClusterNode) -> String {
     match node.state {
-        ClusterNodeState::Alive => "alive",
-        ClusterNodeState::Draining => "draining",
-        ClusterNodeState::Excluded => "excluded",
-        ClusterNodeState::Dead if node.left => "left",
-        ClusterNodeState::Dead => "dead",
-    }
-}
-
-fn display_role(node: &ClusterNode) -> &'static str {
-    match node.role {
-        Some(ClusterNodeRole::Leader) => "leader",
-        Some(ClusterNodeRole::Voter) => "voter",
-        Some(ClusterNodeRole::Learner) => "learner",
-        None => UNKNOWN,
+        ClusterNodeState::Dead if node.left => "left".to_owned(),
+        _ => cell("", &json!(node.state)),
     }
 }
 
@@ -148,8 +134,8 @@ fn row(node: &ClusterNode, highest_applied: Option<u64>) -> [String; COLUMNS] {
     };
     [
         node.name.clone(),
-        display_state(node).to_owned(),
-        display_role(node).to_owned(),
+        display_state(node),
+        cell("", &json!(node.role)),
         node.sessions.to_string(),
         node.version.clone(),
         or_dash(node.applied),
@@ -162,8 +148,6 @@ fn row(node: &ClusterNode, highest_applied: Option<u64>) -> [String; COLUMNS] {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn cluster(value: serde_json::Value) -> ClusterResponse {

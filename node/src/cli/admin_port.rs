@@ -88,6 +88,17 @@ impl Failure {
     }
 }
 
+/// Prints the message of a command that has failed, and returns the exit status.
+pub(super) fn exit_code(done: Result<(), Failure>) -> ExitCode {
+    let Err(failure) = done else {
+        return ExitCode::SUCCESS;
+    };
+    if !failure.message.is_empty() {
+        print_stderr(printable(&failure.message));
+    }
+    ExitCode::from(failure.exit_status)
+}
+
 /// A client of one admin port.
 pub(super) struct Client {
     http: reqwest::Client,
@@ -107,13 +118,7 @@ impl AdminPort {
             Err(why) => Err(Failure::new(EXIT_USAGE, why)),
         };
         show_progress("");
-        let Err(failure) = done else {
-            return ExitCode::SUCCESS;
-        };
-        if !failure.message.is_empty() {
-            print_stderr(printable(&failure.message));
-        }
-        ExitCode::from(failure.exit_status)
+        exit_code(done)
     }
 
     fn client(&self) -> Result<Client, String> {

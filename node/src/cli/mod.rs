@@ -28,13 +28,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use futures::FutureExt;
 use sluice_cluster::FatalError;
 use sluice_config::{Config, ConfigErrors, Env, Flags};
 use sluice_runtime::{Deadline, telemetry};
 use sluice_types::TopicName;
 
 use self::access::{AccessCommand, KeyCommand};
-use self::admin_port::{AdminPort, Client, Failure};
+use self::admin_port::{AdminPort, Client, Failure, exit_code};
 use self::exit_status::{
     EXIT_INTERNAL, EXIT_INTERRUPTED, EXIT_SUCCESS, EXIT_TOO_OLD, EXIT_USAGE, EXIT_VOLUME,
 };
@@ -193,8 +194,8 @@ fn run_command(command: CliCommand, env: &Env) -> Result<ExitCode, ExitCode> {
             ExitCode::SUCCESS
         }
         CliCommand::Recover(args) => {
-            let config = load_config(args.config.as_deref(), env, &args.flags())?;
-            run_on_runtime(recover::run(&args, &config))
+            let config = load_config(args.node.config.as_deref(), env, &args.node.flags())?;
+            run_on_runtime(recover::run(&args, &config).map(exit_code))
         }
         CliCommand::Registry(command) => registry(&command, env)?,
         CliCommand::Config(ConfigCommand::Reference) => {
@@ -260,11 +261,13 @@ fn registry(command: &registry::RegistryCommand, env: &Env) -> Result<ExitCode, 
                     config.cluster.data_dir
                 }
             };
-            Ok(run_on_runtime(registry::export(args, data_dir.as_deref())))
+            let exporting = registry::export(args, data_dir.as_deref());
+            Ok(run_on_runtime(exporting.map(exit_code)))
         }
         registry::RegistryCommand::Import(args) => {
-            let config = load_config(args.config.as_deref(), env, &args.flags())?;
-            Ok(run_on_runtime(registry::import(args, &config)))
+            let config = load_config(args.node.config.as_deref(), env, &args.node.flags())?;
+            let importing = registry::import(args, &config);
+            Ok(run_on_runtime(importing.map(exit_code)))
         }
     }
 }

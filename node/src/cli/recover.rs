@@ -1,15 +1,15 @@
 //! `sluice recover` creates a new cluster from one node, after a majority was lost.
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use sluice_config::{Config, Flags, HostPort};
-use sluice_raft::{ConsensusError, NodeAddress, RaftMember, RestoredCluster, VolumeError};
+use sluice_raft::{ConsensusError, RaftMember, RestoredCluster, VolumeError};
 use sluice_types::{Clock, SystemClock};
 
 use crate::app;
+use crate::cli::admin_port::Failure;
 use crate::cli::exit_status::{EXIT_USAGE, EXIT_VOLUME};
-use crate::cli::terminal::{print_stderr, print_stdout};
+use crate::cli::terminal::print_stdout;
 
 /// The flags of `sluice recover`.
 #[derive(Clone, Debug, clap::Args)]
@@ -20,18 +20,25 @@ Exit status: 0 if the volume now belongs to a new cluster, 64 if the confirmatio
 the configuration is invalid, 74 if the volume cannot be used. In the last case, repair it and run \
 the command again.")]
 pub(crate) struct Args {
+    #[command(flatten)]
+    pub(super) node: NodeArgs,
+    /// Confirms that most volumes of the cluster are permanently lost
+    #[arg(long)]
+    i_have_lost_a_majority: bool,
+}
+
+/// The flags that select the node of a new cluster.
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct NodeArgs {
     /// The configuration file of the node
     #[arg(long, value_name = "FILE", env = "SLUICE_CONFIG")]
     pub(crate) config: Option<PathBuf>,
     /// The directory of the node's volume, instead of cluster.data_dir
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Confirms that most volumes of the cluster are permanently lost
-    #[arg(long)]
-    i_have_lost_a_majority: bool,
 }
 
-impl Args {
+impl NodeArgs {
     /// Returns the configuration values that the flags replace.
     pub(crate) fn flags(&self) -> Flags {
         Flags {
@@ -43,37 +50,28 @@ impl Args {
 
 /// Prints the plan for creating a new cluster from this node. If it is confirmed, carries it out
 /// and prints the result.
-pub(crate) async fn run(args: &Args, config: &Config) -> ExitCode {
-    let (data_dir, address) = match volume_and_address(config) {
-        Ok(place) => place,
-        Err(why) => {
-            print_stderr(why);
-            return ExitCode::from(EXIT_USAGE);
-        }
-    };
+pub(super) async fn run(args: &Args, config: &Config) -> Result<(), Failure> {
+    let (data_dir, member) =
+        volume_and_member(config).map_err(|why| Failure::new(EXIT_USAGE, why))?;
+    let address = member.address.clone();
     print_stdout(plan_text(config, data_dir, &address));
     if !args.i_have_lost_a_majority {
         print_stdout("\nNothing has been done. To do it, add --i-have-lost-a-majority.\n");
-        return ExitCode::from(EXIT_USAGE);
+        return Err(Failure::new(EXIT_USAGE, ""));
     }
-    match recover(config, data_dir, &address).await {
-        Ok(recovered) => {
-            print_stdout(result_text(config, &address, &recovered));
-            ExitCode::SUCCESS
-        }
-        Err(why) => {
-            print_stdout("\n");
-            print_stderr(format_args!("the cluster was not recovered: {why}"));
-            ExitCode::from(EXIT_VOLUME)
-        }
-    }
+    let recovered = recover(data_dir, member).await.map_err(|why| {
+        print_stdout("\n");
+        Failure::new(EXIT_VOLUME, format!("the cluster was not recovered: {why}"))
+    })?;
+    print_stdout(result_text(config, &address, &recovered));
+    Ok(())
 }
 
-/// Returns the volume for the new cluster, and the address at which other nodes reach this one.
+/// Returns the volume for the new cluster, and this node as its first member.
 ///
 /// # Errors
 /// A sentence that names the missing or invalid part of the configuration.
-pub(crate) fn volume_and_address(config: &Config) -> Result<(&Path, NodeAddress), String> {
+pub(crate) fn volume_and_member(config: &Config) -> Result<(&Path, RaftMember), String> {
     let Some(data_dir) = &config.cluster.data_dir else {
         return Err("there is no volume: use --data-dir, or set cluster.data_dir".to_owned());
     };
@@ -94,24 +92,17 @@ pub(crate) fn volume_and_address(config: &Config) -> Result<(&Path, NodeAddress)
              and would form a cluster of their own. Add it to cluster.peers on all nodes first"
         ));
     }
-    Ok((data_dir, address))
+    let (name, address) = (config.cluster.node_name.to_string(), address.to_string());
+    Ok((data_dir, RaftMember { name, address }))
 }
 
-async fn recover(
-    config: &Config,
-    data_dir: &Path,
-    address: &NodeAddress,
-) -> Result<RestoredCluster, String> {
+async fn recover(data_dir: &Path, member: RaftMember) -> Result<RestoredCluster, String> {
     // An empty directory is probably a wrong path. It must not become a new volume.
     let mut content = std::fs::read_dir(data_dir)
         .map_err(|error| format!("{} cannot be read: {error}", data_dir.display()))?;
     if content.next().is_none() {
         return Err(format!("{} is empty", data_dir.display()));
     }
-    let member = RaftMember {
-        name: config.cluster.node_name.to_string(),
-        address: address.to_string(),
-    };
     let recovered = sluice_raft::recover(data_dir.to_owned(), member, SystemClock.now()).await;
     recovered.map_err(|error| error_text(&error))
 }
@@ -123,7 +114,7 @@ pub(crate) fn error_text(error: &ConsensusError) -> String {
     }
 }
 
-fn plan_text(config: &Config, data_dir: &Path, address: &NodeAddress) -> String {
+fn plan_text(config: &Config, data_dir: &Path, address: &str) -> String {
     format!(
         "\
 This creates a new cluster from one node of a cluster that has lost its majority:
@@ -145,7 +136,7 @@ log entries.
     )
 }
 
-fn result_text(config: &Config, address: &NodeAddress, recovered: &RestoredCluster) -> String {
+fn result_text(config: &Config, address: &str, recovered: &RestoredCluster) -> String {
     format!(
         "
 Done: this volume now belongs to a new cluster.

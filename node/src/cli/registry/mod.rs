@@ -7,12 +7,12 @@ mod format;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
-use sluice_config::{Config, Flags};
-use sluice_raft::{ConsensusError, ExportedRegistry, RaftMember};
+use sluice_config::Config;
+use sluice_raft::{ConsensusError, ExportedRegistry};
 use sluice_types::{Clock, SystemClock};
 
+use crate::cli::admin_port::Failure;
 use crate::cli::exit_status::{EXIT_USAGE, EXIT_VOLUME};
 use crate::cli::recover;
 use crate::cli::terminal::{print_stderr, print_stdout};
@@ -53,51 +53,34 @@ The old cluster must not run any more, because both clusters would serve the sam
 Exit status: 0 if the volume now belongs to a new cluster, 64 if the configuration or the file is \
 invalid, 74 if the volume cannot be used.")]
 pub(crate) struct ImportArgs {
-    /// The configuration file of the node
-    #[arg(long, value_name = "FILE", env = "SLUICE_CONFIG")]
-    pub(crate) config: Option<PathBuf>,
-    /// The directory of the node's volume, instead of cluster.data_dir
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<String>,
+    #[command(flatten)]
+    pub(super) node: recover::NodeArgs,
     /// The exported file; - reads standard input
     file: PathBuf,
 }
 
-impl ImportArgs {
-    /// Returns the configuration values that the arguments replace.
-    pub(crate) fn flags(&self) -> Flags {
-        Flags {
-            data_dir: self.data_dir.clone(),
-            ..Flags::default()
-        }
-    }
-}
-
 /// Exports the sessions of a volume.
-pub(crate) async fn export(args: &ExportArgs, data_dir: Option<&Path>) -> ExitCode {
-    let Some(data_dir) = data_dir else {
-        print_stderr("there is no volume to read: use --data-dir, or set cluster.data_dir");
-        return ExitCode::from(EXIT_USAGE);
+pub(super) async fn export(args: &ExportArgs, data_dir: Option<&Path>) -> Result<(), Failure> {
+    let no_volume = "there is no volume to read: use --data-dir, or set cluster.data_dir";
+    let data_dir = data_dir.ok_or_else(|| Failure::new(EXIT_USAGE, no_volume))?;
+    let failed = |why| {
+        Failure::new(
+            EXIT_VOLUME,
+            format!("the sessions were not exported: {why}"),
+        )
     };
-    match export_to_output(args, data_dir).await {
-        Ok(exported) => {
-            let ended = exported.sessions.iter().filter(|s| s.is_deleting()).count();
-            print_stderr(format_args!(
-                "sessions exported: {}",
-                exported.sessions.len() - ended
-            ));
-            if ended > 0 {
-                print_stderr(format_args!(
-                    "sessions left out, because they were being deleted: {ended}"
-                ));
-            }
-            ExitCode::SUCCESS
-        }
-        Err(why) => {
-            print_stderr(format_args!("the sessions were not exported: {why}"));
-            ExitCode::from(EXIT_VOLUME)
-        }
+    let sessions = export_to_output(args, data_dir)
+        .await
+        .map_err(failed)?
+        .sessions;
+    let ended = sessions.iter().filter(|s| s.is_deleting()).count();
+    print_stderr(format!("sessions exported: {}", sessions.len() - ended));
+    if ended > 0 {
+        print_stderr(format_args!(
+            "sessions left out, because they were being deleted: {ended}"
+        ));
     }
+    Ok(())
 }
 
 async fn export_to_output(args: &ExportArgs, data_dir: &Path) -> Result<ExportedRegistry, String> {
@@ -123,33 +106,19 @@ async fn export_to_output(args: &ExportArgs, data_dir: &Path) -> Result<Exported
 }
 
 /// Creates a new cluster with the sessions of a file.
-pub(crate) async fn import(args: &ImportArgs, config: &Config) -> ExitCode {
-    let (data_dir, address) = match recover::volume_and_address(config) {
-        Ok(place) => place,
-        Err(why) => {
-            print_stderr(why);
-            return ExitCode::from(EXIT_USAGE);
-        }
-    };
-    let registry = match read_file(&args.file) {
-        Ok(registry) => registry,
-        Err(why) => {
-            print_stderr(format_args!(
-                "the sessions were not imported: {}: {why}",
-                args.file.display()
-            ));
-            return ExitCode::from(EXIT_USAGE);
-        }
-    };
-    let member = RaftMember {
-        name: config.cluster.node_name.to_string(),
-        address: address.to_string(),
-    };
-    let RegistryFile { sessions, queues } = registry;
-    match sluice_raft::import(data_dir.to_owned(), member, sessions, queues).await {
-        Ok(imported) => {
-            print_stdout(format_args!(
-                "\
+pub(super) async fn import(args: &ImportArgs, config: &Config) -> Result<(), Failure> {
+    let unusable = |why: String| Failure::new(EXIT_USAGE, why);
+    let (data_dir, member) = recover::volume_and_member(config).map_err(unusable)?;
+    let RegistryFile { sessions, queues } = read_file(&args.file).map_err(|why| {
+        let file = args.file.display();
+        unusable(format!("the sessions were not imported: {file}: {why}"))
+    })?;
+    let address = member.address.clone();
+    let imported = sluice_raft::import(data_dir.to_owned(), member, sessions, queues).await;
+    let imported =
+        imported.map_err(|error| Failure::new(EXIT_VOLUME, import_error_text(&error)))?;
+    print_stdout(format_args!(
+        "\
 This volume now belongs to a new cluster.
 
   cluster     {}
@@ -158,25 +127,22 @@ This volume now belongs to a new cluster.
 Start {} now: it serves these sessions. Then start the other nodes, each with an empty
 cluster.data_dir and with {address} in cluster.peers: they join as new members.
 ",
-                imported.cluster_id, imported.session_count, config.cluster.node_name,
-            ));
-            ExitCode::SUCCESS
-        }
-        Err(ConsensusError::NotEmpty(dir)) => {
-            print_stderr(format_args!(
-                "the sessions were not imported: {} is not empty. An import creates a new cluster, \
-                 which needs an empty volume",
-                dir.display()
-            ));
-            ExitCode::from(EXIT_VOLUME)
-        }
-        Err(error) => {
-            print_stderr(format_args!(
-                "the import failed: {}. Empty the volume before you use it again",
-                recover::error_text(&error)
-            ));
-            ExitCode::from(EXIT_VOLUME)
-        }
+        imported.cluster_id, imported.session_count, config.cluster.node_name,
+    ));
+    Ok(())
+}
+
+fn import_error_text(error: &ConsensusError) -> String {
+    match error {
+        ConsensusError::NotEmpty(dir) => format!(
+            "the sessions were not imported: {} is not empty. An import creates a new cluster, \
+             which needs an empty volume",
+            dir.display()
+        ),
+        _ => format!(
+            "the import failed: {}. Empty the volume before you use it again",
+            recover::error_text(error)
+        ),
     }
 }
 

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use sluice_access::{ApiKey, Explanation, KeyHash, Mode, Rules, section_header};
 use sluice_api::check_ingest_query;
+use sluice_auth::load_rules;
 use sluice_auth::webhook::read_secrets;
-use sluice_auth::{RulesFileError, load_rules};
 use sluice_runtime::telemetry;
 use sluice_types::{
     AdminRight, Clock, GroupId, Principal, PrincipalName, Right, RoleName, SystemClock, Timestamp,
@@ -18,7 +18,8 @@ use sluice_types::{
 };
 use toml::Value;
 
-use crate::cli::exit_status::{EXIT_INTERNAL, EXIT_REFUSED, EXIT_USAGE};
+use crate::cli::exit_status::{EXIT_INTERNAL, EXIT_REFUSED};
+use crate::cli::report_mistake;
 use crate::cli::terminal::{print_stderr, print_stdout};
 
 /// The subcommands of `sluice key`.
@@ -87,10 +88,9 @@ pub(crate) fn run_key(command: &KeyCommand) -> ExitCode {
     let entry = list_entry(&key, args.until.as_deref());
     if !is_accepted(&key, &entry, SystemClock.now()) {
         let until = args.until.as_deref().unwrap_or_default();
-        telemetry::write_plain_text(&format!(
+        return report_mistake(&format!(
             "--until must be a day that has not passed, such as 2027-03-31, not {until}"
         ));
-        return ExitCode::from(EXIT_USAGE);
     }
     print_stderr(format_args!(
         "The API key, which is shown only now:\n\n  {}\n",
@@ -132,12 +132,9 @@ fn principal_lines(name: &PrincipalName, entry: &str, roles: &[RoleName]) -> Str
 }
 
 /// Runs `sluice access`, which checks an access file or explains what a principal may do.
-pub(crate) fn run_access(command: &AccessCommand) -> ExitCode {
+pub(crate) fn run_access(command: &AccessCommand) -> Result<ExitCode, ExitCode> {
     match command {
-        AccessCommand::Check { file } => match load_rules(file, check_ingest_query) {
-            Ok((_, rules)) => check(file, &rules),
-            Err(error) => report_faulty_file(&error),
-        },
+        AccessCommand::Check { file } => Ok(check(file, &load(file)?.1)),
         AccessCommand::Explain(args) => explain(args),
     }
 }
@@ -166,8 +163,7 @@ fn check(file: &Path, rules: &Rules) -> ExitCode {
         print_stderr(format_args!("warning: {warning}"));
     }
     if !mistakes.is_empty() {
-        telemetry::write_plain_text(&mistakes.join("\n"));
-        return ExitCode::from(EXIT_USAGE);
+        return report_mistake(&mistakes.join("\n"));
     }
     let limit = if warnings.is_empty() {
         ""
@@ -180,30 +176,17 @@ fn check(file: &Path, rules: &Rules) -> ExitCode {
 
 /// Checks the access file of a node before the node opens a port.
 pub(crate) fn check_configured_file(file: Option<&Path>) -> Result<(), ExitCode> {
-    match file.map(|file| load_rules(file, check_ingest_query)) {
-        None | Some(Ok(_)) => Ok(()),
-        Some(Err(error)) => Err(report_faulty_file(&error)),
-    }
+    file.map(load).transpose().map(drop)
 }
 
-fn report_faulty_file(error: &RulesFileError) -> ExitCode {
-    let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
-    telemetry::write_plain_text(&format!("{error}{}", cause.unwrap_or_default()));
-    ExitCode::from(EXIT_USAGE)
+/// Returns the text and the rules of an access file, or reports why it cannot be used.
+fn load(file: &Path) -> Result<(String, Rules), ExitCode> {
+    load_rules(file, check_ingest_query).map_err(|error| report_mistake(&error.to_string()))
 }
 
-fn explain(args: &ExplainArgs) -> ExitCode {
-    let rights = match parse_rights(&args.rights) {
-        Ok(rights) => rights,
-        Err(mistake) => {
-            telemetry::write_plain_text(&mistake);
-            return ExitCode::from(EXIT_USAGE);
-        }
-    };
-    let (text, rules) = match load_rules(&args.file, check_ingest_query) {
-        Ok(loaded) => loaded,
-        Err(error) => return report_faulty_file(&error),
-    };
+fn explain(args: &ExplainArgs) -> Result<ExitCode, ExitCode> {
+    let rights = parse_rights(&args.rights).map_err(|mistake| report_mistake(&mistake))?;
+    let (text, rules) = load(&args.file)?;
     let principal = Principal {
         name: args.principal.clone(),
         roles: args.roles.clone(),
@@ -231,7 +214,7 @@ fn explain(args: &ExplainArgs) -> ExitCode {
         let _ = writeln!(responses, "{reason}");
     }
     print_stdout(responses);
-    ExitCode::from(if allows_all { 0 } else { EXIT_REFUSED })
+    Ok(ExitCode::from(if allows_all { 0 } else { EXIT_REFUSED }))
 }
 
 /// Parses pairs such as `read orders`.

@@ -213,7 +213,7 @@ fn run_command(command: CliCommand, env: &Env) -> Result<ExitCode, ExitCode> {
             sluice_kafka::exit_without_cleanup(run_on_runtime(kafka::check(args, &config)))
         }
         CliCommand::Key(command) => access::run_key(&command),
-        CliCommand::Access(command) => access::run_access(&command),
+        CliCommand::Access(command) => access::run_access(&command)?,
     })
 }
 
@@ -279,7 +279,12 @@ fn load_config(path: Option<&Path>, env: &Env, flags: &Flags) -> Result<Config, 
 }
 
 fn report_config_errors(errors: ConfigErrors) -> ExitCode {
-    telemetry::write_plain_text(&format!("the configuration is invalid:\n{errors}"));
+    report_mistake(&format!("the configuration is invalid:\n{errors}"))
+}
+
+/// Reports what is wrong with the arguments or the files of a command, and returns the exit status.
+fn report_mistake(text: &str) -> ExitCode {
+    telemetry::write_plain_text(text);
     ExitCode::from(EXIT_USAGE)
 }
 

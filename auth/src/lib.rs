@@ -40,6 +40,6 @@ pub mod webhook;
 
 pub use control::{AccessControl, AccessMode, NotIdentified, StartError};
 pub use credential::{InvalidCredential, RequestCredentials};
-pub use limits::{ByteCounter, RateLimited, RequestLimits};
+pub use limits::{LimitedCaller, RateLimited, RequestLimits};
 pub use metrics::DecisionMetrics;
 pub use rules_file::{QueryCheck, RulesFileError, load_rules};

@@ -43,14 +43,8 @@ pub struct RequestLimits {
     exceeded: IntCounterVec,
 }
 
-/// A counter of the bytes of a produce request while they arrive.
-pub struct ByteCounter<'a> {
-    /// `None` if the bytes of this caller are not limited.
-    limited: Option<LimitedCaller<'a>>,
-}
-
 /// A caller with a limit that applies to its request.
-struct LimitedCaller<'a> {
+pub struct LimitedCaller<'a> {
     limits: &'a RequestLimits,
     principal: &'a PrincipalName,
     limit: Limit,
@@ -95,14 +89,16 @@ impl RequestLimits {
     }
 
     /// Checks whether the caller may send records. It need not be known how many: a large request
-    /// passes like a small one, and delays the following ones. The returned counter must get the
-    /// bytes.
+    /// passes like a small one, and delays the following ones. If its bytes are limited, the
+    /// result must get them.
     ///
     /// # Errors
     /// As [`count_request`](Self::count_request).
-    pub fn begin_records<'a>(&'a self, caller: &'a Caller) -> Result<ByteCounter<'a>, RateLimited> {
-        let limited = self.check(caller, Limit::Produce, 0)?;
-        Ok(ByteCounter { limited })
+    pub fn begin_records<'a>(
+        &'a self,
+        caller: &'a Caller,
+    ) -> Result<Option<LimitedCaller<'a>>, RateLimited> {
+        self.check(caller, Limit::Produce, 0)
     }
 
     /// Uses some of a limit. Returns `None` if the caller does not have this limit, or if a request
@@ -161,17 +157,13 @@ impl RequestLimits {
     }
 }
 
-impl ByteCounter<'_> {
+impl LimitedCaller<'_> {
     /// Counts bytes of the produce request that have arrived. The request has been accepted, so
     /// they may exceed the limit.
     pub fn add(&self, bytes: usize) {
-        if let Some(limited) = &self.limited {
-            limited.update(|bucket, share, now| bucket.use_more(bytes as u64, share, now));
-        }
+        self.update(|bucket, share, now| bucket.use_more(bytes as u64, share, now));
     }
-}
 
-impl LimitedCaller<'_> {
     fn update<T>(&self, change: impl FnOnce(&mut Bucket, NodeShare, Duration) -> T) -> T {
         let now = self.limits.started_at.elapsed();
         let share = NodeShare {
@@ -316,7 +308,7 @@ mod tests {
     async fn records_above_the_limit_pass_once_and_delay_the_following_ones() {
         let (limits, _) = limits();
         let caller = caller("billing");
-        let counter = limits.begin_records(&caller).unwrap();
+        let counter = limits.begin_records(&caller).unwrap().unwrap();
         for _ in 0..4 {
             counter.add(1_024);
         }
@@ -339,12 +331,13 @@ mod tests {
         assert_eq!(passing(&limits, &caller), 10);
         assert_eq!(exceeded(&metrics), 5.0);
         for _ in 0..3 {
-            limits.begin_records(&caller).unwrap().add(1_024);
+            let limited = limits.begin_records(&caller).unwrap();
+            limited.iter().for_each(|it| it.add(1_024));
         }
         assert_eq!(exceeded(&metrics), 7.0);
         // What would have been refused does not count, so it is not held against later requests.
         advance(Duration::from_secs(1)).await;
-        limits.begin_records(&caller).unwrap().add(1);
+        limits.begin_records(&caller).unwrap().unwrap().add(1);
         assert_eq!(exceeded(&metrics), 7.0);
     }
 

@@ -21,7 +21,7 @@ use super::operation::{
     ActionKind, AuditedAction, AuditedOutcome, AuditedRequest, Counts, Operation,
 };
 use super::output;
-use super::summaries::{IntervalSummary, Summaries};
+use super::summaries::Summaries;
 use crate::StartError;
 
 /// The maximum size of all lines that wait to be written, in bytes. The lines of one summary fit.
@@ -161,13 +161,9 @@ impl AuditLogInner {
 
     /// Writes the requests since the last summary.
     fn write_summary(&self) {
-        let IntervalSummary {
-            since,
-            operations,
-            others,
-        } = self.summaries.lock().take(self.format.clock.now());
-        let since = &timestamp_text(since);
-        for (operation, counts) in &operations {
+        let ended = self.summaries.lock().take(self.format.clock.now());
+        let (since, others) = (&timestamp_text(ended.since), ended.others);
+        for (operation, counts) in &ended.counts {
             self.write(&SummaryLine {
                 since,
                 operation,

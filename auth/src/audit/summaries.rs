@@ -20,23 +20,14 @@ const MAX_SINGLE_REFUSALS: u32 = 1_000;
 /// The totals of the requests since the last summary in the audit log.
 #[derive(Debug)]
 pub(super) struct Summaries {
-    since: Timestamp,
-    counts: HashMap<Operation, Counts>,
+    pub(super) since: Timestamp,
+    pub(super) counts: HashMap<Operation, Counts>,
     name_bytes: usize,
     /// The number of operations in `counts` of each principal, and the size of their names.
     used_by_principal: HashMap<PrincipalName, (usize, usize)>,
     /// The requests for which there was no capacity in `counts`.
-    others: Counts,
-    single_refusals: u32,
-}
-
-/// The aggregated requests of one interval.
-#[derive(Debug, PartialEq)]
-pub(super) struct IntervalSummary {
-    pub(super) since: Timestamp,
-    pub(super) operations: Vec<(Operation, Counts)>,
-    /// The totals of the requests that did not get a summary of their own.
     pub(super) others: Counts,
+    single_refusals: u32,
 }
 
 impl Summaries {
@@ -87,13 +78,8 @@ impl Summaries {
 
     /// Ends the interval at `now`, returns the summary of its requests, and begins the next
     /// interval.
-    pub(super) fn take(&mut self, now: Timestamp) -> IntervalSummary {
-        let ended = std::mem::replace(self, Self::new(now));
-        IntervalSummary {
-            since: ended.since,
-            operations: ended.counts.into_iter().collect(),
-            others: ended.others,
-        }
+    pub(super) fn take(&mut self, now: Timestamp) -> Self {
+        std::mem::replace(self, Self::new(now))
     }
 }
 
@@ -142,18 +128,18 @@ mod tests {
         }
         let ended = summaries.take(Timestamp::from_millis(61_000));
         assert_eq!(ended.since.as_millis(), 1_000);
-        assert_eq!(ended.operations.len(), 4);
+        assert_eq!(ended.counts.len(), 4);
         let joined = Counts {
             requests: 600,
             records: Some(1_200),
             bytes: Some(6_000),
         };
-        assert!(ended.operations.contains(&(read, joined)));
+        assert_eq!(ended.counts[&read], joined);
         assert_eq!(ended.others, Counts::default());
 
         let next = summaries.take(Timestamp::from_millis(121_000));
         assert_eq!(next.since.as_millis(), 61_000);
-        assert!(next.operations.is_empty());
+        assert!(next.counts.is_empty());
     }
 
     #[test]
@@ -169,7 +155,7 @@ mod tests {
             bytes: Some(3),
         };
         let ended = summaries.take(Timestamp::from_millis(1));
-        assert_eq!(ended.operations, [(read, joined)]);
+        assert_eq!(ended.counts, HashMap::from([(read, joined)]));
     }
 
     #[test]
@@ -183,7 +169,7 @@ mod tests {
             }
         }
         let ended = summaries.take(Timestamp::from_millis(1));
-        assert_eq!(ended.operations.len(), MAX_OPERATIONS);
+        assert_eq!(ended.counts.len(), MAX_OPERATIONS);
         assert_eq!(ended.others.requests, 10);
 
         let long_name = "t".repeat(249);
@@ -193,7 +179,7 @@ mod tests {
             summaries.add(read, one_request(Some(1), 1));
         }
         let ended = summaries.take(Timestamp::from_millis(2));
-        assert_eq!(ended.operations.len(), MAX_NAME_BYTES / (255 + 249));
+        assert_eq!(ended.counts.len(), MAX_NAME_BYTES / (255 + 249));
     }
 
     #[test]

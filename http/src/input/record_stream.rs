@@ -77,7 +77,7 @@ impl RecordStream {
                 caller.check(required)?;
                 let limited = request.state().limits.begin_records(&caller);
                 match limited
-                    .map(|counter| counter.add(part.len()))
+                    .map(|limited| limited.iter().for_each(|it| it.add(part.len())))
                     .map_err(Problem::from)
                 {
                     Ok(()) => break,

@@ -439,7 +439,7 @@ impl RequestContext {
         // The entry node has already counted a forwarded request.
         let counter = match self.routed.is_forwarded() {
             true => None,
-            false => Some(self.state.limits.begin_records(self.routed.caller())?),
+            false => self.state.limits.begin_records(self.routed.caller())?,
         };
         let payload = self.http.take_payload();
         let budget = self.state.guarded.produce_budget();

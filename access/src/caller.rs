@@ -410,20 +410,16 @@ pub fn needed_rights<'a>(spec: &'a SessionSpec, mode: &'a AssignmentMode) -> Req
     match mode {
         AssignmentMode::Subscribed => subscribe_rights(spec),
         AssignmentMode::Assigned { partitions, .. } => RequiredRights {
-            read: partitions.topics().keys().collect(),
-            filter: Some(&spec.options.filter),
             group: Some(&spec.group_id),
-            ..RequiredRights::default()
+            ..RequiredRights::reading(partitions.topics().keys(), &spec.options.filter)
         },
     }
 }
 
-fn subscribe_rights(spec: &SessionSpec) -> RequiredRights<'_> {
+pub fn subscribe_rights(spec: &SessionSpec) -> RequiredRights<'_> {
     RequiredRights {
-        read: spec.topics.iter().collect(),
-        filter: Some(&spec.options.filter),
         group: Some(&spec.group_id),
-        ..RequiredRights::default()
+        ..RequiredRights::reading(&spec.topics, &spec.options.filter)
     }
 }
 

@@ -36,7 +36,9 @@ mod ticket;
 mod token;
 
 pub use bucket::{Bucket, NodeShare};
-pub use caller::{AccessDenied, Caller, IdentifiedSender, SessionAccessError, needed_rights};
+pub use caller::{
+    AccessDenied, Caller, IdentifiedSender, SessionAccessError, needed_rights, subscribe_rights,
+};
 pub use certificate::{CertificateNames, InvalidMeshHeader, RemoteEnd, der_values};
 pub use credential::CredentialKind;
 pub use decisions::{DecisionSubject, Decisions};

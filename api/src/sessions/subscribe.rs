@@ -1,5 +1,6 @@
 //! Creates a session, or finds the existing one with the same id.
 
+use sluice_access::subscribe_rights;
 use sluice_actors::ResumeFrom;
 use sluice_cluster::ownership::{Error, SubscribeResult};
 use sluice_kafka::Cursor;
@@ -306,12 +307,7 @@ impl Input for Subscribe {
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
-        RequiredRights {
-            read: self.spec.topics.iter().collect(),
-            filter: Some(&self.spec.options.filter),
-            group: Some(&self.spec.group_id),
-            ..RequiredRights::default()
-        }
+        subscribe_rights(&self.spec)
     }
 }
 

@@ -48,11 +48,7 @@ impl RequestContext {
         topic: &TopicName,
         filter: &ReadFilter,
     ) -> Result<&TopicTail, Problem> {
-        let required = RequiredRights {
-            read: vec![topic],
-            filter: Some(filter),
-            ..RequiredRights::default()
-        };
+        let required = RequiredRights::reading([topic], filter);
         let allowed = self.state().guarded.topic_tail(self.caller(), &required);
         allowed.ok_or_else(topic_left_out)
     }

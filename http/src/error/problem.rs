@@ -52,12 +52,17 @@ impl Problem {
 
     /// Creates the error for a fault in Sluice. The cause goes only to the log.
     pub fn internal(cause: impl Into<String>) -> Self {
-        let mut problem = Self::new(
+        Self::new(
             Code::Internal,
             "This is an internal error of Sluice; its log has the cause under the request id.",
-        );
-        problem.cause = Some(cause.into());
-        problem
+        )
+        .with_cause(cause.into())
+    }
+
+    /// Adds the cause, which only the log gets.
+    fn with_cause(mut self, cause: String) -> Self {
+        self.cause = Some(cause);
+        self
     }
 
     /// Returns the response's JSON document.
@@ -308,22 +313,16 @@ impl From<sluice_kafka::Error> for Problem {
             .with("kafka_user", user.as_str()),
             Error::TooManyKafkaClients { limit } => Self::from(Limit::KafkaClients).with("limit", limit),
             Error::SchemaRegistryNotConfigured => schema_registry_not_configured(),
-            Error::SchemaRegistryUnavailable(reason) => {
-                let mut problem = Self::new(
-                    Code::SchemaRegistryUnavailable,
-                    "The schema registry, which this request needs, cannot be reached or responds with an error; try again.",
-                );
-                problem.cause = Some(reason);
-                problem
-            }
-            Error::KafkaUnavailable(reason) => {
-                let mut problem = Self::new(
-                    Code::KafkaUnavailable,
-                    "Kafka cannot be reached; try again.",
-                );
-                problem.cause = Some(reason);
-                problem
-            }
+            Error::SchemaRegistryUnavailable(reason) => Self::new(
+                Code::SchemaRegistryUnavailable,
+                "The schema registry, which this request needs, cannot be reached or responds with an error; try again.",
+            )
+            .with_cause(reason),
+            Error::KafkaUnavailable(reason) => Self::new(
+                Code::KafkaUnavailable,
+                "Kafka cannot be reached; try again.",
+            )
+            .with_cause(reason),
             Error::PartitionUnavailable { partition, kafka_error } => Self::new(
                 Code::PartitionUnavailable,
                 format!("Kafka responds with an error when {partition} is read: {kafka_error}. No record was skipped; try again."),
@@ -575,32 +574,31 @@ impl From<sluice_queues::Error> for Problem {
             Error::UnusableLog(_) => {
                 Self::new(Code::DeliveryLogUnusable, to_sentence(&error.to_string()))
             }
-            Error::MessageNotFound(reason) => invalid_fields(vec![FieldError {
-                field: "offset".to_owned(),
-                message: format!("must be that of a message of the queue, but {reason}"),
-            }]),
+            Error::MessageNotFound(reason) => invalid_field(
+                "offset",
+                format!("must be that of a message of the queue, but {reason}"),
+            ),
             Error::ConsumerGroupExists(group) => Self::new(
                 Code::ConsumerGroupExists,
                 format!(
                     "Kafka already has a consumer group with the name {group}, and a queue needs a name of its own: choose another one, or delete that group."
                 ),
             ),
-            Error::CompactedTopic(topic) => invalid_dead_letter_topic(format!(
-                "is {topic}, which is compacted: Kafka would delete dead letters that have the same key, so choose another topic, or set its cleanup.policy to delete"
-            )),
-            Error::InvalidDeadLetterTopic { topic, reason } => invalid_dead_letter_topic(format!(
-                "is {topic}, which Kafka refuses to create, so choose another topic: {reason}"
-            )),
+            Error::CompactedTopic(topic) => invalid_field(
+                "dead_letter_topic",
+                format!(
+                    "is {topic}, which is compacted: Kafka would delete dead letters that have the same key, so choose another topic, or set its cleanup.policy to delete"
+                ),
+            ),
+            Error::InvalidDeadLetterTopic { topic, reason } => invalid_field(
+                "dead_letter_topic",
+                format!(
+                    "is {topic}, which Kafka refuses to create, so choose another topic: {reason}"
+                ),
+            ),
             Error::DeadLetterNotFound(reason) => {
                 Self::new(Code::DeadLetterNotFound, to_sentence(&reason))
             }
         }
     }
-}
-
-fn invalid_dead_letter_topic(message: String) -> Problem {
-    invalid_fields(vec![FieldError {
-        field: "dead_letter_topic".to_owned(),
-        message,
-    }])
 }

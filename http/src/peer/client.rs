@@ -46,7 +46,7 @@ const SILENT_DURATION: Duration = Duration::from_secs(30);
 
 /// A client that forwards requests to other nodes. Use it on the worker threads of the HTTP server:
 /// each of them has its own connections.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct PeerClient {
     http: reqwest::Client,
     pub(super) connector: PeerConnector,

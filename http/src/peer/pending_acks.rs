@@ -16,23 +16,17 @@ struct PendingAck {
 }
 
 /// The responses for which a delivery acknowledgement is pending. Clones share them.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct PendingAcks {
     responses: TimerTable<PendingAck>,
     /// The node through which the responses go that are added with this clone.
     entry_node: Option<NodeName>,
 }
 
-impl Default for PendingAcks {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl PendingAcks {
     /// Creates an empty table of responses that wait for a delivery acknowledgement. Call this
     /// within a tokio runtime.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             responses: TimerTable::new(ACK_TIMEOUT, |_, _| AfterTimeout::Remove),
             entry_node: None,

@@ -2,9 +2,9 @@
 //! duration.
 
 use std::collections::HashMap;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, mem};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
@@ -134,12 +134,6 @@ impl<T: Send + 'static> TimerTable<T> {
 impl<T> Clone for TimerTable<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
-    }
-}
-
-impl<T> fmt::Debug for TimerTable<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TimerTable").finish_non_exhaustive()
     }
 }
 

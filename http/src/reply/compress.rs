@@ -23,9 +23,6 @@ pub(crate) async fn compress(
     encoding: ContentEncoding,
     principal: Option<&PrincipalName>,
 ) -> Option<Bytes> {
-    if encoding == ContentEncoding::Identity || body.len() <= MAX_UNCOMPRESSED_BYTES {
-        return None;
-    }
     let compressed = if body.len() <= MAX_INLINE_BYTES {
         encode(body, encoding)
     } else {

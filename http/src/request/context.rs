@@ -129,11 +129,6 @@ impl RequestContext {
         }
     }
 
-    /// Returns the object that collects details of the request for the logs.
-    pub(crate) fn details(&self) -> &RequestDetails {
-        &self.details
-    }
-
     /// Returns the caller and the time limits of the request, for a typed call.
     pub fn call(&self) -> Call<'_> {
         let traceparent = self.http.headers().get(TRACEPARENT);

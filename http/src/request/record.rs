@@ -88,7 +88,7 @@ impl RequestContext {
             return;
         }
         let session = self.consumer_id();
-        self.details().add(|details| {
+        self.details.add(|details| {
             // A line has a limited number of topics, and must name the one for dead letters.
             details.topics = required
                 .write
@@ -112,19 +112,19 @@ impl RequestContext {
 
     /// Notes for the audit log that the request is about the dead letter at this position.
     pub fn note_dead_letter(&self, letter: (Partition, Offset)) {
-        self.details()
+        self.details
             .add(|details| details.dead_letter = Some(letter));
     }
 
     /// Notes for the audit log where a queue is to push, and with which secret.
     pub fn note_push(&self, push: &sluice_types::PushSpec) {
         let target = || serde_json::json!({"url": push.url, "secret": push.secret});
-        self.details().add(|details| details.push = Some(target()));
+        self.details.add(|details| details.push = Some(target()));
     }
 
     /// Notes for the audit log where the request moves a group. A later call replaces it.
     pub fn note_moves(&self, moves: impl FnOnce() -> serde_json::Value) {
-        self.details().add(|details| details.moves = Some(moves()));
+        self.details.add(|details| details.moves = Some(moves()));
     }
 
     /// Describes the end of the stream that this request opens, for the audit log.
@@ -133,7 +133,7 @@ impl RequestContext {
         let copy = |known: &mut KnownDetails| {
             (topics, group) = (known.topics.clone(), known.group.clone())
         };
-        self.details().add(copy);
+        self.details.add(copy);
         Operation {
             principal: caller.principal().map(|principal| principal.name.clone()),
             credential: caller.credential(),

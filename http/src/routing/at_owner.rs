@@ -186,7 +186,7 @@ pub(super) fn conclude(
     match &routed.served_by {
         Some(ServedBy::ThisNode) => count_response(request, path, code.map_or(Ok(records), Err)),
         Some(ServedBy::OtherNode(node)) => {
-            let details = request.details();
+            let details = &request.details;
             details.add(|details| details.served_by = Some(node.clone()));
         }
         None => {}

@@ -31,21 +31,16 @@ impl Acceptor {
     /// Creates the acceptor of a port, which uses TLS if it has `credentials`.
     pub(super) fn new(
         credentials: Option<CurrentCredentials>,
+        accepts_plain: bool,
         handshake_timeout: Duration,
         metrics: PortMetrics,
     ) -> Self {
         Self {
             credentials,
-            accepts_plain: false,
+            accepts_plain,
             handshake_timeout,
             metrics,
         }
-    }
-
-    /// Sets whether connections without TLS are accepted too.
-    pub(super) fn accept_plain(mut self, accepts_plain: bool) -> Self {
-        self.accepts_plain = accepts_plain;
-        self
     }
 
     /// Returns the scheme of this port's URLs.

@@ -66,16 +66,22 @@ impl PortSecurity {
         let client = watch(&settings.client, "client", "client_certificates")?;
         let admin = watch(&settings.admin, "admin", "admin_certificates")?;
         let cluster = watch(&settings.cluster, "peer", "peer_certificates")?;
-        let acceptor =
-            |credentials, name| Acceptor::new(credentials, http.header_timeout, metrics.port(name));
+        let acceptor = |credentials, name, accepts_plain| {
+            Acceptor::new(
+                credentials,
+                accepts_plain,
+                http.header_timeout,
+                metrics.port(name),
+            )
+        };
         let migration = settings.cluster_migration;
         let for_peers = cluster
             .clone()
             .filter(|_| migration != Some(TlsMigration::Accept));
         Ok(Self {
-            client: acceptor(client, "client"),
-            admin: acceptor(admin, "admin"),
-            cluster: acceptor(cluster, "peer").accept_plain(migration.is_some()),
+            client: acceptor(client, "client", false),
+            admin: acceptor(admin, "admin", false),
+            cluster: acceptor(cluster, "peer", migration.is_some()),
             peers: for_peers.map_or_else(|| Ok(PeerConnector::plain()), PeerConnector::with_tls)?,
         })
     }

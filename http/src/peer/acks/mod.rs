@@ -312,15 +312,9 @@ impl Drop for PiggybackedAcks<'_> {
     }
 }
 
-impl fmt::Debug for AckSender {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AckSender").finish_non_exhaustive()
-    }
-}
-
 /// Tracks the responses of other nodes that clients are still receiving. At intervals, their owners
 /// get reports about the progress. Clones share the responses.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(in crate::peer) struct ResponsesInProgress {
     acks: AckSender,
     owners: TimerTable<Owner>,

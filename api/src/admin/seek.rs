@@ -22,8 +22,8 @@ const MAX_AUDITED: usize = 100;
 
 choice! {
     /// `moved`: Kafka has the new offset. `outdated`: the group is not at the request's `from`, and was
-    /// left there. `not_moved`: nothing has changed. `unknown`: the partition may have moved; check
-    /// the group's offset before you send the request again.
+    /// left there. `not_moved`: nothing has changed. `unknown`: the partition may have moved, or a
+    /// late commit may undo its move; check the group's offset before you send the request again.
     ApiMoveResult(MoveResult) as "MoveResult" {
         Moved = "moved", Outdated = "outdated", NotMoved = "not_moved", Unknown = "unknown",
     }

@@ -144,7 +144,6 @@ impl SessionActor {
         // applied, even if librdkafka has joined the group again by itself.
         let pending_handover = metadata.pending_handover.clone();
         let source = assignment_source(self.mode());
-
         let offset_reset = self.open_request.spec.auto_offset_reset;
         let is_first = confirmed_id.is_none();
         let is_fresh = is_first && !self.open_request.is_takeover;

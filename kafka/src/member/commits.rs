@@ -10,7 +10,6 @@
 //! skip the records before this offset. So a member ignores commits with another topic id.
 
 use std::fmt;
-
 use std::time::Duration;
 
 use futures::FutureExt;

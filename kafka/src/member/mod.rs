@@ -47,7 +47,6 @@ pub use assignment::AssignmentSource;
 pub use commits::{CommitAttempts, CommitDecision, CommitKind, CommitOutcome, CommitResult};
 pub use connection::{GroupConnection, ManualCommits, leave_group};
 pub use cursor::{Cursor, initial_cursor};
-
 pub use fetch_buffer::{DrainControl, FetchSummary};
 pub use group_member::{
     AssignmentStatus, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,

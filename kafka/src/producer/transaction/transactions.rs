@@ -89,7 +89,6 @@ impl Transactions {
         Ok(Self(Arc::new(TransactionsInner {
             producers: producers.clone(),
             prefix: prefix.to_owned(),
-
             pools: Mutex::default(),
             shares: Permits::per_key(POOL_SIZE / 2),
             used_ids: watch::Sender::default(),

@@ -59,7 +59,6 @@ const DIALECT: Dialect = Dialect {
         state.config.rest_proxy.default_api
             || input::accepted_type(headers).is_some_and(|it| it != JSON)
     },
-    ..Dialect::SLUICE
 };
 
 pub(crate) static V2: ApiDefinition = ApiDefinition {

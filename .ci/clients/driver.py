@@ -143,6 +143,8 @@ def run() -> None:
                     raise RuntimeError("a bad batch")
         case "transform":
             client.transform(name, handle, **options)
+        case "hidden_generator":
+            client.work(name, lambda message: (each for each in [message]), **options)
         case "work":
             client.work(name, handle, **options)
         case "cancel":
@@ -201,6 +203,8 @@ async def run_async() -> None:
                         raise RuntimeError("a bad batch")
             case "transform":
                 await client.transform(name, handle, **options)
+            case "hidden_generator":
+                await client.work(name, lambda message: (each for each in [message]), **options)
             case "work":
                 await client.work(name, handle, **options)
             case "cancel":

@@ -83,14 +83,11 @@ try {
   if (call === "consume") await client.consume(name, handle, options);
   else if (call === "records" || call === "stream")
     for await (const record of client[call](name, options)) await handle(record);
-  if (call === "generator")
-    await client.consume(
-      name,
-      function* (record) {
-        yield record;
-      },
-      options,
-    );
+  function* generate(record: unknown) {
+    yield record;
+  }
+  if (call === "generator") await client.consume(name, generate, options);
+  if (call === "hidden_generator") await client.work(name, (message) => generate(message), options);
   if (call === "batches") {
     for await (const batch of client.batches(name, options)) {
       show(batch);

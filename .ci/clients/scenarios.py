@@ -256,6 +256,15 @@ def key_order(stage):
     stage.expect("another order", refused, [{"code": "queue_exists"}])
 
 
+def hidden_generator(stage):
+    topic = stage.write(jobs([0]))
+    [result] = stage.call("hidden_generator", topic, topics=[topic]).finish()
+    stage.expect("the error", result["mistake"], "the handler must not be a generator")
+    program = stage.call("work", topic)
+    program.wait("the job comes again", lambda: numbers(program.lines()) == [0])
+    program.stop(signal.SIGINT)
+
+
 def without_server(stage):
     def call(name, **options):
         command = stage.driver(stage.unused_url, name, "a", options)
@@ -432,5 +441,6 @@ ALL = [
     bad_record,
     stream,
     exactly_once,
+    hidden_generator,
     without_server,
 ]

@@ -14,6 +14,7 @@ from ._stop import SIGNALS, Stop
 from ._stream import Stream
 from ._transformer import Transformer
 from ._types import (
+    GENERATOR_HANDLER,
     Cancelled,
     ConsumeOptions,
     Message,
@@ -28,6 +29,7 @@ from ._types import (
     Written,
     check_handler,
     encode_all,
+    is_generator,
     refuse_generator,
 )
 from ._worker import Worker
@@ -168,9 +170,12 @@ class AsyncClient:
         async with self._open(Transformer, topics, group, options, output, dead_letter_topic) as session:
             while (records := await session.poll()) is not None:
                 for record in session.inputs(records):
+                    result = None
                     with session.handling() as set_output:
                         result = handler(record)
                         set_output(await result if inspect.isawaitable(result) else result)
+                    if inspect.isasyncgen(result):
+                        raise TypeError(GENERATOR_HANDLER)
                 await session.write_and_commit()
 
     async def work(self, queue: str, handler: Callable[[Message], object], **options: Unpack[WorkOptions]) -> None:
@@ -181,17 +186,25 @@ class AsyncClient:
         whose value does not have `value_format` becomes a dead letter without a call.
         """
         check_handler(handler)
+        # Raised when the other jobs are finished.
+        mistakes: list[TypeError] = []
 
         async def attempt(message: Message) -> Exception | None:
             try:
                 if inspect.isawaitable(result := handler(message)):
                     await result
+                if is_generator(result):
+                    mistakes.append(TypeError(GENERATOR_HANDLER))
+                    worker.stop.set()
+                    return mistakes[-1]
             except Exception as error:  # noqa: BLE001 (the worker logs it)
                 return error
             return None
 
         async with self._open(Worker, queue, options) as worker:
             await worker.run(attempt)
+        if mistakes:
+            raise mistakes[0]
 
     async def cancel(self, queue: str, topic: str, written: Written) -> Cancelled:
         """Cancels a message that `produce` has written. After a lost response, `cancelled` can be `finished`."""

@@ -14,6 +14,7 @@ from ._async_client import DEFAULT_TIMEOUT_MS, DEFAULT_URL, AsyncClient, Member
 from ._session import Session
 from ._transformer import Transformer
 from ._types import (
+    GENERATOR_HANDLER,
     Cancelled,
     ConsumeOptions,
     Message,
@@ -28,6 +29,7 @@ from ._types import (
     Written,
     check_handler,
     encode_all,
+    is_generator,
     refuse_generator,
 )
 from ._worker import Worker
@@ -38,7 +40,7 @@ ASYNC_HANDLER = "an async handler needs AsyncClient"
 
 def refuse_awaitable(result: object) -> None:
     """This mistake is not the fault of a record."""
-    if inspect.isawaitable(result):
+    if inspect.isawaitable(result) or inspect.isasyncgen(result):
         raise TypeError(ASYNC_HANDLER)
 
 
@@ -182,8 +184,9 @@ class Client:
             if not outcome.set_running_or_notify_cancel():
                 return
             try:
-                if inspect.isawaitable(handler(message)):
-                    exits.append(TypeError(ASYNC_HANDLER))
+                result = handler(message)
+                if inspect.isawaitable(result) or is_generator(result):
+                    exits.append(TypeError(GENERATOR_HANDLER if is_generator(result) else ASYNC_HANDLER))
                     raise exits[-1]
             except BaseException as error:  # noqa: BLE001 (the worker logs it)
                 if not isinstance(error, Exception):

@@ -210,10 +210,13 @@ RANGES = {
 }
 
 
+GENERATOR_HANDLER = "the handler must not be a generator"
+
+
 def check_handler(handler: Callable[..., object], may_yield: bool = False) -> None:
     """Raises `TypeError` for mistakes that would blame a good record, or commit it unprocessed."""
     if inspect.isasyncgenfunction(handler) or (inspect.isgeneratorfunction(handler) and not may_yield):
-        raise TypeError("the handler must not be a generator")
+        raise TypeError(GENERATOR_HANDLER)
     try:
         inspect.signature(handler, follow_wrapped=False).bind(None)
     except TypeError as error:
@@ -222,10 +225,14 @@ def check_handler(handler: Callable[..., object], may_yield: bool = False) -> No
         pass  # Some built-in functions have no signature.
 
 
-def refuse_generator(result: object) -> None:
+def is_generator(result: object) -> bool:
     """Finds a generator that a wrapper has hidden from `check_handler`."""
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise TypeError("the handler must not be a generator")
+    return inspect.isgenerator(result) or inspect.isasyncgen(result)
+
+
+def refuse_generator(result: object) -> None:
+    if is_generator(result):
+        raise TypeError(GENERATOR_HANDLER)
 
 
 def check_range(name: str, value: object) -> None:

@@ -1,3 +1,4 @@
+import { GENERATOR_HANDLER } from "./errors.js";
 import { Http } from "./http.js";
 import * as rules from "./options.js";
 import { Producer } from "./producer.js";
@@ -207,6 +208,5 @@ export class Client {
 /** Throws for mistakes that would blame a good record, or commit it unprocessed. */
 function checkHandler(handler: unknown): void {
   if (typeof handler !== "function") throw new TypeError("the second argument must be the handler, a function");
-  if (handler.constructor.name.endsWith("GeneratorFunction"))
-    throw new TypeError("the handler must not be a generator");
+  if (handler.constructor.name.endsWith("GeneratorFunction")) throw new TypeError(GENERATOR_HANDLER);
 }

@@ -84,3 +84,10 @@ export function mayBeWritten({ code, status = 0 }: SluiceError): boolean {
 export function hasCode(error: unknown, code: string): boolean {
   return error instanceof SluiceError && error.code === code;
 }
+
+export const GENERATOR_HANDLER = "the handler must not be a generator";
+
+/** Finds a generator that a wrapper around the handler has hidden. */
+export function isGenerator(result: unknown): boolean {
+  return Object.prototype.toString.call(result).endsWith("Generator]");
+}

@@ -1,4 +1,4 @@
-import { hasCode, RecordError, SluiceError } from "./errors.js";
+import { GENERATOR_HANDLER, hasCode, isGenerator, RecordError, SluiceError } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http, pollWait, type Request, randomHex } from "./http.js";
 import { decode, nameOf, type Place, placeOf } from "./records.js";
 import { nodeProcess, type Stop } from "./stop.js";
@@ -83,7 +83,7 @@ export class Session {
         this.failedAt = place;
         throw new RecordError(place, cause);
       }
-      if (/Generator$/.test(result?.[Symbol.toStringTag])) throw new TypeError("the handler must not be a generator");
+      if (isGenerator(result)) throw new TypeError(GENERATOR_HANDLER);
     }
   }
 

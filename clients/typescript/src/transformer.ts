@@ -1,10 +1,10 @@
-import { hasCode, RecordError, Reject, SluiceError } from "./errors.js";
+import { GENERATOR_HANDLER, hasCode, isGenerator, RecordError, Reject, SluiceError } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http } from "./http.js";
 import { asReason, encodeAll, nameOf, type Place, placeOf } from "./records.js";
 import { Session } from "./session.js";
 import type { Stop } from "./stop.js";
 import { follow } from "./stream.js";
-import type { KafkaRecord, Output, TransformOptions } from "./types.js";
+import type { Json, KafkaRecord, Output, TransformOptions } from "./types.js";
 
 /** The work for one transaction. A transaction commits a whole poll, so slow work needs small polls. */
 const TRANSACTION_WORK_MS = 2_000;
@@ -67,10 +67,13 @@ export class Transformer extends Session {
       if (this.failure && nameOf(this.failure.place) === nameOf(record)) return [...results, this.failure];
       const result: Result = { place: placeOf(record), output: [] };
       results.push(result);
+      let output: Json;
       try {
+        output = await handler(record);
         // A copy, so that a value that is not JSON fails here, and not in the request for the whole poll.
-        result.output = JSON.parse(JSON.stringify(encodeAll(await handler(record))));
+        result.output = JSON.parse(JSON.stringify(encodeAll(output)));
       } catch (cause) {
+        if (isGenerator(output)) throw new TypeError(GENERATOR_HANDLER);
         result.error = new RecordError(result.place, cause);
         if (!this.deadLetterTopic) return results;
       }

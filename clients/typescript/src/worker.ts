@@ -1,6 +1,6 @@
 /** A worker of a queue. It receives only messages whose work can begin at once. */
 
-import { Reject, SluiceError } from "./errors.js";
+import { GENERATOR_HANDLER, isGenerator, Reject, SluiceError } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http, pollWait } from "./http.js";
 import { asReason, decode, nameOf } from "./records.js";
 import type { Stop } from "./stop.js";
@@ -42,8 +42,10 @@ export async function work(
         http.log(`${nameOf(held)} becomes a dead letter: ${held.value_error}`);
         throw new Reject(held.value_error);
       }
-      await handler({ ...decode(held, options), delivery_count: held.delivery_count });
-      return ["ack", {}];
+      const result = await handler({ ...decode(held, options), delivery_count: held.delivery_count });
+      if (!isGenerator(result)) return ["ack", {}];
+      fail(new TypeError(GENERATOR_HANDLER));
+      return ["release", {}];
     } catch (error) {
       if (error instanceof Reject) return ["reject", { reason: asReason(error.message) }];
       http.log(`the handler has failed for ${nameOf(held)}`, error);

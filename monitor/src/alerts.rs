@@ -179,7 +179,7 @@ impl Monitor {
         let mut rules = self.node_rules.lock();
         let mut found = rules.apply(&metrics, &name, &nodes, Instant::now(), now);
         let peers = self.peer_count.load(Ordering::Relaxed);
-        found.extend(rules.of_peers(&metrics, peers, Instant::now()));
+        found.extend(rules.of_peers(&metrics, &nodes, peers, Instant::now()));
         drop(rules);
         found.extend(of_volume);
         self.find_crash_loops();

@@ -163,13 +163,16 @@ impl NodeRules {
     pub(crate) fn of_peers(
         &mut self,
         metrics: &Metrics,
+        nodes: &[Node],
         peers: usize,
         now: Instant,
     ) -> Option<Alert> {
         let count = metrics.sum_where("sluice_cluster_nodes", "state", |it| it != "left");
         let since = self.lacks_nodes_since.unwrap_or(now);
         self.lacks_nodes_since = (1..peers).contains(&(count as usize)).then_some(since);
-        let detail = format!("The cluster has {count} of the {peers} nodes in cluster.peers.");
+        let running = nodes.iter().filter(|it| it.state != NodeState::Dead);
+        let running = Vec::from_iter(running.map(|it| it.id.name.as_str())).join(", ");
+        let detail = format!("Of the {peers} nodes in cluster.peers, only these run: {running}.");
         (now - self.lacks_nodes_since? >= MINUTE).then(|| warning("nodes_missing", detail))
     }
 
@@ -394,7 +397,7 @@ mod tests {
         let (mut rules, start) = (NodeRules::default(), Instant::now());
         let found = [(3, 0), (3, 1), (2, 2), (3, 3)].map(|(peers, minute)| {
             rules
-                .of_peers(&nodes, peers, start + MINUTE * minute)
+                .of_peers(&nodes, &[], peers, start + MINUTE * minute)
                 .is_some()
         });
         assert_eq!(found, [false, true, false, false]);

@@ -94,7 +94,7 @@ struct PreviewQuery {
     to: Option<Destination>,
     /// An offset within the log of each partition
     offset: Option<OffsetInQuery>,
-    /// Whether the group need not exist; by default `false`
+    /// Whether the group may be new, or new to the topic; by default `false`
     create: Option<Flag>,
 }
 
@@ -155,27 +155,47 @@ impl Input for Preview {
     }
 }
 
-/// Refuses a group that neither Kafka nor the monitor knows. A commit would create it.
-async fn require_group(request: &RequestContext, group: &GroupId) -> Result<(), Problem> {
-    if request.state().monitor.recent_groups().contains_key(group) {
-        return Ok(());
-    }
-    match request.admin().describe_groups(vec![group.clone()]).await {
-        Ok(groups) if !groups.is_empty() => Ok(()),
-        Ok(_) | Err(Error::Unsupported(_)) => {
-            let detail = format!(
-                "There is no consumer group {group}. To give a new group its first offsets, set create."
-            );
-            Err(Problem::new(Code::GroupNotFound, detail))
+/// Refuses a group that neither Kafka nor the monitor knows, or an empty one that has committed only
+/// in other topics. A commit would create it, or add the topics to it.
+async fn require_group(
+    request: &RequestContext,
+    group: &GroupId,
+    topics: impl IntoIterator<Item = &TopicName>,
+) -> Result<(), Problem> {
+    let (admin, recent) = (request.admin(), request.state().monitor.recent_groups());
+    let is_unknown = |topic: &&_| {
+        !recent
+            .get(group)
+            .is_some_and(|it| it.topics.contains(*topic))
+    };
+    let mut unknown = Vec::from_iter(topics.into_iter().filter(is_unknown));
+    if !unknown.is_empty() {
+        match admin.describe_groups(vec![group.clone()]).await {
+            Ok(found) if found.iter().any(|it| !it.members.is_empty()) => return Ok(()),
+            Ok(found) if !found.is_empty() => {
+                let committed = admin.committed(group.clone(), None).await?.partitions();
+                let read = committed.topics();
+                unknown.retain(|topic| !read.is_empty() && !read.contains_key(*topic));
+            }
+            Ok(_) | Err(Error::Unsupported(_)) => {}
+            Err(error) => return Err(error.into()),
         }
-        Err(error) => Err(error.into()),
     }
+    let Some(topic) = unknown.first() else {
+        return Ok(());
+    };
+    // A topic that does not exist has its own error.
+    group_move::partitions_of(&admin, topic).await?;
+    let detail = format!(
+        "No consumer group {group} has read {topic}. To give it its first offsets there, set create."
+    );
+    Err(Problem::new(Code::GroupNotFound, detail))
 }
 
 async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Problem> {
     let (Preview(group, query, target), admin) = (input, request.admin());
     if !query.create.is_some_and(|it| it.0) {
-        require_group(request, &group).await?;
+        require_group(request, &group, [&query.topic.0]).await?;
     }
     let topic = query.topic.0;
     let partitions = match query.partition {
@@ -245,7 +265,7 @@ struct GroupSeekRequest {
     /// These partitions of `offsets` are moved only if the group is at this offset.
     #[schema(value_type = Option<ApiOffsets>)]
     from: Option<ByPartition<ApiOffset>>,
-    /// Whether the group is created if it does not exist; by default `false`.
+    /// Whether the group may be new, or new to a topic; by default `false`.
     create: Option<bool>,
 }
 
@@ -302,7 +322,7 @@ impl Input for GroupSeek {
 
 async fn seek(request: &RequestContext, input: GroupSeek) -> Result<Reply, Problem> {
     if !input.may_create {
-        require_group(request, &input.group).await?;
+        require_group(request, &input.group, input.targets.topics().keys()).await?;
     }
     let audit = |results: &MoveResults| {
         let audited = moves(results, &input.targets).take(MAX_AUDITED);

@@ -335,7 +335,7 @@ codes! {
 
     "The consumer group" {
         GroupNotFound = "group_not_found", 404, "No such group", Client, Refused {
-            cause: "The group to move does not exist.",
+            cause: "The group to move does not exist, or has not read the topic.",
             action: "Correct the name, or set `create`.",
         }
         GroupHasMembers = "group_has_members", 409, "The group has members", Client, Refused {

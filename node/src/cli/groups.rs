@@ -40,7 +40,7 @@ struct MoveArgs {
     /// The next offset to read in that partition
     #[arg(long, conflicts_with = "to", requires = "partition")]
     offset: Option<u64>,
-    /// Creates the group if it does not exist
+    /// Allows a new group, or a topic that is new to it
     #[arg(long)]
     create: bool,
     /// Does not ask

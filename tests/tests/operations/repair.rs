@@ -141,6 +141,9 @@ async fn a_move_creates_a_group_only_on_request() {
     body["create"] = json!(true);
     group.seek(body).await.expect(200);
     assert_eq!(group.move_to(Some(5), 6).await, "moved");
+    let mistyped = json!({"offsets": {topic(1).await: {"0": 0}}});
+    let refused = group.seek(mistyped).await;
+    refused.expect_problem(404, "group_not_found");
 }
 
 #[tokio::test]

@@ -88,7 +88,7 @@ pub(crate) struct Endpoint {
     pub(crate) client: Client,
     /// Whether the next request closes its connection. The pool gives it the one that has just failed,
     /// which a balancer of connections would keep at a broken replica.
-    pub(crate) closes_next: AtomicBool,
+    pub(crate) closes_next: Arc<AtomicBool>,
     pub(crate) encoder: RecordEncoder,
     pub(crate) clock: Arc<dyn Clock>,
     /// The budget for connections and converted values. The queue counts the messages.

@@ -226,7 +226,8 @@ impl<P: Peers + Clone> Pusher<P> {
         };
         let principal = caller.sharing_principal();
         Ok(Endpoint {
-            closes_next: false.into(),
+            closes_next: (self.endpoint.as_ref())
+                .map_or_else(|_| Arc::default(), |last| Arc::clone(&last.closes_next)),
             push: push.clone(),
             target,
             client,

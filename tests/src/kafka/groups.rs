@@ -1,11 +1,14 @@
 //! Reads and changes consumer groups in Kafka.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rdkafka::TopicPartitionList;
-use rdkafka::consumer::{CommitMode, Consumer};
-use rdkafka::groups::{GroupInfo, GroupMemberInfo};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::groups::{GroupInfo, GroupList, GroupMemberInfo};
 use rdkafka::topic_partition_list::Offset;
+use tokio::time::Instant;
 
 use super::broker::Broker;
 use super::kafka::{REQUEST_TIMEOUT, TestKafka};
@@ -193,7 +196,7 @@ impl TestKafka {
     pub async fn group(&self, group: &str) -> Result<Option<Group>, Error> {
         let name = group.to_owned();
         self.query(&format!("group {group}"), None, move |consumer| {
-            let list = consumer.fetch_group_list(Some(&name), REQUEST_TIMEOUT)?;
+            let list = list_groups(consumer, Some(&name))?;
             let mut found = list.groups().iter().filter(|info| info.name() == name);
             Ok(found.find(|info| info.state() != "Dead").map(to_group))
         })
@@ -247,7 +250,7 @@ impl TestKafka {
     /// If Kafka does not respond.
     pub async fn groups(&self) -> Result<Vec<String>, Error> {
         self.query("all groups", None, |consumer| {
-            let list = consumer.fetch_group_list(None, REQUEST_TIMEOUT)?;
+            let list = list_groups(consumer, None)?;
             let names = list.groups().iter().map(|info| info.name().to_owned());
             Ok(names.collect())
         })
@@ -280,6 +283,21 @@ fn java_hash(group: &str) -> usize {
     let more = |hash: i32, unit: u16| hash.wrapping_mul(31).wrapping_add(unit.into());
     let hash = group.encode_utf16().fold(0, more);
     usize::try_from(hash.checked_abs().unwrap_or(0)).unwrap_or_default()
+}
+
+/// A broker lists no group while it loads any partition of the offsets topic, so this waits for that.
+fn list_groups(consumer: &BaseConsumer, name: Option<&str>) -> KafkaResult<GroupList> {
+    let started_at = Instant::now();
+    loop {
+        match consumer.fetch_group_list(name, REQUEST_TIMEOUT) {
+            Err(KafkaError::GroupListFetch(RDKafkaErrorCode::CoordinatorLoadInProgress))
+                if started_at.elapsed() < REQUEST_TIMEOUT =>
+            {
+                consumer.poll(Duration::from_millis(50));
+            }
+            listed => return listed,
+        }
+    }
 }
 
 fn to_group(info: &GroupInfo) -> Group {

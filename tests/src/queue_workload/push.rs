@@ -19,6 +19,8 @@ use crate::{
 
 const CONCURRENCY: usize = 32;
 const KEYS: u64 = 12;
+/// The default of `max_backoff_ms`. A message that has failed often waits this long.
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
 /// Attempts that meet an outage or the loss of a node cost no delivery. This leaves out 404, 429
 /// and 502.
@@ -161,7 +163,8 @@ impl PushWorkload {
             self.wait_for_progress().await;
         }
         let letter_topic = format!("{}.dead-letters", self.queue.name());
-        let letters = eventually(FINISH_TIMEOUT, "no message is left", async || {
+        let timeout = FINISH_TIMEOUT + MAX_BACKOFF;
+        let letters = eventually(timeout, "no message is left", async || {
             // Without these successes, a last delivery is repeated for over an hour.
             let good = kafka
                 .produce(&self.topic, (0..20).map(|_| TestRecord::value("good")))

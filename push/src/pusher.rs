@@ -22,7 +22,7 @@ use crate::event::message_id;
 use crate::pushers::{
     FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, Shared, StatusSlot,
 };
-use crate::rules::{Attempt, FailureKind, Retry, Rules};
+use crate::rules::{Attempt, FailureKind, Retry, Rules, Settings};
 use crate::target::{Target, Tls};
 
 /// How often the secret is read again, and how long a failed step is not repeated.
@@ -93,9 +93,10 @@ impl<P: Peers + Clone> Pusher<P> {
     ) -> Self {
         // A budget has a share for each name.
         let name = queue.as_str().parse().ok();
+        let settings = Settings::new(&first.1, first.0.max_deliveries.get());
         Self {
             endpoint: Err(String::new()),
-            rules: Rules::new(&first.1, first.0.max_deliveries.get(), Instant::now()),
+            rules: Rules::new(settings, Instant::now()),
             memory: shared.memory.of(name.as_ref()),
             connections: shared.connections.of(name.as_ref()),
             job_bytes: LimitSettings::CONNECTION_BYTES,
@@ -154,10 +155,10 @@ impl<P: Peers + Clone> Pusher<P> {
                 Ok(()) = wanted.changed() => {
                     let next = wanted.borrow_and_update().clone();
                     if let Some((spec, push)) = &next {
-                        let (deliveries, now) = (spec.max_deliveries.get(), Instant::now());
+                        let settings = Settings::new(push, spec.max_deliveries.get());
                         match self.wanted.as_ref().is_some_and(|it| it.1.url == push.url) {
-                            true => self.rules.configure(push, deliveries, now),
-                            false => self.rules = Rules::new(push, deliveries, now),
+                            true => self.rules.settings = settings,
+                            false => self.rules = Rules::new(settings, Instant::now()),
                         }
                     }
                     self.open_elsewhere = self.open_elsewhere.filter(|_| next.is_some());
@@ -477,7 +478,10 @@ impl<P: Peers + Clone> Pusher<P> {
                 delay,
                 reason: Some(reason.into()),
             }),
-            Retry::Uncounted(delay) => Some(Action::Postpone(delay)),
+            Retry::Uncounted(delay, postponements) => Some(Action::Postpone {
+                delay,
+                postponements,
+            }),
             Retry::AtOnce => None,
         }
     }

@@ -72,7 +72,7 @@ pub struct Message {
     pub receipt: Receipt,
     /// How often workers have received the message, including this delivery. At least 1.
     pub delivery_count: u16,
-    /// How many earlier deliveries were [postponed](Action::Postpone), and did not count.
+    /// The number that its last [postponement](Action::Postpone) has set, or 0.
     pub postponements: u16,
 }
 
@@ -134,9 +134,10 @@ pub enum Action {
         delay: Duration,
         reason: Option<Arc<str>>,
     },
-    /// The message is delivered again after this time, and this delivery does not count. It is for
-    /// failures that the message has not caused. HTTP clients cannot request it.
-    Postpone(Duration),
+    /// The message is delivered again after `delay`, with these [`Message::postponements`], and this
+    /// delivery does not count. It is for failures that the message has not caused. HTTP clients
+    /// cannot request it.
+    Postpone { delay: Duration, postponements: u16 },
     /// The message becomes a dead letter, with the worker's reason.
     Reject(Option<Arc<str>>),
     /// The worker keeps the message for this time from now on, but not longer than [`MAX_HOLD`] in all.

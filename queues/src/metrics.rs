@@ -59,7 +59,7 @@ impl Metrics {
     pub fn count_finished(&self, action: &Action, outcomes: &[Outcome]) {
         let action = match action {
             Action::Acknowledge => ACTIONS[0],
-            Action::Release { .. } | Action::Postpone(_) => ACTIONS[1],
+            Action::Release { .. } | Action::Postpone { .. } => ACTIONS[1],
             Action::Reject(_) => ACTIONS[2],
             Action::Extend(_) => ACTIONS[3],
         };

@@ -34,7 +34,8 @@ pub(super) struct PushConfiguration {
     #[schema(default = 30_000)]
     timeout_ms: Integer<100, 900_000>,
     /// The delay after the first failure of a message, in milliseconds: {min} to {max}, by default
-    /// {default}. It doubles with each failure, and jitter shortens it by up to half.
+    /// {default}. It doubles with each failure, and jitter shortens it by up to half. If several
+    /// messages fail within this time, their first retry can be immediate.
     #[schema(default = 1_000)]
     backoff_ms: Integer<1, 43_200_000>,
     /// The longest of these delays: {min} to {max}, by default {default}, but at least `backoff_ms`.

@@ -86,7 +86,7 @@ pub(super) fn note_finished(
         Action::Acknowledge => worker.messages.acknowledged += count,
         Action::Release { .. } => worker.messages.released += count,
         Action::Reject(_) => worker.messages.rejected += count,
-        Action::Extend(_) | Action::Postpone(_) => {}
+        Action::Extend(_) | Action::Postpone { .. } => {}
     });
 }
 

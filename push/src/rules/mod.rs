@@ -1,5 +1,8 @@
 //! Decides when the endpoint gets the next request, and whether a failure counts as a delivery. It
-//! does no I/O and reads no clock. The guide to push has these rules as a table.
+//! does no I/O and reads no clock. The guide to push has these rules as a table, and their terms.
+//!
+//! The rate follows TCP (RFC 5681): it grows exponentially while the limit is unknown, and otherwise
+//! by additive increase and multiplicative decrease.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +15,7 @@ use sluice_types::PushSpec;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// The endpoint is down when so many different messages have failed without a success in between.
+/// The endpoint is down when so many different messages that were sent in a row have failed.
 const DOWN_AFTER: usize = 5;
 /// The pauses between probes.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
@@ -21,7 +24,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 const MAX_UNCOUNTED: u16 = 20;
 /// So many equal results in a row show that the message decides the result, and not chance.
 const STREAK: usize = 20;
-/// After so many successes in a row, the rate seems to be below the endpoint's limit.
+/// So many successes in a row undo a decrease, so the limit is unknown again.
 const STABLE_AFTER: u32 = 40;
 /// After so many overloads without a stable rate in between, the rate may not be their cause.
 const MAX_OVERLOADS: u32 = 15;
@@ -47,13 +50,19 @@ pub(crate) enum FailureKind {
     Other,
 }
 
+impl FailureKind {
+    fn may_be_bad_message(self) -> bool {
+        matches!(self, Self::TimedOut | Self::Other)
+    }
+}
+
 /// One request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempt {
     pub(crate) id: Uuid,
     pub(crate) sent_at: Instant,
     pub(crate) delivery_count: u16,
-    /// How many earlier attempts have not counted.
+    /// How many earlier attempts have not counted. All probes of an outage are one.
     pub(crate) postponements: u16,
 }
 
@@ -68,7 +77,8 @@ impl Attempt {
 pub(crate) enum Retry {
     /// After this delay, and the delivery counts.
     Counted(Duration),
-    Uncounted(Duration),
+    /// After this delay, with these postponements.
+    Uncounted(Duration, u16),
     /// As if it had not been received.
     AtOnce,
 }
@@ -80,15 +90,44 @@ struct Down {
     retry_at: Instant,
 }
 
-/// The state of the rules for one endpoint.
-pub(crate) struct Rules {
+/// The part of a queue's configuration that the rules use.
+pub(crate) struct Settings {
     concurrency: usize,
     max_rate: f64,
     max_deliveries: u16,
     backoff: Backoff,
+}
+
+impl Settings {
+    pub(crate) fn new(push: &PushSpec, max_deliveries: u16) -> Self {
+        let [first, max] =
+            [push.backoff_ms, push.max_backoff_ms].map(|it| Duration::from_millis(it.into()));
+        let per_second = push.rate.map(|it| f64::from(it.get()) / 1_000.0);
+        Self {
+            concurrency: push.concurrency.get() as usize,
+            max_rate: per_second.unwrap_or(f64::INFINITY),
+            max_deliveries,
+            backoff: Backoff::new(first, max),
+        }
+    }
+}
+
+/// When the last requests of a kind were sent, the latest first.
+type Recent = VecDeque<Instant>;
+
+fn add(recent: &mut Recent, sent_at: Instant) {
+    recent.insert(recent.partition_point(|it| *it > sent_at), sent_at);
+    recent.truncate(STREAK);
+}
+
+/// The state of the rules for one endpoint.
+pub(crate) struct Rules {
+    pub(crate) settings: Settings,
     /// The requests per second that the endpoint seems to take, once it has been overloaded.
     rate: Option<f64>,
-    /// When that was lowered. Requests from before say nothing about the new rate.
+    /// Its additive increase.
+    step: f64,
+    /// When it was lowered. Requests from before say nothing about the new rate.
     slowed_at: Instant,
     /// How many requests have succeeded since then.
     successes: u32,
@@ -102,32 +141,25 @@ pub(crate) struct Rules {
     sent_at: Option<Instant>,
     /// The end of the last `Retry-After`.
     resume_at: Instant,
-    /// The first messages that have failed since the last success.
+    /// The first messages that have failed since the last success, unless that was expected.
     failing: Vec<Uuid>,
     down: Option<Down>,
-    /// When the request of the last success was sent, and when it has ended.
-    last_success: Option<(Instant, Instant)>,
-    /// When the last new messages have succeeded in a row, and when the last retries have failed.
-    streaks: [VecDeque<Instant>; 2],
-    /// When a new message has last failed. Failures can overtake successes, so a streak has only
-    /// requests that were sent later.
-    failed_at: Instant,
-    /// When a retry has last succeeded.
+    /// When the latest successful request was sent, and when one has last ended.
+    success_sent_at: Option<Instant>,
+    succeeded_at: Option<Instant>,
+    new_successes: Recent,
+    new_failures: Recent,
+    /// When a suspect has last succeeded, and the failures of suspects since then.
     recovered_at: Option<Instant>,
+    suspect_failures: Recent,
 }
 
 impl Rules {
-    pub(crate) fn new(push: &PushSpec, max_deliveries: u16, now: Instant) -> Self {
-        let [first, max] =
-            [push.backoff_ms, push.max_backoff_ms].map(|it| Duration::from_millis(it.into()));
+    pub(crate) fn new(settings: Settings, now: Instant) -> Self {
         Self {
-            concurrency: push.concurrency.get() as usize,
-            max_rate: push
-                .rate
-                .map_or(f64::INFINITY, |it| f64::from(it.get()) / 1_000.0),
-            max_deliveries,
-            backoff: Backoff::new(first, max),
+            settings,
             rate: None,
+            step: 0.0,
             slowed_at: now,
             successes: 0,
             overloads: 0,
@@ -137,18 +169,13 @@ impl Rules {
             resume_at: now,
             failing: Vec::new(),
             down: None,
-            last_success: None,
-            streaks: Default::default(),
-            failed_at: now,
+            success_sent_at: None,
+            succeeded_at: None,
+            new_successes: Recent::new(),
+            new_failures: Recent::new(),
             recovered_at: None,
+            suspect_failures: Recent::new(),
         }
-    }
-
-    /// Applies other settings for the same endpoint, and keeps what is known about it.
-    pub(crate) fn configure(&mut self, push: &PushSpec, max_deliveries: u16, now: Instant) {
-        let new = Self::new(push, max_deliveries, now);
-        (self.concurrency, self.max_rate) = (new.concurrency, new.max_rate);
-        (self.max_deliveries, self.backoff) = (new.max_deliveries, new.backoff);
     }
 
     pub(crate) fn is_down(&self) -> bool {
@@ -157,18 +184,18 @@ impl Rules {
 
     /// Returns the requests per second, if overload keeps them below the configured ones.
     pub(crate) fn lowered_rate(&self) -> Option<f64> {
-        self.rate.filter(|rate| *rate < self.max_rate)
+        self.rate.filter(|rate| *rate < self.settings.max_rate)
     }
 
     fn interval(&self) -> Duration {
-        Duration::from_secs_f64(1.0 / self.lowered_rate().unwrap_or(self.max_rate))
+        Duration::from_secs_f64(1.0 / self.lowered_rate().unwrap_or(self.settings.max_rate))
     }
 
     /// Returns how many open requests the rate needs (Little's law).
     pub(crate) fn needed(&self) -> usize {
         let known = self.rate.zip(self.response_time);
-        let needed = known.map(|(rate, time)| (rate * time).ceil() as usize);
-        needed.unwrap_or(usize::MAX).clamp(1, self.concurrency)
+        let needed = known.map_or(usize::MAX, |(rate, time)| (rate * time).ceil() as usize);
+        needed.clamp(1, self.settings.concurrency)
     }
 
     /// Returns how many requests can be open. A few slow ones must not stop all others.
@@ -176,7 +203,7 @@ impl Rules {
         let long = Duration::from_secs_f64(4.0 * self.response_time.unwrap_or(0.0));
         match self.is_down() || now < self.sent_at.unwrap_or(now) + long.max(MIN_PAUSE) {
             true => self.needed(),
-            false => self.concurrency,
+            false => self.settings.concurrency,
         }
     }
 
@@ -198,19 +225,13 @@ impl Rules {
         let time = (now + lead)
             .checked_duration_since(first_at.max(now))
             .ok_or(first_at - lead)?;
-        let ending = self
-            .response_time
-            .map_or(0.0, |it| (lead.as_secs_f64() / it).min(1.0));
-        let by_limit = (limit + (limit as f64 * ending) as usize).saturating_sub(open);
-        let by_rate = time
-            .as_nanos()
-            .checked_div(self.interval().as_nanos())
-            .map(|it| it as usize + 1);
-        Ok(by_limit.min(if self.is_down() {
-            1
-        } else {
-            by_rate.unwrap_or(usize::MAX)
-        }))
+        let ending = |it: f64| (limit as f64 * (lead.as_secs_f64() / it).min(1.0)) as usize;
+        let by_limit = (limit + self.response_time.map_or(0, ending)).saturating_sub(open);
+        let by_rate = match time.as_nanos().checked_div(self.interval().as_nanos()) {
+            _ if self.is_down() => 1,
+            intervals => intervals.map_or(usize::MAX, |it| it as usize + 1),
+        };
+        Ok(by_limit.min(by_rate))
     }
 
     pub(crate) fn sent(&mut self, now: Instant) {
@@ -223,64 +244,52 @@ impl Rules {
 
     /// Forgets the failures, because their messages have succeeded or have left the queue.
     pub(crate) fn forget_failures(&mut self) {
-        self.failing.clear();
-        self.down = None;
+        (self.failing, self.down) = (Vec::new(), None);
     }
 
-    fn update_streak(&mut self, attempt: Attempt, has_failed: bool, now: Instant) {
-        let is_retry = attempt.earlier_failures() > 0;
-        let [new, retries] = &mut self.streaks;
-        match (is_retry, has_failed) {
-            (false, false) if attempt.sent_at < self.failed_at => {}
-            (false, false) => new.push_front(now),
-            (false, true) => (*new, self.failed_at) = (VecDeque::new(), now),
-            (true, true) if self.down.is_none() => retries.push_front(now),
-            (true, true) => retries.clear(),
-            (true, false) => (self.streaks, self.recovered_at) = (Default::default(), Some(now)),
-        }
-        self.streaks.iter_mut().for_each(|it| it.truncate(STREAK));
+    /// With only one delivery, no failure can count before the last.
+    fn is_suspect(&self, attempt: Attempt) -> bool {
+        attempt.delivery_count > 1
+            || (self.settings.max_deliveries == 1 && attempt.postponements > 0)
     }
 
-    /// Returns whether there was a whole streak during the backoff before this attempt. That is
-    /// unlikely while some of the endpoint's replicas fail.
-    fn is_consistent(&self, attempt: Attempt, retry_after: Duration) -> bool {
-        let backoff = self.backoff.delay(attempt.earlier_failures());
-        let is_recent = |at: &Instant| attempt.sent_at - *at <= backoff.max(retry_after);
-        let is_whole = |it: &VecDeque<Instant>| it.get(STREAK - 1).is_some_and(is_recent);
-        let ([new, retries], succeeded_at) = (&self.streaks, self.last_success.map(|it| it.1));
-        let is_stable = !self.recovered_at.as_ref().is_some_and(is_recent);
-        // All retries also fail in an outage.
-        is_whole(new)
-            || (is_stable && is_whole(retries) && succeeded_at >= Some(retries[DOWN_AFTER - 1]))
+    fn full_rate(&self, response_time: f64) -> f64 {
+        (self.settings.concurrency as f64 / response_time).min(self.settings.max_rate)
     }
 
     pub(crate) fn succeeded(&mut self, attempt: Attempt, now: Instant) {
-        self.update_streak(attempt, false, now);
-        self.last_success = Some((attempt.sent_at, now));
-        let time = (now - attempt.sent_at).as_secs_f64();
+        let sent_at = attempt.sent_at;
+        self.success_sent_at = self.success_sent_at.max(Some(sent_at));
+        self.succeeded_at = Some(now);
+        self.forget_failures();
+        add(&mut self.new_successes, sent_at);
+        if self.is_suspect(attempt) {
+            self.recovered_at = Some(now);
+            (self.new_successes, self.suspect_failures) = Default::default();
+        }
+        let time = (now - sent_at).as_secs_f64();
         let time = self.response_time.map_or(time, |it| 0.9 * it + 0.1 * time);
         let is_first = self.response_time.replace(time).is_none();
-        self.forget_failures();
         self.accepted.1 += 1.0;
-        let Some(mut rate) = self.rate.filter(|_| attempt.sent_at >= self.slowed_at) else {
+        let Some(mut rate) = self.rate.filter(|_| sent_at >= self.slowed_at) else {
             return;
         };
-        let full_rate = self.max_rate.min(self.concurrency as f64 / time);
         self.successes += 1;
         if self.successes == 1 {
             // A limit for each second or minute refuses everything for a while, whatever the rate.
-            let (since, count) = std::mem::replace(&mut self.accepted, (attempt.sent_at, 0.0));
-            let average = count / (attempt.sent_at - since).as_secs_f64();
-            rate = rate.max(0.95 * average);
+            let (since, count) = std::mem::replace(&mut self.accepted, (sent_at, 0.0));
+            rate = rate.max(0.95 * count / (sent_at - since).as_secs_f64());
             self.overloads += 1;
             if is_first || self.overloads.is_multiple_of(MAX_OVERLOADS) {
-                rate = full_rate;
+                rate = self.full_rate(time);
             }
+            self.step = 0.0025 * rate;
         } else if self.successes > STABLE_AFTER {
             self.overloads = 1;
         }
-        rate *= if self.overloads == 1 { 1.05 } else { 1.0025 };
-        self.rate = Some(rate).filter(|rate| *rate < 2.0 * full_rate);
+        let is_unknown = self.overloads == 1;
+        rate += if is_unknown { 0.05 * rate } else { self.step };
+        self.rate = Some(rate).filter(|rate| *rate < 2.0 * self.full_rate(time));
     }
 
     /// Lowers the rate. Returns false if nothing succeeds even at one request a second.
@@ -288,7 +297,7 @@ impl Rules {
         let guess = (now - sent_at).max(MIN_PAUSE).as_secs_f64();
         let time = self.response_time.unwrap_or(guess);
         let rate = self.rate.unwrap_or((open + 1) as f64 / time);
-        let rate = rate.min(self.max_rate).min(self.concurrency as f64 / time);
+        let rate = rate.min(self.full_rate(time));
         let may_succeed_soon = open > 0 && self.response_time.is_some();
         let is_in_vain = self.rate.is_some() && self.successes == 0 && !may_succeed_soon;
         let halves = is_timeout || (is_in_vain && rate > 1.0);
@@ -301,6 +310,75 @@ impl Rules {
         !is_in_vain || rate > 1.0
     }
 
+    /// Bad messages that remain when the others have succeeded are no outage. But the suspects may
+    /// be good if successes have stopped while suspects were among them, or if new messages have
+    /// failed in a row, which slower successes can hide from `failing`.
+    fn expects_suspects_to_fail(&self, now: Instant) -> bool {
+        let patience = MAX_PAUSE.min(self.settings.backoff.delay(MAX_UNCOUNTED.into()));
+        self.succeeded_at.is_some_and(|ended_at| {
+            let was_flaky = self.recovered_at > Some(ended_at - MAX_PAUSE);
+            let has_stopped = self.new_failures.get(DOWN_AFTER - 1) > self.success_sent_at.as_ref();
+            now - ended_at <= patience || !(was_flaky || has_stopped)
+        })
+    }
+
+    /// Decides whether the endpoint is down, and when it gets the next probe.
+    fn update_health(&mut self, attempt: Attempt, kind: FailureKind, now: Instant) {
+        let is_suspect = kind.may_be_bad_message() && self.is_suspect(attempt);
+        let is_expected = is_suspect && self.expects_suspects_to_fail(now);
+        let is_in_row = !is_expected && self.success_sent_at <= Some(attempt.sent_at);
+        if is_in_row && !self.failing.contains(&attempt.id) && self.failing.len() < DOWN_AFTER {
+            self.failing.push(attempt.id);
+        }
+        if is_suspect {
+            add(&mut self.suspect_failures, attempt.sent_at);
+        } else if kind.may_be_bad_message() {
+            add(&mut self.new_failures, attempt.sent_at);
+            self.new_successes.clear();
+        }
+        if self.failing.len() < DOWN_AFTER && kind != FailureKind::Unreachable {
+            return self.down = None;
+        }
+        self.suspect_failures.clear();
+        let down = self.down.get_or_insert(Down {
+            probes: 0,
+            new_at: now,
+            retry_at: now,
+        });
+        if attempt.sent_at >= down.retry_at || down.probes == 0 {
+            down.probes = down.probes.saturating_add(1);
+            down.retry_at = now + Backoff::new(MIN_PAUSE, MAX_PAUSE).delay(down.probes);
+        }
+        down.new_at = match kind {
+            // A run of bad messages looks like an outage, so new ones are tried at a steady pace.
+            FailureKind::Other => now + MIN_PAUSE,
+            // The endpoint may still be working on the requests that have timed out.
+            FailureKind::TimedOut => now + MAX_PAUSE,
+            _ => down.retry_at,
+        };
+    }
+
+    /// Returns whether a failure counts while the endpoint is up.
+    fn counts(&self, attempt: Attempt, kind: FailureKind, retry_after: Duration) -> bool {
+        let backoff = self.settings.backoff.delay(attempt.earlier_failures());
+        let since = attempt.sent_at - backoff.max(retry_after);
+        let is_overdue = attempt.postponements >= MAX_UNCOUNTED;
+        if !kind.may_be_bad_message() {
+            return is_overdue && self.succeeded_at > Some(since - MAX_PAUSE);
+        }
+        // A whole streak during the backoff is unlikely while some of the endpoint's replicas fail.
+        let (new, suspects) = (&self.new_successes, &self.suspect_failures);
+        let new_succeed = new.get(STREAK - 1) > self.new_failures.front().max(Some(&since));
+        let suspects_fail = suspects.get(STREAK - 1) > Some(&since)
+            && self.recovered_at < Some(since)
+            // All suspects also fail in an outage, so a success must follow its previous failure.
+            && self.succeeded_at >= Some(suspects[DOWN_AFTER - 1])
+            && attempt.earlier_failures() > 1
+            && self.success_sent_at > Some(attempt.sent_at - backoff / 2);
+        let is_last = attempt.delivery_count >= self.settings.max_deliveries;
+        !is_last || is_overdue || new_succeed || suspects_fail
+    }
+
     /// Notes a failure. `open` other requests have not ended.
     pub(crate) fn failed(
         &mut self,
@@ -309,77 +387,31 @@ impl Rules {
         open: usize,
         now: Instant,
     ) -> Retry {
-        let may_be_its_fault = matches!(kind, FailureKind::TimedOut | FailureKind::Other);
-        let is_repeated = self.failing.contains(&attempt.id);
-        let has_worked_since = self.response_time.is_some()
-            && attempt.earlier_failures() > 0
-            && !is_repeated
-            && (kind != FailureKind::Overloaded || self.successes > 0);
-        // Bad messages that remain when the others have succeeded are no outage. But if successes
-        // have stopped while retries were among them, these messages may be as good as those.
-        let last_successes = self.recovered_at.zip(self.last_success);
-        let patience = MAX_PAUSE.min(self.backoff.delay(MAX_UNCOUNTED.into()));
-        let has_collapsed = last_successes
-            .is_some_and(|(retry, (_, any))| any - retry < MAX_PAUSE && now - any > patience);
-        let has_counted = attempt.delivery_count > 1 || self.max_deliveries == 1;
-        let is_suspected = may_be_its_fault && has_worked_since && has_counted && !has_collapsed;
-        let mut is_failing = kind != FailureKind::Overloaded;
-        let is_overtaken = self.last_success.is_some_and(|it| it.0 > attempt.sent_at);
-        if matches!(kind, FailureKind::Overloaded | FailureKind::TimedOut) {
-            let is_load = kind == FailureKind::Overloaded || !is_overtaken;
-            if is_load && !self.is_down() && attempt.sent_at >= self.slowed_at {
-                is_failing |= !self.slow_down(attempt.sent_at, may_be_its_fault, open, now);
-            }
-            if !retry_after.is_zero() {
-                self.resume_at = self.resume_at.max(now + retry_after.min(MAX_RETRY_AFTER));
-                // The endpoint asks for a lower rate, so the full one is not tried again.
-                self.overloads = self.overloads.min(1);
-            }
+        let (sent_at, backoff) = (attempt.sent_at, self.settings.backoff);
+        let is_overload = kind == FailureKind::Overloaded;
+        let is_timeout = kind == FailureKind::TimedOut && self.success_sent_at <= Some(sent_at);
+        let mut is_failing = !is_overload || self.is_down();
+        if (is_overload || is_timeout) && !self.is_down() && sent_at >= self.slowed_at {
+            is_failing |= !self.slow_down(sent_at, is_timeout, open, now);
         }
-        if is_failing && !is_suspected && !is_repeated && self.failing.len() < DOWN_AFTER {
-            self.failing.push(attempt.id);
+        if is_overload && !retry_after.is_zero() {
+            self.resume_at = self.resume_at.max(now + retry_after.min(MAX_RETRY_AFTER));
+            // The endpoint asks for a lower rate, so the full one is not tried again.
+            self.overloads = self.overloads.min(1);
         }
-        if self.failing.len() == DOWN_AFTER || kind == FailureKind::Unreachable {
-            let down = self.down.get_or_insert(Down {
-                probes: 0,
-                new_at: now,
-                retry_at: now,
-            });
-            if attempt.sent_at >= down.retry_at || down.probes == 0 {
-                down.probes = down.probes.saturating_add(1);
-                down.retry_at = now + Backoff::new(MIN_PAUSE, MAX_PAUSE).delay(down.probes);
-            }
-            down.new_at = match kind {
-                // A run of bad messages looks like an outage, so new ones are tried at a steady pace.
-                FailureKind::Other => now + MIN_PAUSE,
-                // The endpoint may still be working on the requests that have timed out.
-                FailureKind::TimedOut => now + MAX_PAUSE,
-                _ => down.retry_at,
-            };
-        } else {
-            self.down = None;
+        // Whether suspects recover must show before all keys wait, and nothing else is sent.
+        let skips_backoff = (kind, attempt.earlier_failures()) == (FailureKind::Other, 0)
+            && self.new_failures.front() > Some(&(sent_at - backoff.delay(1)));
+        if is_failing {
+            self.update_health(attempt, kind, now);
         }
-        if may_be_its_fault {
-            self.update_streak(attempt, true, now);
-        }
-        let is_last = attempt.delivery_count >= self.max_deliveries;
-        let is_overdue = attempt.postponements >= MAX_UNCOUNTED;
-        let counts = match may_be_its_fault {
-            _ if self.is_down() => false,
-            true if !is_last => true,
-            // A new owner must first see whether the endpoint is still down.
-            true if is_overdue => has_worked_since || is_repeated,
-            true => has_worked_since && self.is_consistent(attempt, retry_after),
-            false => is_overdue && has_worked_since,
-        };
-        let delay = self
-            .backoff
-            .jittered_delay(attempt.earlier_failures() + 1)
-            .max(retry_after);
-        match (kind, counts) {
-            (FailureKind::Unreachable, _) => Retry::AtOnce,
-            (_, true) => Retry::Counted(delay),
-            (_, false) => Retry::Uncounted(delay),
+        let delay = backoff.jittered_delay(attempt.earlier_failures() + 1);
+        let delay = retry_after.max(if skips_backoff { Duration::ZERO } else { delay });
+        match kind {
+            FailureKind::Unreachable => Retry::AtOnce,
+            _ if self.is_down() => Retry::Uncounted(delay, attempt.postponements.max(1)),
+            _ if self.counts(attempt, kind, retry_after) => Retry::Counted(delay),
+            _ => Retry::Uncounted(delay, attempt.postponements.saturating_add(1)),
         }
     }
 }

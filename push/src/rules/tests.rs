@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use sluice_types::{Format, ProtobufJson};
-
 use super::FailureKind::{Other, Overloaded, TimedOut, Unavailable, Unreachable};
 use super::*;
 
@@ -33,40 +31,31 @@ impl Results {
     }
 }
 
-/// Returns the default settings.
-fn spec() -> PushSpec {
-    PushSpec {
-        url: String::new(),
-        secret: None,
-        concurrency: 10.try_into().unwrap(),
-        rate: None,
-        timeout_ms: 30_000,
-        backoff_ms: 1_000,
-        max_backoff_ms: 300_000,
-        key_format: Format::String,
-        value_format: None,
-        protobuf: ProtobufJson::default(),
-        is_paused: false,
-        principal: None,
-        headers: None,
-    }
-}
+const DEFAULTS: Settings = Settings {
+    concurrency: 10,
+    max_rate: f64::INFINITY,
+    max_deliveries: 5,
+    backoff: Backoff::new(Duration::from_secs(1), Duration::from_secs(300)),
+};
+/// The time in which the delivery log stores a failure, and then the next delivery.
+const WRITE_MS: u64 = 20;
 
 fn push(arrivals: impl IntoIterator<Item = u64>, seconds: u64, endpoint: impl Endpoint) -> Results {
     fastrand::seed(1);
-    push_keys(1, arrivals, seconds, endpoint)
+    push_keys(DEFAULTS, 1, arrivals, seconds, endpoint)
 }
 
-/// Pushes with the default settings. At each of these milliseconds, `per_key` messages of a new key
-/// arrive, of which each waits for the previous one.
+/// At each of these milliseconds, `per_key` messages of a new key arrive, of which each waits for
+/// the previous one.
 fn push_keys(
+    settings: Settings,
     per_key: u128,
     arrivals: impl IntoIterator<Item = u64>,
     seconds: u64,
     mut endpoint: impl Endpoint,
 ) -> Results {
-    let (start, mut results) = (Instant::now() + MAX_PAUSE, Results::default());
-    let mut rules = Rules::new(&spec(), 5, start);
+    let (start, mut results) = (Instant::now(), Results::default());
+    let mut rules = Rules::new(settings, start);
     let new = |number| Attempt {
         id: Uuid::from_u128(number),
         sent_at: start,
@@ -94,16 +83,16 @@ fn push_keys(
             };
             results.failures += 1;
             let delay = match rules.failed(attempt, (kind, Duration::ZERO), open.len(), now) {
-                Retry::Counted(_) if attempt.delivery_count == 5 => {
+                Retry::Counted(_) if attempt.delivery_count == rules.settings.max_deliveries => {
                     results.dead.insert(number, ms);
                     waiting.extend(next);
                     continue;
                 }
                 Retry::Counted(delay) => (attempt.delivery_count += 1, delay).1,
-                Retry::Uncounted(delay) => (attempt.postponements += 1, delay).1,
+                Retry::Uncounted(delay, count) => (attempt.postponements = count, delay).1,
                 Retry::AtOnce => Duration::ZERO,
             };
-            waiting.insert((ms + delay.as_millis() as u64, number), attempt);
+            waiting.insert((ms + WRITE_MS + delay.as_millis() as u64, number), attempt);
         }
         while let Some(due) = waiting.first_entry().filter(|it| it.key().0 <= ms) {
             ready[usize::from(due.get().earlier_failures() > 0)].push_back(due.remove());
@@ -284,7 +273,7 @@ fn a_replica_that_fails_behind_a_round_robin_balancer_makes_no_dead_letter() {
     for (per_key, keys, good_ms) in [(1, 2_000, 100), (1, 2_000, 3), (50, 40, 100)] {
         let mut requests = 0;
         fastrand::seed(1);
-        let results = push_keys(per_key, backlog(keys), 50_000, |_, _, _| {
+        let results = push_keys(DEFAULTS, per_key, backlog(keys), 50_000, |_, _, _| {
             requests += 1;
             [(good_ms, None), (3, Some(Other))][requests % 2]
         });
@@ -295,7 +284,7 @@ fn a_replica_that_fails_behind_a_round_robin_balancer_makes_no_dead_letter() {
 #[test]
 fn successes_that_failures_have_overtaken_are_no_streak() {
     let start = Instant::now();
-    let mut rules = Rules::new(&spec(), 5, start);
+    let mut rules = Rules::new(DEFAULTS, start);
     let attempt = |number, delivery_count| Attempt {
         id: Uuid::from_u128(number),
         sent_at: start,
@@ -310,7 +299,7 @@ fn successes_that_failures_have_overtaken_are_no_streak() {
         ..attempt(100, 5)
     };
     let retry = rules.failed(last, failure, 0, later);
-    assert!(matches!(retry, Retry::Uncounted(_)), "{retry:?}");
+    assert!(matches!(retry, Retry::Uncounted(..)), "{retry:?}");
 }
 
 #[test]
@@ -341,7 +330,7 @@ fn a_replica_that_fails_makes_no_dead_letter_of_a_good_message_among_many_bad_on
 
 #[test]
 fn scattered_bad_messages_are_no_outage_even_if_they_block_all_keys() {
-    let results = push_keys(50, backlog(20), 5_400, |_, number, _| {
+    let results = push_keys(DEFAULTS, 50, backlog(20), 5_400, |_, number, _| {
         (5, (number % 51 == 10).then_some(Other))
     });
     assert_eq!(
@@ -363,33 +352,87 @@ fn an_outage_while_only_retries_wait_makes_no_dead_letter() {
 
 #[test]
 fn a_bad_rollout_is_an_outage_although_all_keys_wait_for_a_retry() {
-    for seed in 0..10 {
-        fastrand::seed(seed);
-        let results = push_keys(500, backlog(40), 7_200, |ms, _, _| {
-            (5, (ms > 8_000 || fastrand::bool()).then_some(Other))
-        });
-        assert!(results.dead.is_empty(), "seed {seed}: {:?}", results.dead);
-        assert!(results.down_ms > 7_100_000, "{}", results.down_ms);
+    let short = Backoff::new(Duration::from_millis(300), Duration::from_millis(300));
+    for (keys, half_broken_ms) in [(10, 8_000), (20, 200), (40, 100), (40, 8_000)] {
+        for (seed, backoff) in (0..10).zip([DEFAULTS.backoff, short].into_iter().cycle()) {
+            fastrand::seed(seed);
+            let settings = Settings {
+                backoff,
+                ..DEFAULTS
+            };
+            let results = push_keys(settings, 500, backlog(keys), 100, |ms, _, _| {
+                (
+                    5,
+                    (ms > half_broken_ms || fastrand::bool()).then_some(Other),
+                )
+            });
+            let case = format!("{keys} keys, {half_broken_ms} ms, seed {seed}");
+            assert!(results.dead.is_empty(), "{case}: {:?}", results.dead);
+            assert!(results.down_ms > 50_000, "{case}: {}", results.down_ms);
+        }
     }
 }
 
 #[test]
-fn with_a_short_backoff_a_bad_rollout_is_an_outage_before_the_repetitions_are_used_up() {
-    let (start, mut spec) = (Instant::now(), spec());
-    (spec.backoff_ms, spec.max_backoff_ms) = (300, 300);
-    let mut rules = Rules::new(&spec, 5, start);
-    let retry = |number, sent_at| Attempt {
-        id: Uuid::from_u128(number),
-        sent_at,
-        delivery_count: 2,
-        postponements: 0,
-    };
-    rules.succeeded(retry(0, start), start);
-    let later = start + Duration::from_secs(1);
-    for number in 1..=5 {
-        rules.failed(retry(number, later), (Other, Duration::ZERO), 0, later);
+fn a_sudden_outage_that_hits_five_keys_makes_no_dead_letter_with_any_settings() {
+    for seed in 0..200 {
+        fastrand::seed(seed);
+        let pick = |values: &[u64]| fastrand::choice(values).copied().unwrap();
+        let [first, max] = [pick(&[10, 300, 1_000]), 1_000].map(Duration::from_millis);
+        let settings = Settings {
+            concurrency: pick(&[1, 10, 100]) as usize,
+            max_deliveries: pick(&[1, 2, 5]) as u16,
+            backoff: Backoff::new(first, max),
+            ..DEFAULTS
+        };
+        let (keys, good_ms, bad_ms) = (pick(&[5, 8, 40]), pick(&[4, 50, 900]), pick(&[2, 50]));
+        let results = push_keys(settings, 500, 0..keys, 30, |ms, _, _| match ms {
+            0..500 => (fastrand::u64(1..good_ms), None),
+            _ => (bad_ms, Some(Other)),
+        });
+        assert!(results.dead.is_empty(), "seed {seed}: {:?}", results.dead);
+        assert!(results.down_ms > 20_000, "seed {seed}: {}", results.down_ms);
     }
-    assert!(rules.is_down());
+}
+
+#[test]
+fn bad_messages_that_fail_after_the_others_have_succeeded_are_no_outage() {
+    let results = push(0..30, 6_000, |_, number, _| match number % 5 {
+        0 => (1_000, Some(Other)),
+        _ => (1, None),
+    });
+    assert_eq!((results.dead.len(), results.down_ms), (6, 0));
+}
+
+#[test]
+fn slow_successes_do_not_hide_an_outage_at_the_end_of_a_backlog() {
+    let results = push(0..20, 7_200, |ms, _, _| match ms {
+        0..7 => (100 + 100 * ms, None),
+        _ => (2, Some(Other)),
+    });
+    assert!(results.dead.is_empty(), "{:?}", results.dead);
+}
+
+#[test]
+fn a_long_outage_uses_up_neither_the_backoff_nor_the_repetitions_of_its_probes() {
+    for kind in [Unavailable, Other] {
+        fastrand::seed(1);
+        let results = push_keys(DEFAULTS, 2, backlog(10), 11_000, |ms, _, _| {
+            (5, (ms < 10_000_000).then_some(kind))
+        });
+        assert_eq!(results.succeeded.len(), 20);
+        assert!(results.succeeded.values().all(|at| *at < 10_015_000));
+    }
+}
+
+#[test]
+fn bad_messages_that_remain_at_an_endpoint_with_a_limit_are_no_outage() {
+    let mut free_at = 0;
+    let results = push(backlog(1_000), 5_400, |ms, number, _| match ms >= free_at {
+        true => (free_at = ms + 50, (5, (number % 10 == 5).then_some(Other))).1,
+        false => (1, Some(Overloaded)),
+    });
+    assert_eq!((results.succeeded.len(), results.dead.len()), (900, 100));
 }
 
 #[test]
@@ -456,20 +499,26 @@ fn every_message_arrives_after_any_sequence_of_limits_and_faults() {
         );
         let (mut phases, mut free_at) = ([0, 1, 2, 3, 4, 5, 6, 7], 0);
         fastrand::shuffle(&mut phases);
-        let results = push_keys(3_000 / keys as u128, backlog(keys), 1_000, |ms, _, open| {
-            let failure = match phases.get((ms / phase_ms) as usize) {
-                Some(0) if ms < free_at => Overloaded,
-                Some(1) if open >= 2 => Overloaded,
-                Some(2) if fastrand::bool() => Overloaded,
-                Some(3) if fastrand::bool() => Unavailable,
-                Some(4) => Unreachable,
-                Some(5) => Other,
-                Some(6) => Overloaded,
-                Some(7) if fastrand::bool() => Other,
-                _ => return (free_at = ms + 50, (40, None)).1,
-            };
-            (2, Some(failure))
-        });
+        let results = push_keys(
+            DEFAULTS,
+            3_000 / keys as u128,
+            backlog(keys),
+            1_000,
+            |ms, _, open| {
+                let failure = match phases.get((ms / phase_ms) as usize) {
+                    Some(0) if ms < free_at => Overloaded,
+                    Some(1) if open >= 2 => Overloaded,
+                    Some(2) if fastrand::bool() => Overloaded,
+                    Some(3) if fastrand::bool() => Unavailable,
+                    Some(4) => Unreachable,
+                    Some(5) => Other,
+                    Some(6) => Overloaded,
+                    Some(7) if fastrand::bool() => Other,
+                    _ => return (free_at = ms + 50, (40, None)).1,
+                };
+                (2, Some(failure))
+            },
+        );
         assert_eq!(
             results.succeeded.len(),
             3_000,

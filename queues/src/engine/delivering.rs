@@ -161,9 +161,12 @@ impl Engine {
                     _ => self.bury(id, entry, Stage::Rejected),
                 }
             }
-            Action::Postpone(delay) => {
+            Action::Postpone {
+                delay,
+                postponements,
+            } => {
                 entry.deliveries -= 1;
-                entry.postponements = entry.postponements.saturating_add(1);
+                entry.postponements = *postponements;
                 self.retry(id, entry, millis(*delay));
             }
         }

@@ -204,7 +204,10 @@ async fn push(world: Arc<World>) {
         let (delay, reason) = (ms(fastrand::u64(..3) * 500), None);
         let action = match fastrand::u8(..if world.broker.has_faults() { 8 } else { 1 }) {
             0..2 => Action::Acknowledge,
-            2..6 => Action::Postpone(delay),
+            2..6 => Action::Postpone {
+                delay,
+                postponements: 1,
+            },
             6 => Action::Release { delay, reason },
             _ => continue,
         };

@@ -150,7 +150,7 @@ impl Model {
         let (at, now) = (position(message), Instant::now());
         let job = self.job(at);
         let is_latest = job.last == Some(message.receipt);
-        if let (Outcome::Confirmed, Action::Postpone(_)) = (outcome, action) {
+        if let (Outcome::Confirmed, Action::Postpone { .. }) = (outcome, action) {
             job.deliveries -= 1;
         }
         match (outcome, action) {
@@ -159,7 +159,9 @@ impl Model {
             }
             (
                 Outcome::Confirmed,
-                Action::Release { delay: time, .. } | Action::Postpone(time) | Action::Extend(time),
+                Action::Release { delay: time, .. }
+                | Action::Postpone { delay: time, .. }
+                | Action::Extend(time),
             ) if is_latest => {
                 job.reserved = (job.reserved.0, began + *time);
             }

@@ -25,6 +25,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Attempts that meet an outage or the loss of a node cost no delivery. This leaves out 404, 429
 /// and 502.
 const MAX_ATTEMPTS: usize = MAX_DELIVERIES as usize + 6;
+/// How often the last delivery of a bad message can be repeated.
+const MAX_REPETITIONS: usize = 20;
 
 /// How an endpoint fails.
 #[derive(Clone, Copy, Debug)]
@@ -180,7 +182,15 @@ impl PushWorkload {
                 .iter()
                 .map(|record| (record.partition, record.offset));
             let left = Vec::from_iter(all.filter(|message| !ended.contains(message)));
-            left.is_empty().then_some(letters).ok_or(left.len())
+            let Some(first) = left.first() else {
+                return Ok(letters);
+            };
+            let attempts = requests.iter().filter(|it| position(&it.0) == *first);
+            let attempts = Vec::from_iter(attempts.map(|it| (it.1, it.0.arrived_at.elapsed())));
+            Err(format!(
+                "{} are left; status and age of the attempts of {first:?}: {attempts:?}",
+                left.len()
+            ))
         })
         .await;
         let mut attempts = BTreeMap::<_, Vec<_>>::new();
@@ -208,7 +218,8 @@ impl PushWorkload {
         }
         let mut ids = HashSet::new();
         for sent in attempts.values() {
-            assert!(sent.len() <= MAX_ATTEMPTS, "{sent:#?}");
+            let repetitions = usize::from(sent[0].body == b"bad") * MAX_REPETITIONS;
+            assert!(sent.len() <= MAX_ATTEMPTS + repetitions, "{sent:#?}");
             let id = sent[0].header("ce-id");
             assert!(
                 ids.insert(id) && sent.iter().all(|it| it.header("ce-id") == id),

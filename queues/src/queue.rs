@@ -395,6 +395,7 @@ impl Queue {
     /// [`Error::Closed`]. In place of no messages, why the queue cannot read or has no memory.
     pub async fn receive(&self, request: Receive) -> Result<Received, Error> {
         let (this, wait_until) = (&*self.0, request.wait_until);
+        let takes_retries = request.takes_retries;
         let (reply, mut received) = oneshot::channel();
         let waiting = {
             let mut shared = this.lock();
@@ -413,7 +414,9 @@ impl Queue {
         this.wake.notify_one();
         let is_in_vain = |shared: &mut Shared| {
             let is_drained = shared.is_following && shared.engine.is_drained();
-            is_drained.then(|| shared.waiters.remove(&waiting.1).map(|it| it.1))?
+            // The messages that are left may be retries.
+            (is_drained || !takes_retries)
+                .then(|| shared.waiters.remove(&waiting.1).map(|it| it.1))?
         };
         let ending = async {
             sleep_until(wait_until).await;

@@ -1,8 +1,5 @@
 //! Decides when the endpoint gets the next request, and whether a failure counts as a delivery. It
 //! does no I/O and reads no clock. The guide to push has these rules as a table, and their terms.
-//!
-//! The rate follows TCP (RFC 5681): it grows exponentially while the limit is unknown, and otherwise
-//! by additive increase and multiplicative decrease.
 
 #[cfg(test)]
 mod tests;
@@ -112,10 +109,8 @@ impl Settings {
     }
 }
 
-/// When the last requests of a kind were sent, the latest first.
-type Recent = VecDeque<Instant>;
-
-fn add(recent: &mut Recent, sent_at: Instant) {
+/// Records when a request was sent. The latest comes first.
+fn add(recent: &mut VecDeque<Instant>, sent_at: Instant) {
     recent.insert(recent.partition_point(|it| *it > sent_at), sent_at);
     recent.truncate(STREAK);
 }
@@ -125,7 +120,7 @@ pub(crate) struct Rules {
     pub(crate) settings: Settings,
     /// The requests per second that the endpoint seems to take, once it has been overloaded.
     rate: Option<f64>,
-    /// Its additive increase.
+    /// Its additive increase. While the limit is unknown, it grows exponentially (RFC 5681).
     step: f64,
     /// When it was lowered. Requests from before say nothing about the new rate.
     slowed_at: Instant,
@@ -147,11 +142,12 @@ pub(crate) struct Rules {
     /// When the latest successful request was sent, and when one has last ended.
     success_sent_at: Option<Instant>,
     succeeded_at: Option<Instant>,
-    new_successes: Recent,
-    new_failures: Recent,
+    /// The start of the streak of new messages that have succeeded.
+    new_successes: VecDeque<Instant>,
+    new_failures: VecDeque<Instant>,
     /// When a suspect has last succeeded, and the failures of suspects since then.
     recovered_at: Option<Instant>,
-    suspect_failures: Recent,
+    suspect_failures: VecDeque<Instant>,
 }
 
 impl Rules {
@@ -171,10 +167,10 @@ impl Rules {
             down: None,
             success_sent_at: None,
             succeeded_at: None,
-            new_successes: Recent::new(),
-            new_failures: Recent::new(),
+            new_successes: VecDeque::new(),
+            new_failures: VecDeque::new(),
             recovered_at: None,
-            suspect_failures: Recent::new(),
+            suspect_failures: VecDeque::new(),
         }
     }
 
@@ -262,10 +258,11 @@ impl Rules {
         self.success_sent_at = self.success_sent_at.max(Some(sent_at));
         self.succeeded_at = Some(now);
         self.forget_failures();
-        add(&mut self.new_successes, sent_at);
         if self.is_suspect(attempt) {
             self.recovered_at = Some(now);
             (self.new_successes, self.suspect_failures) = Default::default();
+        } else if self.new_successes.len() < STREAK && Some(&sent_at) > self.new_failures.front() {
+            add(&mut self.new_successes, sent_at);
         }
         let time = (now - sent_at).as_secs_f64();
         let time = self.response_time.map_or(time, |it| 0.9 * it + 0.1 * time);
@@ -292,7 +289,7 @@ impl Rules {
         self.rate = Some(rate).filter(|rate| *rate < 2.0 * self.full_rate(time));
     }
 
-    /// Lowers the rate. Returns false if nothing succeeds even at one request a second.
+    /// Lowers the rate. Returns false if that does not help: nothing succeeds even at a low one.
     fn slow_down(&mut self, sent_at: Instant, is_timeout: bool, open: usize, now: Instant) -> bool {
         let guess = (now - sent_at).max(MIN_PAUSE).as_secs_f64();
         let time = self.response_time.unwrap_or(guess);
@@ -300,12 +297,14 @@ impl Rules {
         let rate = rate.min(self.full_rate(time));
         let may_succeed_soon = open > 0 && self.response_time.is_some();
         let is_in_vain = self.rate.is_some() && self.successes == 0 && !may_succeed_soon;
-        let halves = is_timeout || (is_in_vain && rate > 1.0);
-        let lowered = rate * if halves { 0.5 } else { 0.9 };
-        let lowest = 1.0 / time.max(MAX_PAUSE.as_secs_f64());
-        if self.rate.replace(lowered.max(lowest)).is_none() {
-            self.overloads = 0;
+        // A rate that has not held this request back is not the cause (RFC 7661).
+        if is_in_vain && sent_at > self.slowed_at + self.interval() + MIN_PAUSE {
+            return false;
         }
+        let halves = is_timeout || (is_in_vain && rate > 1.0);
+        let lowest = 1.0 / time.max(MAX_PAUSE.as_secs_f64());
+        self.overloads = self.rate.map_or(0, |_| self.overloads);
+        self.rate = Some(lowest.max(rate * if halves { 0.5 } else { 0.9 }));
         (self.slowed_at, self.successes) = (now, 0);
         !is_in_vain || rate > 1.0
     }
@@ -366,17 +365,17 @@ impl Rules {
         if !kind.may_be_bad_message() {
             return is_overdue && self.succeeded_at > Some(since - MAX_PAUSE);
         }
-        // A whole streak during the backoff is unlikely while some of the endpoint's replicas fail.
-        let (new, suspects) = (&self.new_successes, &self.suspect_failures);
-        let new_succeed = new.get(STREAK - 1) > self.new_failures.front().max(Some(&since));
-        let suspects_fail = suspects.get(STREAK - 1) > Some(&since)
+        // A whole streak is unlikely while some replicas fail. One that was sent after this attempt
+        // could lack failures that are still to come.
+        let new = &self.new_successes;
+        let new_succeed = new.len() == STREAK && new[0] < attempt.sent_at;
+        let suspects_fail = self.suspect_failures.get(STREAK - 1) > Some(&since)
             && self.recovered_at < Some(since)
-            // All suspects also fail in an outage, so a success must follow its previous failure.
-            && self.succeeded_at >= Some(suspects[DOWN_AFTER - 1])
-            && attempt.earlier_failures() > 1
-            && self.success_sent_at > Some(attempt.sent_at - backoff / 2);
+            && attempt.earlier_failures() > 1;
+        // In an outage, nothing has been accepted since its previous failure.
+        let is_up = self.success_sent_at > Some(attempt.sent_at - retry_after.max(backoff / 2));
         let is_last = attempt.delivery_count >= self.settings.max_deliveries;
-        !is_last || is_overdue || new_succeed || suspects_fail
+        !is_last || is_overdue || (is_up && (new_succeed || suspects_fail))
     }
 
     /// Notes a failure. `open` other requests have not ended.
@@ -390,7 +389,8 @@ impl Rules {
         let (sent_at, backoff) = (attempt.sent_at, self.settings.backoff);
         let is_overload = kind == FailureKind::Overloaded;
         let is_timeout = kind == FailureKind::TimedOut && self.success_sent_at <= Some(sent_at);
-        let mut is_failing = !is_overload || self.is_down();
+        let is_slow = now - sent_at >= Duration::from_secs(1);
+        let mut is_failing = !is_overload || is_slow || self.is_down();
         if (is_overload || is_timeout) && !self.is_down() && sent_at >= self.slowed_at {
             is_failing |= !self.slow_down(sent_at, is_timeout, open, now);
         }

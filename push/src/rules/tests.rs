@@ -436,6 +436,44 @@ fn bad_messages_that_remain_at_an_endpoint_with_a_limit_are_no_outage() {
 }
 
 #[test]
+fn a_replica_that_fails_slowly_makes_no_dead_letter_in_bursts() {
+    let settings = Settings {
+        concurrency: 100,
+        ..DEFAULTS
+    };
+    fastrand::seed(1);
+    let bursts = (0..2_000).map(|it| it / 100 * 45_000);
+    let results = push_keys(settings, 1, bursts, 4_000, |_, _, _| {
+        match fastrand::bool() {
+            true => (5_000, Some(Other)),
+            false => (fastrand::u64(25..75), None),
+        }
+    });
+    assert!(results.dead.is_empty(), "{:?}", results.dead);
+}
+
+#[test]
+fn a_gateway_that_times_out_for_all_messages_is_down() {
+    let results = push(backlog(1_000), 100, |ms, _, _| match ms {
+        0..1_000 => (50, None),
+        _ => (29_000, Some(Overloaded)),
+    });
+    assert!(results.down_ms > 60_000, "{}", results.down_ms);
+}
+
+#[test]
+fn a_bad_message_on_a_quiet_queue_does_not_keep_the_rate_low() {
+    for failure in [(2, Some(Overloaded)), (30_000, Some(TimedOut))] {
+        let arrivals = [0, 1_000].into_iter().chain([1_000_000; 1_000]);
+        let results = push(arrivals, 1_020, |_, number, _| match number {
+            1 => failure,
+            _ => (50, None),
+        });
+        assert_eq!(results.succeeded.len(), 1_001, "{failure:?}");
+    }
+}
+
+#[test]
 fn a_replica_that_hangs_does_not_lower_the_rate() {
     let results = push(backlog(10_000), 60, |_, _, _| match fastrand::u8(..10) {
         0 => (1_000, Some(TimedOut)),

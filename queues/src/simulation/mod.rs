@@ -496,6 +496,24 @@ fn delayed_messages_behind_a_stuck_key_need_no_entries() {
 }
 
 #[test]
+fn a_request_for_new_messages_ends_in_time_although_a_retry_is_ready() {
+    run(7, async {
+        let world = World::new(QueueOrder::None, 1 << 20);
+        world.start_owner();
+        world.broker.produce(0, None, Duration::ZERO);
+        world.receive(ms(1_000)).await.unwrap();
+        sleep(2 * VISIBILITY).await;
+        let (queue, began) = (world.any_owner().await, Instant::now());
+        let new_only = Receive {
+            takes_retries: false,
+            ..request(1, ms(100))
+        };
+        assert!(queue.receive(new_only).await.unwrap().messages().is_empty());
+        assert!(began.elapsed() < ms(200), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
 fn an_acknowledgement_expires_without_a_receipt_of_its_message_or_after_the_dead_letter() {
     run(7, async {
         let world = World::new(QueueOrder::None, 1 << 20);

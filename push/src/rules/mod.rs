@@ -25,6 +25,8 @@ const STREAK: usize = 20;
 const STABLE_AFTER: u32 = 40;
 /// After so many overloads without a stable rate in between, the rate may not be their cause.
 const MAX_OVERLOADS: u32 = 15;
+/// Later failures of a message lower the rate only after a success, because it may be their cause.
+const MAX_DECREASES: u32 = 3;
 /// Limits how long a `Retry-After` stops the messages that it was not sent for.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 /// Messages are received this long before they are sent, which hides the write to the delivery log.
@@ -122,9 +124,8 @@ pub(crate) struct Rules {
     rate: Option<f64>,
     /// Its additive increase. While the limit is unknown, it grows exponentially (RFC 5681).
     step: f64,
-    /// When it was lowered. Requests from before say nothing about the new rate.
+    /// When it was lowered, and how many of the requests that were sent since then have succeeded.
     slowed_at: Instant,
-    /// How many requests have succeeded since then.
     successes: u32,
     /// How many overloads have ended. All before the last stable rate count as one.
     overloads: u32,
@@ -289,7 +290,7 @@ impl Rules {
         self.rate = Some(rate).filter(|rate| *rate < 2.0 * self.full_rate(time));
     }
 
-    /// Lowers the rate. Returns false if that does not help: nothing succeeds even at a low one.
+    /// Lowers the rate. Returns false if nothing succeeds even at one request a second.
     fn slow_down(&mut self, sent_at: Instant, is_timeout: bool, open: usize, now: Instant) -> bool {
         let guess = (now - sent_at).max(MIN_PAUSE).as_secs_f64();
         let time = self.response_time.unwrap_or(guess);
@@ -297,10 +298,6 @@ impl Rules {
         let rate = rate.min(self.full_rate(time));
         let may_succeed_soon = open > 0 && self.response_time.is_some();
         let is_in_vain = self.rate.is_some() && self.successes == 0 && !may_succeed_soon;
-        // A rate that has not held this request back is not the cause (RFC 7661).
-        if is_in_vain && sent_at > self.slowed_at + self.interval() + MIN_PAUSE {
-            return false;
-        }
         let halves = is_timeout || (is_in_vain && rate > 1.0);
         let lowest = 1.0 / time.max(MAX_PAUSE.as_secs_f64());
         self.overloads = self.rate.map_or(0, |_| self.overloads);
@@ -352,7 +349,7 @@ impl Rules {
             // A run of bad messages looks like an outage, so new ones are tried at a steady pace.
             FailureKind::Other => now + MIN_PAUSE,
             // The endpoint may still be working on the requests that have timed out.
-            FailureKind::TimedOut => now + MAX_PAUSE,
+            FailureKind::TimedOut => now + MAX_PAUSE.max(now - attempt.sent_at),
             _ => down.retry_at,
         };
     }
@@ -360,20 +357,19 @@ impl Rules {
     /// Returns whether a failure counts while the endpoint is up.
     fn counts(&self, attempt: Attempt, kind: FailureKind, retry_after: Duration) -> bool {
         let backoff = self.settings.backoff.delay(attempt.earlier_failures());
-        let since = attempt.sent_at - backoff.max(retry_after);
+        let (sent_at, since) = (attempt.sent_at, attempt.sent_at - backoff.max(retry_after));
         let is_overdue = attempt.postponements >= MAX_UNCOUNTED;
         if !kind.may_be_bad_message() {
             return is_overdue && self.succeeded_at > Some(since - MAX_PAUSE);
         }
         // A whole streak is unlikely while some replicas fail. One that was sent after this attempt
         // could lack failures that are still to come.
-        let new = &self.new_successes;
-        let new_succeed = new.len() == STREAK && new[0] < attempt.sent_at;
+        let new_succeed = self.new_successes.len() == STREAK && self.new_successes[0] < sent_at;
         let suspects_fail = self.suspect_failures.get(STREAK - 1) > Some(&since)
             && self.recovered_at < Some(since)
             && attempt.earlier_failures() > 1;
         // In an outage, nothing has been accepted since its previous failure.
-        let is_up = self.success_sent_at > Some(attempt.sent_at - retry_after.max(backoff / 2));
+        let is_up = self.success_sent_at > Some(sent_at - retry_after.max(backoff / 2));
         let is_last = attempt.delivery_count >= self.settings.max_deliveries;
         !is_last || is_overdue || (is_up && (new_succeed || suspects_fail))
     }
@@ -386,12 +382,15 @@ impl Rules {
         open: usize,
         now: Instant,
     ) -> Retry {
-        let (sent_at, backoff) = (attempt.sent_at, self.settings.backoff);
-        let is_overload = kind == FailureKind::Overloaded;
+        let (sent_at, failures) = (attempt.sent_at, attempt.earlier_failures());
+        let (backoff, is_overload) = (self.settings.backoff, kind == FailureKind::Overloaded);
         let is_timeout = kind == FailureKind::TimedOut && self.success_sent_at <= Some(sent_at);
-        let is_slow = now - sent_at >= Duration::from_secs(1);
-        let mut is_failing = !is_overload || is_slow || self.is_down();
-        if (is_overload || is_timeout) && !self.is_down() && sent_at >= self.slowed_at {
+        let is_probe = self.rate.is_some() && self.successes == 0 && failures >= MAX_DECREASES;
+        let is_load = (is_overload || is_timeout) && !is_probe;
+        let rate_falls_soon = is_load && now - sent_at < Duration::from_secs(1);
+        let is_stalled = !rate_falls_soon && self.succeeded_at < Some(now - MAX_PAUSE);
+        let mut is_failing = !is_overload || is_stalled || self.is_down();
+        if is_load && !self.is_down() && sent_at >= self.slowed_at {
             is_failing |= !self.slow_down(sent_at, is_timeout, open, now);
         }
         if is_overload && !retry_after.is_zero() {
@@ -400,16 +399,17 @@ impl Rules {
             self.overloads = self.overloads.min(1);
         }
         // Whether suspects recover must show before all keys wait, and nothing else is sent.
-        let skips_backoff = (kind, attempt.earlier_failures()) == (FailureKind::Other, 0)
+        let skips_backoff = (kind, failures) == (FailureKind::Other, 0)
             && self.new_failures.front() > Some(&(sent_at - backoff.delay(1)));
         if is_failing {
             self.update_health(attempt, kind, now);
         }
-        let delay = backoff.jittered_delay(attempt.earlier_failures() + 1);
+        let delay = backoff.jittered_delay(failures + 1);
         let delay = retry_after.max(if skips_backoff { Duration::ZERO } else { delay });
+        let is_free = self.is_down() || (is_overload && is_probe);
         match kind {
             FailureKind::Unreachable => Retry::AtOnce,
-            _ if self.is_down() => Retry::Uncounted(delay, attempt.postponements.max(1)),
+            _ if is_free => Retry::Uncounted(delay, attempt.postponements.max(1)),
             _ if self.counts(attempt, kind, retry_after) => Retry::Counted(delay),
             _ => Retry::Uncounted(delay, attempt.postponements.saturating_add(1)),
         }

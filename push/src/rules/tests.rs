@@ -171,6 +171,50 @@ fn the_rate_follows_an_endpoint_that_counts_the_requests_of_each_second() {
 }
 
 #[test]
+fn the_rate_follows_a_low_limit_although_a_single_key_waits_for_its_backoff() {
+    let mut free_at = 0;
+    let results = push_keys(DEFAULTS, 1_000, [0], 600, |ms, _, _| match ms >= free_at {
+        true => (free_at = ms + 1_000, (50, None)).1,
+        false => (2, Some(Overloaded)),
+    });
+    assert!(results.succeeded.len() > 500 && results.failures < 50);
+}
+
+#[test]
+fn a_limit_makes_no_dead_letter_of_messages_that_have_failed_often() {
+    let backoff = Backoff::new(Duration::from_millis(300), Duration::from_millis(300));
+    for (count, limit, window_ms) in [(1_000, 2, 100), (120, 12, 60_000)] {
+        let settings = Settings {
+            backoff,
+            ..DEFAULTS
+        };
+        let (mut attempts, mut accepted) = (vec![0; count], BTreeMap::new());
+        let results = push_keys(settings, 1, backlog(count), 1_000, |ms, number, _| {
+            attempts[number as usize] += 1;
+            let accepted = accepted.entry(ms / window_ms).or_insert(0);
+            match attempts[number as usize] {
+                _ if number % 2 == 0 => (1, None),
+                1..=3 => (1, Some(Other)),
+                _ if *accepted == limit => (1, Some(Overloaded)),
+                _ => (*accepted += 1, (1, None)).1,
+            }
+        });
+        assert_eq!(results.succeeded.len(), count, "{:?}", results.dead);
+    }
+}
+
+#[test]
+fn probes_leave_time_for_the_requests_that_have_timed_out() {
+    let mut free_at = 0;
+    let results = push(backlog(100), 6_000, |ms, _, _| {
+        free_at = free_at.max(ms) + 20_000;
+        let time = free_at - ms;
+        (time.min(30_000), (time > 30_000).then_some(TimedOut))
+    });
+    assert_eq!(results.succeeded.len(), 100);
+}
+
+#[test]
 fn the_full_rate_returns_after_an_endpoint_has_refused_everything() {
     let results = push(backlog(5_000), 60, |ms, _, _| {
         (100, (5_000..35_000).contains(&ms).then_some(Overloaded))
@@ -567,14 +611,19 @@ fn every_message_arrives_after_any_sequence_of_limits_and_faults() {
 }
 
 #[test]
-fn a_gateway_error_counts_only_if_other_messages_succeed() {
-    for (others, dead) in [(0, 0), (55, 1)] {
+fn a_gateway_error_or_an_overload_counts_only_if_other_messages_succeed() {
+    for (kind, others, dead) in [
+        (Unavailable, 0, 0),
+        (Unavailable, 55, 1),
+        (Overloaded, 0, 0),
+        (Overloaded, 55, 1),
+    ] {
         let results = push(
             (0..=others).map(|it| it * 100_000),
             5_500,
-            |_, number, _| (5, (number == 0).then_some(Unavailable)),
+            |_, number, _| (5, (number == 0).then_some(kind)),
         );
-        assert_eq!(results.dead.len(), dead);
+        assert_eq!(results.dead.len(), dead, "{kind:?}");
     }
 }
 

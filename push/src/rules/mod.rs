@@ -241,7 +241,8 @@ impl Rules {
 
     /// Forgets the failures, because their messages have succeeded or have left the queue.
     pub(crate) fn forget_failures(&mut self) {
-        (self.failing, self.down) = (Vec::new(), None);
+        self.failing.clear();
+        self.down = None;
     }
 
     /// With only one delivery, no failure can count before the last.
@@ -290,6 +291,11 @@ impl Rules {
         self.rate = Some(rate).filter(|rate| *rate < 2.0 * self.full_rate(time));
     }
 
+    /// Returns whether nothing has succeeded since the rate was lowered.
+    fn is_still_overloaded(&self) -> bool {
+        self.rate.is_some() && self.successes == 0
+    }
+
     /// Lowers the rate. Returns false if nothing succeeds even at one request a second.
     fn slow_down(&mut self, sent_at: Instant, is_timeout: bool, open: usize, now: Instant) -> bool {
         let guess = (now - sent_at).max(MIN_PAUSE).as_secs_f64();
@@ -297,10 +303,12 @@ impl Rules {
         let rate = self.rate.unwrap_or((open + 1) as f64 / time);
         let rate = rate.min(self.full_rate(time));
         let may_succeed_soon = open > 0 && self.response_time.is_some();
-        let is_in_vain = self.rate.is_some() && self.successes == 0 && !may_succeed_soon;
+        let is_in_vain = self.is_still_overloaded() && !may_succeed_soon;
         let halves = is_timeout || (is_in_vain && rate > 1.0);
         let lowest = 1.0 / time.max(MAX_PAUSE.as_secs_f64());
-        self.overloads = self.rate.map_or(0, |_| self.overloads);
+        if self.rate.is_none() {
+            self.overloads = 0;
+        }
         self.rate = Some(lowest.max(rate * if halves { 0.5 } else { 0.9 }));
         (self.slowed_at, self.successes) = (now, 0);
         !is_in_vain || rate > 1.0
@@ -333,7 +341,8 @@ impl Rules {
             self.new_successes.clear();
         }
         if self.failing.len() < DOWN_AFTER && kind != FailureKind::Unreachable {
-            return self.down = None;
+            self.down = None;
+            return;
         }
         self.suspect_failures.clear();
         let down = self.down.get_or_insert(Down {
@@ -383,9 +392,9 @@ impl Rules {
         now: Instant,
     ) -> Retry {
         let (sent_at, failures) = (attempt.sent_at, attempt.earlier_failures());
-        let (backoff, is_overload) = (self.settings.backoff, kind == FailureKind::Overloaded);
+        let is_overload = kind == FailureKind::Overloaded;
         let is_timeout = kind == FailureKind::TimedOut && self.success_sent_at <= Some(sent_at);
-        let is_probe = self.rate.is_some() && self.successes == 0 && failures >= MAX_DECREASES;
+        let is_probe = self.is_still_overloaded() && failures >= MAX_DECREASES;
         let is_load = (is_overload || is_timeout) && !is_probe;
         let rate_falls_soon = is_load && now - sent_at < Duration::from_secs(1);
         let is_stalled = !rate_falls_soon && self.succeeded_at < Some(now - MAX_PAUSE);
@@ -398,6 +407,7 @@ impl Rules {
             // The endpoint asks for a lower rate, so the full one is not tried again.
             self.overloads = self.overloads.min(1);
         }
+        let backoff = self.settings.backoff;
         // Whether suspects recover must show before all keys wait, and nothing else is sent.
         let skips_backoff = (kind, failures) == (FailureKind::Other, 0)
             && self.new_failures.front() > Some(&(sent_at - backoff.delay(1)));

@@ -37,6 +37,10 @@ const DEFAULTS: Settings = Settings {
     max_deliveries: 5,
     backoff: Backoff::new(Duration::from_secs(1), Duration::from_secs(300)),
 };
+const SHORT_BACKOFF: Settings = Settings {
+    backoff: Backoff::new(Duration::from_millis(300), Duration::from_millis(300)),
+    ..DEFAULTS
+};
 /// The time in which the delivery log stores a failure, and then the next delivery.
 const WRITE_MS: u64 = 20;
 
@@ -182,14 +186,9 @@ fn the_rate_follows_a_low_limit_although_a_single_key_waits_for_its_backoff() {
 
 #[test]
 fn a_limit_makes_no_dead_letter_of_messages_that_have_failed_often() {
-    let backoff = Backoff::new(Duration::from_millis(300), Duration::from_millis(300));
     for (count, limit, window_ms) in [(1_000, 2, 100), (120, 12, 60_000)] {
-        let settings = Settings {
-            backoff,
-            ..DEFAULTS
-        };
         let (mut attempts, mut accepted) = (vec![0; count], BTreeMap::new());
-        let results = push_keys(settings, 1, backlog(count), 1_000, |ms, number, _| {
+        let results = push_keys(SHORT_BACKOFF, 1, backlog(count), 1_000, |ms, number, _| {
             attempts[number as usize] += 1;
             let accepted = accepted.entry(ms / window_ms).or_insert(0);
             match attempts[number as usize] {
@@ -396,9 +395,42 @@ fn an_outage_while_only_retries_wait_makes_no_dead_letter() {
 
 #[test]
 fn a_bad_rollout_is_an_outage_although_all_keys_wait_for_a_retry() {
-    let short = Backoff::new(Duration::from_millis(300), Duration::from_millis(300));
+    for seed in 0..10 {
+        fastrand::seed(seed);
+        let results = push_keys(DEFAULTS, 500, backlog(40), 7_200, |ms, _, _| {
+            (5, (ms > 8_000 || fastrand::bool()).then_some(Other))
+        });
+        assert!(results.dead.is_empty(), "seed {seed}: {:?}", results.dead);
+        assert!(results.down_ms > 7_100_000, "{}", results.down_ms);
+    }
+}
+
+#[test]
+fn with_a_short_backoff_a_bad_rollout_is_an_outage_before_the_repetitions_are_used_up() {
+    let start = Instant::now();
+    let mut rules = Rules::new(SHORT_BACKOFF, start);
+    let retry = |number, sent_at| Attempt {
+        id: Uuid::from_u128(number),
+        sent_at,
+        delivery_count: 2,
+        postponements: 0,
+    };
+    rules.succeeded(retry(0, start), start);
+    let later = start + Duration::from_secs(1);
+    for number in 1..=5 {
+        rules.failed(retry(number, later), (Other, Duration::ZERO), 0, later);
+    }
+    assert!(rules.is_down());
+}
+
+#[test]
+fn a_bad_rollout_is_an_outage_even_if_it_is_quicker_than_the_backoff() {
     for (keys, half_broken_ms) in [(10, 8_000), (20, 200), (40, 100), (40, 8_000)] {
-        for (seed, backoff) in (0..10).zip([DEFAULTS.backoff, short].into_iter().cycle()) {
+        for (seed, backoff) in (0..10).zip(
+            [DEFAULTS.backoff, SHORT_BACKOFF.backoff]
+                .into_iter()
+                .cycle(),
+        ) {
             fastrand::seed(seed);
             let settings = Settings {
                 backoff,

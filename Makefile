@@ -55,7 +55,7 @@ clients: $(TOOLS)/clients ## test the client libraries, the examples and generat
 	$(TOOLS)/clients/bin/python .ci/check-clients $(ARGS)
 
 bench: ## run the main benchmarks, and write their results into docs/internals/benchmarks.md (Debian: nginx-light libnginx-mod-nchan)
-	bench/run $(ARGS)
+	crates/bench/run $(ARGS)
 
 bench-compare: ## measure whether this tree is faster or slower than the commit BASE; options in ARGS
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)

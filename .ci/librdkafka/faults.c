@@ -34,7 +34,7 @@
 
 #define FAIL(...) (fprintf(stderr, __VA_ARGS__), fprintf(stderr, " (seed %u)\n", seed), abort())
 
-/* See kafka/src/client/ffi. */
+/* See crates/kafka/src/client/ffi. */
 void sluice_open(rd_kafka_queue_t *queue);
 void sluice_close(rd_kafka_queue_t *queue);
 rd_kafka_event_t *sluice_poll(rd_kafka_queue_t *queue, int timeout_ms);

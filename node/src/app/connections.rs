@@ -1,7 +1,7 @@
 //! Counts and limits the connections of each port.
 //!
 //! A port that becomes full closes some connections, so that it always accepts new ones. It chooses
-//! among those without a request in progress (`http/src/connection/usage.rs`). It begins with the
+//! among those without a request in progress (`crates/http/src/connection/usage.rs`). It begins with the
 //! client that has the most of them, and closes its longest idle ones.
 //!
 //! A port is full too if the process has no open files to spare, and if the buffers of its

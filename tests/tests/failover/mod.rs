@@ -1,6 +1,6 @@
 //! Tests sessions that survive failures. Clients read and commit while nodes, the network or
 //! Kafka fail, and a checker verifies what they have seen. Each kind of fault has a test here, and
-//! `cluster/tests/simulation/` tries their combinations.
+//! `crates/cluster/tests/simulation/` tries their combinations.
 //!
 //! ```text
 //! killed_nodes.rs     nodes are killed

@@ -1,0 +1,123 @@
+//! Serves the HTTP APIs. Each has a folder or a file, whose `API` lists its operations.
+//!
+//! ```text
+//! sessions/    consumer sessions: subscribe, consume, commit, seek …
+//! queues/      queues: receive, acknowledge, release …
+//! produce/     writes records, also in transactions
+//! ingest/      writes bodies as they are: webhooks, logs, CloudEvents
+//! streams/     follows topics without a session
+//! one_call/    reads and writes with single requests, without a session
+//! rest_proxy/  the API of Confluent's REST Proxy and of Strimzi's bridge
+//! admin/       for operators: metrics, sessions, groups and their offsets, queues, streams, events, nodes
+//! console/     the web page that shows these
+//! topics.rs    describes and creates topics
+//! schemas.rs   looks schemas up
+//! whoami.rs    who the client is, and what it may do
+//! tickets.rs   credentials for the URLs of streams
+//! health.rs    the probes
+//! docs.rs      the OpenAPI document and Swagger UI, which docs.js starts
+//! ```
+//! Each handler gets its request from `http/`, which has everything that the parts share.
+//!
+//! An operation is declared once, with `operation!`: method, path, access, effect and errors. Below
+//! that stand the structs of its request and its response, which also yield its part of the OpenAPI
+//! document; then the rights that it needs (`Input`), and its handler. A new field is one field in
+//! such a struct: see `crates/http/src/input/fields.rs`.
+//!
+//! Only this file names an API. To remove one, delete its folder, its `mod` line and its entries in
+//! `APIS` and `PEER_APIS`.
+
+#![forbid(unsafe_code)]
+
+pub mod admin;
+mod console;
+mod docs;
+#[cfg(test)]
+mod docs_page;
+mod health;
+mod ingest;
+mod one_call;
+mod prelude;
+mod produce;
+mod queues;
+mod rest_proxy;
+mod schemas;
+mod sessions;
+mod streams;
+#[cfg(test)]
+mod tests;
+mod tickets;
+mod topic_admin;
+mod topics;
+mod whoami;
+
+pub use ingest::check_ingest_query;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use sluice_http::api_definition::ApiDefinition;
+use sluice_http::openapi::{Document, create_document};
+use sluice_http::peer::endpoints::PeerEndpoint;
+use sluice_http::route::PortKind;
+use sluice_http::service::{PortHandler, PortService, RequestSource};
+use sluice_http::state::AppState;
+
+/// All APIs, in the order in which `/docs` shows them. Their tags are the names of the guides.
+static APIS: &[&ApiDefinition] = &[
+    &sessions::API,
+    &produce::API,
+    &ingest::API,
+    &topics::API,
+    &produce::TRANSACTIONS_API,
+    &queues::API,
+    &streams::API,
+    &one_call::API,
+    &schemas::API,
+    &whoami::API,
+    &tickets::API,
+    &rest_proxy::V2,
+    &rest_proxy::V3,
+    &admin::API,
+    &queues::ADMIN_API,
+    &produce::ADMIN_API,
+    &one_call::ADMIN_API,
+    &console::API,
+    &health::API,
+    &docs::API,
+];
+
+/// What the port for other nodes has besides the requests that are forwarded unchanged.
+static PEER_APIS: &[&ApiDefinition] = &[
+    &sessions::PEER_API,
+    &produce::PEER_API,
+    &queues::PEER_API,
+    &rest_proxy::PEER_API,
+    &admin::PEER_API,
+];
+
+/// Returns the handler of a port for clients or operators.
+pub fn port_handler(port: PortKind, state: &Arc<AppState>) -> PortHandler {
+    let source = RequestSource::Clients(port);
+    let apis = APIS.iter().copied().filter(|api| api.is_on_port(port));
+    let service = PortService::new(state, apis, source);
+    Rc::new(move |http| Box::pin(Rc::clone(&service).serve(http)))
+}
+
+/// Returns the handler of the port for other nodes: forwarded requests, typed calls, Raft messages
+/// and delivery acknowledgements.
+pub fn peer_handler(state: &Arc<AppState>) -> PortHandler {
+    let apis = APIS.iter().chain(PEER_APIS).copied();
+    let service = PortService::new(state, apis, RequestSource::Peers);
+    let state = Arc::clone(state);
+    Rc::new(move |http| match PeerEndpoint::find(http.path()) {
+        Some(endpoint) => Box::pin(endpoint.serve(Arc::clone(&state), http)),
+        None => Box::pin(Rc::clone(&service).serve(http)),
+    })
+}
+
+/// Returns the OpenAPI document of a port. On a node with access rules, it says which requests need
+/// a credential.
+pub fn openapi_document(port: PortKind, has_access_rules: bool) -> Document {
+    create_document(APIS, port, has_access_rules)
+}

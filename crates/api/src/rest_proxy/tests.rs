@@ -1,0 +1,64 @@
+//! Tests what needs no Kafka, and that the reference lists the routes.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::records::Splitter;
+use super::writing::compact;
+use super::{V2, V3};
+
+#[test]
+fn the_reference_lists_every_route() {
+    let page = include_str!("../../../../docs/reference/rest-proxy.md");
+    let rows = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
+    let listed = rows
+        .map(|(route, _)| route)
+        .filter(|route| route.contains(" /"));
+    let listed: BTreeSet<String> = listed.map(str::to_owned).collect();
+    let routes = V2
+        .routes
+        .iter()
+        .chain(V3.routes)
+        .filter(|route| !route.path.contains(":.*"));
+    let routes = routes.map(|route| format!("{} {}", route.method, route.path));
+    assert_eq!(listed, routes.collect());
+}
+
+#[test]
+fn a_json_key_is_written_as_the_other_servers_write_it() {
+    for (sent, stored) in [
+        (r#""m\u00fcller""#, r#""müller""#),
+        (
+            "{ \"b\" : [1.0, 2],\n\"a\": \"x y\" }",
+            r#"{"b":[1.0,2],"a":"x y"}"#,
+        ),
+        (r#"["a\/\"", "\\", "\n"]"#, r#"["a/\"","\\","\n"]"#),
+        (r#""\ud800""#, r#""\ud800""#),
+    ] {
+        let mut key = Bytes::from(sent);
+        compact(&mut key);
+        assert_eq!(key, stored);
+    }
+}
+
+#[test]
+fn objects_are_found_wherever_the_parts_of_a_body_end() {
+    let objects = [r#"{"a":"}\"\\"}"#, r#"{"b":{"c":[{}]}}"#, "{}"];
+    let body = format!(" {}\r\n{}{} ", objects[0], objects[1], objects[2]);
+    for size in 1..=body.len() {
+        let (mut splitter, mut found) = (Splitter::default(), Vec::new());
+        for part in body.as_bytes().chunks(size) {
+            splitter.buffer.extend_from_slice(part);
+            found.extend(splitter.take_objects(10));
+        }
+        assert_eq!(found, objects, "{size}");
+        assert!(splitter.check_end().is_ok());
+    }
+    let mut splitter = Splitter::default();
+    splitter.buffer.extend_from_slice(b"{}[{}]");
+    assert_eq!(splitter.take_objects(10), ["{}"]);
+    assert!(splitter.check_end().is_err());
+}

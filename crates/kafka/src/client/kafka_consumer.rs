@@ -1,0 +1,555 @@
+//! Reads records from Kafka for a session, with rdkafka.
+//!
+//! Methods marked *blocking* wait for the network, and must run on a thread that may block. All
+//! others return at once.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rdkafka::client::ClientContext;
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata, RebalanceProtocol};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::{ClientConfig, Offset as RawOffset, TopicPartitionList};
+use sluice_runtime::Deadline;
+use sluice_types::{
+    Offset, OffsetAndMetadata, Offsets, PartitionMap, Partitions, TopicId, TopicName,
+    TopicPartition,
+};
+use tokio::time::Instant;
+
+use super::context::{QueueEvent, auto_apply_rebalances};
+use super::errors::code_to_error;
+use super::ffi::{self, CommitQueue, RecordQueue};
+use super::offset_lookup::{OffsetLookup, offset_list, partition_list};
+use super::topic_ids::topic_ids;
+use super::{
+    CallbackContext, ClosedOnDrop, Closer, CommitEvent, KafkaCredentials, KafkaEvent,
+    LibrdkafkaClient, RawTopicPartition,
+};
+use crate::Error;
+
+/// A topic that does not exist.
+pub(crate) const NONEXISTENT_TOPIC: &str = "sluice.no-such-topic";
+
+/// A consumer that reads records from Kafka and commits offsets for a session. When it is dropped,
+/// the closer's threads close it, without leaving the group.
+pub struct KafkaConsumer {
+    parts: ClosedOnDrop<ConsumerParts>,
+    pub(crate) group_id: String,
+}
+
+struct ConsumerParts {
+    // The queues come before the consumer, because they must be dropped before the client is
+    // destroyed.
+    records: RecordQueue<CallbackContext>,
+    commits: CommitQueue<CallbackContext>,
+    consumer: LibrdkafkaClient<BaseConsumer<CallbackContext>>,
+}
+
+/// Dropping the parts closes the consumer, which *blocks*.
+impl Drop for ConsumerParts {
+    fn drop(&mut self) {
+        auto_apply_rebalances(&self.consumer);
+    }
+}
+
+impl KafkaConsumer {
+    /// Creates a Kafka consumer. This *blocks* with TLS. librdkafka's threads call `wake` when
+    /// `poll` or `next_commit` has something to return.
+    ///
+    /// # Errors
+    /// If the login or a property is not valid, or the client cannot be created.
+    pub fn create(
+        config: &ClientConfig,
+        closer: Closer,
+        wake: impl Fn() + Send + Sync + Clone + 'static,
+    ) -> Result<Self, Error> {
+        let set_wake = |consumer: &mut BaseConsumer<CallbackContext>| {
+            consumer.set_nonempty_callback(wake.clone());
+        };
+        let consumer = ffi::create_observed(config, CallbackContext::new, set_wake)?;
+        ffi::guard_commits(consumer.client());
+        let records = RecordQueue::new(consumer.shared())
+            .ok_or_else(|| Error::Internal("kafka settings: no group.id".to_owned()))?;
+        let commits = CommitQueue::new(consumer.shared(), Box::new(wake));
+        let parts = ConsumerParts {
+            records,
+            commits,
+            consumer,
+        };
+        Ok(Self {
+            parts: ClosedOnDrop::new(parts, closer),
+            group_id: config.get("group.id").unwrap_or_default().to_owned(),
+        })
+    }
+
+    /// Returns the underlying Kafka consumer of rdkafka.
+    pub(super) fn consumer(&self) -> &BaseConsumer<CallbackContext> {
+        &self.parts.consumer
+    }
+
+    /// Lets the consumer send fewer requests while no records arrive, and leave out the brokers that
+    /// it does not use. See `crates/kafka/idle.c`.
+    pub fn allow_idle(&self) {
+        ffi::allow_idle(self.consumer().client());
+    }
+
+    /// Returns whether no records have arrived for a while, and Kafka has kept responding.
+    pub fn is_idle(&self) -> bool {
+        ffi::is_idle(self.consumer().client())
+    }
+
+    /// Sets whether the group is known not to rebalance. If so, an idle consumer sends fewer
+    /// heartbeats.
+    pub(crate) fn set_group_stable(&self, is_stable: bool) {
+        ffi::set_group_stable(self.consumer().client(), is_stable);
+    }
+
+    /// Replaces the password for broker connections that are opened later. A certificate cannot be
+    /// replaced.
+    pub fn set_credentials(&self, credentials: &KafkaCredentials) {
+        let KafkaCredentials::Password { username, password } = credentials else {
+            return;
+        };
+        let client = self.consumer().client();
+        if let Err(error) = client.sasl_set_credentials(username, password) {
+            tracing::warn!(%error, "a kafka consumer does not accept its new password");
+        }
+    }
+
+    /// Checks whether the consumer has a valid token, if it logs in with one.
+    ///
+    /// # Errors
+    /// [`Error::AccessDenied`], [`Error::KafkaUnavailable`]: the reason of the identity provider.
+    pub(crate) fn check_token(&self) -> Result<(), Error> {
+        self.parts.consumer.check_token()
+    }
+
+    /// Joins the group with a subscription to these topics.
+    ///
+    /// # Errors
+    /// If librdkafka refuses the subscription.
+    pub fn subscribe(&self, topics: &[TopicName]) -> Result<(), Error> {
+        let names: Vec<&str> = topics.iter().map(TopicName::as_str).collect();
+        Ok(self.consumer().subscribe(&names)?)
+    }
+
+    /// Joins the group again without any change. If this member leads the group, that makes it
+    /// assign the partitions again. Call [`subscribe`](Self::subscribe) when this is done.
+    ///
+    /// The subscription also gets a topic that librdkafka does not know. So librdkafka requests
+    /// metadata, and joins when it has them, even if nothing has changed
+    /// (`rd_kafka_cgrp_modify_subscription`). The `JoinGroup` request does not contain topics that
+    /// do not exist.
+    ///
+    /// # Errors
+    /// If librdkafka refuses the subscription.
+    pub fn enforce_rebalance(&self, topics: &[TopicName]) -> Result<(), Error> {
+        let names = topics.iter().map(TopicName::as_str);
+        let names: Vec<&str> = names.chain([NONEXISTENT_TOPIC]).collect();
+        Ok(self.consumer().subscribe(&names)?)
+    }
+
+    /// Begins to leave the group. From now on, rebalances are answered automatically, also one that
+    /// was already posted as an event. The group is left when [`is_member`](Self::is_member)
+    /// returns false.
+    pub(crate) fn unsubscribe(&self) {
+        self.consumer().unsubscribe();
+        auto_apply_rebalances(self.consumer());
+    }
+
+    /// Returns whether the group coordinator knows this consumer as a member.
+    pub fn is_member(&self) -> bool {
+        !self.member_id().is_empty()
+    }
+
+    /// Returns the member id from the coordinator. It is empty before the join.
+    pub fn member_id(&self) -> String {
+        ffi::member_id(self.consumer())
+    }
+
+    /// Returns the id of the Kafka cluster. *Blocks* at most for `wait`, until the first metadata
+    /// have arrived.
+    pub fn cluster_id(&self, wait: Duration) -> Option<String> {
+        Some(ffi::cluster_id(self.consumer().client(), wait)).filter(|id| !id.is_empty())
+    }
+
+    /// Returns the generation of the group, or -1 before the join.
+    pub fn generation(&self) -> i32 {
+        ffi::generation(self.consumer())
+    }
+
+    /// Returns the member id and the generation with which Kafka checks the offsets of a
+    /// transaction. Returns `None` if the consumer has lost them, because Kafka would check nothing.
+    pub(crate) fn group_metadata(&self) -> Option<ConsumerGroupMetadata> {
+        let metadata = self.consumer().group_metadata()?;
+        // A consumer that has lost them joins again only after its revocation was answered.
+        (self.generation() >= 0 && self.is_member() && !self.assignment_lost()).then_some(metadata)
+    }
+
+    /// Sets how many records of a partition `poll` returns in a row.
+    pub(crate) fn set_quantum(&self, records: usize) {
+        self.parts.records.set_quantum(records);
+    }
+
+    /// Returns whether this consumer waits for memory before it can read the next batch.
+    pub fn awaits_memory(&self) -> bool {
+        self.parts.records.awaits_memory()
+    }
+
+    /// Takes the next record or event. Events are posted, see [`next_event`](Self::next_event).
+    /// Returns `None` if there is nothing to take.
+    pub(crate) fn poll(&self) -> Option<QueueEvent<'_>> {
+        let context = self.consumer().context();
+        let event = self.parts.records.poll(Duration::ZERO)?;
+        match &event {
+            QueueEvent::Failed { error, reason, .. } => {
+                context.error(KafkaError::Global(*error), reason.trim());
+            }
+            QueueEvent::Rebalance { what, partitions } => {
+                context.handle_rebalance(self.consumer(), *what, partitions);
+            }
+            QueueEvent::Record(_) | QueueEvent::Other => {}
+        }
+        Some(event)
+    }
+
+    /// Takes the next rebalance or error that `poll` has posted.
+    pub fn next_event(&self) -> Option<KafkaEvent> {
+        self.consumer().context().next_event()
+    }
+
+    /// Returns the error after which the consumer cannot continue, if there was one.
+    pub fn fatal_error(&self) -> Option<(Code, String)> {
+        self.consumer().client().fatal_error()
+    }
+
+    /// Returns whether the group has already taken the partitions away, so that commits are
+    /// useless.
+    pub(crate) fn assignment_lost(&self) -> bool {
+        self.consumer().assignment_lost()
+    }
+
+    /// *Blocking.* Returns the group's committed offsets. Partitions without a commit are left out.
+    ///
+    /// # Errors
+    /// If Kafka refuses the request, or does not respond in time.
+    pub fn committed(
+        &self,
+        partitions: &Partitions,
+        wait: Duration,
+    ) -> Result<PartitionMap<OffsetAndMetadata>, Error> {
+        if partitions.is_empty() {
+            return Ok(PartitionMap::new());
+        }
+        let list = partition_list(partitions);
+        let list = self.consumer().committed_offsets(list, wait)?;
+        to_commits(ffi::read_list(&list)).map_err(code_to_error)
+    }
+
+    /// *Blocking.* Returns offsets like [`committed`](Self::committed), but only if all other
+    /// brokers say that they are not the coordinator. A broker that is cut off from the controller
+    /// goes on responding as one, with old offsets.
+    ///
+    /// A minority of the brokers may be silent. One of them could be the successor, so all others
+    /// must then list the coordinator as alive: the controller fences a broker that is cut off.
+    pub(crate) fn committed_at_only_coordinator(
+        &self,
+        partitions: &Partitions,
+        wait: Duration,
+    ) -> Result<PartitionMap<OffsetAndMetadata>, Error> {
+        let Some(any) = partitions.iter().next() else {
+            return Ok(PartitionMap::new());
+        };
+        let (consumer, deadline) = (self.consumer(), Deadline::after(wait));
+        let metadata = consumer.fetch_metadata(Some(any.topic.as_str()), wait)?;
+        let list = partition_list(partitions);
+        let unconfirmed = |why: String| {
+            Error::KafkaUnavailable(format!("the group's coordinator is not confirmed: {why}"))
+        };
+        let (client, brokers) = (consumer.client(), metadata.brokers());
+        let max_silent = brokers.len().saturating_sub(1) / 2;
+        let (mut responses, mut others, mut silent) = (Vec::new(), Vec::new(), 0);
+        for id in brokers.iter().map(|broker| broker.id()) {
+            let may_be_silent = silent < max_silent;
+            let wait = deadline.remaining() / if may_be_silent { 2 } else { 1 };
+            let listed =
+                ffi::group_offsets(client, &self.group_id, Some(&list), false, Some(id), wait);
+            match listed.and_then(to_commits) {
+                Ok(commits) => responses.push((id, commits)),
+                Err(Code::GroupIdNotFound) => responses.push((id, PartitionMap::new())),
+                Err(Code::NotCoordinator) => others.push(id),
+                Err(
+                    Code::OperationTimedOut | Code::TimedOutQueue | Code::BrokerTransportFailure,
+                ) if may_be_silent => silent += 1,
+                Err(code) => return Err(unconfirmed(format!("broker {id}: {code}"))),
+            }
+        }
+        let count = responses.len();
+        let Some((coordinator, commits)) = responses.pop().filter(|_| count == 1) else {
+            let why = format!("{count} brokers respond as coordinator");
+            return Err(unconfirmed(why));
+        };
+        for id in others.into_iter().filter(|_| silent > 0) {
+            let alive = ffi::brokers_known_to(client, id, deadline.remaining());
+            let alive = alive.map_err(|code| unconfirmed(format!("broker {id}: {code}")))?;
+            if !alive.contains(&coordinator) {
+                let why = format!("broker {id} does not list broker {coordinator}");
+                return Err(unconfirmed(why));
+            }
+        }
+        Ok(commits)
+    }
+
+    /// Returns whether more than one broker has responded to this consumer as its coordinator.
+    pub(crate) fn has_changed_coordinator(&self) -> bool {
+        let context = self.consumer().context();
+        context.has_changed_coordinator.load(Ordering::Acquire)
+    }
+
+    /// Looks up offsets in the logs through this consumer. While it fetches records, a response may
+    /// have to wait for the running fetch, up to half a second, or for a new connection.
+    pub(crate) fn offset_lookup(&self) -> OffsetLookup<'_, CallbackContext> {
+        OffsetLookup::new(self.consumer())
+    }
+
+    /// Returns the positions of those partitions from which the consumer has returned something. A
+    /// position is after everything that `poll` has passed, including what it never
+    /// returns, such as transaction markers.
+    pub fn positions(&self, partitions: &Partitions) -> Offsets {
+        let read = ffi::read_list(&ffi::positions(self.consumer(), partition_list(partitions)));
+        let position = |it: RawTopicPartition| Some((it.at, Offset::new(it.offset).ok()?));
+        read.into_iter().filter_map(position).collect()
+    }
+
+    /// Returns the end of the log, as last seen by a fetch.
+    pub fn cached_end(&self, topic_partition: &TopicPartition) -> Option<Offset> {
+        let (_, end) = ffi::cached_watermarks(
+            self.consumer(),
+            topic_partition.topic.as_str(),
+            topic_partition.partition.get(),
+        )?;
+        Offset::new(end).ok()
+    }
+
+    /// *Blocking.* Returns the number of partitions of a topic, or 0 if there is no such topic.
+    ///
+    /// # Errors
+    /// If Kafka refuses the request, or does not respond in time.
+    pub fn partition_count(&self, topic: &TopicName, wait: Duration) -> Result<i32, Error> {
+        let metadata = self.consumer().fetch_metadata(Some(topic.as_str()), wait)?;
+        let found = metadata.topics().first();
+        let count = found.map_or(0, |topic| topic.partitions().len());
+        Ok(i32::try_from(count).unwrap_or(i32::MAX))
+    }
+
+    /// *Blocking.* Returns the ids of those topics that exist.
+    ///
+    /// # Errors
+    /// If Kafka refuses the request, or does not respond in time.
+    pub fn topic_ids(
+        &self,
+        topics: &[TopicName],
+        wait: Duration,
+    ) -> Result<BTreeMap<TopicName, TopicId>, Error> {
+        topic_ids(self.consumer().client(), topics, wait)
+    }
+
+    /// *Blocking.* Returns whether any broker answers a request.
+    pub fn probe(&self, topic: &TopicName, wait: Duration) -> bool {
+        self.consumer()
+            .fetch_metadata(Some(topic.as_str()), wait)
+            .is_ok()
+    }
+
+    /// Sends a commit of these offsets. `next_commit` returns the result.
+    ///
+    /// # Errors
+    /// If librdkafka cannot queue the commit.
+    pub fn commit(
+        &self,
+        commits: &PartitionMap<OffsetAndMetadata>,
+        number: u64,
+    ) -> Result<(), Error> {
+        let list = commit_list(commits)?;
+        self.parts
+            .commits
+            .commit(&list, number)
+            .map_err(code_to_error)
+    }
+
+    /// Lets librdkafka send or repeat a commit only while `permit` exists and returns true.
+    pub(crate) fn require_commit_permit(&self, permit: Weak<dyn Fn() -> bool + Send + Sync>) {
+        let context = self.consumer().context();
+        context.commit_permit.get_or_init(|| permit);
+    }
+
+    /// Returns whether a commit has got no response, so that it may still reach the coordinator.
+    pub(crate) fn has_lost_commit(&self) -> bool {
+        self.lost_commit_count() > 0
+    }
+
+    pub(crate) fn lost_commit_count(&self) -> u64 {
+        let context = self.consumer().context();
+        context.lost_commits.load(Ordering::Acquire)
+    }
+
+    /// Returns whether this consumer reaches no broker: all are down for it, or none has ever
+    /// responded. Other clients of the process may still reach them.
+    pub fn is_disconnected(&self) -> bool {
+        let disconnected_at = *self.consumer().context().disconnected_at.lock();
+        disconnected_at.is_some_and(|at| at <= Instant::now())
+    }
+
+    /// Takes the next result of a commit.
+    pub(crate) fn next_commit(&self) -> Option<CommitEvent> {
+        self.parts.commits.next()
+    }
+
+    /// Whether the group has revoked all partitions because it no longer has the member. Partitions
+    /// of a deleted topic count as lost too, but then the member keeps the others.
+    fn is_member_lost(&self) -> bool {
+        self.assignment_lost() && (self.generation() < 0 || !self.is_member())
+    }
+
+    fn is_cooperative(&self) -> bool {
+        matches!(
+            self.consumer().rebalance_protocol(),
+            RebalanceProtocol::Cooperative
+        )
+    }
+
+    /// Accepts partitions that the group assigns. Reading starts at `starts`. Returns whether this
+    /// replaces the earlier assignment.
+    ///
+    /// # Errors
+    /// If librdkafka refuses the assignment.
+    pub fn assign(&self, starts: &Offsets) -> Result<bool, Error> {
+        let list = offset_list(starts)?;
+        let is_cooperative = self.is_cooperative();
+        match is_cooperative {
+            true => self.consumer().incremental_assign(&list)?,
+            false => self.consumer().assign(&list)?,
+        }
+        self.consumer().context().clear_pending_rebalance();
+        Ok(!is_cooperative)
+    }
+
+    /// Gives partitions back that the group revokes. Returns whether all partitions were revoked,
+    /// so that the group must assign others. This is always so if the group no longer has the
+    /// member.
+    pub(crate) fn unassign(&self, partitions: &Partitions) -> Result<bool, Error> {
+        let is_cooperative = self.is_cooperative();
+        // The following calls reset this state.
+        let is_lost = self.is_member_lost();
+        match is_cooperative {
+            true => self
+                .consumer()
+                .incremental_unassign(&partition_list(partitions))?,
+            false => self.consumer().unassign()?,
+        }
+        self.consumer().context().clear_pending_rebalance();
+        Ok(!is_cooperative || is_lost)
+    }
+
+    /// Reads manually assigned partitions from these offsets. They replace all earlier ones.
+    ///
+    /// # Errors
+    /// If librdkafka refuses the assignment.
+    pub fn assign_manually(&self, starts: &Offsets) -> Result<(), Error> {
+        Ok(self.consumer().assign(&offset_list(starts)?)?)
+    }
+
+    /// Stops fetching these partitions. Records that are already fetched are dropped.
+    ///
+    /// # Errors
+    /// If librdkafka refuses the call.
+    pub fn pause(&self, partitions: &Partitions) -> Result<(), Error> {
+        Ok(self.consumer().pause(&partition_list(partitions))?)
+    }
+
+    /// Fetches these partitions again. They must be paused (librdkafka #4637).
+    ///
+    /// # Errors
+    /// If librdkafka refuses the call.
+    pub fn resume(&self, partitions: &Partitions) -> Result<(), Error> {
+        Ok(self.consumer().resume(&partition_list(partitions))?)
+    }
+
+    /// *Blocking.* Seeks partitions to the offsets in `targets`. `positions` has the offsets of all
+    /// assigned partitions, in case librdkafka needs a complete new assignment.
+    ///
+    /// If the fetcher of a partition has not started, or has stopped after an error, librdkafka
+    /// cannot seek (`_STATE`). Then the partition is assigned again.
+    pub(crate) fn reposition(&self, targets: &Offsets, positions: &Offsets) -> Result<(), Error> {
+        let list = offset_list(targets)?;
+        let sought = self
+            .consumer()
+            .seek_partitions(list, Duration::from_secs(1))?;
+        let failed: Offsets = ffi::read_list(&sought)
+            .into_iter()
+            .filter(|listed| listed.error.is_some())
+            .filter_map(|listed| Some((listed.at.clone(), *targets.get(&listed.at)?)))
+            .collect();
+        if failed.is_empty() {
+            return Ok(());
+        }
+        self.reassign(&failed, targets, positions)
+    }
+
+    fn reassign(
+        &self,
+        failed: &Offsets,
+        targets: &Offsets,
+        positions: &Offsets,
+    ) -> Result<(), Error> {
+        let consumer = self.consumer();
+        if self.is_cooperative() {
+            let list = offset_list(failed)?;
+            consumer.incremental_unassign(&list)?;
+            consumer.incremental_assign(&list)?;
+        } else {
+            let all = positions.map(|at, offset| *targets.get(at).unwrap_or(offset));
+            consumer.assign(&offset_list(&all)?)?;
+        }
+        // librdkafka does this in the background, and returns the old positions until then. It
+        // answers this seek only when the old fetcher has stopped.
+        consumer.seek_partitions(offset_list(failed)?, Duration::from_secs(1))?;
+        Ok(())
+    }
+}
+
+/// Converts the committed offsets in Kafka's response. Partitions without a commit are left out.
+pub(crate) fn to_commits(
+    list: Vec<RawTopicPartition>,
+) -> Result<PartitionMap<OffsetAndMetadata>, Code> {
+    let mut commits = PartitionMap::new();
+    for listed in list {
+        // An error here means "not known", never "nothing committed".
+        if let Some(code) = listed.error {
+            return Err(code);
+        }
+        if let Ok(offset) = Offset::new(listed.offset) {
+            let metadata = listed.metadata;
+            commits.insert(&listed.at, OffsetAndMetadata { offset, metadata });
+        }
+    }
+    Ok(commits)
+}
+
+/// Converts offsets for a commit.
+pub(crate) fn commit_list(
+    commits: &PartitionMap<OffsetAndMetadata>,
+) -> Result<TopicPartitionList, Error> {
+    let mut list = TopicPartitionList::with_capacity(commits.len());
+    for (at, commit) in commits.iter() {
+        let mut element = list.add_partition(at.topic.as_str(), at.partition.get());
+        element
+            .set_offset(RawOffset::Offset(commit.offset.get()))
+            .map_err(|error| Error::Internal(error.to_string()))?;
+        element.set_metadata(&commit.metadata);
+    }
+    Ok(list)
+}

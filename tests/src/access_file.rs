@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use sluice_access::{ApiKey, KeyHash};
+use sluice_access_rules::{ApiKey, KeyHash};
 
 use crate::run_dir::RunDir;
 use crate::{ApiClient, Error};

@@ -3,7 +3,7 @@
 pub(crate) use deserr::Deserr;
 pub(crate) use serde::Serialize;
 pub(crate) use serde_json::{Value, json};
-pub(crate) use sluice_access::RequiredRights;
+pub(crate) use sluice_access_rules::RequiredRights;
 pub(crate) use sluice_cluster::operations::{RequestStep, TimeLimit};
 pub(crate) use sluice_cluster::ownership::LocalSession;
 pub(crate) use sluice_http::api_definition::{ApiDefinition, Dialect};

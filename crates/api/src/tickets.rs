@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sluice_access::TicketKeys;
+use sluice_access_rules::TicketKeys;
 
 use crate::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sluice_access::{CredentialKind, Identity, Pattern, Rate, Rights, RoleList};
+use sluice_access_rules::{CredentialKind, Identity, Pattern, Rate, Rights, RoleList};
 use sluice_types::AdminRight;
 
 use crate::prelude::*;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use deserr::Deserr;
 use serde::Serialize;
 use serde_json::{Value, json};
-use sluice_auth::AccessMode;
+use sluice_admission::AccessMode;
 use sluice_formats::{HeadersFormat, SchemaChoice, SchemaRef};
 use sluice_kafka::{Compression, RecordOutcome};
 use sluice_types::{

@@ -13,7 +13,7 @@ use actix_web::http::header::{CACHE_CONTROL, HeaderValue, VARY, WWW_AUTHENTICATE
 use actix_web::http::{Method, StatusCode};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use sluice_access::Caller;
+use sluice_access_rules::Caller;
 use sluice_actors::BodyChunks;
 use sluice_cluster::ownership::RoutedRequest;
 use sluice_runtime::telemetry::traces::TraceSpan;

@@ -2,8 +2,8 @@
 
 use std::ops::Deref;
 
-use sluice_auth::DecisionMetrics;
-use sluice_engine::Engine;
+use sluice_admission::DecisionMetrics;
+use sluice_services::Services;
 
 use crate::access::browser_rules::PortRules;
 use crate::event_stream::OpenStreams;
@@ -16,10 +16,10 @@ use crate::request::memory::RequestMemory;
 use crate::request::record::RequestRecorder;
 use crate::tls::PeerConnector;
 
-/// The [`Engine`], to which it dereferences, with what the ports need in addition. A process has
+/// The [`Services`], to which it dereferences, with what the ports need in addition. A process has
 /// one.
 pub struct AppState {
-    engine: Engine,
+    services: Services,
 
     /// Which web pages can use each port.
     pub(crate) browser_rules: PortRules,
@@ -57,14 +57,14 @@ impl AppState {
     /// # Errors
     /// If the client for other nodes cannot be created, or the metrics cannot be registered.
     pub fn new(
-        engine: Engine,
+        services: Services,
         connector: PeerConnector,
         max_streams: usize,
         is_dev: bool,
     ) -> Result<Self, StateError> {
-        let (config, metrics) = (&engine.config, &engine.metrics);
+        let (config, metrics) = (&services.config, &services.metrics);
         let credentials = PeerCredentials::of(&config.cluster);
-        let peer_auth = PeerAuth::new(credentials, engine.identity.clone());
+        let peer_auth = PeerAuth::new(credentials, services.identity.clone());
         Ok(Self {
             browser_rules: PortRules::new(config, is_dev),
             request_memory: RequestMemory::new(&config.limits),
@@ -76,22 +76,22 @@ impl AppState {
             peers: PeerClient::new(
                 peer_auth.clone(),
                 connector,
-                engine.response_budget.clone(),
+                services.response_budget.clone(),
                 ForwardMetrics::register(metrics)?,
             )?,
             peer_auth,
             pending_acks: PendingAcks::new(),
             rejected_peers: RejectedPeers::default(),
-            engine,
+            services,
         })
     }
 }
 
 impl Deref for AppState {
-    type Target = Engine;
+    type Target = Services;
 
-    fn deref(&self) -> &Engine {
-        &self.engine
+    fn deref(&self) -> &Services {
+        &self.services
     }
 }
 
@@ -100,8 +100,8 @@ impl Deref for AppState {
 impl AppState {
     /// Creates the state of a node that can reach no broker.
     pub fn for_tests() -> std::sync::Arc<Self> {
-        let engine = Engine::for_tests(std::sync::Arc::new(sluice_types::SystemClock));
-        Self::new(engine, PeerConnector::plain(), 10, false)
+        let services = Services::for_tests(std::sync::Arc::new(sluice_types::SystemClock));
+        Self::new(services, PeerConnector::plain(), 10, false)
             .unwrap()
             .into()
     }

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Every request can be sent as another Kafka user than the node's own. [`KafkaUsers`], which
-//! `sluice-auth` implements, has the credentials. This crate does not know who may use which of
+//! `sluice-admission` implements, has the credentials. This crate does not know who may use which of
 //! them.
 
 pub mod accounts;

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use prometheus::IntGaugeVec;
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
-use sluice_access::needed_rights;
+use sluice_access_rules::needed_rights;
 use sluice_kafka::Error;
 use sluice_kafka::admin::{Admin, MemberDescription};
 use sluice_kafka::client::LogBounds;

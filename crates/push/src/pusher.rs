@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
-use sluice_access::{Caller, CredentialKind, IdentifiedSender, Mode};
+use sluice_access_rules::{Caller, CredentialKind, IdentifiedSender, Mode};
 use sluice_cluster::operations::{Finish, Peers, ask_living_nodes};
 use sluice_cluster::queues::{self, QueueResponse, Receive, push_rights};
 use sluice_config::LimitSettings;
@@ -243,7 +243,7 @@ impl<P: Peers + Clone> Pusher<P> {
     /// Returns the principal that has configured the push, with the rights that it has now.
     fn check_rights(
         &self,
-        rules: Option<&sluice_access::Rules>,
+        rules: Option<&sluice_access_rules::Rules>,
         spec: &QueueSpec,
         push: &PushSpec,
     ) -> Result<Caller, String> {

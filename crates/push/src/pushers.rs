@@ -13,7 +13,7 @@ use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts};
 use prometheus_metric_storage::MetricStorage;
 use reqwest::Client;
 use serde::{Deserialize, Serialize};
-use sluice_access::Rules;
+use sluice_access_rules::Rules;
 use sluice_cluster::NodeIdentity;
 use sluice_cluster::operations::{PeerCall, Peers};
 use sluice_cluster::queues::ClusterQueues;

@@ -13,10 +13,9 @@ use std::sync::Arc;
 
 use actix_web::dev::{Server, ServerHandle};
 use prometheus::Registry;
-use sluice_auth::AccessControl;
+use sluice_admission::AccessControl;
 use sluice_cluster::{ClusterClock, ClusterMember, NodeHealth, NodeInfo, UNUSED_ADDRESS};
 use sluice_config::{ClusterSettings, Config, LimitSettings};
-use sluice_engine::{Engine, EngineLimits, EngineParts};
 use sluice_http::peer::{HttpTransport, PeerCredentials};
 use sluice_http::route::PortKind;
 use sluice_http::state::{AppState, StateError};
@@ -24,6 +23,7 @@ use sluice_http::tls::{PortSecurity, TlsMetrics};
 use sluice_raft::NodeAddress;
 use sluice_raft::agent::Gauges;
 use sluice_runtime::{Capacity, Tasks, telemetry};
+use sluice_services::{ServiceLimits, ServiceParts, Services};
 use sluice_types::{Clock, SystemClock};
 
 use capacity::NodeLimits;
@@ -101,7 +101,7 @@ impl App {
         if let Some(membership) = member.membership() {
             Gauges::register(&metrics, &membership.agent)?;
         }
-        let engine = Engine::start(EngineParts {
+        let services = Services::start(ServiceParts {
             config,
             clock,
             metrics,
@@ -109,14 +109,14 @@ impl App {
             access,
             member,
             node_health,
-            limits: EngineLimits {
+            limits: ServiceLimits {
                 max_sessions: limits.sessions,
                 session_threads: core_count(),
             },
             has_embedded_broker: options.has_embedded_broker,
         })?;
         let state = Arc::new(AppState::new(
-            engine,
+            services,
             security.peers.clone(),
             limits.streams,
             options.is_dev,

@@ -27,7 +27,7 @@ pub enum StartError {
     #[error("a port cannot be served")]
     Serve(#[source] io::Error),
     #[error(transparent)]
-    Access(#[from] sluice_auth::StartError),
+    Access(#[from] sluice_admission::StartError),
     /// The certificates of a port cannot be used.
     #[error("TLS cannot start")]
     Tls(#[from] TlsError),
@@ -38,7 +38,7 @@ pub enum StartError {
     #[error("the address of this node for other nodes is invalid")]
     Advertise(#[source] sluice_raft::InvalidAddress),
     #[error(transparent)]
-    Engine(#[from] sluice_engine::StartError),
+    Services(#[from] sluice_services::StartError),
     #[error(transparent)]
     State(#[from] StateError),
     /// A metric cannot be registered, because its name is already in use.

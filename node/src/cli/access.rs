@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use sluice_access::{ApiKey, Explanation, KeyHash, Mode, Rules, section_header};
+use sluice_access_rules::{ApiKey, Explanation, KeyHash, Mode, Rules, section_header};
+use sluice_admission::load_rules;
+use sluice_admission::webhook::read_secrets;
 use sluice_api::check_ingest_query;
-use sluice_auth::load_rules;
-use sluice_auth::webhook::read_secrets;
 use sluice_runtime::telemetry;
 use sluice_types::{
     AdminRight, Clock, GroupId, Principal, PrincipalName, Right, RoleName, SystemClock, Timestamp,

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_access::KeyHash;
+use sluice_access_rules::KeyHash;
 use sluice_tests::certificates::{PortFiles, TestCa};
 use sluice_tests::{
     ApiClient, ApiResult, TestKafka, TestNode, TestNodeBuilder, TestTokenIssuer, eventually, unique,

@@ -287,7 +287,7 @@ async fn senders_can_check_the_url_and_nothing_is_written() {
 
 const SECRET: &str = "the secret of the test";
 
-/// Returns the value of GitHub's header. `crates/auth/src/webhook/tests.rs` has the vectors of all schemes.
+/// Returns the value of GitHub's header. `crates/admission/src/webhook/tests.rs` has the vectors of all schemes.
 fn sign(secret: &str, body: &[u8]) -> String {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), body);
     let digits = tag.as_ref().iter().map(|byte| format!("{byte:02x}"));

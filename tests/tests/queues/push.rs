@@ -780,7 +780,7 @@ async fn push_sends_nothing_while_it_is_paused_or_its_principal_lacks_a_right() 
 
     // Nobody can authenticate as billing, although it has its role again.
     let text = access.text(&rules("'*'"));
-    let key = sluice_access::KeyHash::of(access.key("billing"));
+    let key = sluice_access_rules::KeyHash::of(access.key("billing"));
     let new = access.path().with_file_name("without-key.toml");
     fs::write(&new, text.replace(&format!("keys = [\"{key}\"]\n"), "")).unwrap();
     fs::rename(new, access.path()).unwrap();

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderName;
-use sluice_access::Caller;
+use sluice_access_rules::Caller;
 use sluice_cluster::LocalId;
-use sluice_engine::request_log::{MAX_PENDING_TIME, PendingRequest};
 use sluice_http::error::{all_records_failed, shutting_down};
 use sluice_http::input::body::parse_body;
 use sluice_kafka::{ProduceRequest, RecordError, RecordOutcome};
 use sluice_runtime::Deadline;
+use sluice_services::request_log::{MAX_PENDING_TIME, PendingRequest};
 use sluice_types::Limit;
 use tracing::Instrument;
 use uuid::Uuid;

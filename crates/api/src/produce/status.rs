@@ -4,9 +4,9 @@ use std::num::NonZeroUsize;
 
 use sluice_cluster::LocalId;
 use sluice_cluster::ownership::{Error, NodeProcess};
-use sluice_engine::request_log::{MAX_PENDING_TIME, RETENTION, RequestStatus};
 use sluice_http::error::all_records_failed;
 use sluice_kafka::RecordError;
+use sluice_services::request_log::{MAX_PENDING_TIME, RETENTION, RequestStatus};
 
 use super::records::with_failed_records;
 use crate::prelude::*;

@@ -1,6 +1,6 @@
 //! Creates a session, or finds the existing one with the same id.
 
-use sluice_access::subscribe_rights;
+use sluice_access_rules::subscribe_rights;
 use sluice_actors::ResumeFrom;
 use sluice_cluster::ownership::{Error, SubscribeResult};
 use sluice_kafka::Cursor;

@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use sluice_access::{ApiKey, KeyHash};
+use sluice_access_rules::{ApiKey, KeyHash};
 use sluice_tests::{Error, TestKafka, TestNode, unique};
 
 use crate::common::{ProduceLoad, ProduceResult, Summary, Table, write_over_http};

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use serde_json::{Map, Value};
-use sluice_access::{AccessDenied, Caller};
+use sluice_access_rules::{AccessDenied, Caller};
 use sluice_actors::{BodyChunks, SessionError};
 use tokio::time::Instant;
 

@@ -35,7 +35,7 @@ pub use routing::{Applied, Effect, RoutedOperation, route};
 pub use seek::OperatorSeek;
 pub use times::{MAX_JOIN_TIME, RequestStep, RequestTimes, TimeLimit};
 
-use sluice_access::Caller;
+use sluice_access_rules::Caller;
 
 use crate::ownership::Ownership;
 use crate::queues::ClusterQueues;

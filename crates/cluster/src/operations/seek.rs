@@ -1,7 +1,7 @@
 //! Moves a session of any principal to other offsets for an operator, whichever node owns it.
 
 use serde::{Deserialize, Serialize};
-use sluice_access::RequiredRights;
+use sluice_access_rules::RequiredRights;
 use sluice_actors::{Commit, Seek, SessionError};
 use sluice_kafka::Error::OutcomeUnknown;
 use sluice_types::{AdminRight, ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions};

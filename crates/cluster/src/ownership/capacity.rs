@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use sluice_access::Caller;
+use sluice_access_rules::Caller;
 use sluice_runtime::{Capacity, Headroom};
 
 use super::Ownership;

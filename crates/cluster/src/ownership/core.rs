@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::Histogram;
-use sluice_access::{Caller, Rules};
+use sluice_access_rules::{Caller, Rules};
 use sluice_actors::{OpenRequest, SessionError};
 use sluice_raft::{RegistryHandle, Session, SessionView};
 use sluice_runtime::{Admission, Capacity, Deadline, Headroom};

@@ -15,7 +15,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_access::SessionAccessError;
+use sluice_access_rules::SessionAccessError;
 use sluice_actors::SessionError;
 use sluice_raft::{Command, CommandOutcome, SessionView};
 use sluice_runtime::Deadline;

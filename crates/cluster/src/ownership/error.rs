@@ -1,6 +1,6 @@
 //! Defines the errors of requests to sessions.
 
-use sluice_access::{AccessDenied, SessionAccessError};
+use sluice_access_rules::{AccessDenied, SessionAccessError};
 use sluice_actors::SessionError;
 use sluice_types::{Epoch, PrincipalName};
 

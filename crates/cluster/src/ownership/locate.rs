@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_access::{Caller, SessionAccessError};
+use sluice_access_rules::{Caller, SessionAccessError};
 use sluice_raft::SessionView;
 use sluice_runtime::Deadline;
 use sluice_types::{Claim, ConsumerId};

@@ -37,7 +37,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_access::Rules;
+use sluice_access_rules::Rules;
 use sluice_actors::{
     Assignment, GroupMembershipOperation, ResumeFrom, SessionEnd, SessionError, SessionSnapshot,
 };
@@ -63,7 +63,7 @@ pub use routed_request::{Owner, RoutedRequest, ServedBy, SessionLeft};
 pub use session_registry::ClusterSessionRegistry;
 pub use subscribe::SubscribeDeadlines;
 
-use sluice_access::needed_rights;
+use sluice_access_rules::needed_rights;
 
 use crate::identity::NodeIdentity;
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use regex::bytes::{Regex, RegexBuilder};
-use sluice_access::{Caller, CredentialKind};
+use sluice_access_rules::{Caller, CredentialKind};
 use sluice_actors::SessionError;
 use sluice_kafka::Error;
 use sluice_raft::{Command, CommandOutcome, Move, NewSubscription, SessionView};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sluice_access::Caller;
+use sluice_access_rules::Caller;
 use sluice_actors::SessionError;
 use sluice_raft::{NodeAddress, NodeState, RegistryHandle, SessionView};
 use sluice_types::{Epoch, NodeId, NodeName};

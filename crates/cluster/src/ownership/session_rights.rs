@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use sluice_access::{Caller, Mode, Rules, needed_rights};
+use sluice_access_rules::{Caller, Mode, Rules, needed_rights};
 use sluice_raft::Session;
 use sluice_types::{PrincipalName, Right, Timestamp};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_access::SessionAccessError;
+use sluice_access_rules::SessionAccessError;
 use sluice_actors::{ReadySession, ResumeFrom, SessionError};
 use sluice_raft::{Command, CommandOutcome, NewSession, QueueStatus, SessionView};
 use sluice_runtime::{Admission, Deadline};

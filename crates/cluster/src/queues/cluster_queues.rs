@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_access::{AccessDenied, Caller, IdentifiedSender, Rules};
+use sluice_access_rules::{AccessDenied, Caller, IdentifiedSender, Rules};
 use sluice_config::Config;
 use sluice_kafka::{Error as KafkaError, Kafka};
 use sluice_queues::{

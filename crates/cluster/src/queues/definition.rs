@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_access::Caller;
+use sluice_access_rules::Caller;
 use sluice_kafka::Error as KafkaError;
 use sluice_queues::KafkaStorage;
 use sluice_raft::{Command, CommandOutcome, QueueEntry, QueueRevision, QueueStatus};

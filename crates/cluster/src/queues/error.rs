@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use sluice_access::AccessDenied;
+use sluice_access_rules::AccessDenied;
 use sluice_types::{QueueOrder, QueueSpec};
 
 /// The reason why a queue could not be used, changed or deleted.

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_access::{Caller, RequiredRights};
+use sluice_access_rules::{Caller, RequiredRights};
 use sluice_kafka::admin::{Admin, TopicSettings};
 use sluice_kafka::{AclOperation, Error as KafkaError};
 use sluice_runtime::Deadline;

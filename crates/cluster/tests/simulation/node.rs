@@ -1,4 +1,4 @@
-//! Starts and stops a node in the same steps as `sluice-engine` and `sluice-node`.
+//! Starts and stops a node in the same steps as `sluice-services` and `sluice-node`.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};

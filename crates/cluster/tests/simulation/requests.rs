@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use sluice_access::Caller;
+use sluice_access_rules::Caller;
 use sluice_actors::{ResumeFrom, SessionError};
 use sluice_cluster::operations::{
     Applied, Attempt, CallError, Effect, PeerError, PeerResponse, RequestTimes, RoutedOperation,

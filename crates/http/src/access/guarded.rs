@@ -1,6 +1,6 @@
-//! Gives handlers the [guarded](sluice_engine::Guarded) parts of the node, for their caller.
+//! Gives handlers the [guarded](sluice_services::Guarded) parts of the node, for their caller.
 
-use sluice_access::RequiredRights;
+use sluice_access_rules::RequiredRights;
 use sluice_kafka::admin::Admin;
 use sluice_kafka::transaction::Transactions;
 use sluice_kafka::{Producers, TopicTail};
@@ -91,7 +91,7 @@ mod tests {
     use actix_web::http::Method;
     use actix_web::http::header::HeaderValue;
     use actix_web::test::TestRequest;
-    use sluice_access::Caller;
+    use sluice_access_rules::Caller;
     use sluice_cluster::ownership::RoutedRequest;
     use tokio::time::Instant;
 

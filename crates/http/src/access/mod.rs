@@ -1,4 +1,4 @@
-//! Holds the HTTP side of access control. `sluice-auth` decides who has sent a request.
+//! Holds the HTTP side of access control. `sluice-admission` decides who has sent a request.
 //!
 //! ```text
 //! browser_rules.rs   which web pages can use a port

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use sluice_access::AccessDenied;
+use sluice_access_rules::AccessDenied;
 use sluice_actors::SessionError;
-use sluice_auth::{NotIdentified, RateLimited};
+use sluice_admission::{NotIdentified, RateLimited};
 use sluice_cluster::{NodeAdminError, ownership, queues};
 use sluice_raft::agent::NodeChangeError;
 use sluice_types::{Limit, Partitions, Right};

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{FutureExt, StreamExt};
-use sluice_auth::audit::{Counts, Operation};
+use sluice_admission::audit::{Counts, Operation};
 use sluice_runtime::{Count, Reservation};
 use tokio::time::{Instant, Sleep, sleep};
 use tracing::Span;

@@ -50,7 +50,7 @@ use std::time::Duration;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use serde::Serialize;
-use sluice_access::IdentifiedSender;
+use sluice_access_rules::IdentifiedSender;
 use sluice_cluster::operations::PeerError;
 
 /// The HTTP path for delivery acknowledgements.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use sluice_access::{AccessDenied, Caller, RequiredRights};
+use sluice_access_rules::{AccessDenied, Caller, RequiredRights};
 use sluice_actors::BodyChunks;
 use sluice_cluster::operations::{Call, CallError, RequestTimes, TimeLimit};
 use sluice_cluster::ownership::{self, LocalSession, RoutedRequest};

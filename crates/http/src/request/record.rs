@@ -9,9 +9,9 @@ use std::rc::Rc;
 use actix_http::{HttpMessage, Request};
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderValue;
-use sluice_access::{Caller, Decisions, RequiredRights};
-use sluice_auth::DecisionMetrics;
-use sluice_auth::audit::{
+use sluice_access_rules::{Caller, Decisions, RequiredRights};
+use sluice_admission::DecisionMetrics;
+use sluice_admission::audit::{
     AuditedAction, AuditedOutcome, AuditedRequest, Counts, Operation, RequestedTopics,
 };
 use sluice_config::HttpSettings;

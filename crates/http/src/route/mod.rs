@@ -4,8 +4,8 @@ pub(crate) mod table;
 
 use actix_web::http::Method;
 use futures::future::LocalBoxFuture;
-use sluice_access::{Caller, RequiredRights};
-use sluice_auth::audit::AuditedAction;
+use sluice_access_rules::{Caller, RequiredRights};
+use sluice_admission::audit::AuditedAction;
 pub use sluice_cluster::operations::Effect;
 use sluice_types::AdminRight;
 use utoipa::openapi::path::Operation;
@@ -154,7 +154,7 @@ macro_rules! operation {
                 $crate::route::RouteAccess::Principals,
             ][0],
             effect: $crate::route::Effect::$effect,
-            audit: sluice_auth::audit::AuditedAction::$audit,
+            audit: sluice_admission::audit::AuditedAction::$audit,
             response_type: $crate::route::ResponseType::Other,
             errors: &[],
             handler: |request| Box::pin($serve(request $(, $handler)?)),
@@ -182,8 +182,8 @@ macro_rules! operation {
             ][0],
             effect: [$($crate::route::Effect::$effect,)? $crate::route::Effect::Read][0],
             audit: [
-                $(sluice_auth::audit::AuditedAction::$audit,)?
-                sluice_auth::audit::AuditedAction::View,
+                $(sluice_admission::audit::AuditedAction::$audit,)?
+                sluice_admission::audit::AuditedAction::View,
             ][0],
             response_type: [
                 $($crate::route::ResponseType::$response_type,)?

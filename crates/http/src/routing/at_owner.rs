@@ -238,7 +238,7 @@ mod tests {
     use actix_web::http::header::HeaderValue;
     use actix_web::test::TestRequest;
     use actix_web::{App, HttpServer, web};
-    use sluice_access::{Caller, RequiredRights};
+    use sluice_access_rules::{Caller, RequiredRights};
     use sluice_cluster::operations::TimeLimit;
     use sluice_cluster::ownership::Owner;
     use sluice_types::{Epoch, Incarnation};

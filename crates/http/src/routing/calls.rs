@@ -4,8 +4,8 @@
 //! as JSON. It is served like a forwarded request, with the same limits, logs and traces.
 
 use actix_web::http::Method;
-use sluice_auth::NotIdentified;
-use sluice_auth::audit::AuditedAction;
+use sluice_admission::NotIdentified;
+use sluice_admission::audit::AuditedAction;
 use sluice_cluster::group_move::{GroupMover, MoveError};
 use sluice_cluster::operations::{
     Applied, AtOwner, Call, CallError, CodedError, Effect, Operations, OperatorSeek, PeerCall,

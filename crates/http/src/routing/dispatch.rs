@@ -3,7 +3,7 @@
 
 use std::pin::pin;
 
-use sluice_access::RequiredRights;
+use sluice_access_rules::RequiredRights;
 use sluice_cluster::operations::TimeLimit;
 use tokio::time::timeout_at;
 

@@ -1,6 +1,6 @@
 //! Reads the expiry date of a certificate, which the TLS library checks but does not expose.
 
-use sluice_access::der_values;
+use sluice_access_rules::der_values;
 use sluice_types::Timestamp;
 
 /// The tags of the elements that are read (X.690).

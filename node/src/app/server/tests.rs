@@ -404,12 +404,12 @@ async fn another_node_must_connect_again_when_its_certificate_is_outdated() {
     let own = ca.issue_until(2040);
     let files = TestFiles::write(&own, Some(&ca));
     for is_outdated in [false, true] {
-        let engine = match is_outdated {
-            true => sluice_engine::Engine::for_tests(Arc::new(FarFuture)),
-            false => sluice_engine::Engine::for_tests(Arc::new(SystemClock)),
+        let services = match is_outdated {
+            true => sluice_services::Services::for_tests(Arc::new(FarFuture)),
+            false => sluice_services::Services::for_tests(Arc::new(SystemClock)),
         };
         let connector = sluice_http::tls::PeerConnector::plain();
-        let state = Arc::new(AppState::new(engine, connector, 10, false).unwrap());
+        let state = Arc::new(AppState::new(services, connector, 10, false).unwrap());
         let address = start_server_with(Some(&files), move || peer_handler(&state));
         let mut node = ca.connect(address, Some(&own)).await;
         let request = format!("GET {RAFT_PATH} HTTP/1.1\r\nhost: node\r\n\r\n");

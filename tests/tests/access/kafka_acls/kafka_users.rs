@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use reqwest::Method;
 use serde::Serialize;
 use serde_json::{Value, json};
-use sluice_access::KeyHash;
+use sluice_access_rules::KeyHash;
 use sluice_tests::kafka::{AclOperation, Resource, TestRecord};
 use sluice_tests::{
     ApiClient, ApiResult, SharedFixture, TestCluster, TestKafka, TestNode, TestQueue, eventually,

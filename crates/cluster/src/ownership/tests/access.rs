@@ -1,7 +1,7 @@
 //! Tests that a session ends when its principal loses a right, and that no principal exceeds its
 //! session limit.
 
-use sluice_access::AccessDenied;
+use sluice_access_rules::AccessDenied;
 use sluice_types::{Principal, Right};
 
 use super::*;

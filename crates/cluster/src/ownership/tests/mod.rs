@@ -15,7 +15,7 @@ mod subscribing;
 
 use std::time::Duration;
 
-use sluice_access::Caller;
+use sluice_access_rules::Caller;
 use sluice_actors::{EndReason, SessionError};
 use sluice_raft::agent::{BootClock, NodeStatus};
 use sluice_raft::{Command, CommandOutcome, NewSession, PartitionCounts, Session, SessionState};

@@ -1,0 +1,388 @@
+//! Finds out who sends a request, with the rules that are in force.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prometheus::Registry;
+use sluice_access_rules::{
+    Caller, CertificateNames, CredentialKind, Grant, IdentifiedSender, Identity, InvalidMeshHeader,
+    InvalidToken, KeyHash, Mode, Rules, TicketKeys, Validity,
+};
+use sluice_config::{ClusterSettings, Config};
+use sluice_kafka::KafkaUsers;
+use sluice_runtime::{Deadline, Tasks};
+use sluice_types::{Clock, IssuerName, Principal, RoleName, Timestamp};
+use tokio::sync::watch;
+
+use crate::audit::AuditLog;
+use crate::credential::{InvalidCredential, RequestCredentials};
+use crate::kafka_users::KafkaUserFiles;
+use crate::remote_end::remote_end;
+use crate::rules_file::{RulesFileError, watch_file};
+use crate::status_metrics;
+use crate::tokens::TokenVerifier;
+use crate::webhook::SecretFiles;
+
+/// The authentication of requests with the access rules that are in force. Clones share the rules.
+#[derive(Clone)]
+pub struct AccessControl {
+    /// `None` without an access file: everybody can do everything.
+    rules: watch::Sender<Option<Arc<Rules>>>,
+    pub(crate) tokens: Arc<TokenVerifier>,
+    ticket_keys: Arc<TicketKeys>,
+    pub(crate) kafka_users: Arc<KafkaUserFiles>,
+    pub(crate) secret_files: Arc<SecretFiles>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub audit: AuditLog,
+}
+
+/// The reason why access control cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("access control cannot start")]
+    Rules(#[from] RulesFileError),
+    #[error("the audit log cannot be written to {target}")]
+    Audit { target: String, source: io::Error },
+    #[error("metrics cannot be registered")]
+    Metrics(#[from] prometheus::Error),
+}
+
+/// The reason why a request is refused because its sender is not known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotIdentified {
+    /// The request has no credential.
+    NoCredential,
+    /// The credential is not valid.
+    InvalidCredential(InvalidCredential),
+    /// The request has a token, and the keys of its issuer cannot be fetched.
+    IssuerUnavailable(IssuerName),
+}
+
+impl AccessControl {
+    /// Opens the audit log, reads the access file, and keeps the rules up to date. Call it within a
+    /// tokio runtime.
+    ///
+    /// # Errors
+    /// If one of the files cannot be used now. Later, a faulty access file is reported, and the
+    /// last good rules stay in force.
+    pub fn start(
+        config: &Config,
+        check_query: crate::QueryCheck,
+        clock: &Arc<dyn Clock>,
+        metrics: &Registry,
+        tasks: &Tasks,
+    ) -> Result<Self, StartError> {
+        let node = config.cluster.node_name.clone();
+        let audit = AuditLog::start(&config.audit, node, Arc::clone(clock), metrics, tasks)?;
+        let access = Self::new(ticket_keys(&config.cluster), Arc::clone(clock), audit);
+        if let Some(path) = &config.access.file {
+            tasks.spawn(
+                "access_file",
+                watch_file(path.clone(), check_query, access.clone(), metrics)?,
+            );
+        }
+        status_metrics::register(&access, metrics)?;
+        Ok(access)
+    }
+
+    fn new(ticket_keys: TicketKeys, clock: Arc<dyn Clock>, audit: AuditLog) -> Self {
+        Self {
+            rules: watch::Sender::new(None),
+            tokens: Arc::default(),
+            ticket_keys: Arc::new(ticket_keys),
+            kafka_users: Arc::default(),
+            secret_files: Arc::default(),
+            clock,
+            audit,
+        }
+    }
+
+    /// Reads the files with passwords and secrets that the rules name. This blocks.
+    pub(crate) fn read_secrets(&self, rules: &Rules) {
+        self.kafka_users.read(rules);
+        self.secret_files.read(rules);
+    }
+
+    /// Puts rules in force.
+    pub(crate) fn set_rules(&self, rules: Arc<Rules>) {
+        self.tokens.set_issuers(rules.issuers());
+        self.audit.record_rules(&rules);
+        self.rules.send_replace(Some(rules));
+    }
+
+    /// Returns a channel with the rules that are in force; `None` without an access file.
+    pub fn watch_rules(&self) -> watch::Receiver<Option<Arc<Rules>>> {
+        self.rules.subscribe()
+    }
+
+    /// Returns the credentials of the Kafka users that the rules define.
+    pub fn kafka_users(&self) -> Arc<dyn KafkaUsers> {
+        self.kafka_users.clone()
+    }
+
+    /// Returns a ticket for the caller, and when it expires: after `lifetime`, or with the
+    /// credential. `None` if the cluster has no secret for tickets.
+    pub fn create_ticket(
+        &self,
+        caller: &Caller,
+        lifetime: Duration,
+    ) -> Option<(String, Timestamp)> {
+        let lifetime = i64::try_from(lifetime.as_millis()).ok()?;
+        let end = Timestamp::from_millis(self.clock.now().as_millis() + lifetime);
+        let Some((rules, mut grant)) = self.rules().zip(caller.grant()) else {
+            // Nothing checks this ticket. It lets a page run unchanged without access rules.
+            return Some((TicketKeys::random().seal(None)?, end));
+        };
+        let end = rules
+            .end_of(&grant.validity)
+            .map_or(end, |own| own.min(end));
+        grant.validity.end = Some(end);
+        grant.validity.is_ticket = true;
+        Some((self.ticket_keys.seal(Some(&grant))?, end))
+    }
+
+    /// Returns the access rules that apply to requests now.
+    pub fn rules(&self) -> Option<Arc<Rules>> {
+        self.rules.borrow().clone()
+    }
+
+    /// Returns who sends a request to this node, by its credential. If the keys of an issuer must
+    /// be fetched first, waits for them until `deadline`, which is computed only for tokens.
+    ///
+    /// # Errors
+    /// If the credential is missing or not valid, or the keys of its issuer cannot be fetched.
+    pub async fn identify(
+        &self,
+        request: &impl RequestCredentials,
+        deadline: impl FnOnce() -> Deadline,
+    ) -> Result<Caller, NotIdentified> {
+        let Some(rules) = self.rules() else {
+            return Ok(Caller::UNRESTRICTED);
+        };
+        caller(&rules, self.find_sender(&rules, request, deadline).await)
+    }
+
+    /// A key, token or ticket in the request counts first: whoever forwards requests of others, such as an
+    /// ingress, has a certificate of its own. An invalid one is never ignored.
+    async fn find_sender(
+        &self,
+        rules: &Arc<Rules>,
+        request: &impl RequestCredentials,
+        deadline: impl FnOnce() -> Deadline,
+    ) -> Result<Caller, NotIdentified> {
+        let found = |identity: Identity, credential, end, key| {
+            let validity = Validity {
+                end,
+                key,
+                is_ticket: false,
+            };
+            Ok(Caller::restricted(identity, credential, rules.mode()).with_validity(validity))
+        };
+        let mesh_client = rules.identify_mesh_client(
+            || remote_end(request.peer_address()),
+            |header| request.header(header),
+        )?;
+        let secret = request.secret()?;
+        if let Some(ticket) = request.ticket() {
+            if secret.is_some() {
+                return Err(InvalidCredential::Contradictory.into());
+            }
+            let grant = self.ticket_keys.open(ticket);
+            let renewed = rules.renew(&grant.ok_or(InvalidCredential::Ticket)?, self.clock.now());
+            return Ok(renewed.ok_or(InvalidCredential::Ended)?);
+        }
+        if let Some(secret) = secret {
+            let (hash, now) = (KeyHash::of(&secret), self.clock.now());
+            if let Some(identity) = rules.identify_key_hash(&hash, now) {
+                return found(identity, CredentialKind::ApiKey, None, Some(hash));
+            }
+            // Boxed, because the future would enlarge that of every request.
+            let tokens = &self.tokens;
+            let identifying = tokens.identify(rules, &secret, hash, now, deadline());
+            let (identity, end) = Box::pin(identifying).await?;
+            return found(identity, CredentialKind::Token, Some(end), None);
+        }
+        if let Some(identity) = mesh_client {
+            return found(identity, CredentialKind::MeshHeader, None, None);
+        }
+        if let Some((der, end)) = request.certificate()
+            && let Some(identity) = rules.identify_certificate(&CertificateNames::from_der(der))
+        {
+            return found(identity, CredentialKind::Certificate, end, None);
+        }
+        let anonymous = rules.anonymous().ok_or(NotIdentified::NoCredential)?;
+        found(anonymous, CredentialKind::Anonymous, None, None)
+    }
+
+    /// Returns the caller of a request that another node has forwarded. That node has checked the
+    /// credential, and names the sender.
+    ///
+    /// # Errors
+    /// If the access rules require a credential and do not accept this sender.
+    pub fn identify_forwarded(
+        &self,
+        sender: Option<IdentifiedSender>,
+    ) -> Result<Caller, NotIdentified> {
+        Caller::of_sender(self.rules().as_deref(), sender).ok_or(NotIdentified::NoCredential)
+    }
+
+    /// Returns the caller of a request that has waited, with the rights that the rules give it now.
+    ///
+    /// # Errors
+    /// If the access rules no longer accept the caller.
+    pub fn update_rights(&self, caller: &Caller) -> Result<Caller, NotIdentified> {
+        let updated = caller.with_rules(self.rules().as_deref());
+        updated.ok_or(NotIdentified::NoCredential)
+    }
+
+    /// Returns the caller of a stream under these rules, if its credential is still valid at `now`.
+    ///
+    /// # Errors
+    /// If the credential is missing, or no longer valid.
+    pub fn renew(
+        rules: &Rules,
+        grant: Option<&Grant>,
+        now: Timestamp,
+    ) -> Result<Caller, NotIdentified> {
+        let renewed = grant.ok_or(NotIdentified::NoCredential).and_then(|grant| {
+            let renewed = rules.renew(grant, now);
+            renewed.ok_or(InvalidCredential::Ended.into())
+        });
+        caller(rules, renewed)
+    }
+}
+
+/// Returns keys with which tickets are valid at all nodes of the cluster. A node that no other can
+/// join has a random key, unless it has a secret.
+fn ticket_keys(cluster: &ClusterSettings) -> TicketKeys {
+    if cluster.bind.is_none() && cluster.secret.is_empty() {
+        return TicketKeys::random();
+    }
+    let secrets = cluster.secret.iter();
+    TicketKeys::from_secrets(
+        &cluster.id,
+        secrets.map(|secret| secret.reveal().as_bytes()),
+    )
+}
+
+/// Returns the caller of a request. While rules are only observed, it need not be known who that
+/// is.
+pub(crate) fn caller(
+    rules: &Rules,
+    sender: Result<Caller, NotIdentified>,
+) -> Result<Caller, NotIdentified> {
+    match sender {
+        Err(_) if rules.mode() == Mode::Observe => Ok(Caller::unidentified()),
+        other => other,
+    }
+}
+
+impl From<InvalidCredential> for NotIdentified {
+    fn from(invalid: InvalidCredential) -> Self {
+        Self::InvalidCredential(invalid)
+    }
+}
+
+impl From<InvalidToken> for NotIdentified {
+    fn from(invalid: InvalidToken) -> Self {
+        Self::InvalidCredential(invalid.into())
+    }
+}
+
+impl From<InvalidMeshHeader> for NotIdentified {
+    fn from(invalid: InvalidMeshHeader) -> Self {
+        Self::InvalidCredential(invalid.into())
+    }
+}
+
+/// The fingerprint of a node that has no access file.
+const NO_RULES: &str = "none";
+
+/// Whether access rules are off, only observed, or enforced for requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessMode {
+    /// There are no rules: everybody can do everything.
+    Off,
+    /// Rules are evaluated and reported, but nothing is refused.
+    Observe,
+    /// Requests that the rules do not allow are refused.
+    Enforce,
+}
+
+impl AccessMode {
+    pub(crate) const ALL: [Self; 3] = [Self::Off, Self::Observe, Self::Enforce];
+
+    /// Returns the name of the mode, as responses and metrics have it.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Observe => "observe",
+            Self::Enforce => "enforce",
+        }
+    }
+}
+
+impl AccessControl {
+    /// Returns whether the node now enforces access rules, only observes them, or has none.
+    pub fn mode(&self) -> AccessMode {
+        match self.rules().map(|rules| rules.mode()) {
+            None => AccessMode::Off,
+            Some(Mode::Observe) => AccessMode::Observe,
+            Some(Mode::Enforce) => AccessMode::Enforce,
+        }
+    }
+
+    /// Returns a short text that differs for different rules, to compare the nodes of a cluster.
+    pub fn fingerprint(&self) -> String {
+        let rules = self.rules();
+        rules.map_or_else(
+            || NO_RULES.to_owned(),
+            |rules| rules.fingerprint().to_owned(),
+        )
+    }
+
+    /// Returns the roles of a principal that the rules define.
+    pub fn role_names(&self, principal: &Principal) -> Vec<RoleName> {
+        let rules = self.rules();
+        rules.map_or_else(Vec::new, |rules| rules.role_names(principal))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sluice_access_rules::RequiredRights;
+    use sluice_types::{Right, SystemClock, TopicName};
+
+    use super::*;
+
+    impl AccessControl {
+        /// Returns an access control without rules and without an audit log.
+        pub(crate) fn for_tests() -> Self {
+            Self::new(TicketKeys::random(), Arc::new(SystemClock), AuditLog::OFF)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_right_that_is_lost_while_a_request_waits_is_recorded_with_the_request() {
+        let rules = |role: &str| {
+            let text = format!("[principal.billing]\nroles = [\"r\"]\n[role.r]\n{role}");
+            Arc::new(Rules::parse(&text).unwrap())
+        };
+        let reads_orders = "read = [\"orders\"]";
+        let access = AccessControl::for_tests();
+        access.set_rules(rules(reads_orders));
+        let waiting = Caller::for_tests("billing", reads_orders);
+        let orders: TopicName = "orders".parse().unwrap();
+        let required = RequiredRights {
+            read: vec![&orders],
+            ..RequiredRights::default()
+        };
+        let check = || access.update_rights(&waiting).unwrap().check(&required);
+        assert_eq!(check(), Ok(()));
+        access.set_rules(rules(""));
+        assert!(check().is_err());
+        let missing = [Right::Read(orders.clone())];
+        assert_eq!(waiting.take_decisions().missing(), missing);
+    }
+}

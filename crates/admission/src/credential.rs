@@ -1,0 +1,52 @@
+//! Defines what a request can show to authenticate its sender.
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+
+use sluice_access_rules::{InvalidMeshHeader, InvalidToken};
+use sluice_types::Timestamp;
+
+/// Access to the credentials of a request. They are read only if the rules need them.
+pub trait RequestCredentials {
+    /// Returns the API key or token, or an error if it is malformed or there are several.
+    fn secret(&self) -> Result<Option<Cow<'_, str>>, InvalidCredential>;
+    fn ticket(&self) -> Option<&str>;
+    /// Returns the verified certificate of the client in DER, and when it expires.
+    fn certificate(&self) -> Option<(&[u8], Option<Timestamp>)>;
+    /// Returns the values of a header, such as the one in which a service mesh names the client.
+    fn header(&self, name: &'static str) -> Vec<&[u8]>;
+    /// Returns the other end of the connection.
+    fn peer_address(&self) -> Option<SocketAddr>;
+}
+
+/// The reason why the credential of a request is not valid. It is for the log: the sender must not
+/// see it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidCredential {
+    /// The credential is not text.
+    #[error("the credential is not text")]
+    NotText,
+    /// The header has a scheme that Sluice does not support.
+    #[error("the header authorization has neither the scheme Bearer nor Basic")]
+    UnknownScheme,
+    /// The value of Basic cannot be decoded.
+    #[error("the header authorization does not have user:password in base64")]
+    MalformedBasic,
+    /// The request has several different credentials.
+    #[error("the request has several different credentials")]
+    Contradictory,
+    #[error("the ticket is damaged, or was made with another cluster.secret")]
+    Ticket,
+    #[error("the credential has expired, or the access file no longer accepts it")]
+    Ended,
+    #[error("the signature matches no secret of a principal that may write to the topic")]
+    Signature,
+    #[error("the signature is valid, but its time is more than 5 minutes from this node's clock")]
+    SignatureTime,
+    /// The credential is neither a known API key nor a valid token.
+    #[error(transparent)]
+    Token(#[from] InvalidToken),
+    /// The identity header of a service mesh is malformed, or comes from an untrusted address.
+    #[error(transparent)]
+    MeshHeader(#[from] InvalidMeshHeader),
+}

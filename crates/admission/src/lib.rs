@@ -1,0 +1,45 @@
+//! Applies the rules of `sluice-access-rules` on a running node: keeps them up to date, finds out who has
+//! sent a request, limits the rate of requests, and writes the audit log. It knows no HTTP server.
+//!
+//! ```text
+//!   entry node                                       owner of the session
+//!   credential --> Caller ------- the principal ---> Caller
+//!                     |                                 |
+//!                     v                                 v
+//!           rights, by the rules here         rights, by the rules there
+//! ```
+//! The credential never leaves the entry node. There, `control.rs` finds out who has sent it:
+//!
+//! ```text
+//!   credential.rs       what a request can show: a key, a token, a ticket or a certificate
+//!   tokens.rs           checks a token, once: verified_tokens.rs remembers it
+//!     issuer_keys.rs    fetches the keys of an issuer, and renews them in the background
+//!   webhook/            checks the signature of a webhook
+//!   remote_end.rs       says whether a sidecar on this machine has sent the request
+//! ```
+//! `rules_file.rs` reads the access file again when it changes, and has `kafka_users.rs` read the
+//! credentials of its Kafka users. `limits.rs` limits what a principal sends in a second, with the
+//! buckets in `bucket_table.rs`. `audit/` writes the audit log.
+
+#![forbid(unsafe_code)]
+
+pub mod audit;
+mod bucket_table;
+mod control;
+mod credential;
+mod issuer_keys;
+mod kafka_users;
+mod limits;
+mod metrics;
+mod remote_end;
+mod rules_file;
+mod status_metrics;
+mod tokens;
+mod verified_tokens;
+pub mod webhook;
+
+pub use control::{AccessControl, AccessMode, NotIdentified, StartError};
+pub use credential::{InvalidCredential, RequestCredentials};
+pub use limits::{LimitedCaller, RateLimited, RequestLimits};
+pub use metrics::DecisionMetrics;
+pub use rules_file::{QueryCheck, RulesFileError, load_rules};

@@ -1,0 +1,55 @@
+//! Keeps handlers from reading and writing topics without a check of the caller's rights.
+
+use sluice_access_rules::{Caller, RequiredRights};
+use sluice_kafka::transaction::Transactions;
+use sluice_kafka::{Producers, TopicTail};
+use sluice_runtime::{Budget, Deadline};
+use sluice_streams::TopicStreams;
+use sluice_types::{GroupId, TopicName};
+
+/// The parts of the node that can use every topic. Each is returned only for a caller that
+/// has the rights.
+pub struct Guarded {
+    pub(crate) producers: Producers,
+    pub(crate) transactions: Transactions,
+    pub(crate) topic_tail: TopicTail,
+    pub(crate) topic_streams: TopicStreams,
+}
+
+impl Guarded {
+    pub fn producers(&self, caller: &Caller, topic: &TopicName) -> Option<&Producers> {
+        caller.can_write(topic).then_some(&self.producers)
+    }
+
+    pub fn transactions(&self, caller: &Caller, topics: &[&TopicName]) -> Option<&Transactions> {
+        let can_write = topics.iter().all(|topic| caller.can_write(topic));
+        can_write.then_some(&self.transactions)
+    }
+
+    pub fn topic_tail(&self, caller: &Caller, required: &RequiredRights<'_>) -> Option<&TopicTail> {
+        caller.has_rights(required).then_some(&self.topic_tail)
+    }
+
+    pub fn topic_streams(
+        &self,
+        caller: &Caller,
+        required: &RequiredRights<'_>,
+    ) -> Option<&TopicStreams> {
+        caller.has_rights(required).then_some(&self.topic_streams)
+    }
+
+    /// Returns the memory for records that Kafka has not acknowledged yet.
+    pub fn produce_budget(&self) -> &Budget {
+        self.producers.budget()
+    }
+
+    /// Returns whether Sluice keeps data of its own in this group. No client can see or use it.
+    pub fn is_reserved_group(&self, group: &GroupId) -> bool {
+        self.transactions.is_writer_group(group)
+    }
+
+    /// Waits until Kafka has acknowledged all accepted records. Returns how many are left.
+    pub async fn flush(&self, deadline: Deadline) -> usize {
+        self.producers.flush(deadline).await
+    }
+}

@@ -1,0 +1,103 @@
+//! Starts the background tasks that need the other nodes. These are all supervised tasks:
+//!
+//! ```text
+//! access_file, audit_summaries   admission/ reloads the access file; summarizes requests
+//! *_certificates, *_port         node/      reloads the TLS files of a port; serves a port
+//! capacity                       node/      measures open files, threads and memory
+//! lost_responses                 node/      gives up the responses that went through a dead node
+//! reconcile                      start.rs   applies the registry to sessions
+//! raft_membership, node_agent,   cluster/   keeps the node in its cluster
+//!   incarnations
+//! handovers, select_topics       here       moves sessions away; follows their topic selectors
+//! transaction_recovery           here       ends the open transactions of dead nodes
+//! cluster_clock, queues          here       reads the other nodes' clocks; runs this node's queues
+//! push                           here       sends the messages of queues to their URLs
+//! count_peers                    here       reads `cluster.peers` again, for the monitor
+//! kafka_health                   here       checks whether Kafka is reachable
+//! monitor                        here       measures for operators
+//! ```
+//! The last two are started again if they fail. If another one fails, the process exits, and the
+//! other nodes take its sessions over. Tasks that serve one object, such as a queue or an issuer of
+//! tokens, end with it and are not in this list.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use sluice_cluster::operations::Peers;
+use sluice_cluster::{ClusterClock, FatalError, RaftMembership};
+use sluice_runtime::Deadline;
+
+use crate::Services;
+use crate::start::CONSUMER_CLOSE_TIMEOUT;
+
+impl Services {
+    /// Joins the cluster, and starts the remaining tasks. The internal port must be open before.
+    /// `contacts` returns the addresses at which the cluster is looked for.
+    pub async fn join_cluster(
+        &self,
+        peers: &(impl Peers + Clone),
+        contacts: impl Fn() -> Vec<String> + Clone + Send + Sync + 'static,
+    ) {
+        let (tasks, bootstrap) = (&self.tasks, self.config.kafka.bootstrap_list());
+        let (health, kafka) = (self.node_health.clone(), self.kafka.clone());
+        health.check_kafka_once(&kafka, &bootstrap).await;
+        tasks.spawn_restarting("kafka_health", move || {
+            let (health, kafka, bootstrap) = (health.clone(), kafka.clone(), bootstrap.clone());
+            async move { health.watch_kafka(&kafka, &bootstrap).await }
+        });
+
+        let (monitor, configured) = (self.monitor.clone(), contacts.clone());
+        tasks.spawn("count_peers", async move {
+            loop {
+                monitor
+                    .peer_count
+                    .store(configured().len(), Ordering::Relaxed);
+                tokio::time::sleep(Duration::from_secs(30)).await;
+            }
+        });
+        let ownership = self.ownership.clone();
+        self.member.join_cluster(tasks, contacts, move || {
+            let (ownership, deadline) =
+                (ownership.clone(), Deadline::after(CONSUMER_CLOSE_TIMEOUT));
+            async move { ownership.abandon(deadline).await }
+        });
+        tasks.spawn("select_topics", self.ownership.clone().follow_selectors());
+        if let Some(RaftMembership { agent, .. }) = self.member.membership() {
+            let moves = agent.requested_moves();
+            tasks.spawn(
+                "handovers",
+                self.ownership.run_handovers(agent.clone(), moves),
+            );
+        }
+        let recovering = self.transaction_recovery.clone().run(
+            self.guarded.transactions.clone(),
+            self.member.registry(),
+            self.identity.clone(),
+            peers.clone(),
+        );
+        tasks.spawn("transaction_recovery", recovering);
+        let clock = ClusterClock::run(self.member.registry(), self.identity.clone(), peers.clone());
+        tasks.spawn("cluster_clock", clock);
+        tasks.spawn("queues", self.queues.clone().run(peers.clone()));
+        tasks.spawn("push", self.pushers.clone().run(peers.clone()));
+
+        let (monitor, others, metrics) =
+            (self.monitor.clone(), peers.clone(), self.metrics.clone());
+        tasks.spawn_restarting("monitor", move || {
+            monitor.clone().run(others.clone(), metrics.clone())
+        });
+    }
+
+    /// Waits until the process must exit because of an error. It cannot shut down gracefully then.
+    pub fn wait_for_failure(&self) -> impl Future<Output = FatalError> + use<> {
+        let (member, tasks) = (self.member.wait_for_failure(), self.tasks.clone());
+        async move {
+            tokio::select! {
+                // The tasks of Raft end when the volume has failed, and that is the cause.
+                biased;
+                failed = member => failed,
+                failed = tasks.wait_for_failure() => FatalError::Task(failed),
+            }
+        }
+    }
+}

@@ -10,7 +10,7 @@ RUFF = $(TOOLS)/python/bin/ruff
 BIOME = $(TOOLS)/biome/node_modules/.bin/biome
 SHFMT = $(TOOLS)/shfmt --indent 2
 LINTERS = $(TOOLS)/python $(TOOLS)/biome $(TOOLS)/shfmt
-SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples)
+SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
@@ -49,10 +49,10 @@ soak: ## run the long tests, one after another: 500 sessions, and faults for ten
 	$(MAKE) rest-clients
 
 librdkafka: ## test our patches of librdkafka with AddressSanitizer: random faults, and its own tests; a seed in ARGS (Debian: libzstd-dev zlib1g-dev)
-	.ci/check-librdkafka $(ARGS)
+	tests/checks/check-librdkafka $(ARGS)
 
 clients: $(TOOLS)/clients ## test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go, JDK; Debian: chromium)
-	$(TOOLS)/clients/bin/python .ci/check-clients $(ARGS)
+	$(TOOLS)/clients/bin/python tests/checks/check-clients $(ARGS)
 
 bench: ## run the main benchmarks, and write their results into docs/internals/benchmarks.md (Debian: nginx-light libnginx-mod-nchan)
 	crates/bench/run $(ARGS)
@@ -65,7 +65,7 @@ bench-drain: ## measure how fast a topic is read, compared with librdkafka; opti
 
 bench-protobuf: $(TOOLS)/serializers ## measure how fast Protobuf is read as JSON, compared with confluent-kafka for Python
 	$(CARGO) build --release --locked --bin sluice
-	$(TOOLS)/serializers/bin/python .ci/check-serializers --records 20000 --sluice target/release/sluice
+	$(TOOLS)/serializers/bin/python tests/checks/check-serializers --records 20000 --sluice target/release/sluice
 
 bench-latency: ## measure the delay until a record arrives, compared with librdkafka; options in ARGS
 	$(BENCH) latency $(ARGS)
@@ -104,11 +104,11 @@ bench-registry: ## measure the memory of the registry, and the time for a snapsh
 	$(CARGO) bench -p sluice-raft --locked --bench registry -- $(ARGS)
 
 chart: $(TOOLS)/go $(TOOLS)/python ## check the Helm chart: lint, unit tests, schemas of Kubernetes (Go, Python)
-	$(TOOLS)/python/bin/python .ci/check-chart $(ARGS)
+	$(TOOLS)/python/bin/python tests/checks/check-chart $(ARGS)
 
 chart-config: $(TOOLS)/go $(TOOLS)/python ## as chart, and let the node check the configuration files
 	$(CARGO) build-tested --locked --bin sluice
-	$(TOOLS)/python/bin/python .ci/check-chart --sluice $(DEBUG)/sluice
+	$(TOOLS)/python/bin/python tests/checks/check-chart --sluice $(DEBUG)/sluice
 
 image-lint: $(TOOLS)/python ## check the Dockerfile with hadolint
 	$(TOOLS)/python/bin/hadolint --no-color --failure-threshold style deploy/Dockerfile
@@ -118,55 +118,55 @@ release-lint: $(TOOLS)/actionlint ## check the workflows, and that all files hav
 	$(TOOLS)/actionlint .github/workflows/*.yaml
 
 compose: $(TOOLS)/go $(TOOLS)/python ## check deploy/compose.yaml and the files that it mounts
-	$(TOOLS)/python/bin/python .ci/check-compose
+	$(TOOLS)/python/bin/python tests/checks/check-compose
 
 dashboards: ## check alerts and dashboard: queries, tests, runbook (Debian: prometheus)
-	.ci/check-metrics
+	tests/checks/check-metrics
 
 metrics: ## as dashboards, and scrape three nodes with a real Prometheus (Debian: prometheus)
-	.ci/check-metrics --live $(ARGS)
+	tests/checks/check-metrics --live $(ARGS)
 
 balancer: ## drain one node and kill another behind a real haproxy (Debian: haproxy)
-	.ci/check-balancer $(ARGS)
+	tests/checks/check-balancer $(ARGS)
 
 balancers: ## the same behind haproxy, nginx, Traefik and Caddy (Debian: haproxy nginx-light; conda-forge: traefik caddy)
-	for name in haproxy nginx traefik caddy; do .ci/check-balancer --balancer $$name $(ARGS) || exit; done
+	for name in haproxy nginx traefik caddy; do tests/checks/check-balancer --balancer $$name $(ARGS) || exit; done
 
 senders: ## write with a real Alertmanager, syslog-ng and webhook libraries (Debian: prometheus-alertmanager syslog-ng-mod-http)
-	.ci/check-senders
+	tests/checks/check-senders
 
 push: $(TOOLS)/push ## run the guide to push, and push through a rate limit of nginx to the Go SDK of CloudEvents (Python, Go; Debian: nginx-light)
-	$(TOOLS)/push/bin/python .ci/check-push $(ARGS)
+	$(TOOLS)/push/bin/python tests/checks/check-push $(ARGS)
 
 skew: ## upgrade three nodes, one after another, from the last tagged version or from FROM=commit
-	.ci/check-skew $(FROM)
+	tests/checks/check-skew $(FROM)
 
 browser: ## try to use a node from web pages in a real Chromium (Debian: chromium)
-	.ci/check-browser $(ARGS)
+	tests/checks/check-browser $(ARGS)
 
 console: ## drive every view and action of the console with Chromium, against three nodes (Debian: chromium)
-	.ci/check-console $(ARGS)
+	tests/checks/check-console $(ARGS)
 
 readme: $(TOOLS)/clients ## run the programs of the README, and examples/shop with its page (Debian: chromium)
-	$(TOOLS)/clients/bin/python .ci/check-readme $(ARGS)
+	$(TOOLS)/clients/bin/python tests/checks/check-readme $(ARGS)
 
 pictures: ## as console and readme, and replace their pictures in docs/images (Debian: chromium fonts-inter fonts-jetbrains-mono)
-	.ci/check-console --pictures .cache/pictures --warm-up 60
+	tests/checks/check-console --pictures .cache/pictures --warm-up 60
 	cp .cache/pictures/overview-light-laptop.png docs/images/console-overview.png
 	cp .cache/pictures/session-dark-laptop.png docs/images/console-session.png
 	$(MAKE) readme ARGS="--picture docs/images/shop.png"
 
 stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium and with SSE libraries, and kill nodes (Debian: chromium nginx-light)
-	$(TOOLS)/python/bin/python .ci/check-stream-clients
+	$(TOOLS)/python/bin/python tests/checks/check-stream-clients
 
 serializers: $(TOOLS)/serializers ## exchange records with Confluent's serializers for Python and JavaScript, through a real schema registry
-	$(TOOLS)/serializers/bin/python .ci/check-serializers
+	$(TOOLS)/serializers/bin/python tests/checks/check-serializers
 
 rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python 3.12 as PYTHON, Node; Debian: haproxy)
-	.ci/check-rest-clients
+	tests/checks/check-rest-clients
 
 contract: $(TOOLS)/python ## test both ports against their /openapi.json, with schemathesis and three nodes
-	$(TOOLS)/python/bin/python .ci/check-contract $(ARGS)
+	$(TOOLS)/python/bin/python tests/checks/check-contract $(ARGS)
 
 # Separate, because it does not work with the versions that the other Go tools need.
 $(TOOLS)/actionlint:
@@ -186,8 +186,8 @@ $(TOOLS)/go: .ci/tools/go.mod .ci/tools/go.sum .ci/tools/extensions/main.go
 	touch $@
 
 $(TOOLS)/python: .ci/tools/requirements.txt
-$(TOOLS)/clients: .ci/clients/requirements.txt
-$(TOOLS)/serializers: .ci/serializers/requirements.txt
+$(TOOLS)/clients: tests/checks/clients/requirements.txt
+$(TOOLS)/serializers: tests/checks/serializers/requirements.txt
 $(TOOLS)/push: examples/push/requirements.txt
 $(TOOLS)/python $(TOOLS)/clients $(TOOLS)/serializers $(TOOLS)/push:
 	$(call needs,python3,Python 3.11 or newer)
@@ -208,8 +208,8 @@ lint: $(LINTERS) ## lint all code but Rust: console, clients, examples, scripts 
 	$(BIOME) lint --error-on-warnings
 	shellcheck $(SHELL_SCRIPTS)
 	go vet -C examples/go ./...
-	go vet -C .ci/push ./...
-	go vet -C .ci/stream-clients ./...
+	go vet -C tests/checks/push ./...
+	go vet -C tests/checks/stream-clients ./...
 
 # With the profile of the tests, these two reuse their macros and librdkafka.
 clippy:

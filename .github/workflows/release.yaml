@@ -93,7 +93,7 @@ jobs:
           name: dist-packages
           path: dist
       - name: Install the chart on kind, delete a pod, and upgrade
-        run: .ci/check-kind "$IMAGE:$VERSION" "dist/sluice-$VERSION.tgz"
+        run: tests/checks/check-kind "$IMAGE:$VERSION" "dist/sluice-$VERSION.tgz"
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: dist-${{ matrix.arch }}

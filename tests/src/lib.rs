@@ -10,7 +10,7 @@
 //! tests share. There are examples in `tests/tests/sessions/consume.rs`. A test that breaks
 //! something starts its own [`TestCluster`], or its own broker with [`TestKafka::start`].
 //! [`Traffic`] checks that no record is lost meanwhile. Add a new file to the folder of its feature
-//! in `tests/tests/`. The scripts in `.ci/` use the harness through the program `harness`.
+//! in `tests/tests/`. The scripts in `tests/checks/` use the harness through the program `harness`.
 //!
 //! | variable | effect |
 //! |---|---|

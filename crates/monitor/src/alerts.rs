@@ -2,7 +2,7 @@
 //! rules to itself and to its sessions; the first node also to groups and queues.
 //!
 //! An alert exists as soon as its rule holds. Prometheus' rules on `sluice_alert` add how long it must
-//! last. `.ci/check-metrics` finds the kinds in the calls of [`critical`], [`warning`] and [`info`],
+//! last. `tests/checks/check-metrics` finds the kinds in the calls of [`critical`], [`warning`] and [`info`],
 //! and requires a section of the runbook for each.
 
 use std::collections::{BTreeMap, BTreeSet};

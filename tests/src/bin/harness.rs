@@ -1,4 +1,4 @@
-//! Lets the scripts in `.ci/` use this harness. `.ci/live.py` is the client.
+//! Lets the scripts in `tests/checks/` use this harness. `tests/checks/live.py` is the client.
 //!
 //! Each line of the input is a [`Request`] as JSON, and gets one line of JSON as its response. A
 //! request that fails ends the program. All processes end with it. Their logs are removed only if it

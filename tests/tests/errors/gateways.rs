@@ -1,4 +1,4 @@
-//! Sends requests as gateways with their default settings do. `.ci/check-balancer` runs real ones.
+//! Sends requests as gateways with their default settings do. `tests/checks/check-balancer` runs real ones.
 
 use reqwest::Method;
 use serde_json::json;

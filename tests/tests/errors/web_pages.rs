@@ -1,4 +1,4 @@
-//! Tests requests that a browser sends for a web page. `.ci/check-browser` does the same with a
+//! Tests requests that a browser sends for a web page. `tests/checks/check-browser` does the same with a
 //! real browser.
 
 use reqwest::Method;

@@ -1,4 +1,4 @@
-//! Tests the data of the console: live sessions, events, groups, queues and rates. `.ci/check-console`
+//! Tests the data of the console: live sessions, events, groups, queues and rates. `tests/checks/check-console`
 //! tests the page.
 
 use std::collections::HashMap;

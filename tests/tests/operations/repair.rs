@@ -1,4 +1,4 @@
-//! Tests the repairs of operators: moving a group, and single dead letters. `.ci/check-console` tests
+//! Tests the repairs of operators: moving a group, and single dead letters. `tests/checks/check-console` tests
 //! them in the page.
 
 use std::fs;

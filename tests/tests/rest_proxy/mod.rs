@@ -1,4 +1,4 @@
-//! Tests the API of Confluent's REST Proxy. `.ci/check-rest-clients` runs real clients, and
+//! Tests the API of Confluent's REST Proxy. `tests/checks/check-rest-clients` runs real clients, and
 //! `access/rules/every_route.rs` checks the rights.
 
 mod instances;

@@ -1,5 +1,5 @@
 //! Tests signatures with vectors that the senders' libraries have made or accepted: those in
-//! `.ci/signatures.mjs`, with a fixed clock.
+//! `tests/checks/signatures.mjs`, with a fixed clock.
 
 use std::borrow::Cow;
 use std::fs;

@@ -1,4 +1,4 @@
-"""Ordinary incidents for .ci/check-console, side by side. Each must get its sentence in the console and in
+"""Ordinary incidents for tests/checks/check-console, side by side. Each must get its sentence in the console and in
 the admin API, and its series of `sluice_alert`, on which the alerts fire."""
 
 import contextlib

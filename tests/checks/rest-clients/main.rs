@@ -1,4 +1,4 @@
-//! Uses the crate kafka-http. `.ci/check-rest-clients` describes input and output.
+//! Uses the crate kafka-http. `tests/checks/check-rest-clients` describes input and output.
 
 use kafka_http::KafkaHttpClient;
 use kafka_http::error::Error;

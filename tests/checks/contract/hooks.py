@@ -1,5 +1,5 @@
 """Tells schemathesis what it cannot learn from the description of the API. `st run` loads this file for
-.ci/check-contract, which reads the notes about each response from the file SLUICE_CONTRACT_NOTES."""
+tests/checks/check-contract, which reads the notes about each response from the file SLUICE_CONTRACT_NOTES."""
 
 import itertools
 import json

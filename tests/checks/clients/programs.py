@@ -124,7 +124,7 @@ def plain_producer_and_worker(stage):
 
 def generated_client(stage):
     command = {
-        "python": [sys.executable, ROOT / ".ci/clients/generated.py"],
+        "python": [sys.executable, ROOT / "tests/checks/clients/generated.py"],
         "typescript": ["node", stage.folder / "generated.js"],
         "go": [stage.folder / "generated-go"],
     }[stage.library]

@@ -14,14 +14,20 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help librdkafka push senders verify fix reference test soak clients bench bench-compare bench-drain bench-protobuf bench-latency bench-idle bench-produce bench-transaction bench-rest-proxy bench-failover bench-forward bench-subscribe bench-queue bench-stream bench-console bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
+.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-compare bench-protobuf bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
 
-help: ## list the targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  \1\t\2/' | expand -t 20
+# Prints the targets whose description begins with the argument.
+describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
 
-verify: fmt lint links logs deny clippy doc ## run all checks that do not start Sluice
+help:
+	$(call describe,\#{3})
 
-fix: $(LINTERS) ## format the code, and apply the fixes that the linters suggest
+help-all: ### also list the single checks, and what each needs
+	$(call describe,\#+)
+
+verify: fmt lint links logs deny clippy doc ### check format, lints, links and dependencies
+
+fix: $(LINTERS) ### format the code, and apply the linters' fixes
 	$(CARGO) clippy --profile test --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	$(RUFF) check --no-cache --fix-only
@@ -30,13 +36,13 @@ fix: $(LINTERS) ## format the code, and apply the fixes that the linters suggest
 	gofmt -w .ci examples tests
 	$(BIOME) check --write
 
-reference: ## generate the pages on requests, error codes, commands and configuration in docs/reference
+reference: ### generate docs/reference from the code
 	UPDATE_EXPECT=1 $(CARGO) test --workspace --locked --lib docs_page
 
-test: ## run all tests; they start their own Kafka (Java 17 and Maven)
+test: ### run the tests (Java 17, Maven)
 	$(CARGO) test --workspace --locked
 
-soak: ## run the long tests, one after another: 500 sessions, and faults for ten minutes or SLUICE_FAULT_MINUTES
+soak: ### run the long tests, with random faults
 	$(CARGO) test --workspace --locked --test all -- --ignored --nocapture --test-threads 1
 	SLUICE_SIMULATIONS=1000 $(CARGO) test --workspace --locked --test simulation
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(CARGO) test --workspace --locked --test all -- failover::random_faults --nocapture --test-threads 1
@@ -51,59 +57,29 @@ soak: ## run the long tests, one after another: 500 sessions, and faults for ten
 librdkafka: ## test our patches of librdkafka with AddressSanitizer: random faults, and its own tests; a seed in ARGS (Debian: libzstd-dev zlib1g-dev)
 	tests/checks/check-librdkafka $(ARGS)
 
-clients: $(TOOLS)/clients ## test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go, JDK; Debian: chromium)
+# Test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go, JDK; Debian: chromium).
+clients: $(TOOLS)/clients ### test the client libraries and the examples
 	$(TOOLS)/clients/bin/python tests/checks/check-clients $(ARGS)
 
-bench: ## run the main benchmarks, and write their results into docs/internals/benchmarks.md (Debian: nginx-light libnginx-mod-nchan)
+# Run the main benchmarks, and write their results into docs/internals/benchmarks.md (Debian: nginx-light libnginx-mod-nchan).
+bench: ### run the main benchmarks
 	crates/bench/run $(ARGS)
+
+bench-%: ### run one benchmark; bench-help lists them
+	ulimit -n $$(ulimit -Hn); $(BENCH) $* $(ARGS)
 
 bench-compare: ## measure whether this tree is faster or slower than the commit BASE; options in ARGS
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)
-
-bench-drain: ## measure how fast a topic is read, compared with librdkafka; options in ARGS
-	$(BENCH) drain $(ARGS)
 
 bench-protobuf: $(TOOLS)/serializers ## measure how fast Protobuf is read as JSON, compared with confluent-kafka for Python
 	$(CARGO) build --release --locked --bin sluice
 	$(TOOLS)/serializers/bin/python tests/checks/check-serializers --records 20000 --sluice target/release/sluice
 
-bench-latency: ## measure the delay until a record arrives, compared with librdkafka; options in ARGS
-	$(BENCH) latency $(ARGS)
-
-bench-idle: ## measure the cost of idle sessions on 1, 3 and 30 brokers, compared with librdkafka (Go); options in ARGS
-	ulimit -n $$(ulimit -Hn); $(BENCH) idle $(ARGS)
-
-bench-produce: ## measure how fast records are written, compared with librdkafka; options in ARGS
-	$(BENCH) produce $(ARGS)
-
-bench-transaction: ## measure reading and writing in transactions, compared with librdkafka; options in ARGS
-	$(BENCH) transaction $(ARGS)
-
-bench-rest-proxy: ## measure reading and writing through the REST Proxy's API, compared with Sluice's own; options in ARGS
-	$(BENCH) rest-proxy $(ARGS)
-
-bench-failover: ## measure how long clients wait when a node ends; options in ARGS
-	$(BENCH) failover $(ARGS)
-
-bench-forward: ## measure the cost of requests to a node that is not the owner; options in ARGS
-	$(BENCH) forward $(ARGS)
-
-bench-subscribe: ## measure how many sessions per second can be created and deleted, compared with librdkafka; options in ARGS
-	$(BENCH) subscribe $(ARGS)
-
-bench-queue: ## measure how fast workers get through a queue, compared with push and with Java share consumers (JDK); options in ARGS
-	$(BENCH) queue $(ARGS)
-
-bench-stream: ## measure streams with up to 10,000 clients, compared with nchan (Debian: nginx-light libnginx-mod-nchan); options in ARGS
-	ulimit -n $$(ulimit -Hn); $(BENCH) stream $(ARGS)
-
-bench-console: ## measure the views of the console and their cost, with 1,500 sessions and 2,000 topics; options in ARGS
-	ulimit -n $$(ulimit -Hn); $(BENCH) console $(ARGS)
-
 bench-registry: ## measure the memory of the registry, and the time for a snapshot; numbers of sessions in ARGS
 	$(CARGO) bench -p sluice-raft --locked --bench registry -- $(ARGS)
 
-chart: $(TOOLS)/go $(TOOLS)/python ## check the Helm chart: lint, unit tests, schemas of Kubernetes (Go, Python)
+# Check the Helm chart: lint, unit tests, schemas of Kubernetes (Go, Python).
+chart: $(TOOLS)/go $(TOOLS)/python ### check the Helm chart
 	$(TOOLS)/python/bin/python tests/checks/check-chart $(ARGS)
 
 chart-config: $(TOOLS)/go $(TOOLS)/python ## as chart, and let the node check the configuration files
@@ -144,10 +120,12 @@ skew: ## upgrade three nodes, one after another, from the last tagged version or
 browser: ## try to use a node from web pages in a real Chromium (Debian: chromium)
 	tests/checks/check-browser $(ARGS)
 
-console: ## drive every view and action of the console with Chromium, against three nodes (Debian: chromium)
+# Drive every view and action of the console with Chromium, against three nodes (Debian: chromium).
+console: ### test the console in Chromium
 	tests/checks/check-console $(ARGS)
 
-readme: $(TOOLS)/clients ## run the programs of the README, and examples/shop with its page (Debian: chromium)
+# Run the programs of the README, and examples/shop with its page (Debian: chromium).
+readme: $(TOOLS)/clients ### run the programs of the README, and the shop
 	$(TOOLS)/clients/bin/python tests/checks/check-readme $(ARGS)
 
 pictures: ## as console and readme, and replace their pictures in docs/images (Debian: chromium fonts-inter fonts-jetbrains-mono)

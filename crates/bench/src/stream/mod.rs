@@ -33,7 +33,8 @@ const NCHAN_CONFIG: &str = "
         }
     }";
 
-/// Measures what it costs to send records to many clients, compared with nginx and nchan
+/// Measures what it costs to send records to many clients, compared with nchan (Debian: nginx-light
+/// libnginx-mod-nchan)
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// The duration of each measurement in seconds

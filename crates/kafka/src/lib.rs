@@ -49,7 +49,7 @@ pub use producer::{
     Producers, RecordError, RecordMetadata, RecordOutcome, RecordWriter, RefusedRecords,
 };
 pub use reader::{
-    Fetched, Followed, LogEvent, LogReader, Record, RecordReader, TailRecords, TailWriter,
-    TopicLog, TopicTail,
+    Fetched, Followed, LogEvent, LogReader, ReadPattern, Record, RecordReader, TailRecords,
+    TailWriter, TopicLog, TopicTail,
 };
 pub use sample_broker::SampleBroker;

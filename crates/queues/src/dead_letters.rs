@@ -182,6 +182,7 @@ impl DeadLetters {
             partition: Partition::new(get(headers, own, PARTITION)?).ok()?,
             offset: Offset::new(get(headers, own, OFFSET)?).ok()?,
             timestamp: get(headers, own, TIMESTAMP)?,
+            leader_epoch: None,
             headers: headers
                 .iter()
                 .take(own)
@@ -231,6 +232,7 @@ pub(crate) fn from_copy(stored: &Record) -> Result<Record, Error> {
         partition,
         offset,
         timestamp: copy.timestamp,
+        leader_epoch: None,
         key,
         value,
         headers,

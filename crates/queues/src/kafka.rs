@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use sluice_kafka::admin::{Admin, TopicSettings};
 use sluice_kafka::{
-    Error as KafkaError, Fetched, Followed, Kafka, NewRecord, ProducerConfig, RecordReader,
-    RecordWriter,
+    Error as KafkaError, Fetched, Followed, Kafka, NewRecord, ProducerConfig, ReadPattern,
+    RecordReader, RecordWriter,
 };
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -343,7 +343,13 @@ impl Storage for KafkaStorage {
         let mut fetcher = self.fetcher.lock().await;
         let reader = match fetcher.take() {
             Some((reader, _)) => reader,
-            None => RecordReader::open(&self.clients.kafka, None).await?,
+            None => {
+                RecordReader::open(
+                    &self.clients.kafka,
+                    ReadPattern::Ranges(IsolationLevel::ReadUncommitted),
+                )
+                .await?
+            }
         };
         let fetched = reader
             .fetch(at, wanted, max_bytes, Deadline::after(TIMEOUT))
@@ -362,7 +368,8 @@ impl Storage for KafkaStorage {
         let (_, reader) = match open {
             Some(open) => open,
             None => {
-                let reader = RecordReader::open(&self.clients.kafka, Some(isolation)).await?;
+                let reader =
+                    RecordReader::open(&self.clients.kafka, ReadPattern::Follow(isolation)).await?;
                 self.follower
                     .lock()
                     .insert((isolation, Arc::new(reader)))

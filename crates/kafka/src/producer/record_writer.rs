@@ -20,12 +20,15 @@ use crate::{Error, Kafka};
 const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The properties in which this producer differs from those of clients.
-const PROPERTIES: [(&str, &str); 7] = [
+const PROPERTIES: [(&str, &str); 8] = [
     ("client.id", "sluice-queue"),
     ("allow.auto.create.topics", "false"),
-    // Only the topic limits the size of a record, and a batch of several fits into the default.
+    // Only the topic limits the size of a record.
     ("message.max.bytes", "1000000000"),
-    ("batch.size", "524288"),
+    // Reading one record again costs its whole batch.
+    ("batch.size", "65536"),
+    // Workers wait for each write to a delivery log, and its owner batches them itself.
+    ("linger.ms", "0"),
     // The callers limit what they write.
     ("queue.buffering.max.kbytes", "2147483647"),
     ("queue.buffering.max.messages", "0"),

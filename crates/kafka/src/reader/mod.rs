@@ -18,6 +18,6 @@ mod topic_log;
 #[allow(clippy::module_inception, reason = "the file has the name of its type")]
 mod topic_tail;
 
-pub use record_reader::{Fetched, Followed, Record, RecordReader};
+pub use record_reader::{Fetched, Followed, ReadPattern, Record, RecordReader};
 pub use topic_log::{LogEvent, LogReader, TopicLog};
 pub use topic_tail::{TailRecords, TailWriter, TopicTail};

@@ -18,8 +18,54 @@ use crate::{Error, Kafka};
 
 const POLL_TIMEOUT: Duration = Duration::from_millis(250);
 const MAX_FOLLOWED_RECORDS: usize = 1_000;
-/// A fetch reads past this many offsets rather than seek.
-const MAX_GAP: i64 = 5_000;
+
+/// What a [`RecordReader`] is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadPattern {
+    /// [`follow`](RecordReader::follow), which reads ahead.
+    Follow(IsolationLevel),
+    /// [`fetch`](RecordReader::fetch) of long ranges.
+    Ranges(IsolationLevel),
+    /// [`fetch`](RecordReader::fetch) of a few records, which reads little more than their batches.
+    FewRecords,
+}
+
+impl ReadPattern {
+    fn properties(self, has_embedded_broker: bool) -> Vec<(&'static str, &'static str)> {
+        const COMMITTED: IsolationLevel = IsolationLevel::ReadCommitted;
+        let mut properties = vec![("client.id", "sluice-queue")];
+        if self != Self::Follow(COMMITTED) && self != Self::Ranges(COMMITTED) {
+            properties.push(("isolation.level", "read_uncommitted"));
+        }
+        if let Self::Follow(_) = self {
+            properties.push(("auto.offset.reset", "error"));
+            // The embedded broker responds only after the whole time, also if records arrive.
+            if !has_embedded_broker {
+                properties.push(("fetch.wait.max.ms", "500"));
+            }
+            return properties;
+        }
+        // librdkafka would warn whenever an offset has been deleted, which is normal here.
+        properties.push(("log_level", "3"));
+        // What it fetches in advance is dropped at the end of a range.
+        properties.push(("queued.min.messages", "1"));
+        properties.push(("fetch.queue.backoff.ms", "1"));
+        let fetch_bytes = match self {
+            Self::FewRecords => "32768",
+            _ => "262144",
+        };
+        properties.push(("fetch.message.max.bytes", fetch_bytes));
+        properties
+    }
+
+    /// Returns how many offsets a fetch reads past rather than seek.
+    fn max_gap(self) -> i64 {
+        match self {
+            Self::FewRecords => 100,
+            _ => 1_000,
+        }
+    }
+}
 
 /// A record that owns its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +75,8 @@ pub struct Record {
     pub offset: Offset,
     /// Milliseconds since 1970-01-01 UTC; -1 if Kafka has none.
     pub timestamp: i64,
+    /// The epoch of the leader that has appended it (KIP-101), if that is known.
+    pub leader_epoch: Option<i32>,
     pub key: Option<Bytes>,
     pub value: Option<Bytes>,
     pub headers: RecordHeaders,
@@ -41,6 +89,7 @@ impl Record {
             partition: Partition::new(native.partition()).ok()?,
             offset: Offset::new(native.offset()).ok()?,
             timestamp: native.timestamp(),
+            leader_epoch: native.leader_epoch(),
             key: native.key().map(Bytes::copy_from_slice),
             value: native.value().map(Bytes::copy_from_slice),
             headers: native.headers().collect(),
@@ -93,27 +142,12 @@ type Job = Box<dyn FnOnce(&mut Reading) + Send>;
 pub struct RecordReader(mpsc::Sender<Job>);
 
 impl RecordReader {
-    /// Creates a reader for [`follow`](Self::follow) if it has an isolation level, and otherwise
-    /// one for [`fetch`](Self::fetch).
-    ///
     /// # Errors
     /// [`Error::LimitReached`], [`Error::Internal`].
-    pub async fn open(kafka: &Arc<Kafka>, follow: Option<IsolationLevel>) -> Result<Self, Error> {
-        let mut properties = vec![("client.id", "sluice-queue")];
-        if follow != Some(IsolationLevel::ReadCommitted) {
-            properties.push(("isolation.level", "read_uncommitted"));
-        }
-        if follow.is_none() {
-            // librdkafka would warn whenever an offset has been deleted, which is normal here.
-            properties.push(("log_level", "3"));
-        } else {
-            properties.push(("auto.offset.reset", "error"));
-            // The embedded broker responds only after the whole time, also if records arrive.
-            if !kafka.config.has_embedded_broker {
-                properties.push(("fetch.wait.max.ms", "500"));
-            }
-        }
-        let (kafka, (jobs, mut next_job)) = (Arc::clone(kafka), mpsc::channel::<Job>(1));
+    pub async fn open(kafka: &Arc<Kafka>, pattern: ReadPattern) -> Result<Self, Error> {
+        let properties = pattern.properties(kafka.config.has_embedded_broker);
+        let kafka = Arc::clone(kafka);
+        let (jobs, mut next_job) = mpsc::channel::<Job>(1);
         let (report, opened) = oneshot::channel();
         let serve = move || {
             let (login, closer) = (&kafka.accounts.own().login, kafka.closer.clone());
@@ -128,6 +162,7 @@ impl RecordReader {
                 Ok(reader) => Reading {
                     reader,
                     positions: Offsets::new(),
+                    max_gap: pattern.max_gap(),
                 },
                 Err(error) => return drop(report.send(Err(error))),
             };
@@ -198,6 +233,7 @@ fn has_ended() -> Error {
 struct Reading {
     reader: PartitionReader,
     positions: Offsets,
+    max_gap: i64,
 }
 
 impl Reading {
@@ -276,7 +312,7 @@ impl Reading {
             let Some(next) = wanted.first() else {
                 break;
             };
-            if !is_assigned || next.start > fetched.end + MAX_GAP {
+            if !is_assigned || next.start > fetched.end + self.max_gap {
                 (fetched.end, is_assigned) = (next.start, true);
                 let start = Offset::new(next.start).ok();
                 self.assign(start.map(|it| (at.clone(), it)).into_iter().collect())?;

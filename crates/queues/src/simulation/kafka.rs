@@ -45,6 +45,7 @@ impl Log {
             partition: it.to.partition,
             offset: Offset::new(*offset).unwrap(),
             timestamp: 0,
+            leader_epoch: None,
             key: it.key.clone(),
             value: it.value.clone(),
             headers: it.headers.clone(),

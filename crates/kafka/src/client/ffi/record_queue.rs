@@ -303,6 +303,13 @@ impl NativeRecord<'_> {
         }
     }
 
+    /// Returns the epoch of the leader that has appended the record (KIP-101), if Kafka has one.
+    pub(crate) fn leader_epoch(&self) -> Option<i32> {
+        // SAFETY: the message lives through the call.
+        let epoch = unsafe { sys::rd_kafka_message_leader_epoch(self.native) };
+        (epoch >= 0).then_some(epoch)
+    }
+
     /// Returns the key of the record, or `None` if it is null.
     pub(crate) fn key(&self) -> Option<&[u8]> {
         // SAFETY: as long as the event lives, the key has the given size or is null.

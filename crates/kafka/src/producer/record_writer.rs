@@ -74,6 +74,8 @@ impl RecordWriter {
         let kafka = &self.kafka;
         let mut config =
             (self.config).client_config(&kafka.config, Compression::Zstd, Linger::Configured);
+        // The other name of `linger.ms`.
+        config.remove("queue.buffering.max.ms");
         for (name, value) in PROPERTIES {
             config.set(name, value);
         }

@@ -1,4 +1,5 @@
-# Checks the dependencies for known vulnerabilities each week, and before a release.
+# Checks the dependencies for known vulnerabilities each week, and before a release. Each week it
+# also looks for a new version of librdkafka, which we patch.
 name: advisories
 
 on:
@@ -19,3 +20,14 @@ jobs:
         with:
           persist-credentials: false
       - run: make deny-advisories
+
+  librdkafka:
+    # Not when the release workflow calls this one: an urgent release must not wait for an upgrade.
+    if: github.workflow == 'advisories'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: deploy/release/librdkafka-current

@@ -42,17 +42,33 @@ reference: ### generate docs/reference from the code
 test: ### run the tests (Java 17, Maven)
 	$(CARGO) test --workspace --locked
 
-soak: ### run the long tests, with random faults
-	$(CARGO) test --workspace --locked --test all -- --ignored --nocapture --test-threads 1
+SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract \
+	librdkafka balancers stream-clients serializers senders rest-clients
+SERIAL_TESTS = $(CARGO) test --workspace --locked --test all -- --nocapture --test-threads 1
+.PHONY: $(SOAK_PARTS) notices
+
+soak: $(SOAK_PARTS) ### run the long tests, with random faults
+
+soak-failover: ## run the long tests of failover
+	$(SERIAL_TESTS) --ignored failover::
+
+soak-queues: ## run the long tests of queues
+	$(SERIAL_TESTS) --ignored queues::
+
+soak-transactions: ## run the long tests of transactions
+	$(SERIAL_TESTS) --ignored transactions::
+
+soak-others: ## run all other long tests (Go; Debian: haproxy)
+	$(SERIAL_TESTS) --ignored --skip failover:: --skip queues:: --skip transactions::
+
+soak-simulation: ## simulate a cluster with 1,000 seeds
 	SLUICE_SIMULATIONS=1000 $(CARGO) test --workspace --locked --test simulation
-	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(CARGO) test --workspace --locked --test all -- failover::random_faults --nocapture --test-threads 1
-	$(MAKE) librdkafka
+
+soak-faults: ## run each short test of failover with random faults for SLUICE_FAULT_MINUTES, by default 10
+	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(SERIAL_TESTS) failover::random_faults
+
+soak-contract: ## as contract, and try the limits of every field
 	$(MAKE) contract ARGS=--long
-	$(MAKE) balancers
-	$(MAKE) stream-clients
-	$(MAKE) serializers
-	$(MAKE) senders
-	$(MAKE) rest-clients
 
 librdkafka: ## test our patches of librdkafka with AddressSanitizer: random faults, and its own tests; a seed in ARGS (Debian: libzstd-dev zlib1g-dev)
 	tests/checks/check-librdkafka $(ARGS)
@@ -89,9 +105,13 @@ chart-config: $(TOOLS)/go $(TOOLS)/python ## as chart, and let the node check th
 image-lint: $(TOOLS)/python ## check the Dockerfile with hadolint
 	$(TOOLS)/python/bin/hadolint --no-color --failure-threshold style deploy/Dockerfile
 
-release-lint: $(TOOLS)/actionlint ## check the workflows, and that all files have the same version
+notices: ## write the third-party notices and the SBOM to .cache/notices (Debian: libssl-dev)
+	deploy/release/third-party --image .cache/notices
+
+release-lint: $(TOOLS)/actionlint notices ## check the workflows, the licence texts, and that all files have the same version
 	deploy/release/version
 	$(TOOLS)/actionlint .github/workflows/*.yaml
+	test "$$(sed -n 's/.*{ target: \([a-z-]*\).*/\1/p' .github/workflows/soak.yaml | xargs)" = "$(SOAK_PARTS)"
 
 compose: $(TOOLS)/go $(TOOLS)/python ## check deploy/compose.yaml and the files that it mounts
 	$(TOOLS)/python/bin/python tests/checks/check-compose

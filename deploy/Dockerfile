@@ -21,11 +21,13 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     OPENSSL_LIB_DIR="/usr/lib/$(gcc -print-multiarch)" \
     cargo build --release --locked --package sluice-node --bin sluice \
     && deploy/release/portable target/release/sluice \
-    && deploy/rootfs target/release/sluice /root-of-image
+    && deploy/rootfs target/release/sluice /root-of-image \
+    && deploy/release/third-party --image /root-of-image/usr/share/doc/sluice \
+    && deploy/release/third-party /notices
 
-# Only the program, to download it: --target program --output FOLDER
+# Only the program with its notices and SBOM, to download it: --target program --output FOLDER
 FROM scratch AS program
-COPY --from=build /root-of-image/usr/local/bin/sluice /
+COPY --from=build /root-of-image/usr/local/bin/sluice /notices/ /
 
 FROM scratch
 ARG VERSION=0.1.0

@@ -1,0 +1,78 @@
+# Runs `make soak` each week. Each part is a job of its own, since GitHub ends a job after six hours.
+name: soak
+
+on:
+  schedule:
+    - cron: "43 1 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  soak:
+    name: ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # `make release-lint` checks that these are the parts of `make soak`.
+        include:
+          - { target: soak-failover }
+          - { target: soak-queues }
+          - { target: soak-transactions }
+          - { target: soak-others, debian: haproxy }
+          - { target: soak-simulation }
+          - { target: soak-faults }
+          - { target: soak-contract }
+          - { target: librdkafka, debian: libzstd-dev zlib1g-dev }
+          - { target: balancers, debian: haproxy nginx-light, conda: traefik=3.7.1 caddy=2.11.2 }
+          - { target: stream-clients, debian: chromium nginx-light }
+          - { target: serializers }
+          - { target: senders, debian: prometheus-alertmanager syslog-ng-mod-http }
+          - { target: rest-clients, debian: haproxy, conda: python=3.12 }
+    runs-on: ubuntu-24.04
+    timeout-minutes: 330
+    # The same system as in checks.yaml.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --init
+    env:
+      RUSTUP_TOOLCHAIN: 1.95.0
+      CARGO_INCREMENTAL: 0
+      CARGO_PROFILE_TEST_DEBUG: false
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
+        with:
+          node-version: 20
+      - name: Install Debian's packages
+        env:
+          DEBIAN_FRONTEND: noninteractive
+          PACKAGES: openjdk-17-jdk-headless maven python3-pip python3-venv ${{ matrix.debian }}
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          apt-get update -qq
+          echo "$PACKAGES" | xargs apt-get install -y -qq --no-install-recommends
+      - name: Install conda-forge's packages
+        if: matrix.conda
+        uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          micromamba-root-path: /opt/micromamba
+          environment-name: soak
+          create-args: --channel conda-forge ${{ matrix.conda }}
+          init-shell: none
+      - run: PATH="/opt/micromamba/envs/soak/bin:$PATH" make ${{ matrix.target }}
+      - name: Keep the logs of failed tests
+        if: failure()
+        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: logs-${{ matrix.target }}
+          path: |
+            target/test-runs/**/*.log
+            !target/test-runs/**/data/**

@@ -9,7 +9,7 @@ queue=${1:-http://localhost:8080}/api/queues/${3:-example-curl-jobs}
 topic=${2:-events} done=''
 
 # Gets a response with one message on its input: put your command here. If it fails, only this message
-# comes again, and finally becomes a dead letter.
+# comes again after the queue's backoff, and finally becomes a dead letter.
 work() {
   grep '"value":{'
 }
@@ -35,5 +35,5 @@ while :; do
   while sleep 10 && kill -0 $$; do post extend "{\"receipts\":[$receipt]}"; done >/dev/null 2>&1 &
   printf '%s\n' "$response" | work && done=$receipt
   kill $! 2>/dev/null || :
-  [ -n "$done" ] || post release "{\"receipts\":[$receipt],\"delay_ms\":1000}"
+  [ -n "$done" ] || post release "{\"receipts\":[$receipt]}"
 done

@@ -10,6 +10,8 @@ def to_purchase(payment):
 
 
 async def send_mail(purchase):
+    if os.path.exists(os.environ.get("MAIL_OUTAGE_FILE", "")):
+        raise ConnectionError("the mail server is down")
     await asyncio.sleep(1 if purchase.value["status"] == "paid" else 0)  # a slow mail server
     print("mail to {}: order {id} is {status}".format(purchase.key, **purchase.value), flush=True)
 

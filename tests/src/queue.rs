@@ -188,6 +188,8 @@ pub enum ReceiptOutcome {
     Confirmed,
     /// The worker no longer had the message.
     Expired,
+    /// The message has ended, perhaps by this action.
+    Finished,
     /// It is not known whether the action is applied.
     NotConfirmed,
 }

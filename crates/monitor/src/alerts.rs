@@ -57,6 +57,10 @@ pub struct Alert {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub failed_record: Option<FailedRecord>,
+    /// The rest of `detail`, which quotes a message of the queue. Only nodes exchange this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(ignore)]
+    pub message_detail: Option<String>,
 }
 
 pub(crate) fn critical(kind: &str, detail: impl Into<String>) -> Alert {
@@ -69,6 +73,7 @@ pub(crate) fn critical(kind: &str, detail: impl Into<String>) -> Alert {
         queue: None,
         consumer_id: None,
         failed_record: None,
+        message_detail: None,
     }
 }
 

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use prometheus::IntGaugeVec;
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::Peers;
 use sluice_cluster::queues::StatusQuery;
-use sluice_queues::QueueStatus;
-use sluice_types::{GroupId, PushSpec};
+use sluice_queues::{QueueStatus, StuckMessage};
+use sluice_types::{GroupId, QueueSpec};
 use tokio::time::{Instant, sleep};
 
 use crate::alerts::{self, Alert, Severity, info, warning};
@@ -19,8 +20,8 @@ use crate::diagnosis::rounded;
 use crate::exchange::TIMEOUT;
 use crate::{Backlog, Monitor, OTHER, counted, millis};
 
-/// For how many rounds workers must only hold messages. The first may have come just before one ended.
-const HANGING_ROUNDS: u32 = 2;
+/// After how many rounds a node has seen enough to find all alerts of queues.
+const WARM_UP_ROUNDS: u32 = 2;
 
 /// For how many milliseconds lost records and new dead letters are an alert. Some programs read dead
 /// letters from their topic, and then nobody redrives or discards them.
@@ -49,21 +50,14 @@ impl CheckedQueue {
     }
 
     /// `is_large` says whether its depth has not fallen for long.
-    fn alerts(
-        &self,
-        push: Option<&PushSpec>,
-        is_large: bool,
-        round_ms: u64,
-        now: i64,
-    ) -> Vec<Alert> {
+    fn alerts(&self, spec: &QueueSpec, is_large: bool, round_ms: u64, now: i64) -> Vec<Alert> {
         let status = &self.status;
         let Some(depth) = status.depth else {
             let detail = "Kafka does not report the depth of this queue.";
             return vec![warning("backlog_unknown", detail)];
         };
         let (messages, mut found) = (counted(depth, "message"), Vec::new());
-        let is_idle =
-            |rounds: u32| push.is_none() && status.idle_ms >= u64::from(rounds) * round_ms;
+        let is_idle = spec.push.is_none() && status.idle_ms >= round_ms;
         if status
             .lost_ms
             .is_some_and(|ms| ms < NEW_DEAD_LETTER_MS.cast_unsigned())
@@ -86,22 +80,21 @@ impl CheckedQueue {
         } else if status.stalled_ms.is_some() {
             let detail = "A partition has messages, but waiting workers get none of them.";
             found.push(warning("queue_stalled", detail));
-        } else if push.is_some_and(|it| it.is_paused) {
-            let detail = format!("Its push is paused. It has {messages}.");
-            found.push(info("push_paused", detail));
-        } else if depth > 0 && status.in_flight == 0 && is_idle(1) {
+        } else if spec.is_paused {
+            let detail = format!("It is paused, and has {messages}.");
+            found.push(info("queue_paused", detail));
+        } else if depth > 0 && status.in_flight == 0 && is_idle {
             let detail = format!("It has {messages} and no worker.");
             found.push(warning("no_workers", detail));
-        } else if status.in_flight > 0
-            && depth > status.in_flight + status.blocked
-            && is_idle(HANGING_ROUNDS)
-        {
-            let detail = format!("It has {messages}. Its workers hold some, but take no more.");
-            found.push(warning("workers_hanging", detail));
         } else if is_large {
             let time = rounded(SHRINK_TIME);
             let detail = format!("It has {messages}, and their number has not fallen in {time}.");
             found.push(warning("queue_growing", detail));
+        }
+        if let Some(oldest) = status.stuck.first()
+            && !spec.is_paused
+        {
+            found.push(alert_of_stuck(status.stuck_count, oldest));
         }
         let DeadLetters(dead_letters, risen_at) = self.dead_letters;
         if dead_letters > 0 {
@@ -113,6 +106,39 @@ impl CheckedQueue {
             });
         }
         found
+    }
+}
+
+fn alert_of_stuck(count: u64, oldest: &StuckMessage) -> Alert {
+    let StuckMessage {
+        topic,
+        partition,
+        offset,
+        ..
+    } = oldest;
+    let state = if oldest.is_in_flight && oldest.reason.is_none() && oldest.delivery_count <= 1 {
+        "in flight"
+    } else {
+        "failing"
+    };
+    let mut detail = format!(
+        "It has {}. Offset {offset} in partition {partition} of {topic} has been {state} for {}.",
+        counted(count, "stuck message"),
+        rounded(Duration::from_millis(oldest.stuck_ms)),
+    );
+    if let Some(worker) = &oldest.worker {
+        detail += &format!(" Worker: {worker:?}.");
+    }
+    let mut message_detail = String::new();
+    if let Some(key) = &oldest.key {
+        message_detail += &format!(" Key: {key:?}.");
+    }
+    if let Some(reason) = &oldest.reason {
+        message_detail += &format!(" Last reason: {reason:?}.");
+    }
+    Alert {
+        message_detail: Some(message_detail),
+        ..warning("messages_stuck", detail)
     }
 }
 
@@ -146,7 +172,7 @@ impl Monitor {
                 true => rounds.saturating_add(1),
             };
             self.has_all_rounds
-                .store(rounds > HANGING_ROUNDS, Ordering::Relaxed);
+                .store(rounds > WARM_UP_ROUNDS, Ordering::Relaxed);
             // A node that becomes the first one begins soon.
             let standby = interval.min(alerts::INTERVAL);
             sleep(if is_first { interval } else { standby }).await;
@@ -177,7 +203,7 @@ impl Monitor {
             let is_large = self.backlogs.lock().is_not_shrinking(&backlog);
             if let Some(checked) = self.checked_queues.lock().get(&name) {
                 let found = checked.alerts(
-                    spec.push.as_ref(),
+                    &spec,
                     is_large,
                     millis(self.parts.settings.lag_interval),
                     now,
@@ -221,6 +247,7 @@ mod tests {
 
     #[test]
     fn a_queue_gets_the_alert_that_explains_its_backlog_and_new_dead_letters_are_a_warning() {
+        let spec = QueueSpec::new(["jobs".parse().unwrap()].into(), "letters".parse().unwrap());
         let mut before = None;
         let mut check = |minute: i64, depth, dead_letters, lacks_workers, large| {
             let idle_ms = if lacks_workers { 30_000 } else { 0 };
@@ -233,7 +260,7 @@ mod tests {
             let now = 60_000 * minute;
             let checked = CheckedQueue::new(check, before, now);
             before = Some(checked.dead_letters);
-            let found = checked.alerts(None, large, 30_000, now).into_iter();
+            let found = checked.alerts(&spec, large, 30_000, now).into_iter();
             Vec::from_iter(found.map(|it| format!("{:?} {}", it.severity, it.kind))).join(", ")
         };
         let many = Some(5_000);

@@ -20,9 +20,12 @@ use tokio::time::timeout_at;
 use uuid::Uuid;
 
 use crate::event::{Event, EventError, trace_of};
+use crate::flow::FailureKind;
 use crate::resolver::CheckingResolver;
-use crate::rules::FailureKind;
 use crate::target::{MAX_TOKEN_BYTES, Target, Tls};
+
+/// The response header with which an endpoint rejects a message, if its value is `true`.
+const REJECT: &str = "sluice-reject";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -56,6 +59,8 @@ pub(crate) fn new_client(settings: &PushSettings, tls: &Tls) -> Result<Client, S
 pub(crate) enum SendError {
     /// The message can never be sent, for this reason.
     Invalid(String),
+    /// The endpoint wants the message to become a dead letter, for this reason.
+    Rejected(String),
     Failed(Failure),
 }
 
@@ -66,6 +71,17 @@ pub(crate) struct Failure {
     /// The start of the response's body. It may repeat the message.
     pub(crate) excerpt: String,
     pub(crate) retry_after: Duration,
+}
+
+impl Failure {
+    /// Returns what the queue keeps as the message's last reason.
+    pub(crate) fn reason(&self) -> String {
+        if self.excerpt.is_empty() {
+            self.summary.clone()
+        } else {
+            format!("{}: {}", self.summary, self.excerpt)
+        }
+    }
 }
 
 impl SendError {
@@ -126,9 +142,8 @@ impl Endpoint {
         } else {
             let this = Arc::clone(&self);
             let signed = spawn_blocking(move || this.request(event, id)).await;
-            signed.map_err(|it| {
-                SendError::without_response(FailureKind::Unavailable, it.to_string())
-            })?
+            signed
+                .map_err(|it| SendError::without_response(FailureKind::NotSent, it.to_string()))?
         };
         let result = match self.client.execute(request).await {
             Ok(response) => {
@@ -152,10 +167,7 @@ impl Endpoint {
             Ok(Err(EventError::Formats(error))) => error.to_string(),
             Err(_) => "a message was not converted in time".to_owned(),
         };
-        Err(SendError::without_response(
-            FailureKind::Unavailable,
-            summary,
-        ))
+        Err(SendError::without_response(FailureKind::NotSent, summary))
     }
 
     /// Signs as Standard Webhooks 1.0 says.
@@ -194,22 +206,28 @@ impl Endpoint {
         {
             body.extend_from_slice(&chunk[..chunk.len().min(MAX_BODY_BYTES - body.len())]);
         }
+        let reject = response.headers().get(REJECT);
+        let is_rejected = reject.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"true"));
         let kind = match response.status().as_u16() {
             // Knative's Node runtime responds with the code of an error, such as MongoDB's 251.
-            200..=208 | 226 => return Ok(()),
-            429 | 503 | 504 => FailureKind::Overloaded,
-            502 => FailureKind::Unavailable,
+            200..=208 | 226 if !is_rejected => return Ok(()),
+            429 | 503 => FailureKind::Refused,
+            504 => FailureKind::TimedOut,
             _ => FailureKind::Other,
         };
         let retry_after = response.headers().get(RETRY_AFTER);
         let retry_after =
             retry_after.and_then(|it| parse_delay(it.to_str().ok()?, self.clock.now()));
-        Err(SendError::Failed(Failure {
+        let failure = Failure {
             kind,
             summary: format!("status {}", response.status().as_u16()),
             excerpt: excerpt(&body, &self.target.secret_texts()),
             retry_after: retry_after.unwrap_or_default(),
-        }))
+        };
+        if is_rejected {
+            return Err(SendError::Rejected(failure.reason()));
+        }
+        Err(SendError::Failed(failure))
     }
 
     fn describe(&self, error: reqwest::Error) -> SendError {
@@ -222,7 +240,7 @@ impl Endpoint {
             (FailureKind::TimedOut, format!("no response in {limit} ms"))
         } else {
             (
-                FailureKind::Unavailable,
+                FailureKind::Other,
                 format!("no response: {}", root_cause(&error)),
             )
         };

@@ -3,7 +3,7 @@
 //! ```text
 //!   pushers.rs        runs a pusher for each queue that this node owns
 //!     └─ pusher.rs    receives messages, has them sent, and finishes them
-//!         ├─ rules/        when to send, and which failures count; without I/O
+//!         ├─ flow/         when to send: a throttle and a circuit breaker, without I/O
 //!         └─ endpoint.rs   sends one request, and reads its response
 //!             ├─ event.rs     a message as a CloudEvent
 //!             ├─ target.rs    the allowed URLs, and the secrets
@@ -17,13 +17,13 @@
 
 mod endpoint;
 mod event;
+mod flow;
 mod pusher;
 mod pushers;
 mod resolver;
-mod rules;
 mod target;
 
 pub use pushers::{
-    FailedMessage, PushParts, PushQuery, PushState, PushStatus, PushStatuses, Pushers,
+    FailedMessage, PushParts, PushQuery, PushState, PushStatus, PushStatuses, Pushers, Slowed,
 };
 pub use target::{InvalidTarget, check_target};

@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::endpoint::{Endpoint, Failure, SendError, new_client};
 use crate::event::message_id;
+use crate::flow::{Attempt, Flow, Limits};
 use crate::pushers::{
-    FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, Shared, StatusSlot,
+    FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, Shared, Slowed, StatusSlot,
 };
-use crate::rules::{Attempt, FailureKind, Retry, Rules, Settings};
 use crate::target::{Target, Tls};
 
 /// How often the secret is read again, and how long a failed step is not repeated.
@@ -48,10 +48,6 @@ impl Job {
     fn message(&self) -> &Message {
         &self.received.messages()[0]
     }
-
-    fn is_retry(&self) -> bool {
-        self.message().delivery_count > 1 || self.message().postponements > 0
-    }
 }
 
 type Ended = (Job, Attempt, Result<(), SendError>);
@@ -67,7 +63,7 @@ pub(crate) struct Pusher<P> {
     wanted: Wanted,
     /// The error says why nothing may be sent.
     endpoint: Result<Arc<Endpoint>, String>,
-    rules: Rules,
+    flow: Flow,
     /// This queue's share of the memory for push, and what the last message has needed of it.
     memory: Budget,
     job_bytes: u64,
@@ -93,10 +89,9 @@ impl<P: Peers + Clone> Pusher<P> {
     ) -> Self {
         // A budget has a share for each name.
         let name = queue.as_str().parse().ok();
-        let settings = Settings::new(&first.1, first.0.max_deliveries.get());
         Self {
             endpoint: Err(String::new()),
-            rules: Rules::new(settings, Instant::now()),
+            flow: Flow::new(Limits::of(&first.1), Instant::now()),
             memory: shared.memory.of(name.as_ref()),
             connections: shared.connections.of(name.as_ref()),
             job_bytes: LimitSettings::CONNECTION_BYTES,
@@ -154,11 +149,11 @@ impl<P: Peers + Clone> Pusher<P> {
                 biased;
                 Ok(()) = wanted.changed() => {
                     let next = wanted.borrow_and_update().clone();
-                    if let Some((spec, push)) = &next {
-                        let settings = Settings::new(push, spec.max_deliveries.get());
-                        match self.wanted.as_ref().is_some_and(|it| it.1.url == push.url) {
-                            true => self.rules.settings = settings,
-                            false => self.rules = Rules::new(settings, Instant::now()),
+                    if let Some((_, push)) = &next {
+                        if self.wanted.as_ref().is_some_and(|it| it.1.url == push.url) {
+                            self.flow.set_limits(Limits::of(push));
+                        } else {
+                            self.flow = Flow::new(Limits::of(push), Instant::now());
                         }
                     }
                     self.open_elsewhere = self.open_elsewhere.filter(|_| next.is_some());
@@ -297,28 +292,25 @@ impl<P: Peers + Clone> Pusher<P> {
             .and_then(Result::ok)
             .ok_or(later)?;
         if self.last_failure.is_some() && queue.is_empty() {
-            self.rules.forget_failures();
+            self.flow.forget_failures();
             self.last_failure = None;
         }
         let wanted = self
-            .rules
+            .flow
             .wanted(self.requests.len() + elsewhere, now)?
             .saturating_sub(self.buffer.len());
         let max_messages = match wanted.min(self.headroom()) {
-            0 => return Err(later.filter(|_| wanted > 0 || self.rules.lowered_rate().is_some())),
+            0 => return Err(later.filter(|_| wanted > 0 || self.flow.lowered().is_some())),
             count => count,
         };
-        let retry_at =
-            Some(self.rules.send_at(true)).filter(|at| self.rules.is_down() && *at > now);
         // After the loss of this node, a request may go on at the endpoint for as long.
         let visibility = Duration::from_millis(endpoint.push.timeout_ms.into()) + MAX_BUFFER_TIME;
         let receive = Receive {
             max_messages,
-            takes_retries: retry_at.is_none(),
+            worker: Some("push".into()),
             visibility,
         };
-        let wait_until =
-            retry_at.map_or(now + REFRESH_INTERVAL, |at| at.min(now + REFRESH_INTERVAL));
+        let wait_until = now + REFRESH_INTERVAL;
         let (name, caller) = (self.queue.clone(), endpoint.caller.clone());
         Ok(Box::pin(async move {
             queues
@@ -364,7 +356,7 @@ impl<P: Peers + Clone> Pusher<P> {
         }
     }
 
-    /// Sends what the rules allow. Returns when to look at the buffer again.
+    /// Sends what the flow control allows. Returns when to look at the buffer again.
     fn send_buffered(
         &mut self,
         endpoint: &Arc<Endpoint>,
@@ -373,26 +365,22 @@ impl<P: Peers + Clone> Pusher<P> {
     ) -> Option<Instant> {
         loop {
             let mut job = self.buffer.pop_front()?;
-            let (send_at, end) = (
-                self.rules.send_at(job.is_retry()),
-                job.received_at + MAX_BUFFER_TIME,
-            );
+            let send_at = self.flow.send_at();
+            let end = job.received_at + MAX_BUFFER_TIME;
             // After a freeze, another node may have taken over. After a purge, the message is gone.
             let has_lease = !self.shared.parts.identity.remaining_lease().is_zero();
             if !has_lease || !job.received.is_held() || send_at.max(now) >= end {
                 continue;
             }
-            if send_at > now || self.requests.len() + elsewhere >= self.rules.limit(now) {
+            if send_at > now || self.requests.len() + elsewhere >= self.flow.max_open(now) {
                 self.buffer.push_front(job);
                 return Some(if send_at > now { send_at } else { end });
             }
-            self.rules.sent(now);
+            self.flow.sent(now);
             job.received.set_may_arrive(true);
             let attempt = Attempt {
                 id: message_id(&self.queue, job.message()),
                 sent_at: now,
-                delivery_count: job.message().delivery_count,
-                postponements: job.message().postponements,
             };
             let connection = [&self.connections, Capacity::of_process().open_files()]
                 .map(|budget| budget.clone().force_reserve(1));
@@ -413,54 +401,43 @@ impl<P: Peers + Clone> Pusher<P> {
         job.received.set_may_arrive(false);
         let (label, action) = match result {
             Ok(()) => {
-                self.rules.succeeded(attempt, Instant::now());
+                self.flow.succeeded(attempt, Instant::now());
                 let (at, offset) = (job.message().topic_partition(), job.message().offset);
                 self.last_failure
                     .take_if(|it| it.at == at && it.offset == offset);
-                ("success", Some(Action::Acknowledge))
+                ("success", Action::Acknowledge)
             }
-            Err(SendError::Invalid(reason)) => {
-                ("invalid", Some(Action::Reject(Some(reason.into()))))
+            Err(SendError::Rejected(reason)) => {
+                self.flow.succeeded(attempt, Instant::now());
+                ("rejected", Action::Reject(Some(reason.into())))
             }
+            Err(SendError::Invalid(reason)) => ("invalid", Action::Reject(Some(reason.into()))),
             Err(SendError::Failed(failure)) => (
                 "failure",
                 self.after_failure(job.message(), attempt, failure),
             ),
         };
         self.shared.count_attempt(label);
-        if let Some(action) = action {
-            let (queues, name, peers) = (
-                self.shared.parts.queues.clone(),
-                self.queue.clone(),
-                self.peers.clone(),
-            );
-            let Job { mut received, .. } = job;
-            let finish = Finish(vec![received.messages()[0].receipt], action);
-            received.drop_records();
-            tokio::spawn(async move {
-                queues
-                    .finish_own(&name, finish, &peers, Deadline::after(FINISH_TIME))
-                    .await;
-                drop(received);
-            });
-        }
+        let queues = self.shared.parts.queues.clone();
+        let name = self.queue.clone();
+        let peers = self.peers.clone();
+        let Job { mut received, .. } = job;
+        let finish = Finish(vec![received.messages()[0].receipt], action);
+        received.drop_records();
+        tokio::spawn(async move {
+            queues
+                .finish_own(&name, finish, &peers, Deadline::after(FINISH_TIME))
+                .await;
+            drop(received);
+        });
     }
 
-    /// Returns `None` if the message can be the next probe.
-    fn after_failure(
-        &mut self,
-        message: &Message,
-        attempt: Attempt,
-        failure: Failure,
-    ) -> Option<Action> {
-        let reason = match failure.excerpt.is_empty() {
-            true => failure.summary.clone(),
-            false => format!("{}: {}", failure.summary, failure.excerpt),
-        };
-        if matches!(
-            failure.kind,
-            FailureKind::Overloaded | FailureKind::TimedOut
-        ) {
+    fn after_failure(&mut self, message: &Message, attempt: Attempt, failure: Failure) -> Action {
+        let kind = failure.kind;
+        let min_delay = failure.retry_after;
+        let reason = Some(failure.reason().into());
+        self.flow.failed(attempt, kind, min_delay, Instant::now());
+        if kind.may_be_overload() {
             self.overload.clone_from(&failure.summary);
         }
         self.last_failure = Some(FailedMessage {
@@ -469,20 +446,10 @@ impl<P: Peers + Clone> Pusher<P> {
             error: failure.summary,
             response: failure.excerpt,
         });
-        let what = (failure.kind, failure.retry_after);
-        match self
-            .rules
-            .failed(attempt, what, self.requests.len(), Instant::now())
-        {
-            Retry::Counted(delay) => Some(Action::Release {
-                delay,
-                reason: Some(reason.into()),
-            }),
-            Retry::Uncounted(delay, postponements) => Some(Action::Postpone {
-                delay,
-                postponements,
-            }),
-            Retry::AtOnce => None,
+        if kind.uses_delivery() {
+            Action::Fail { min_delay, reason }
+        } else {
+            Action::Unavailable { min_delay, reason }
         }
     }
 
@@ -499,7 +466,7 @@ impl<P: Peers + Clone> Pusher<P> {
             _ if !matches!(self.shared.parts.queues.local(&self.queue), Some(Ok(_))) => {
                 (PushState::Starting, None)
             }
-            _ if self.rules.is_down() => (
+            _ if self.flow.is_down() => (
                 PushState::Down,
                 self.last_failure.as_ref().map(|it| &it.error),
             ),
@@ -516,10 +483,11 @@ impl<P: Peers + Clone> Pusher<P> {
             error: error.cloned(),
             in_flight: self.requests.len(),
             is_stopping: self.wanted.is_none(),
-            slowed: self
-                .rules
-                .lowered_rate()
-                .map(|rate| (self.rules.needed(), rate, self.overload.clone())),
+            slowed: self.flow.lowered().map(|limits| Slowed {
+                concurrency: limits.concurrency,
+                rate_per_second: limits.rate,
+                reason: self.overload.clone(),
+            }),
             last_failure: self.last_failure.clone(),
         };
     }

@@ -55,10 +55,19 @@ pub struct PushStatus {
     pub in_flight: usize,
     /// Whether it only waits for its open requests.
     pub is_stopping: bool,
-    /// After an overload: the most requests at a time and per second, and the response that has caused it.
-    pub slowed: Option<(usize, f64, String)>,
+    /// `None` if only the configuration limits the requests.
+    pub slowed: Option<Slowed>,
     /// The last failure, until its message succeeds or the queue is empty.
     pub last_failure: Option<FailedMessage>,
+}
+
+/// The limits to which overload has lowered a push.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Slowed {
+    pub concurrency: usize,
+    pub rate_per_second: f64,
+    /// The last response that has lowered them.
+    pub reason: String,
 }
 
 /// A message whose request has failed.
@@ -155,7 +164,8 @@ impl Pushers {
         config: &Config,
         metrics: &prometheus::Registry,
     ) -> prometheus::Result<Self> {
-        let help = "Attempts to push a message, by their result: success, failure or invalid";
+        let help =
+            "Attempts to push a message, by their result: success, failure, rejected or invalid";
         let attempts =
             IntCounterVec::new(Opts::new("sluice_push_attempts_total", help), &["result"])?;
         metrics.register(Box::new(attempts.clone()))?;
@@ -218,10 +228,7 @@ impl Pushers {
             .queues()
             .into_iter()
             .filter_map(|(queue, spec)| {
-                let push = spec
-                    .push
-                    .clone()
-                    .filter(|push| can_push && !push.is_paused)?;
+                let push = spec.push.clone().filter(|_| can_push && !spec.is_paused)?;
                 parts
                     .queues
                     .owns(&queue, &nodes)

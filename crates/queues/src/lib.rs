@@ -36,5 +36,5 @@ pub use message::{
 };
 pub use metrics::Metrics;
 pub use queue::{Memory, Queue, QueueParts, Receive, Received, ResponseLimit, WorkerRights};
-pub use status::{BlockedKey, InFlightMessage, QueueStatus};
+pub use status::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
 pub use storage::{SharedClock, Storage};

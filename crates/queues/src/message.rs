@@ -72,8 +72,8 @@ pub struct Message {
     pub receipt: Receipt,
     /// How often workers have received the message, including this delivery. At least 1.
     pub delivery_count: u16,
-    /// The number that its last [postponement](Action::Postpone) has set, or 0.
-    pub postponements: u16,
+    /// How often it has failed, whether or not that has used a delivery.
+    pub failures: u16,
 }
 
 impl Deref for Message {
@@ -128,16 +128,21 @@ impl Receipt {
 pub enum Action {
     /// The message is done.
     Acknowledge,
-    /// The message is delivered again after `delay`. After its last delivery it becomes a dead letter
-    /// instead, with the last reason that was given.
-    Release {
+    /// A failure that uses a delivery. The message waits for its backoff, and at least `min_delay`.
+    Fail {
+        min_delay: Duration,
+        reason: Option<Arc<str>>,
+    },
+    /// The same, but it uses no delivery.
+    Unavailable {
+        min_delay: Duration,
+        reason: Option<Arc<str>>,
+    },
+    /// The message is delivered again after `delay`. This is not a failure, and uses no delivery.
+    Postpone {
         delay: Duration,
         reason: Option<Arc<str>>,
     },
-    /// The message is delivered again after `delay`, with these [`Message::postponements`], and this
-    /// delivery does not count. It is for failures that the message has not caused. HTTP clients
-    /// cannot request it.
-    Postpone { delay: Duration, postponements: u16 },
     /// The message becomes a dead letter, with the worker's reason.
     Reject(Option<Arc<str>>),
     /// The worker keeps the message for this time from now on, but not longer than [`MAX_HOLD`] in all.
@@ -157,6 +162,8 @@ pub enum Outcome {
     Confirmed,
     /// The worker no longer has the message.
     Expired,
+    /// The message has ended, but it is not known whether by this action.
+    Finished,
     /// It is not known whether the delivery log has the action. The worker can send it again.
     NotConfirmed,
 }

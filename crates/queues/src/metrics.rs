@@ -7,7 +7,7 @@ use crate::dead_letters::REASONS;
 use crate::{Action, Message, Outcome};
 
 const ACTIONS: [&str; 4] = ["ack", "release", "reject", "extend"];
-const OUTCOMES: [&str; 3] = ["confirmed", "expired", "not_confirmed"];
+const OUTCOMES: [&str; 4] = ["confirmed", "expired", "finished", "not_confirmed"];
 
 /// The counters for all queues of a node. Clones share them.
 #[derive(Clone, Debug, MetricStorage)]
@@ -59,7 +59,9 @@ impl Metrics {
     pub fn count_finished(&self, action: &Action, outcomes: &[Outcome]) {
         let action = match action {
             Action::Acknowledge => ACTIONS[0],
-            Action::Release { .. } | Action::Postpone { .. } => ACTIONS[1],
+            Action::Fail { .. } | Action::Unavailable { .. } | Action::Postpone { .. } => {
+                ACTIONS[1]
+            }
             Action::Reject(_) => ACTIONS[2],
             Action::Extend(_) => ACTIONS[3],
         };

@@ -87,8 +87,8 @@ pub struct QueueParts {
 pub struct Receive {
     /// At least 1.
     pub max_messages: usize,
-    /// Whether it also takes messages that have failed before.
-    pub takes_retries: bool,
+    /// The name of the worker.
+    pub worker: Option<Arc<str>>,
     pub response_limit: Arc<dyn ResponseLimit>,
     /// How long to wait for the first message.
     pub wait_until: Instant,
@@ -202,13 +202,13 @@ impl Shared {
     pub(crate) fn dispatch(&mut self) -> Vec<(oneshot::Sender<Received>, Vec<Message>)> {
         let (mut served, mut next) = (Vec::new(), 0);
         while self.engine.has_loaded_messages()
+            && !self.engine.spec().is_paused
             && let Some((&number, (request, _))) = self.waiters.range(next..).next()
         {
             next = number + 1;
             let messages = self.engine.lease(Wanted {
                 messages: request.max_messages,
                 bytes: request.response_limit.max_bytes(),
-                takes_retries: request.takes_retries,
                 visibility_ms: u32::try_from(request.visibility.as_millis()).unwrap_or(u32::MAX),
             });
             if !messages.is_empty()
@@ -395,7 +395,6 @@ impl Queue {
     /// [`Error::Closed`]. In place of no messages, why the queue cannot read or has no memory.
     pub async fn receive(&self, request: Receive) -> Result<Received, Error> {
         let (this, wait_until) = (&*self.0, request.wait_until);
-        let takes_retries = request.takes_retries;
         let (reply, mut received) = oneshot::channel();
         let waiting = {
             let mut shared = this.lock();
@@ -414,9 +413,7 @@ impl Queue {
         this.wake.notify_one();
         let is_in_vain = |shared: &mut Shared| {
             let is_drained = shared.is_following && shared.engine.is_drained();
-            // The messages that are left may be retries.
-            (is_drained || !takes_retries)
-                .then(|| shared.waiters.remove(&waiting.1).map(|it| it.1))?
+            is_drained.then(|| shared.waiters.remove(&waiting.1).map(|it| it.1))?
         };
         let ending = async {
             sleep_until(wait_until).await;
@@ -511,6 +508,15 @@ impl Queue {
         }
         self.0.change(Engine::purge);
         self.0.flush().await
+    }
+
+    /// Makes all retrying messages due now, and returns their number.
+    ///
+    /// # Errors
+    /// [`Error::Closed`].
+    pub async fn retry_now(&self) -> Result<u64, Error> {
+        let retried = self.0.change(Engine::retry_now);
+        self.0.flush().await.map(|()| retried)
     }
 
     /// Waits until the log says where the queue starts in each of its topics.

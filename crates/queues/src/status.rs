@@ -41,6 +41,15 @@ pub struct QueueStatus {
     pub stalled_ms: Option<u64>,
     /// Whether the queue reads no more, because it has no memory for more unfinished messages.
     pub is_full: bool,
+    pub retrying: u64,
+    pub stuck_count: u64,
+    pub stuck: Vec<StuckMessage>,
+    pub oldest_waiting_ms: Option<u64>,
+    pub tenants: Vec<TenantBacklog>,
+    pub is_read_ahead_limited: bool,
+    pub compacted: u64,
+    pub finished_total: u64,
+    pub failed_total: u64,
 }
 
 /// A message that a worker has.
@@ -73,4 +82,25 @@ pub struct BlockedKey {
     pub retry_in_ms: Option<u64>,
     /// The last reason that a worker has given.
     pub detail: Option<String>,
+}
+
+/// A message that has been failing or in flight for longer than `alert_after_ms`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckMessage {
+    pub topic: TopicName,
+    pub partition: Partition,
+    pub offset: i64,
+    pub key: Option<String>,
+    pub worker: Option<String>,
+    pub reason: Option<String>,
+    pub delivery_count: u16,
+    pub stuck_ms: u64,
+    pub is_in_flight: bool,
+}
+
+/// The waiting messages of a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TenantBacklog {
+    pub name: Option<String>,
+    pub waiting: u64,
 }

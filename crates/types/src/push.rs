@@ -17,14 +17,10 @@ pub struct PushSpec {
     /// The most requests in 1,000 seconds, in the whole cluster.
     pub rate: Option<NonZeroU32>,
     pub timeout_ms: u32,
-    /// The delay after the first failure of a message. It doubles up to `max_backoff_ms`.
-    pub backoff_ms: u32,
-    pub max_backoff_ms: u32,
     pub key_format: Format,
     /// `None` means that the content type follows from the value.
     pub value_format: Option<Format>,
     pub protobuf: ProtobufJson,
-    pub is_paused: bool,
     /// Who has configured it. Messages are read with the current rights of this principal.
     pub principal: Option<Principal>,
     /// The names of the record headers to send. `None` means all that fit into a request.

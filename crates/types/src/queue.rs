@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +23,68 @@ pub enum QueueStart {
 #[serde(rename_all = "lowercase")]
 pub enum QueueOrder {
     None,
-    /// Those with the same key in a partition one at a time, by offset.
+    /// Those with the same key in a topic one at a time, in the order in which they were written.
     Key,
+}
+
+/// The number of failed deliveries after which a message becomes a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MaxDeliveries {
+    /// At most [`MaxDeliveries::HIGHEST`].
+    Limited(NonZeroU16),
+    Unlimited,
+}
+
+impl MaxDeliveries {
+    pub const HIGHEST: u16 = 10_000;
+
+    /// Returns whether a message has no delivery left after so many.
+    pub fn is_reached(self, deliveries: u16) -> bool {
+        match self {
+            Self::Limited(limit) => deliveries >= limit.get(),
+            Self::Unlimited => false,
+        }
+    }
+}
+
+/// When a queue delivers a failed message again, and when it gives up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetryPolicy {
+    pub max_deliveries: MaxDeliveries,
+    /// The delay after the first failure of a message. It doubles with each further one.
+    pub backoff_ms: u32,
+    /// The delay at which the doubling ends. At least `backoff_ms`.
+    pub max_backoff_ms: u32,
+}
+
+impl RetryPolicy {
+    /// The policy that keeps trying for about a day.
+    pub const DEFAULT: Self = Self {
+        max_deliveries: MaxDeliveries::Limited(NonZeroU16::new(300).expect("it is not zero")),
+        backoff_ms: 1_000,
+        max_backoff_ms: 300_000,
+    };
+
+    /// The fraction by which a queue shortens or lengthens each backoff, at random.
+    pub const JITTER: f64 = 0.25;
+
+    /// Returns the delay after a message has failed so often, without jitter.
+    pub fn backoff(&self, failures: u16) -> Duration {
+        let doublings = failures.saturating_sub(1).min(32);
+        let doubled = u64::from(self.backoff_ms) << doublings;
+        Duration::from_millis(doubled.min(self.max_backoff_ms.into()))
+    }
+
+    /// Returns the sum of the backoffs before a dead letter; `None` if deliveries are unlimited.
+    pub fn window(&self) -> Option<Duration> {
+        match self.max_deliveries {
+            MaxDeliveries::Limited(limit) => {
+                Some((1..limit.get()).map(|it| self.backoff(it)).sum())
+            }
+            MaxDeliveries::Unlimited => None,
+        }
+    }
 }
 
 /// The configuration of a queue, with the defaults filled in.
@@ -36,9 +97,13 @@ pub struct QueueSpec {
     pub start: QueueStart,
     /// Which records of transactions the queue delivers.
     pub isolation_level: IsolationLevel,
-    /// After how many deliveries a message becomes a dead letter if its client fails, at most
-    /// [`MAX_DELIVERIES`](Self::MAX_DELIVERIES).
-    pub max_deliveries: NonZeroU16,
+    pub retry: RetryPolicy,
+    /// How long a message can be failing or in flight before it raises an alert, in milliseconds.
+    pub alert_after_ms: u32,
+    /// The record header that names the tenant of a message. Tenants take turns.
+    pub tenant_header: Option<String>,
+    /// Whether the queue delivers nothing for now.
+    pub is_paused: bool,
     /// The topic for dead letters. It is not one of `topics`.
     pub dead_letter_topic: TopicName,
     /// Set if the nodes deliver the messages to a URL.
@@ -46,8 +111,23 @@ pub struct QueueSpec {
 }
 
 impl QueueSpec {
-    /// The highest `max_deliveries`.
-    pub const MAX_DELIVERIES: u16 = 1_000;
+    pub const DEFAULT_ALERT_AFTER_MS: u32 = 300_000;
+
+    /// Returns the configuration with all defaults.
+    pub fn new(topics: BTreeSet<TopicName>, dead_letter_topic: TopicName) -> Self {
+        Self {
+            topics,
+            order: QueueOrder::None,
+            start: QueueStart::Earliest,
+            isolation_level: IsolationLevel::ReadCommitted,
+            retry: RetryPolicy::DEFAULT,
+            alert_after_ms: Self::DEFAULT_ALERT_AFTER_MS,
+            tenant_header: None,
+            is_paused: false,
+            dead_letter_topic,
+            push: None,
+        }
+    }
 
     /// Returns the topic for dead letters of a queue that names none.
     ///

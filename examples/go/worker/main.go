@@ -114,7 +114,7 @@ func main() {
 		for _, message := range call(queue+"/receive", receive) {
 			if err := handle(queue, message); err != nil {
 				log.Printf("offset %d has failed: %v", message.Offset, err)
-				call(queue+"/release", map[string]any{"receipts": []string{message.Receipt}, "delay_ms": 1000})
+				call(queue+"/release", map[string]any{"receipts": []string{message.Receipt}})
 			} else {
 				done = append(done, message.Receipt)
 			}

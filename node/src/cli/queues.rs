@@ -25,9 +25,9 @@ enum Command {
     Show { queue: GroupId },
     /// Creates a queue for workers
     Create(CreateArgs),
-    /// Pauses a queue with push. To pause other queues, stop their workers
+    /// Pauses a queue, so that it delivers nothing
     Pause { queue: GroupId },
-    /// Resumes a queue with push
+    /// Resumes a paused queue
     Resume { queue: GroupId },
     /// Delivers all dead letters again
     Redrive { queue: GroupId },
@@ -114,9 +114,11 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
             let created = client.call(request.json(&body)).await?;
             client.print(&created, &describe(created.clone()));
         }
-        Command::Pause { queue } => client.print(&post(queue, "pause").await?, "Push is paused.\n"),
+        Command::Pause { queue } => {
+            client.print(&post(queue, "pause").await?, "The queue is paused.\n")
+        }
         Command::Resume { queue } => {
-            client.print(&post(queue, "resume").await?, "Push continues.\n")
+            client.print(&post(queue, "resume").await?, "The queue continues.\n")
         }
         Command::Redrive { queue } => {
             // A message that keeps failing becomes a dead letter again, so there may always be more.

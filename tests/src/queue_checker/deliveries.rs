@@ -54,10 +54,16 @@ fn possible_counts(
         other.ended < delivery.began && !has_fault && other.visibility.is_some()
     });
     let least = counted_before
-        .map(|other| other.message.delivery_count)
+        .map(|other| {
+            other
+                .message
+                .delivery_count
+                .saturating_sub(other.may_be_postponed().into())
+        })
         .max();
     let not_later = all.iter().filter(|other| other.began < delivery.ended);
-    let most = u32::try_from(not_later.count()).unwrap_or(u32::MAX);
+    let counting = not_later.filter(|other| **other == delivery || !other.is_postponed());
+    let most = u32::try_from(counting.count()).unwrap_or(u32::MAX);
     least.unwrap_or(0) + 1..=most.min(max_deliveries)
 }
 

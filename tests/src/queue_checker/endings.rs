@@ -37,11 +37,9 @@ pub fn unfinished_messages(history: &QueueHistory, records: &QueueRecords) -> BT
 
 /// Returns how many messages at least and at most wait for [`LONG_DELAY`], when no worker has a
 /// message any more.
-pub fn delayed_messages(history: &QueueHistory, max_deliveries: u32) -> RangeInclusive<usize> {
+pub fn delayed_messages(history: &QueueHistory) -> RangeInclusive<usize> {
     let release = WorkerActionKind::Release(LONG_DELAY);
-    let is_certain = |delivery: &&ObservedDelivery| {
-        delivery.message.delivery_count < max_deliveries && delivery.has_confirmed(release)
-    };
+    let is_certain = |delivery: &&ObservedDelivery| delivery.has_confirmed(release);
     let (mut least, mut most) = (0, 0);
     for deliveries in history.by_message().values() {
         let may_be_done = may_have(deliveries, WorkerActionKind::Ack);
@@ -92,7 +90,8 @@ pub(super) fn check(
     }
     for message in records.dead_letters.iter().filter_map(original) {
         let deliveries = messages.get(&message).map_or(&[][..], Vec::as_slice);
-        let is_used_up = deliveries.len() >= max_deliveries as usize;
+        let counting = deliveries.iter().filter(|it| !it.is_postponed());
+        let is_used_up = counting.count() >= max_deliveries as usize;
         if !is_used_up && !may_have(deliveries, WorkerActionKind::Reject) {
             let kind = QueueViolationKind::DeadLetterWithoutCause;
             violations.push(QueueViolation::at_the_end(message, kind));

@@ -31,6 +31,22 @@ impl ObservedDelivery {
         (self.message.partition, self.message.offset)
     }
 
+    /// Returns whether the worker may have released the message with a delay, which uses no delivery.
+    pub(super) fn may_be_postponed(&self) -> bool {
+        self.actions.iter().any(|action| {
+            matches!(action.kind, WorkerActionKind::Release(_))
+                && action.result != Some(ReceiptOutcome::Expired)
+        })
+    }
+
+    /// Returns whether the worker has certainly done that.
+    pub(super) fn is_postponed(&self) -> bool {
+        self.actions.iter().any(|action| {
+            matches!(action.kind, WorkerActionKind::Release(_))
+                && action.result == Some(ReceiptOutcome::Confirmed)
+        })
+    }
+
     pub fn has_confirmed(&self, kind: WorkerActionKind) -> bool {
         let mut actions = self.actions.iter();
         actions
@@ -54,7 +70,9 @@ pub struct WorkerAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WorkerActionKind {
     Ack,
-    /// Another worker gets it after this time.
+    /// It uses a delivery, and waits for its backoff.
+    Fail,
+    /// Another worker gets it after this time, and no delivery is used.
     Release(Duration),
     /// It becomes a dead letter.
     Reject,

@@ -27,7 +27,7 @@ pub(crate) use endings::original;
 pub use endings::{LONG_DELAY, delayed_messages, unfinished_messages};
 pub use faults::QueueFaults;
 pub use history::{MessageId, ObservedDelivery, QueueHistory, WorkerAction, WorkerActionKind};
-pub use reservation::ReservationReason;
+pub use reservation::{BACKOFF, ReservationReason};
 pub use violation::{QueueViolation, QueueViolationKind};
 
 use crate::kafka::StoredRecord;

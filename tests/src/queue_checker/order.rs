@@ -36,7 +36,8 @@ fn earliest_end(delivery: &ObservedDelivery, max_deliveries: u32) -> Duration {
     let ending = actions.filter(|action| match action.kind {
         _ if action.result == Some(ReceiptOutcome::Expired) => false,
         WorkerActionKind::Ack | WorkerActionKind::Reject => true,
-        WorkerActionKind::Release(_) | WorkerActionKind::Extend(_) => is_last,
+        WorkerActionKind::Fail | WorkerActionKind::Extend(_) => is_last,
+        WorkerActionKind::Release(_) => false,
     });
     let timeout = is_last.then(|| delivery.began + delivery.visibility.unwrap_or_default());
     let ends = ending.map(|action| action.began).chain(timeout);

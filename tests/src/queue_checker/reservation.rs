@@ -2,14 +2,19 @@
 
 use std::time::Duration;
 
+use sluice_types::RetryPolicy;
+
 use super::history::{ObservedDelivery, WorkerAction, WorkerActionKind};
 use crate::queue::ReceiptOutcome;
+
+/// The `backoff_ms` and `max_backoff_ms` of the queue that is checked.
+pub const BACKOFF: Duration = Duration::from_millis(400);
 
 /// Why no other worker may get a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReservationReason {
     Held,
-    /// It was released with a delay.
+    /// It was released with a delay, or waits for its backoff.
     Delayed,
     /// It is done, or is a dead letter.
     Done,
@@ -54,13 +59,24 @@ impl MessageReservation {
                     };
                     continue;
                 }
-                WorkerActionKind::Release(delay) if !is_last => {
+                WorkerActionKind::Release(delay) => {
                     (action.began + delay, ReservationReason::Delayed)
                 }
-                WorkerActionKind::Ack | WorkerActionKind::Release(_) | WorkerActionKind::Reject => {
+                WorkerActionKind::Fail if !is_last => {
+                    let shortest = BACKOFF.mul_f64(1.0 - RetryPolicy::JITTER);
+                    (action.began + shortest, ReservationReason::Delayed)
+                }
+                WorkerActionKind::Ack | WorkerActionKind::Fail | WorkerActionKind::Reject => {
                     (Duration::MAX, ReservationReason::Done)
                 }
             };
+            if action.result == Some(ReceiptOutcome::Finished) {
+                reservations.push(Self {
+                    from: action.ended,
+                    until: Duration::MAX,
+                    reason: ReservationReason::Done,
+                });
+            }
             if is_confirmed {
                 // Others may have had the message before a late action.
                 let is_in_time = action.ended < held_until;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::ReservationReason::{Delayed, Done, Held};
-use super::WorkerActionKind::{Ack, Extend, Reject, Release};
+use super::WorkerActionKind::{Ack, Extend, Fail, Reject, Release};
 use super::*;
 use crate::checker::Disruption;
 use crate::queue::{ReceiptOutcome, ReceivedMessage};
@@ -77,6 +77,9 @@ impl QueueHistoryBuilder {
             result,
         };
         self.history.add_action(&self.last_receipt, action);
+        if matches!(kind, Release(_)) && result == CONFIRMED {
+            self.deliveries -= 1;
+        }
         self
     }
 
@@ -154,7 +157,7 @@ fn a_message_that_is_delivered_until_it_is_done_is_correct() {
     let history = history()
         .deliver(0, 1)
         .deliver(11, 12)
-        .act(13, Release(seconds(2)), CONFIRMED)
+        .act(13, Fail, CONFIRMED)
         .deliver(14, 16)
         .act(17, Ack, CONFIRMED);
     history.expect_with_letters(&[], &[]);
@@ -175,7 +178,7 @@ fn a_message_without_an_end_is_lost() {
         .deliver(0, 1)
         .act(2, Release(LONG_DELAY), CONFIRMED);
     delayed.expect_with_letters(&[], &[]);
-    assert_eq!(delayed_messages(&delayed.history, MAX_DELIVERIES), 1..=1);
+    assert_eq!(delayed_messages(&delayed.history), 1..=1);
     // This one may be done. If it is not, it comes again.
     let pending = history().deliver(0, 1).act(2, Ack, None);
     pending.expect_with_letters(&[], &[]);
@@ -195,6 +198,10 @@ fn nobody_gets_a_message_after_it_is_done() {
         let faulty = done().disrupt(0, 0, 99, false).disrupt_broker(0, 99);
         faulty.deliver(60, 61).expect(&violation);
     }
+    let ended = history()
+        .deliver(0, 1)
+        .act(2, Ack, Some(ReceiptOutcome::Finished));
+    ended.deliver(60, 61).expect(&violation);
     let pending = history().deliver(0, 1).act(2, Ack, None);
     pending.deliver(60, 61).expect(&[]);
 }
@@ -319,6 +326,9 @@ fn delivery_counts_are_the_deliveries_to_workers() {
         next(&history(), count, count == 1);
         next(&once, count, count == 2);
     }
+    let later = once.clone().act(2, Release(seconds(0)), CONFIRMED);
+    next(&later, 1, true);
+    next(&later, 2, false);
     next(&once.clone().disrupt(0, 2, 3, false), 1, true);
     next(
         &once.deliver(11, 12).deliver(22, 23),
@@ -348,7 +358,7 @@ fn only_workers_cause_a_dead_letter() {
 #[test]
 fn a_message_does_not_come_again_after_its_last_delivery() {
     let last = history().deliver(0, 1).deliver(11, 12).deliver(22, 23);
-    let released = last.act(24, Release(seconds(1)), CONFIRMED);
+    let released = last.act(24, Fail, CONFIRMED);
     let delivered = released
         .disrupt_broker(30, 31)
         .deliver_message(60, 61, |message| message.delivery_count = MAX_DELIVERIES);

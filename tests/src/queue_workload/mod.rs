@@ -28,7 +28,9 @@ use tokio::time::sleep;
 use crate::checker::AllowedResponses;
 use crate::kafka::TestRecord;
 use crate::queue::TestQueue;
-use crate::queue_checker::{QueueFaults, QueueRecords, delayed_messages, unfinished_messages};
+use crate::queue_checker::{
+    BACKOFF, QueueFaults, QueueRecords, delayed_messages, unfinished_messages,
+};
 use crate::traffic::Producer;
 use crate::{
     AccessFile, SeededRng, TestCluster, TestClusterBuilder, TestKafka, TestSchemaRegistry,
@@ -132,7 +134,10 @@ impl QueueWorkload {
         let producer = Producer::start_with(producer, &topic, PARTITIONS, WRITE_INTERVAL, record);
         let client = access.client(PRINCIPALS[0], &cluster.client(0));
         let queue = TestQueue::new(&client, &[&topic]);
-        let configured = queue.configure(json!({"max_deliveries": MAX_DELIVERIES, "order": "key"}));
+        let configured = queue.configure(
+            json!({"max_deliveries": MAX_DELIVERIES, "backoff_ms": BACKOFF.as_millis(),
+            "max_backoff_ms": BACKOFF.as_millis(), "order": "key"}),
+        );
         configured.await.expect(200);
         let recorder = QueueRecorder::new(cluster.started_at());
         let mode = watch::Sender::new(WorkerMode::Mixed);
@@ -274,12 +279,14 @@ impl QueueWorkload {
         let report = recorder.report_violations(&records, &faults, MAX_DELIVERIES, &responses);
         assert!(report.is_none(), "{}", report.unwrap_or_default());
         assert_eq!(finished, Ok(()), "not all messages were finished");
-        let delayed = recorder.with_history(|history| delayed_messages(history, MAX_DELIVERIES));
+        let delayed = recorder.with_history(delayed_messages);
         let reason = format!("nothing is left but {delayed:?} delayed messages");
         eventually(FINISH_TIMEOUT, &reason, async || {
             let shown = self.queue.describe().await.response().json;
             let count = shown["delayed"].as_u64().and_then(|n| n.try_into().ok());
-            let is_right = shown["depth"] == 0 && count.is_some_and(|n| delayed.contains(&n));
+            let is_right = shown["depth"] == 0
+                && shown["retrying"] == 0
+                && count.is_some_and(|n| delayed.contains(&n));
             is_right.then_some(()).ok_or(shown)
         })
         .await;

@@ -1,5 +1,5 @@
-//! Runs a queue whose worker is an endpoint. It is slow for some messages, fails for some once and
-//! for others always, and can have faults. Half of the messages are in key order.
+//! Runs a queue whose worker is an endpoint. It is slow for some messages, fails for some once,
+//! rejects others, and can have faults. Half of the messages are in key order.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::{CHECK_INTERVAL, FINISH_TIMEOUT, MAX_DELIVERIES, PARTITIONS, PROGRESS, WRITE_INTERVAL};
+use super::{CHECK_INTERVAL, FINISH_TIMEOUT, PARTITIONS, PROGRESS, WRITE_INTERVAL};
 use crate::kafka::TestRecord;
 use crate::traffic::Producer;
 use crate::{
@@ -19,14 +19,15 @@ use crate::{
 
 const CONCURRENCY: usize = 32;
 const KEYS: u64 = 12;
-/// The default of `max_backoff_ms`. A message that has failed often waits this long.
-const MAX_BACKOFF: Duration = Duration::from_secs(300);
+/// With the default `max_deliveries`, the queue retries for 20 minutes.
+const MAX_BACKOFF_MS: u64 = 4_000;
 
-/// Attempts that meet an outage or the loss of a node cost no delivery. This leaves out 404, 429
-/// and 502.
-const MAX_ATTEMPTS: usize = MAX_DELIVERIES as usize + 6;
-/// How often the last delivery of a bad message can be repeated.
-const MAX_REPETITIONS: usize = 20;
+/// How often the endpoint may get a message again that it has accepted or rejected. That happens
+/// only if the response meets an outage or the loss of a node.
+const MAX_DUPLICATES: usize = 6;
+
+/// The status with which the endpoint rejects bad messages.
+const REJECTED: u16 = 422;
 
 /// How an endpoint fails.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +64,7 @@ impl PushWorkload {
             let (status, millis) = match (*current.borrow(), &request.body[..]) {
                 (Some(EndpointOutage::Responds(status)), _) => (status, 0),
                 (Some(EndpointOutage::Hangs), _) => (504, 3_600_000),
-                (_, b"bad") => (500, 0),
+                (_, b"bad") => (REJECTED, 0),
                 (_, b"flaky") if failed.insert(position(request)) => (503, 0),
                 (_, b"slow") => (200, 4_000),
                 (Some(EndpointOutage::Limited), _) if request.arrived_at < *free_at => (429, 0),
@@ -75,6 +76,11 @@ impl PushWorkload {
             };
             EndpointResponse {
                 delay: Duration::from_millis(millis),
+                headers: if status == REJECTED {
+                    "sluice-reject: true\r\n"
+                } else {
+                    ""
+                },
                 ..status.into()
             }
         });
@@ -84,7 +90,7 @@ impl PushWorkload {
         created.expect("Kafka creates the topic");
         let queue = TestQueue::new(&cluster.client(0), &[&topic]);
         let push = json!({"url": endpoint.url(), "concurrency": CONCURRENCY, "timeout_ms": 20_000});
-        let configuration = json!({"max_deliveries": MAX_DELIVERIES, "order": "key", "push": push});
+        let configuration = json!({"max_backoff_ms": MAX_BACKOFF_MS, "order": "key", "push": push});
         queue.configure(configuration).await.expect(200);
         let record = |partition, number: u64| match (partition, number % 50) {
             (0, 1 | 26) => TestRecord::value("bad"),
@@ -165,13 +171,7 @@ impl PushWorkload {
             self.wait_for_progress().await;
         }
         let letter_topic = format!("{}.dead-letters", self.queue.name());
-        let timeout = FINISH_TIMEOUT + MAX_BACKOFF;
-        let letters = eventually(timeout, "no message is left", async || {
-            // Without these successes, a last delivery is repeated for over an hour.
-            let good = kafka
-                .produce(&self.topic, (0..20).map(|_| TestRecord::value("good")))
-                .await;
-            good.expect("Kafka responds");
+        let letters = eventually(FINISH_TIMEOUT, "no message is left", async || {
             sleep(CHECK_INTERVAL).await;
             let letters = kafka.read_all(&letter_topic).await.expect("Kafka responds");
             let dead = letters.iter().filter_map(crate::queue_checker::original);
@@ -201,7 +201,7 @@ impl PushWorkload {
                 let last = last_of_key.insert((partition, key.to_owned()), offset);
                 assert!(last <= Some(offset), "{request:?} came after {last:?}");
             }
-            if !matches!(status, 404 | 429 | 502) {
+            if matches!(status, 200 | REJECTED) {
                 attempts
                     .entry((partition, offset))
                     .or_default()
@@ -210,16 +210,10 @@ impl PushWorkload {
         }
         for letter in &letters {
             assert_eq!(letter.text(), "bad", "{letter:?}");
-            let message = crate::queue_checker::original(letter).expect("it has its origin");
-            assert!(
-                attempts[&message].len() >= MAX_DELIVERIES as usize,
-                "{letter:?}"
-            );
         }
         let mut ids = HashSet::new();
         for sent in attempts.values() {
-            let repetitions = usize::from(sent[0].body == b"bad") * MAX_REPETITIONS;
-            assert!(sent.len() <= MAX_ATTEMPTS + repetitions, "{sent:#?}");
+            assert!(sent.len() <= MAX_DUPLICATES + 1, "{sent:#?}");
             let id = sent[0].header("ce-id");
             assert!(
                 ids.insert(id) && sent.iter().all(|it| it.header("ce-id") == id),

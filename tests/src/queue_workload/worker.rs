@@ -30,7 +30,7 @@ const LONG_JOB: Duration = Duration::from_secs(10);
 const WAITS_MS: [u64; 3] = [0, 500, 2_000];
 
 /// For how long nobody gets a message that was released, in milliseconds.
-const DELAYS_MS: [u64; 6] = [0, 0, 300, 2_000, 8_000, LONG_DELAY.as_secs() * 1_000];
+const DELAYS_MS: [u64; 5] = [0, 300, 2_000, 8_000, LONG_DELAY.as_secs() * 1_000];
 
 /// The most messages of one response.
 const MAX_MESSAGES: u64 = 10;
@@ -129,13 +129,20 @@ impl QueueWorker {
             1 => sleep(visibility + Duration::from_millis(200)).await,
             _ => sleep(Duration::from_millis(self.rng.below(30))).await,
         }
-        let [mut finished, mut extended, mut released, mut rejected] = [const { Vec::new() }; 4];
+        let [
+            mut finished,
+            mut extended,
+            mut failed,
+            mut released,
+            mut rejected,
+        ] = [const { Vec::new() }; 5];
         for receipt in receipts {
             let chosen = match self.rng.below(20) {
-                0 | 1 => &mut released,
-                2 => &mut rejected,
-                3 | 4 => &mut extended,
-                5..=8 => &mut self.done,
+                0 => &mut released,
+                1 | 2 => &mut failed,
+                3 => &mut rejected,
+                4 | 5 => &mut extended,
+                6..=9 => &mut self.done,
                 _ => &mut finished,
             };
             chosen.push(receipt);
@@ -145,6 +152,7 @@ impl QueueWorker {
         let stops_key = |it: &mut String| delay == LONG_DELAY && self.recorder.has_shared_key(it);
         finished.extend(released.extract_if(.., stops_key));
         self.act(WorkerActionKind::Release(delay), &released).await;
+        self.act(WorkerActionKind::Fail, &failed).await;
         self.act(WorkerActionKind::Reject, &rejected).await;
         self.act(WorkerActionKind::Extend(MAX_VISIBILITY), &extended)
             .await;
@@ -235,6 +243,7 @@ impl QueueWorker {
         let (action, mut body) = match kind {
             WorkerActionKind::Ack => ("ack", json!({})),
             WorkerActionKind::Release(delay) => ("release", json!({"delay_ms": millis(delay)})),
+            WorkerActionKind::Fail => ("release", json!({})),
             WorkerActionKind::Reject => ("reject", json!({})),
             WorkerActionKind::Extend(time) => ("extend", json!({"visibility_ms": millis(time)})),
         };

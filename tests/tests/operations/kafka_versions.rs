@@ -79,7 +79,7 @@ async fn use_a_queue(kafka: &TestKafka, node: &TestNode, endpoint: &TestEndpoint
         assert_eq!(results.await, [Confirmed], "{action}");
     }
     let again = queue.receive_count(1, json!({})).await;
-    assert_eq!((again[0].offset, again[0].delivery_count), (1, 2));
+    assert_eq!((again[0].offset, again[0].delivery_count), (1, 1));
     queue.ack(&again).await;
     eventually(DEADLINE, "only a dead letter is left", async || {
         let shown = queue.describe().await.expect(200).json;

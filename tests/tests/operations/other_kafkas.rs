@@ -332,7 +332,7 @@ async fn internal_topics_have_the_configured_prefix_and_are_hidden() {
     let client = node.client();
     let queue = TestQueue::new(&client, &[&topic]);
     let messages = queue.receive_count(1, json!({})).await;
-    (queue.finish("release", &messages, json!({"delay_ms": 1}))).await;
+    queue.finish("release", &messages, json!({})).await;
     assert_eq!(queue.receive_count(1, json!({})).await[0].delivery_count, 2);
     let numbered = json!({"writer": "w", "sequence": 1, "records": [{"topic": topic, "value": 1}]});
     transaction(&client, numbered).await.expect(200);

@@ -22,6 +22,7 @@ async fn a_message_comes_until_it_is_acknowledged() {
     let again = queue.receive_count(2, json!({})).await;
     assert_eq!(offsets(&again), [1, 2]);
     assert_eq!(delivery_counts(&again), [2, 2]);
+    wait_for_description(&queue, "redelivered", 2).await;
     // The old receipts have no effect on the new deliveries.
     for action in ["ack", "release", "reject", "extend"] {
         let results = queue.finish(action, &messages[1..], json!({})).await;
@@ -83,7 +84,7 @@ async fn a_receive_request_acknowledges_the_messages_before_it() {
 }
 
 #[tokio::test]
-async fn a_released_message_waits_for_its_delay() {
+async fn a_release_with_a_delay_waits_for_it_and_uses_no_delivery() {
     let (topic, queue) = new_queue(1).await;
     topic.write(0, 1).await;
     let messages = queue.receive(json!({})).await;
@@ -93,8 +94,7 @@ async fn a_released_message_waits_for_its_delay() {
     assert_eq!(released, [Confirmed]);
     let again = queue.receive_count(1, json!({})).await;
     assert!(released_at.elapsed() >= delay);
-    wait_for_description(&queue, "redelivered", 1).await;
-    assert_eq!(delivery_counts(&again), [2]);
+    assert_eq!(delivery_counts(&again), [1]);
 }
 
 #[tokio::test]

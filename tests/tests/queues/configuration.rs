@@ -17,11 +17,20 @@ async fn a_queue_is_configured_and_described() {
     let configured = queue.configure(json!({})).await.expect(200);
     let mut defaults = json!({
         "queue": queue.name(), "topics": [topic.name()], "start": "earliest",
-        "isolation_level": "read_committed", "max_deliveries": 5, "dead_letter_topic": letters,
+        "isolation_level": "read_committed", "max_deliveries": 300, "dead_letter_topic": letters,
+        "backoff_ms": 1_000, "max_backoff_ms": 300_000, "retry_window_ms": 87_511_000, "alert_after_ms": 300_000,
         "depth": 0, "in_flight": 0, "redelivered": 0, "delayed": 0, "waiting": 0, "oldest_in_flight": null,
         "unwritten_dead_letters": 0, "dead_letter_error": null, "order": "none", "node": configured["node"],
         "stalled_ms": null, "kafka_error": null, "blocked": 0, "blocked_keys": [], "lost": 0, "push": null,
     });
+    let at_rest = json!({
+        "paused": false, "retrying": 0, "stuck_count": 0, "stuck": [], "oldest_waiting_ms": null,
+        "tenant_header": null, "tenants": [], "read_ahead_limited": false, "compacted": 0,
+    });
+    defaults
+        .as_object_mut()
+        .unwrap()
+        .extend(at_rest.as_object().unwrap().clone());
     for (member, value) in defaults.as_object().unwrap() {
         assert_eq!(configured[member.as_str()], *value, "{member}");
     }
@@ -58,9 +67,10 @@ async fn workers_keep_their_messages_when_the_queue_is_changed() {
 
     let other = TestTopic::create(1).await;
     let topics = json!({"topics": [topic.name(), other.name()]});
-    queue.configure(topics.clone()).await.expect(200);
+    queue.configure(topics).await.expect(200);
     other.write(0, 1).await;
-    let added = queue.receive_count(1, topics).await;
+    // This worker names only the first topic.
+    let added = queue.receive_count(1, json!({})).await;
     assert_eq!(added[0].topic, other.name());
     queue.ack(&[messages, added].concat()).await;
 }

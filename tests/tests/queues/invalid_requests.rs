@@ -81,7 +81,7 @@ async fn all_errors_are_reported_at_once() {
         (
             Method::PUT,
             "q",
-            json!({"start": "now", "order": "fifo", "isolation_level": "none", "max_deliveries": 1_001,
+            json!({"start": "now", "order": "fifo", "isolation_level": "none", "max_deliveries": 10_001,
                    "dead_letter_topic": "a b"}),
             &[
                 "dead_letter_topic",

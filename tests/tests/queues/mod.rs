@@ -4,6 +4,7 @@
 //! receiving.rs         what a receive request returns, and when
 //! slow_workers.rs      workers that receive a large response slowly
 //! actions.rs           what workers do with their messages, and when messages come again
+//! failures.rs          the backoff of failed messages, stuck messages, retry and pause
 //! waiting_messages.rs  delays, cancelling, long jobs and late acknowledgements
 //! order.rs             the messages of a key come one after the other
 //! delivery_counts.rs   what does not count as a delivery
@@ -25,6 +26,7 @@ mod broker_faults;
 mod configuration;
 mod dead_letters;
 mod delivery_counts;
+mod failures;
 mod invalid_requests;
 mod nodes;
 mod order;

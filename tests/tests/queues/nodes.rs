@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::queue::ReceiptOutcome::{Confirmed, NotConfirmed};
+use sluice_tests::queue::ReceiptOutcome::{Confirmed, Expired, NotConfirmed};
 use sluice_tests::queue::ReceivedMessage;
 use sluice_tests::{
     TestCluster, TestClusterBuilder, TestKafka, TestNetwork, TestQueue, eventually, unique,
@@ -52,7 +52,7 @@ async fn ack_until_known(queue: &TestQueue, messages: &[ReceivedMessage]) {
         (!results.contains(&NotConfirmed)).then_some(results)
     })
     .await;
-    assert_eq!(results, vec![Confirmed; messages.len()]);
+    assert!(!results.contains(&Expired), "{results:?}");
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn delays_and_long_jobs_survive_the_loss_of_the_owner() {
     cluster.kill(owner).await;
     let again = queues[1].receive_count(1, json!({})).await;
     assert_eq!(offsets(&again), offsets(&delayed));
-    assert_eq!(delivery_counts(&again), [2]);
+    assert_eq!(delivery_counts(&again), [1]);
     assert!(released_at.elapsed() >= Duration::from_millis(DELAY_MS));
     assert_eq!(queues[2].finish("extend", &job, long).await, [Confirmed]);
     queues[1].ack(&[job, again].concat()).await;

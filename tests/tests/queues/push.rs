@@ -85,7 +85,7 @@ impl Setup {
 
     fn configuration(&self, max_deliveries: u16, mut push: Value) -> Value {
         push["url"] = self.endpoint.url().into();
-        json!({"max_deliveries": max_deliveries, "push": push})
+        json!({"max_deliveries": max_deliveries, "backoff_ms": 50, "max_backoff_ms": 200, "push": push})
     }
 
     async fn configure(&self, max_deliveries: u16, push: Value) -> Value {
@@ -351,7 +351,7 @@ async fn a_secret_has_headers_a_query_a_token_file_and_certificates() {
          bearer_token_file = 'token'\nquery = 'code=function-key'\nheaders.X-Api-Key = 'api-key'",
     );
     setup.write("job", 1).await;
-    let push = json!({"secret": "billing", "backoff_ms": 100, "max_backoff_ms": 100});
+    let push = json!({"secret": "billing"});
     assert!(
         !setup
             .configure(1_000, push)
@@ -453,7 +453,7 @@ async fn avro_is_sent_as_json_and_what_cannot_be_sent_is_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_bad_message_among_good_ones_becomes_a_dead_letter_with_its_last_response() {
+async fn a_bad_message_becomes_a_dead_letter_with_its_last_response() {
     let endpoint = TestEndpoint::start(|request| match &request.body[..] {
         b"bad" => EndpointResponse {
             headers: "location: /elsewhere\r\nretry-after: 1\r\n",
@@ -468,14 +468,7 @@ async fn a_bad_message_among_good_ones_becomes_a_dead_letter_with_its_last_respo
     });
     let setup = Setup::start(TestNode::builder(), endpoint).await;
     setup.write("bad", 1).await;
-    setup
-        .configure(
-            3,
-            json!({"secret": "billing", "backoff_ms": 1, "max_backoff_ms": 1}),
-        )
-        .await;
-    setup.wait_for_requests(307, 2).await;
-    setup.write("good", 20).await;
+    setup.configure(3, json!({"secret": "billing"})).await;
     let letter = &wait_for_letters(&setup.topic, &letter_topic(&setup.queue), 1).await[0];
     let detail = letter
         .headers
@@ -488,6 +481,7 @@ async fn a_bad_message_among_good_ones_becomes_a_dead_letter_with_its_last_respo
         "{detail}"
     );
     let attempts = setup.wait_for_requests(307, 3).await;
+    assert_eq!(attempts.len(), 3);
     let connection = [0, 1].map(|it| attempts[it].header("connection"));
     assert_eq!(connection, [None, Some("close")]);
     for (pair, count) in attempts.windows(2).zip(["2", "3"]) {
@@ -504,30 +498,44 @@ async fn a_bad_message_among_good_ones_becomes_a_dead_letter_with_its_last_respo
 }
 
 #[tokio::test]
-async fn while_nothing_succeeds_there_is_no_dead_letter_and_probes_find_a_good_message() {
-    let endpoint = TestEndpoint::start(|it| if it.body == b"bad" { 500 } else { 200 }.into());
+async fn a_response_can_reject_its_message() {
+    let endpoint = TestEndpoint::start(|_| EndpointResponse {
+        headers: "Sluice-Reject: true\r\n",
+        body: "no such user".to_owned(),
+        ..422.into()
+    });
     let setup = Setup::start(TestNode::builder(), endpoint).await;
-    setup.write("bad", 6).await;
-    // They are always due, and come before new messages.
-    setup
-        .configure(1, json!({"backoff_ms": 1, "max_backoff_ms": 1}))
-        .await;
+    setup.write("bad", 1).await;
+    setup.configure(5, json!({})).await;
+    let letter = &wait_for_letters(&setup.topic, &letter_topic(&setup.queue), 1).await[0];
+    for (name, value) in [
+        ("sluice-reason", "rejected"),
+        ("sluice-detail", "status 422: no such user"),
+    ] {
+        let header = (name.to_owned(), Some(value.as_bytes().to_vec()));
+        assert!(letter.headers.contains(&header), "{letter:?}");
+    }
+    assert_eq!(setup.endpoint.requests().len(), 1);
+}
+
+#[tokio::test]
+async fn refusals_use_no_delivery_and_probes_find_a_good_message() {
+    let endpoint = TestEndpoint::start(|it| if it.body == b"bad" { 503 } else { 200 }.into());
+    let setup = Setup::start(TestNode::builder(), endpoint).await;
+    setup.write("bad", 10).await;
+    setup.configure(1, json!({})).await;
     assert_eq!(
         setup.wait_for_push("state", "down").await["error"],
-        "status 500"
+        "status 503"
     );
-    let shown = wait_for_description(&setup.queue, "dead_letters", 0).await;
-    assert_eq!(shown["unwritten_dead_letters"], 0);
     let metrics = setup.node.admin().call(Method::GET, "/metrics", ()).await;
     let failing = format!("sluice_push_failing{{queue=\"{}\"}} 1", setup.queue.name());
     assert!(metrics.expect(200).text.contains(&failing));
 
-    eventually(DEADLINE, "good messages end the bad ones", async || {
-        setup.write("good", 1).await;
-        setup.queue.describe().await.expect(200)["dead_letters"] == 6
-    })
-    .await;
-    setup.wait_for_push("state", "active").await;
+    setup.write("good", 1).await;
+    setup.wait_for_requests(200, 1).await;
+    let shown = wait_for_description(&setup.queue, "dead_letters", 0).await;
+    assert_eq!(shown["unwritten_dead_letters"], 0);
 }
 
 #[tokio::test]
@@ -540,7 +548,7 @@ async fn the_messages_of_a_key_are_pushed_in_order_although_some_fail() {
     let record =
         |number: usize| TestRecord::value(number.to_string()).key([b'a' + (number % 3) as u8]);
     setup.topic.produce((0..60).map(record)).await;
-    let mut configuration = setup.configuration(5, json!({"backoff_ms": 50}));
+    let mut configuration = setup.configuration(5, json!({}));
     configuration["order"] = "key".into();
 
     setup.queue.configure(configuration).await.expect(200);
@@ -568,9 +576,7 @@ async fn an_endpoint_with_a_limit_slows_push_down_and_gets_every_message() {
     let setup = Setup::start(TestNode::builder(), endpoint).await;
     setup.write("job", 100).await;
 
-    setup
-        .configure(1, json!({"backoff_ms": 100, "max_backoff_ms": 1_000}))
-        .await;
+    setup.configure(1, json!({})).await;
 
     setup.wait_for_requests(200, 100).await;
     let shown = wait_for_description(&setup.queue, "depth", 0).await;
@@ -597,7 +603,9 @@ async fn a_bad_message_is_named_and_neither_it_nor_a_slow_request_stops_others_a
     let setup = Setup::start(TestNode::builder(), endpoint).await;
     setup.write("slow", 1).await;
     setup.write("bad", 1).await;
-    setup.configure(5, json!({"timeout_ms": 900_000})).await;
+    setup
+        .configure(10_000, json!({"timeout_ms": 900_000}))
+        .await;
     let failure = json!({"topic": setup.topic.name(), "partition": 0, "offset": 1,
         "error": "status 404", "response": "no such user"});
     assert_eq!(
@@ -605,7 +613,7 @@ async fn a_bad_message_is_named_and_neither_it_nor_a_slow_request_stops_others_a
         "active"
     );
 
-    setup.configure(5, json!({"concurrency": 2})).await;
+    setup.configure(10_000, json!({"concurrency": 2})).await;
     setup.write("good", 20).await;
 
     setup.wait_for_requests(200, 20).await;
@@ -620,13 +628,13 @@ async fn purged_messages_are_not_sent_when_the_endpoint_is_back() {
     });
     let setup = Setup::start(TestNode::builder(), endpoint).await;
     setup.write("old", 200).await;
-    setup.configure(5, json!({"backoff_ms": 1})).await;
+    setup.configure(10_000, json!({})).await;
     setup.wait_for_push("state", "down").await;
     setup.queue.post("purge", json!({})).await.expect(204);
     setup.write("new", 5).await;
     setup.wait_for_requests(200, 5).await;
     let shown = wait_for_description(&setup.queue, "depth", 0).await;
-    assert_eq!([&shown["delayed"], &shown["dead_letters"]], [0, 0]);
+    assert_eq!([&shown["retrying"], &shown["dead_letters"]], [0, 0]);
     // A probe can have begun before the purge.
     let statuses = setup.endpoint.requests().into_iter().map(|it| it.1);
     let since_back = Vec::from_iter(statuses.skip_while(|status| *status == 500));
@@ -756,18 +764,13 @@ async fn push_sends_nothing_while_it_is_paused_or_its_principal_lacks_a_right() 
     setup.queue = billing;
     assert_eq!(setup.configure(5, json!({})).await["principal"], "billing");
     setup.wait_for_push("state", "active").await;
-    // A worker gets the message, because push does not ask for it.
-    let assert_not_pushed = async || {
-        setup.write("for a worker", 1).await;
-        shop.ack(&shop.receive_count(1, json!({})).await).await;
-    };
-
     shop.post("pause", json!({})).await.expect(204);
     assert_eq!(setup.configure(5, json!({})).await["state"], "paused");
     setup.wait_for_push("node", Value::Null).await;
-    assert_not_pushed().await;
-    shop.post("resume", json!({})).await.expect(204);
     setup.write("pushed", 1).await;
+    wait_for_description(&setup.queue, "depth", 1).await;
+    assert!(setup.endpoint.requests().is_empty());
+    shop.post("resume", json!({})).await.expect(204);
     setup.wait_for_requests(200, 1).await;
 
     access.replace_rules(&rules("")).unwrap();
@@ -776,7 +779,9 @@ async fn push_sends_nothing_while_it_is_paused_or_its_principal_lacks_a_right() 
         setup.wait_for_push("error", error).await["state"],
         "blocked"
     );
-    assert_not_pushed().await;
+    // A worker gets the message, because push does not ask for it.
+    setup.write("for a worker", 1).await;
+    shop.ack(&shop.receive_count(1, json!({})).await).await;
 
     // Nobody can authenticate as billing, although it has its role again.
     let text = access.text(&rules("'*'"));
@@ -806,7 +811,7 @@ async fn kill_pushing_node(workload: &PushWorkload) {
 }
 
 #[tokio::test]
-async fn each_message_arrives_or_is_an_earned_dead_letter_after_an_outage_and_a_lost_node() {
+async fn each_message_arrives_or_is_rejected_after_an_outage_and_a_lost_node() {
     let kafka = TestKafka::shared().await;
     let mut workload = PushWorkload::start(TestCluster::builder(kafka.bootstrap()), kafka).await;
     for outage in [

@@ -200,6 +200,8 @@ pub enum AuditedAction {
     /// Gives the dead letters of a queue back to it.
     RedriveQueue,
     DiscardDeadLetter,
+    /// Makes the failed messages of a queue due now.
+    RetryQueue,
     PurgeQueue,
     DeleteQueue,
     CreateTopic,
@@ -248,6 +250,7 @@ impl AuditedAction {
             | Self::ConfigureQueue
             | Self::RedriveQueue
             | Self::DiscardDeadLetter
+            | Self::RetryQueue
             | Self::PurgeQueue
             | Self::DeleteQueue
             | Self::CreateTopic

@@ -4,6 +4,7 @@ use sluice_monitor::{Alert, AlertsQuery, Backlog, BacklogSample};
 
 use super::{ListLimit, Query, ask_all, is_selected};
 use crate::prelude::*;
+use crate::queues::description::may_read;
 
 operation! {
     /// Lists what is wrong with the nodes, groups, sessions and queues, the most serious first.
@@ -61,6 +62,15 @@ async fn list(request: &RequestContext, Query(query): Query<AlertQuery>) -> Resu
     });
     let total = alerts.len();
     alerts.truncate(query.limit.get());
+    for alert in &mut alerts {
+        let message_detail = alert.message_detail.take();
+        let queue = alert.queue.as_ref().and_then(|it| state.queues.lookup(it));
+        if let Some(message_detail) = message_detail
+            && queue.is_some_and(|it| may_read(request, &it.spec))
+        {
+            alert.detail.push_str(&message_detail);
+        }
+    }
     Reply::json(&AlertList { alerts, total })
 }
 

@@ -6,8 +6,8 @@ use sluice_cluster::queues::StatusQuery;
 
 use super::ask_all;
 use crate::prelude::*;
-use crate::queues::configuration::ApiQueueOrder;
-use crate::queues::description::{BlockedKey, may_read};
+use crate::queues::configuration::{ApiMaxDeliveries, ApiQueueOrder};
+use crate::queues::description::{BlockedKey, StuckMessage, may_read, retry_window_ms};
 use crate::queues::push::{PushDescription, ask_pushers};
 
 operation! {
@@ -26,7 +26,7 @@ operation! {
 
 /// The queues of the cluster.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"], "order": "none", "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "blocked": 0, "blocked_keys": [], "lost": 0, "in_flight": 12, "delayed": 0, "waiting": 3, "oldest_in_flight_ms": 81200, "dead_letters": 7, "stalled_ms": null, "error": null, "push": null}], "silent_nodes": []}))]
+#[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"], "order": "none", "paused": false, "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "retrying": 2, "stuck_count": 0, "stuck": [], "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "blocked": 0, "blocked_keys": [], "lost": 0, "in_flight": 12, "delayed": 0, "waiting": 3, "oldest_in_flight_ms": 81200, "dead_letters": 7, "stalled_ms": null, "error": null, "push": null}], "silent_nodes": []}))]
 struct InspectedQueues {
     queues: Vec<InspectedQueue>,
     /// The nodes that did not respond within 250 ms. Their queues have no figures.
@@ -42,6 +42,15 @@ struct InspectedQueue {
     #[schema(value_type = Vec<ApiTopicName>)]
     topics: BTreeSet<TopicName>,
     order: ApiQueueOrder,
+    paused: bool,
+    max_deliveries: ApiMaxDeliveries,
+    backoff_ms: u32,
+    max_backoff_ms: u32,
+    /// The sum of the backoffs before a dead letter, in milliseconds; `null` if deliveries are unlimited.
+    #[schema(required)]
+    retry_window_ms: Option<u64>,
+    #[schema(value_type = u64)]
+    alert_after_ms: u32,
     dead_letter_topic: ApiTopicName,
     /// The node that owns it.
     #[schema(value_type = Option<String>, required)]
@@ -61,6 +70,13 @@ struct InspectedQueue {
     /// How many messages wait for their delay; `null` if the owner has not told.
     #[schema(required)]
     delayed: Option<u64>,
+    /// How many failed messages wait for their backoff; `null` if the owner has not told.
+    #[schema(required)]
+    retrying: Option<u64>,
+    /// How many messages have been failing or in flight for longer than `alert_after_ms`.
+    stuck_count: u64,
+    /// The five of them that have been stuck for the longest time.
+    stuck: Vec<StuckMessage>,
     /// How many requests wait for messages.
     waiting: u64,
     /// For how many milliseconds the oldest message has been in flight; `null` if there is none.
@@ -102,14 +118,17 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
                 may_read(request, &spec),
             );
             InspectedQueue {
-                push: spec
-                    .push
-                    .as_ref()
-                    .map(|push| PushDescription::new(&queue, push, &pushers, may_read)),
+                push: PushDescription::new(&queue, &spec, &pushers, may_read),
                 node: state.queues.owner_name(&queue),
                 queue,
                 topics: spec.topics.clone(),
                 order: ApiQueueOrder(spec.order),
+                paused: spec.is_paused,
+                max_deliveries: ApiMaxDeliveries(spec.retry.max_deliveries),
+                backoff_ms: spec.retry.backoff_ms,
+                max_backoff_ms: spec.retry.max_backoff_ms,
+                retry_window_ms: retry_window_ms(&spec),
+                alert_after_ms: spec.alert_after_ms,
                 dead_letter_topic: ApiTopicName(spec.dead_letter_topic.clone()),
                 blocked: status.blocked,
                 blocked_keys: BlockedKey::all(status.blocked_keys, may_read),
@@ -117,6 +136,9 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
                 depth: status.depth,
                 in_flight: is_known.then_some(status.in_flight),
                 delayed: is_known.then_some(status.delayed),
+                retrying: is_known.then_some(status.retrying),
+                stuck_count: status.stuck_count,
+                stuck: StuckMessage::all(status.stuck, may_read),
                 waiting: status.waiting,
                 oldest_in_flight_ms: status.oldest.map(|oldest| oldest.in_flight_ms),
                 dead_letters: status.dead_letters,

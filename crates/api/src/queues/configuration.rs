@@ -1,10 +1,11 @@
 //! Creates, changes and deletes queues.
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use sluice_cluster::operations::Start;
-use sluice_cluster::queues::{self, DEFAULT_DELIVERIES, QueueAccess, default_dead_letter_topic};
-use sluice_types::{QueueOrder, QueueSpec, QueueStart};
+use sluice_cluster::queues::{self, QueueAccess, default_dead_letter_topic};
+use sluice_types::{MaxDeliveries, QueueOrder, QueueSpec, QueueStart, RetryPolicy};
 
 use super::description::{QueueDescription, describe_queue};
 use super::push::{self, ApiPush, PushConfiguration};
@@ -15,7 +16,7 @@ operation! {
     /// Creates the queue, or changes its configuration.
     ///
     /// A field that you leave out has its default. A change applies within about a second, and workers
-    /// keep their messages. The `order` cannot be changed.
+    /// keep their messages. A paused queue stays paused. The `order` cannot be changed.
     CONFIGURE: PUT "/api/queues/{queue}" => serve_here(configure),
     effect: Write,
     audit: ConfigureQueue,
@@ -44,9 +45,23 @@ struct QueueConfiguration {
     /// By default `{default}`.
     #[schema(default = "read_committed")]
     isolation_level: ApiIsolationLevel,
-    /// After how many deliveries a message becomes a dead letter if its worker fails: {min} to {max}, by default {default}.
-    #[schema(default = json!(DEFAULT_DELIVERIES))]
-    max_deliveries: Integer<1, { QueueSpec::MAX_DELIVERIES as i64 }>,
+    /// After how many failed deliveries a message becomes a dead letter: 1 to 10,000, or `unlimited`.
+    /// By default 300, which lasts about a day with the default backoff.
+    max_deliveries: Option<ApiMaxDeliveries>,
+    /// The delay after the first failure of a message, in milliseconds: {min} to {max} (12 hours), by
+    /// default {default}. It doubles with each further failure, and varies by up to 25 % either way.
+    #[schema(default = json!(RetryPolicy::DEFAULT.backoff_ms))]
+    backoff_ms: BackoffMs,
+    /// The delay at which the doubling ends, in milliseconds: from `backoff_ms` to 12 hours. By default
+    /// 5 minutes, or `backoff_ms` if that is longer.
+    max_backoff_ms: Option<BackoffMs>,
+    /// How long a message can be failing or in flight before it raises the alert `messages_stuck`, in
+    /// milliseconds: {min} to {max} (30 days), by default {default}.
+    #[schema(default = json!(QueueSpec::DEFAULT_ALERT_AFTER_MS))]
+    alert_after_ms: Integer<1_000, 2_592_000_000>,
+    /// The record header that names the tenant of a message: 1 to 100 characters. Tenants take turns.
+    /// By default, the queue has no tenants.
+    tenant_header: Option<Text<100>>,
     /// Where dead letters are written, by default the name of the queue and `.dead-letters`. It must
     /// not be one of `topics`, and not begin with `__`.
     dead_letter_topic: Option<ApiTopicName>,
@@ -55,9 +70,61 @@ struct QueueConfiguration {
     push: Option<ApiPush>,
 }
 
+type BackoffMs = Integer<1, 43_200_000>;
+
+/// The field `max_deliveries`: a number, or `"unlimited"`.
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
+pub(crate) struct ApiMaxDeliveries(pub(crate) MaxDeliveries);
+
+impl utoipa::PartialSchema for ApiMaxDeliveries {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        sluice_http::openapi::schema_from_json(json!({
+            "description": "The number of failed deliveries after which a message becomes a dead letter, or `unlimited`.",
+            "oneOf": [
+                {"type": "integer", "minimum": 1, "maximum": MaxDeliveries::HIGHEST},
+                {"type": "string", "enum": [Self::UNLIMITED]},
+            ],
+        }))
+    }
+}
+
+impl ToSchema for ApiMaxDeliveries {
+    fn name() -> std::borrow::Cow<'static, str> {
+        "MaxDeliveries".into()
+    }
+}
+
+impl ApiMaxDeliveries {
+    const UNLIMITED: &str = "unlimited";
+
+    fn parse(value: &Value) -> Result<Self, String> {
+        if value.as_str() == Some(Self::UNLIMITED) {
+            return Ok(Self(MaxDeliveries::Unlimited));
+        }
+        let highest = MaxDeliveries::HIGHEST;
+        let limit = parse_integer(value, 1..=i64::from(highest))
+            .ok()
+            .and_then(|limit| u16::try_from(limit).ok())
+            .and_then(NonZeroU16::new);
+        let allowed = format!("an integer from 1 to {highest}, or \"unlimited\"");
+        let limit = limit.ok_or_else(|| must_be(allowed, value))?;
+        Ok(Self(MaxDeliveries::Limited(limit)))
+    }
+}
+
+impl Serialize for ApiMaxDeliveries {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            MaxDeliveries::Limited(limit) => serializer.serialize_u16(limit.get()),
+            MaxDeliveries::Unlimited => serializer.serialize_str(Self::UNLIMITED),
+        }
+    }
+}
+
 choice! {
-    /// The order in which a queue delivers. `none`: any; `key`: messages with the same key in a partition
-    /// one at a time, by offset.
+    /// The order in which a queue delivers. `none`: any; `key`: messages with the same key in a topic
+    /// one at a time, in the order in which they were written.
     pub(crate) ApiQueueOrder(QueueOrder) as "QueueOrder" {
         None = "none", Key = "key",
     }
@@ -92,17 +159,34 @@ pub(super) fn parse(
         let message = format!("must not be {dead_letter_topic}, {INTERNAL_NAME}");
         fields.add_error("dead_letter_topic", message);
     }
+    let defaults = RetryPolicy::DEFAULT;
+    let backoff_ms = fields
+        .get("backoff_ms")
+        .map_or(defaults.backoff_ms, BackoffMs::count);
+    let max_backoff_ms = fields
+        .get("max_backoff_ms")
+        .map_or(defaults.max_backoff_ms.max(backoff_ms), BackoffMs::count);
+    if max_backoff_ms < backoff_ms {
+        let message =
+            format!("must be at least backoff_ms, which is {backoff_ms}, not {max_backoff_ms}");
+        fields.add_error("max_backoff_ms", message);
+    }
     let body = fields.parse()?;
     Ok(QueueSpec {
         topics: body.topics.0.into_iter().collect(),
         order: body.order.0,
         start: body.start.0,
         isolation_level: body.isolation_level.0,
-        max_deliveries: body
-            .max_deliveries
-            .non_zero()
-            .try_into()
-            .unwrap_or(DEFAULT_DELIVERIES),
+        retry: RetryPolicy {
+            max_deliveries: body
+                .max_deliveries
+                .map_or(defaults.max_deliveries, |it| it.0),
+            backoff_ms: body.backoff_ms.count(),
+            max_backoff_ms: body.max_backoff_ms.map_or(max_backoff_ms, BackoffMs::count),
+        },
+        alert_after_ms: body.alert_after_ms.count(),
+        tenant_header: body.tenant_header.map(|name| name.0),
+        is_paused: false,
         dead_letter_topic: body
             .dead_letter_topic
             .map_or(dead_letter_topic, |topic| topic.0),
@@ -128,26 +212,17 @@ pub(super) fn looks_internal(topic: &TopicName) -> bool {
 struct ConfigureQueue {
     queue: RequestedQueue,
     spec: QueueSpec,
-    /// Whether the request leaves `push.paused` out.
-    keeps_pause: bool,
 }
 
 impl Input for ConfigureQueue {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
         let body = request.read_required_json().await?;
-        let keeps_pause = body
-            .as_ref()
-            .is_none_or(|it| it["push"]["paused"].is_null());
         let spec = parse(body, &queue.name, request.query_errors())?;
         if let Some(push) = &spec.push {
             request.note_push(push);
         }
-        Ok(Self {
-            spec,
-            keeps_pause,
-            queue,
-        })
+        Ok(Self { spec, queue })
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -165,7 +240,7 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
     let (name, deadline) = (&input.queue.name, request.times().work_deadline);
     let mut spec = input.spec;
     if let Some(push) = &mut spec.push {
-        push::complete(request, name, push, input.keeps_pause).await?;
+        push::complete(request, push).await?;
     }
     let (queues, spec) = (&request.state().queues, Arc::new(spec));
     let known = queues.put(name, &spec, request.caller(), deadline).await?;

@@ -1,12 +1,11 @@
 //! The request that reads the configuration and the status of a queue.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroU16;
 
 use sluice_cluster::queues::{KnownQueue, QueueAccess};
 use sluice_types::QueueSpec;
 
-use super::configuration::{ApiQueueOrder, ApiQueueStart};
+use super::configuration::{ApiMaxDeliveries, ApiQueueOrder, ApiQueueStart};
 use super::push::{PushDescription, ask_pushers};
 use super::{ApiQueueName, RequestedQueue};
 use crate::prelude::*;
@@ -24,13 +23,20 @@ operation! {
 
 /// A queue, and what is going on in it.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"queue": "thumbnails", "topics": ["orders"], "order": "key", "start": "earliest", "isolation_level": "read_committed", "max_deliveries": 3, "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "in_flight": 12, "redelivered": 1, "delayed": 0, "blocked": 40, "blocked_keys": [{"key": "customer-7", "blocked": 40, "topic": "orders", "partition": 2, "offset": 4711, "delivery_count": 1, "in_flight_ms": 81200, "retry_in_ms": null, "reason": null}], "waiting": 3, "stalled_ms": null, "kafka_error": null, "lost": 0, "push": null, "oldest_in_flight": {"topic": "orders", "partition": 2, "offset": 4711, "in_flight_ms": 81200, "delivery_count": 1}, "dead_letters": 7, "unwritten_dead_letters": 0, "dead_letter_error": null}))]
+#[schema(example = json!({"queue": "thumbnails", "topics": ["orders"], "order": "key", "start": "earliest", "isolation_level": "read_committed", "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "tenant_header": null, "paused": false, "retrying": 2, "stuck_count": 0, "stuck": [], "oldest_waiting_ms": 5300, "tenants": [], "read_ahead_limited": false, "compacted": 0, "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "in_flight": 12, "redelivered": 1, "delayed": 0, "blocked": 40, "blocked_keys": [{"key": "customer-7", "blocked": 40, "topic": "orders", "partition": 2, "offset": 4711, "delivery_count": 1, "in_flight_ms": 81200, "retry_in_ms": null, "reason": null}], "waiting": 3, "stalled_ms": null, "kafka_error": null, "lost": 0, "push": null, "oldest_in_flight": {"topic": "orders", "partition": 2, "offset": 4711, "in_flight_ms": 81200, "delivery_count": 1}, "dead_letters": 7, "unwritten_dead_letters": 0, "dead_letter_error": null}))]
 pub(super) struct QueueDescription {
+    #[schema(value_type = i64, minimum = 1)]
+    alert_after_ms: u32,
+    #[schema(value_type = i64, minimum = 1)]
+    backoff_ms: u32,
     /// How many messages wait for an earlier one with their key.
     #[schema(value_type = i64, minimum = 0)]
     blocked: u64,
     /// The five keys that hold up the most messages.
     blocked_keys: Vec<BlockedKey>,
+    /// How many waiting records compaction has removed. They are not in `lost`.
+    #[schema(value_type = i64, minimum = 0)]
+    compacted: u64,
     /// Why a dead letter could not be written; `null` if there is none.
     #[schema(required)]
     dead_letter_error: Option<String>,
@@ -42,7 +48,7 @@ pub(super) struct QueueDescription {
     /// How many messages wait for their `delay_ms`.
     #[schema(value_type = i64, minimum = 0)]
     delayed: u64,
-    /// About how many messages are neither delayed nor finished; `null` if that is not known.
+    /// About how many messages are not delayed, retrying or finished; `null` if that is not known.
     #[schema(value_type = Option<i64>, required, minimum = 0)]
     depth: Option<u64>,
     /// How many messages workers hold.
@@ -55,27 +61,52 @@ pub(super) struct QueueDescription {
     /// How many records Kafka has deleted before the queue could deliver them.
     #[schema(value_type = i64, minimum = 0)]
     lost: u64,
-    #[schema(value_type = i64, minimum = 1, maximum = 1000)]
-    max_deliveries: NonZeroU16,
+    #[schema(value_type = i64, minimum = 1)]
+    max_backoff_ms: u32,
+    max_deliveries: ApiMaxDeliveries,
     /// The node that owns the queue; `null` if it did not respond in time. Then all figures are `null` or 0.
     #[schema(value_type = Option<String>, required)]
     node: Option<NodeName>,
     /// The message that has been in flight for the longest time; `null` if there is none.
     #[schema(required)]
     oldest_in_flight: Option<OldestInFlightMessage>,
+    /// The age of the oldest message that is due and not in flight, in milliseconds; `null` if there is none.
+    #[schema(value_type = Option<i64>, required, minimum = 0)]
+    oldest_waiting_ms: Option<u64>,
     order: ApiQueueOrder,
+    /// Whether the queue is paused, and delivers nothing.
+    paused: bool,
     /// `null` if the queue has no push.
     #[schema(required)]
     push: Option<PushDescription>,
     queue: ApiQueueName,
+    /// Whether memory keeps the queue from reading further ahead. Keys and tenants then take turns only
+    /// among the messages that it has read.
+    read_ahead_limited: bool,
     /// How many of the in-flight messages had been delivered before.
     #[schema(value_type = i64, minimum = 0)]
     redelivered: u64,
+    /// For how many milliseconds the queue retries a message that always fails at once: the sum of its
+    /// backoffs. `null` if `max_deliveries` is `unlimited`.
+    #[schema(value_type = Option<i64>, required, minimum = 0)]
+    retry_window_ms: Option<u64>,
+    /// How many failed messages wait for their backoff.
+    #[schema(value_type = i64, minimum = 0)]
+    retrying: u64,
     /// For how many milliseconds a partition has not advanced, although it has messages and workers
     /// wait; `null` unless this has lasted for about a minute.
     #[schema(value_type = Option<i64>, required, minimum = 0)]
     stalled_ms: Option<u64>,
     start: ApiQueueStart,
+    /// The five messages that have been stuck for the longest time.
+    stuck: Vec<StuckMessage>,
+    /// How many messages have been failing or in flight for longer than `alert_after_ms`.
+    #[schema(value_type = i64, minimum = 0)]
+    stuck_count: u64,
+    #[schema(required)]
+    tenant_header: Option<String>,
+    /// The five tenants with the most waiting messages; empty without `tenant_header`.
+    tenants: Vec<TenantBacklog>,
     #[schema(value_type = Vec<ApiTopicName>)]
     topics: BTreeSet<TopicName>,
     /// How many dead letters could not be written yet. Sluice tries again.
@@ -144,6 +175,74 @@ impl BlockedKey {
     }
 }
 
+/// A message that has been failing or in flight for longer than `alert_after_ms`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct StuckMessage {
+    topic: ApiTopicName,
+    partition: ApiPartition,
+    offset: i64,
+    /// The start of its key, as text; `null` if it has none, or if you may not read the queue's topics.
+    #[schema(required)]
+    key: Option<String>,
+    /// The worker that has received it last; `null` if that is not known.
+    #[schema(required)]
+    worker: Option<String>,
+    /// The reason of its last failure; `null` as for `key`.
+    #[schema(required)]
+    reason: Option<String>,
+    /// How many deliveries it has used.
+    #[schema(minimum = 0)]
+    delivery_count: i32,
+    /// For how many milliseconds it has been failing or in flight.
+    #[schema(value_type = i64, minimum = 0)]
+    stuck_ms: u64,
+    /// Whether a worker has it now.
+    in_flight: bool,
+}
+
+impl StuckMessage {
+    pub(crate) fn all(messages: Vec<sluice_queues::StuckMessage>, may_read: bool) -> Vec<Self> {
+        let convert = |it: sluice_queues::StuckMessage| Self {
+            topic: ApiTopicName(it.topic),
+            partition: ApiPartition(it.partition),
+            offset: it.offset,
+            key: it.key.filter(|_| may_read),
+            worker: it.worker,
+            reason: it.reason.filter(|_| may_read),
+            delivery_count: it.delivery_count.into(),
+            stuck_ms: it.stuck_ms,
+            in_flight: it.is_in_flight,
+        };
+        messages.into_iter().map(convert).collect()
+    }
+}
+
+/// The waiting messages of a tenant.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct TenantBacklog {
+    /// The value of its `tenant_header`; `null` for messages without that header, or if you may not read
+    /// the queue's topics.
+    #[schema(required)]
+    name: Option<String>,
+    /// How many messages wait.
+    #[schema(value_type = i64, minimum = 0)]
+    waiting: u64,
+}
+
+impl TenantBacklog {
+    pub(crate) fn all(tenants: Vec<sluice_queues::TenantBacklog>, may_read: bool) -> Vec<Self> {
+        let convert = |it: sluice_queues::TenantBacklog| Self {
+            name: it.name.filter(|_| may_read),
+            waiting: it.waiting,
+        };
+        tenants.into_iter().map(convert).collect()
+    }
+}
+
+pub(crate) fn retry_window_ms(spec: &QueueSpec) -> Option<u64> {
+    spec.retry.window().map(|window| window.as_millis() as u64)
+}
+
 /// Returns whether the caller may see what is taken from the queue's records. For a Kafka user, only
 /// Kafka could tell.
 pub(crate) fn may_read(request: &RequestContext, spec: &QueueSpec) -> bool {
@@ -187,16 +286,19 @@ pub(super) async fn describe_queue(
         .of_part(call.times.step_deadline(RequestStep::ReadQueueDepth));
     let (operations, may_read) = (state.operations(), may_read(request, spec));
     let push = async {
-        let push = spec.push.as_ref()?;
+        spec.push.as_ref()?;
         let pushers = ask_pushers(request, Some(name), RequestStep::AskNodes).await;
-        Some(PushDescription::new(name, push, &pushers, may_read))
+        PushDescription::new(name, spec, &pushers, may_read)
     };
     let (push, status) = futures::join!(push, operations.describe(call, (name, known)));
     let node = status.as_ref().and_then(|_| state.queues.owner_name(name));
     let status = status.unwrap_or_default();
     Reply::json(&QueueDescription {
+        alert_after_ms: spec.alert_after_ms,
+        backoff_ms: spec.retry.backoff_ms,
         blocked: status.blocked,
         blocked_keys: BlockedKey::all(status.blocked_keys, may_read),
+        compacted: status.compacted,
         dead_letter_error: status.dead_letter_error,
         dead_letter_topic: ApiTopicName(spec.dead_letter_topic.clone()),
         dead_letters: status.dead_letters,
@@ -206,7 +308,8 @@ pub(super) async fn describe_queue(
         isolation_level: ApiIsolationLevel(spec.isolation_level),
         kafka_error: status.kafka_error,
         lost: status.lost,
-        max_deliveries: spec.max_deliveries,
+        max_backoff_ms: spec.retry.max_backoff_ms,
+        max_deliveries: ApiMaxDeliveries(spec.retry.max_deliveries),
         node,
         oldest_in_flight: status.oldest.map(|oldest| OldestInFlightMessage {
             delivery_count: oldest.delivery_count.into(),
@@ -215,12 +318,21 @@ pub(super) async fn describe_queue(
             partition: ApiPartition(oldest.partition),
             topic: ApiTopicName(oldest.topic),
         }),
+        oldest_waiting_ms: status.oldest_waiting_ms,
         order: ApiQueueOrder(spec.order),
+        paused: spec.is_paused,
         push,
         queue: ApiQueueName(name.clone()),
+        read_ahead_limited: status.is_read_ahead_limited,
         redelivered: status.redelivered,
+        retry_window_ms: retry_window_ms(spec),
+        retrying: status.retrying,
         stalled_ms: status.stalled_ms,
         start: ApiQueueStart(spec.start),
+        stuck: StuckMessage::all(status.stuck, may_read),
+        stuck_count: status.stuck_count,
+        tenant_header: spec.tenant_header.clone(),
+        tenants: TenantBacklog::all(status.tenants, may_read),
         topics: spec.topics.clone(),
         unwritten_dead_letters: status.unwritten_dead_letters,
         waiting: status.waiting,

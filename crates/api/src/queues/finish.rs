@@ -1,6 +1,7 @@
 //! Serves the requests that finish messages: acknowledge, release, reject and extend.
 
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use sluice_cluster::operations as commands;
 use sluice_queues::{Action, MAX_DELAY, MAX_HOLD, Outcome, Receipt};
@@ -54,7 +55,10 @@ impl From<ReceiptsRequest> for Action {
 }
 
 operation! {
-    /// Gives messages back, so that another client gets them, at once or after `delay_ms`.
+    /// Gives messages back, so that they are delivered again.
+    ///
+    /// Without `delay_ms`, they have failed: this uses one of their `max_deliveries`, and they wait for
+    /// the queue's backoff. With `delay_ms`, even 0, they wait for that time, and no delivery is used.
     RELEASE: POST "/api/queues/{queue}/release" => serve_here(finish::<ReleaseRequest>),
     effect: WriteOnce,
     audit: Release,
@@ -70,14 +74,14 @@ operation! {
 /// The messages to give back.
 #[derive(Deserr, ToSchema)]
 #[deserr(error = FieldErrors)]
-#[schema(example = json!({"receipts": ["msg_x9_kP2vQ7w0AAAACAAAAAAAAEmfgxlAj"], "delay_ms": 5000}))]
+#[schema(example = json!({"receipts": ["msg_x9_kP2vQ7w0AAAACAAAAAAAAEmfgxlAj"], "reason": "the mail server is down"}))]
 pub(super) struct ReleaseRequest {
     /// The receipts, at most {max}.
     #[allow(dead_code, reason = "see `Receipts`")]
     receipts: Receipts<1>,
-    /// How long nobody gets the messages, in milliseconds: {min} to {max} (a year), by default {default}.
-    #[schema(default = 0)]
-    delay_ms: Delay,
+    /// How long nobody gets the messages, in milliseconds: {min} to {max} (a year). Leave it out to
+    /// report a failure.
+    delay_ms: Option<Delay>,
     /// Why the messages are given back: {min} to {max} characters. If one becomes a dead letter, that has the last
     /// reason in the header `sluice-detail`.
     reason: Option<Reason>,
@@ -85,9 +89,16 @@ pub(super) struct ReleaseRequest {
 
 impl From<ReleaseRequest> for Action {
     fn from(body: ReleaseRequest) -> Self {
-        Self::Release {
-            delay: body.delay_ms.millis(),
-            reason: body.reason.map(|reason| reason.0.into()),
+        let reason = body.reason.map(|reason| reason.0.into());
+        match body.delay_ms {
+            Some(delay) => Self::Postpone {
+                delay: delay.millis(),
+                reason,
+            },
+            None => Self::Fail {
+                min_delay: Duration::ZERO,
+                reason,
+            },
         }
     }
 }
@@ -174,10 +185,12 @@ struct ReceiptResultsResponse {
 choice! {
     /// Gives the result of the request for one message. `confirmed`: the request had its effect, and
     /// Kafka has confirmed it; `expired`: you no longer have the message, and another client gets it
-    /// unless it is done; `not_confirmed`: it is not known whether the request had its effect. Send it
-    /// again, because the message may come again.
+    /// unless it is done; `finished`: the message has ended, but it is not known whether by this request.
+    /// Do not send it again; `not_confirmed`: it is not known whether the request had its effect. Send
+    /// it again, because the message may come again.
     pub(super) ApiReceiptResult(Outcome) as "ReceiptResult" {
-        Confirmed = "confirmed", Expired = "expired", NotConfirmed = "not_confirmed",
+        Confirmed = "confirmed", Expired = "expired", Finished = "finished",
+        NotConfirmed = "not_confirmed",
     }
 }
 

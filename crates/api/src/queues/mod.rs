@@ -6,10 +6,12 @@
 //! cancel.rs            cancels one that no worker has
 //! configuration.rs     creates, changes and deletes a queue
 //! description.rs       describes it
+//! pause.rs             pauses and resumes it
+//! retry.rs             retries its failed messages now
 //! purge.rs             empties it
 //! dead_letters.rs      lists its dead letters, redrives them, or discards one
 //! workers.rs           notes who works on it, and lists them
-//! push.rs              configures, describes and pauses its push
+//! push.rs              configures and describes its push
 //! list.rs              lists all queues
 //! ```
 
@@ -19,9 +21,11 @@ mod dead_letters;
 pub(crate) mod description;
 mod finish;
 mod list;
+mod pause;
 mod purge;
 pub(crate) mod push;
 mod receive;
+mod retry;
 #[cfg(test)]
 mod tests;
 mod workers;
@@ -53,11 +57,12 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
         &cancel::CANCEL,
         &configuration::CONFIGURE,
         &description::DESCRIBE,
+        &retry::RETRY,
         &purge::PURGE,
         &dead_letters::REDRIVE,
         &dead_letters::DISCARD,
-        &push::PAUSE,
-        &push::RESUME,
+        &pause::PAUSE,
+        &pause::RESUME,
         &configuration::DELETE,
     ],
 };
@@ -68,6 +73,7 @@ pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
         &queue_route::<commands::Cancel>(),
         &queue_route::<commands::Start>(),
         &queue_route::<commands::Describe>(),
+        &queue_route::<commands::RetryNow>(),
         &queue_route::<commands::Purge>(),
         &queue_route::<commands::Redrive>(),
         &queue_route::<commands::TakeDeadLetter>(),
@@ -86,13 +92,14 @@ pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
     routes: &[
         &description::DESCRIBE,
         &configuration::CONFIGURE,
+        &retry::RETRY,
         &purge::PURGE,
         &workers::LIST,
         &dead_letters::LIST,
         &dead_letters::REDRIVE,
         &dead_letters::DISCARD,
-        &push::PAUSE,
-        &push::RESUME,
+        &pause::PAUSE,
+        &pause::RESUME,
     ],
     ..API
 };

@@ -1,4 +1,4 @@
-//! Configures, describes, pauses and resumes the push of a queue.
+//! Configures and describes the push of a queue.
 
 use std::num::NonZeroU32;
 
@@ -6,9 +6,8 @@ use sluice_config::UrlPrefix;
 use sluice_formats::needs_schema;
 use sluice_http::error::FieldError;
 use sluice_push::{PushQuery, PushState, PushStatuses, check_target};
-use sluice_types::{PushSpec, SecretName};
+use sluice_types::{PushSpec, QueueSpec, SecretName};
 
-use super::{ApiQueueName, ManagedQueue};
 use crate::prelude::*;
 
 /// The settings with which the nodes send each message to a URL, as a CloudEvent in binary mode. A
@@ -33,14 +32,6 @@ pub(super) struct PushConfiguration {
     /// How long a request can take, in milliseconds: {min} to {max}, by default {default}.
     #[schema(default = 30_000)]
     timeout_ms: Integer<100, 900_000>,
-    /// The delay after the first failure of a message, in milliseconds: {min} to {max}, by default
-    /// {default}. It doubles with each failure, and jitter shortens it by up to half. If several
-    /// messages fail within this time, their first retry can be immediate.
-    #[schema(default = 1_000)]
-    backoff_ms: Integer<1, 43_200_000>,
-    /// The longest of these delays: {min} to {max}, by default {default}, but at least `backoff_ms`.
-    #[schema(default = 300_000)]
-    max_backoff_ms: Integer<1, 43_200_000>,
     /// How the key is sent, by default `{default}`.
     #[schema(default = "string")]
     key_format: ApiFormat,
@@ -54,8 +45,6 @@ pub(super) struct PushConfiguration {
     /// `{default}`.
     #[schema(default = false)]
     protobuf_defaults: bool,
-    /// Whether push is paused. By default, it stays as it is.
-    paused: Option<bool>,
 }
 
 #[derive(Deserr)]
@@ -153,12 +142,9 @@ impl ApiPush {
             concurrency: push.concurrency.non_zero(),
             rate: push.rate_per_second.map(|rate| rate.0),
             timeout_ms: push.timeout_ms.count(),
-            backoff_ms: push.backoff_ms.count(),
-            max_backoff_ms: push.max_backoff_ms.count().max(push.backoff_ms.count()),
             key_format: push.key_format.0,
             value_format: push.value_format.map(|format| format.0),
             protobuf: push.protobuf_names.with_defaults(push.protobuf_defaults),
-            is_paused: push.paused.unwrap_or(false),
             principal: None,
             headers: push.headers.map(|names| names.0),
         }))
@@ -167,12 +153,7 @@ impl ApiPush {
 
 /// Checks a push against the configuration of this node, and adds who has sent it. Call it after
 /// the rights are checked, because its errors list URLs and the names of secrets.
-pub(super) async fn complete(
-    request: &RequestContext,
-    queue: &GroupId,
-    push: &mut PushSpec,
-    keeps_pause: bool,
-) -> Result<(), Problem> {
+pub(super) async fn complete(request: &RequestContext, push: &mut PushSpec) -> Result<(), Problem> {
     let (state, caller) = (request.state(), request.caller());
     push.principal = caller.principal().cloned();
     let checked = check_target(&state.config.push, state.access.rules().as_deref(), push).await;
@@ -181,11 +162,6 @@ pub(super) async fn complete(
         needs_schema(push.key_format) || push.value_format.is_some_and(needs_schema);
     if needs_schemas && !state.kafka.has_schema_registry() {
         return Err(schema_registry_not_configured());
-    }
-    if keeps_pause {
-        let current = state.queues.lookup_latest(queue).await?;
-        push.is_paused =
-            current.is_some_and(|it| it.spec.push.as_ref().is_some_and(|it| it.is_paused));
     }
     Ok(())
 }
@@ -212,14 +188,11 @@ pub(crate) struct PushDescription {
     #[schema(required)]
     rate_per_second: Option<f64>,
     timeout_ms: u32,
-    backoff_ms: u32,
-    max_backoff_ms: u32,
     key_format: ApiFormat,
     #[schema(required)]
     value_format: Option<ApiFormat>,
     protobuf_names: ApiProtobufNames,
     protobuf_defaults: bool,
-    paused: bool,
     /// The principal with whose rights the messages are read; `null` without access control.
     #[schema(required)]
     principal: Option<String>,
@@ -264,13 +237,14 @@ struct PushFailure {
 }
 
 impl PushDescription {
-    /// `nodes` are the responses to [`ask_pushers`].
+    /// `nodes` are the responses to [`ask_pushers`]. Returns `None` if the queue has no push.
     pub(crate) fn new(
         queue: &GroupId,
-        push: &PushSpec,
+        spec: &QueueSpec,
         nodes: &[(NodeName, Option<PushStatuses>)],
         may_read: bool,
-    ) -> Self {
+    ) -> Option<Self> {
+        let push = spec.push.as_ref()?;
         let found = nodes
             .iter()
             .filter_map(|(node, all)| Some((node, all.as_ref()?.get(queue)?)));
@@ -279,33 +253,30 @@ impl PushDescription {
             found.max_by_key(|(_, status)| (status.state != PushState::Starting, status.in_flight));
         let (node, status) = found.unzip();
         let status = status.cloned().unwrap_or_default();
-        Self {
+        Some(Self {
             url: push.url.clone(),
             secret: push.secret.clone(),
             headers: push.headers.clone(),
             concurrency: push.concurrency.get(),
             rate_per_second: push.rate.map(|it| f64::from(it.get()) / 1_000.0),
             timeout_ms: push.timeout_ms,
-            backoff_ms: push.backoff_ms,
-            max_backoff_ms: push.max_backoff_ms,
             key_format: ApiFormat(push.key_format),
             value_format: push.value_format.map(ApiFormat),
             protobuf_names: ApiProtobufNames(push.protobuf.names),
             protobuf_defaults: push.protobuf.defaults,
-            paused: push.is_paused,
             principal: push.principal.as_ref().map(|it| it.name.to_string()),
-            state: ApiPushState(if push.is_paused {
+            state: ApiPushState(if spec.is_paused {
                 PushState::Paused
             } else {
                 status.state
             }),
-            error: status.error.filter(|_| !push.is_paused),
+            error: status.error.filter(|_| !spec.is_paused),
             node: node.cloned(),
             open_requests: status.in_flight,
-            limit: status.slowed.map(|(concurrency, rate, reason)| PushLimit {
-                concurrency,
-                rate_per_second: (rate * 100.0).round() / 100.0,
-                reason,
+            limit: status.slowed.map(|it| PushLimit {
+                concurrency: it.concurrency,
+                rate_per_second: (it.rate_per_second * 100.0).round() / 100.0,
+                reason: it.reason,
             }),
             last_failure: status.last_failure.map(|it| PushFailure {
                 topic: ApiTopicName(it.at.topic),
@@ -314,7 +285,7 @@ impl PushDescription {
                 error: it.error,
                 response: may_read.then_some(it.response),
             }),
-        }
+        })
     }
 }
 
@@ -330,56 +301,4 @@ pub(crate) async fn ask_pushers(
 ) -> Vec<(NodeName, Option<PushStatuses>)> {
     let (nodes, query) = (request.state().queues.nodes(), PushQuery(queue.cloned()));
     request.ask_nodes(&nodes, &query, node_pushers, step).await
-}
-
-const PAUSE_ERRORS: &[Code] = &[
-    Code::QueueNotFound,
-    Code::NoQuorum,
-    Code::UpgradeInProgress,
-    Code::OutcomeUnknown,
-];
-
-operation! {
-    /// Pauses the push of the queue.
-    ///
-    /// New requests stop within about a second. Those in progress are completed.
-    PAUSE: POST "/api/queues/{queue}/pause" => serve_here(set_paused::<true>),
-    effect: Write,
-    audit: ConfigureQueue,
-    response_type: Other,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, PAUSE_ERRORS],
-    openapi: {
-        operation_id = "pausePush",
-        params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
-        responses((status = 204, description = "Push is paused")),
-    }
-}
-
-operation! {
-    /// Resumes the push of the queue.
-    RESUME: POST "/api/queues/{queue}/resume" => serve_here(set_paused::<false>),
-    effect: Write,
-    audit: ConfigureQueue,
-    response_type: Other,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, PAUSE_ERRORS],
-    openapi: {
-        operation_id = "resumePush",
-        params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
-        responses((status = 204, description = "Push is not paused")),
-    }
-}
-
-async fn set_paused<const IS_PAUSED: bool>(
-    request: &RequestContext,
-    ManagedQueue(queue): ManagedQueue,
-) -> Result<Reply, Problem> {
-    let (queues, deadline) = (&request.state().queues, request.times().work_deadline);
-    let changing = queues.set_paused(&queue.name, IS_PAUSED, request.caller(), deadline);
-    match changing.await? {
-        true => Ok(Reply::no_content()),
-        false => Err(invalid_field(
-            "queue",
-            "must be a queue with push: to pause other queues, stop their workers",
-        )),
-    }
 }

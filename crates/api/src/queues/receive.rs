@@ -35,7 +35,7 @@ operation! {
     /// it with the default configuration, which needs the same rights as `PUT`.
     ///
     /// Each message goes to one client, which has it for `visibility_ms`. If it is not acknowledged by
-    /// then, another client gets it.
+    /// then, that is a failure, and it is delivered again after the queue's backoff.
     RECEIVE: POST "/api/queues/{queue}/receive" => serve_at_owner(receive),
     effect: Poll,
     audit: Receive,
@@ -57,10 +57,13 @@ operation! {
 #[schema(example = json!({"topics": ["orders"], "max_records": 10, "value_format": "json"}))]
 struct ReceiveRequest {
     /// The topics of the queue: {min} to {max}, all different. Required only if the queue does not exist yet. If an
-    /// existing queue has others, the response is 409 `queue_exists`.
+    /// existing queue lacks one of them, the response is 409 `queue_exists`.
     topics: Option<Topics>,
     /// The order of the queue: as for `topics`, it is set if the queue is created, and otherwise checked.
     order: Option<ApiQueueOrder>,
+    /// Your name, such as host and process: 1 to 100 characters. Stuck messages show it. By default,
+    /// they show your address.
+    worker: Option<Text<100>>,
     /// The most messages in the response: {min} to {max}, by default {default}.
     #[schema(default = 1)]
     max_records: Integer<1, 1_000>,
@@ -111,8 +114,8 @@ struct ReceiveResponse {
 struct QueueMessage {
     /// Send it to finish the message.
     receipt: ApiReceipt,
-    /// How often workers have received the message, this time included. A delivery just before
-    /// its node is killed may not count, so 1 does not prove a first delivery.
+    /// How many deliveries the message has used, this one included. A release with `delay_ms` uses
+    /// none, and a delivery just before its node is killed may not count, so 1 does not prove a first delivery.
     #[schema(minimum = 1)]
     delivery_count: i32,
     #[serde(flatten)]
@@ -167,7 +170,7 @@ pub(super) fn parse(
         wait: body.timeout_ms.millis(),
         receive: Receive {
             max_messages: body.max_records.count() as usize,
-            takes_retries: true,
+            worker: body.worker.map(|name| name.0.into()),
             visibility: body.visibility_ms.millis(),
         },
         ack: body.ack.map(|_| receipts),
@@ -324,9 +327,12 @@ async fn receive(
         Some(outcomes)
     };
     let waiting = async {
+        let mut receive = parameters.receive.clone();
+        let address = || request.client_address().map(|it| it.to_string().into());
+        receive.worker = receive.worker.or_else(address);
         let wait_until = request.times().wait_deadline.instant();
         tokio::select! {
-            received = state.queues.receive((name, queue), request.caller(), parameters.receive, wait_until) => received,
+            received = state.queues.receive((name, queue), request.caller(), receive, wait_until) => received,
             () = state.ownership.wait_until_stopped() => Err(sluice_queues::Error::Closed.into()),
         }
     };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use sluice_cluster::queues::{DEFAULT_DELIVERIES, QueueTemplate, Receive};
+use sluice_cluster::queues::{QueueTemplate, Receive};
 use sluice_formats::{HeadersFormat, MessageFormat};
 use sluice_http::error::Problem;
 use sluice_http::input::test_inputs::{any_json, assert_parsed_or_refused, error_fields};
@@ -43,7 +43,7 @@ fn a_receive_request_needs_no_field() {
         wait: Duration::from_secs(30),
         receive: Receive {
             max_messages: 1,
-            takes_retries: true,
+            worker: None,
             visibility: Duration::from_secs(60),
         },
         ack: None,
@@ -78,8 +78,12 @@ fn receipts_are_parsed_with_the_parameters_of_their_action() {
             .unwrap();
     let text = receipt.to_text(&jobs());
     let seconds = Duration::from_secs;
-    let release = |delay| Action::Release {
+    let later = |delay| Action::Postpone {
         delay,
+        reason: None,
+    };
+    let failure = Action::Fail {
+        min_delay: Duration::ZERO,
         reason: None,
     };
     for (parse, parameter, expected) in [
@@ -88,11 +92,16 @@ fn receipts_are_parsed_with_the_parameters_of_their_action() {
             None,
             Action::Acknowledge,
         ),
-        (finish::<ReleaseRequest>, None, release(Duration::ZERO)),
+        (finish::<ReleaseRequest>, None, failure),
+        (
+            finish::<ReleaseRequest>,
+            Some(("delay_ms", 0)),
+            later(Duration::ZERO),
+        ),
         (
             finish::<ReleaseRequest>,
             Some(("delay_ms", 5_000)),
-            release(seconds(5)),
+            later(seconds(5)),
         ),
         (finish::<RejectRequest>, None, Action::Reject(None)),
         (finish::<ExtendRequest>, None, Action::Extend(seconds(60))),
@@ -118,10 +127,37 @@ fn receipts_are_parsed_with_the_parameters_of_their_action() {
 }
 
 #[test]
+fn by_default_a_queue_retries_for_about_a_day() {
+    let spec = configuration(json!({"topics": ["a"]})).unwrap();
+    let of_receive = QueueSpec::new(spec.topics.clone(), spec.dead_letter_topic.clone());
+    assert_eq!(spec, of_receive);
+    assert_eq!(spec.retry.window().unwrap().as_secs() / 3_600, 24);
+}
+
+#[test]
+fn the_settings_for_retries_are_checked() {
+    let with = |name: &str, value: Value| configuration(json!({"topics": ["a"], name: value}));
+    let unlimited = with("max_deliveries", json!("unlimited")).unwrap();
+    assert_eq!(unlimited.retry.window(), None);
+    let slow = with("backoff_ms", json!(600_000)).unwrap();
+    assert_eq!(slow.retry.max_backoff_ms, 600_000);
+    for (name, value) in [
+        ("max_deliveries", json!(0)),
+        ("max_deliveries", json!(10_001)),
+        ("max_deliveries", json!("forever")),
+        ("backoff_ms", json!(0)),
+        ("max_backoff_ms", json!(0)),
+        ("max_backoff_ms", json!(999)),
+        ("alert_after_ms", json!(999)),
+    ] {
+        assert_eq!(error_fields(with(name, value)), [name]);
+    }
+}
+
+#[test]
 fn dead_letters_are_not_written_to_a_topic_of_their_queue() {
     let spec = configuration(json!({"topics": ["a", "b"]})).unwrap();
     assert_eq!(spec.dead_letter_topic.as_str(), "jobs.dead-letters");
-    assert_eq!(spec.max_deliveries, DEFAULT_DELIVERIES);
     for body in [
         json!({"topics": ["a"], "dead_letter_topic": "a"}),
         json!({"topics": ["a", "jobs.dead-letters"]}),

@@ -84,9 +84,11 @@ pub(super) fn note_finished(
     let count = count.count();
     note(request, queue, |worker| match action {
         Action::Acknowledge => worker.messages.acknowledged += count,
-        Action::Release { .. } => worker.messages.released += count,
+        Action::Fail { .. } | Action::Unavailable { .. } | Action::Postpone { .. } => {
+            worker.messages.released += count
+        }
         Action::Reject(_) => worker.messages.rejected += count,
-        Action::Extend(_) | Action::Postpone { .. } => {}
+        Action::Extend(_) => {}
     });
 }
 

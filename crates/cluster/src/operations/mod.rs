@@ -28,8 +28,8 @@ pub use peers::{
 };
 pub use poll::{Poll, PollAck, PollOptions, PollSummary, Polled};
 pub use queue::{
-    AtOwner, Cancel, Describe, Finish, ListDeadLetters, Purge, QueueCommand, Redrive, Start,
-    TakeDeadLetter,
+    AtOwner, Cancel, Describe, Finish, ListDeadLetters, Purge, QueueCommand, Redrive, RetryNow,
+    Start, TakeDeadLetter,
 };
 pub use routing::{Applied, Effect, RoutedOperation, route};
 pub use seek::OperatorSeek;

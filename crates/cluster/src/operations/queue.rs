@@ -61,7 +61,7 @@ impl QueueCommand for Finish {
 
     type Output = Vec<Outcome>;
 
-    /// Every owner confirms a repeated acknowledgement.
+    /// An acknowledgement can be repeated: if it had its effect, the outcome is final.
     fn effect(&self) -> Effect {
         match self.1 {
             Action::Acknowledge => Effect::Write,
@@ -141,6 +141,20 @@ impl QueueCommand for Purge {
 
     async fn run(&self, queue: &Queue, _: Deadline) -> Result<(), QueueError> {
         queue.purge().await
+    }
+}
+
+/// The command to make all retrying messages due now. It returns their number.
+#[derive(Serialize, Deserialize)]
+pub struct RetryNow;
+
+impl QueueCommand for RetryNow {
+    const PATH: &'static str = "/calls/queue/retry";
+
+    type Output = u64;
+
+    async fn run(&self, queue: &Queue, _: Deadline) -> Result<u64, QueueError> {
+        queue.retry_now().await
     }
 }
 

@@ -60,12 +60,12 @@ pub struct KnownQueue {
 }
 
 /// A request for messages.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Receive {
     /// At least 1.
     pub max_messages: usize,
-    /// Whether it also takes messages that have failed before.
-    pub takes_retries: bool,
+    /// The name under which stuck messages show their worker.
+    pub worker: Option<Arc<str>>,
     /// How long the caller has the messages for itself.
     pub visibility: Duration,
 }
@@ -298,7 +298,7 @@ impl ClusterQueues {
         };
         let received = queue.receive(sluice_queues::Receive {
             max_messages: receive.max_messages,
-            takes_retries: receive.takes_retries,
+            worker: receive.worker,
             response_limit: Arc::new(FreeResponseBytes(budgets.clone())),
             wait_until,
             visibility: receive.visibility,

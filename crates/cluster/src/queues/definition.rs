@@ -1,7 +1,6 @@
 //! Creates, changes and deletes queues: in the registry, and their topics in Kafka.
 
 use std::collections::{BTreeSet, HashMap};
-use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use sluice_kafka::Error as KafkaError;
 use sluice_queues::KafkaStorage;
 use sluice_raft::{Command, CommandOutcome, QueueEntry, QueueRevision, QueueStatus};
 use sluice_runtime::Deadline;
-use sluice_types::{GroupId, IsolationLevel, QueueOrder, QueueSpec, QueueStart, TopicName};
+use sluice_types::{GroupId, QueueOrder, QueueSpec, TopicName};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout_at};
 use tracing::Instrument;
@@ -39,13 +38,10 @@ pub fn parse_queue_name(text: &str) -> Result<GroupId, String> {
 /// What a worker expects of its queue. With `topics`, it creates one that does not exist.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QueueTemplate {
+    /// An existing queue can have more.
     pub topics: Option<BTreeSet<TopicName>>,
     pub order: Option<QueueOrder>,
 }
-
-/// The default number of deliveries after which a message becomes a dead letter if its client
-/// fails.
-pub const DEFAULT_DELIVERIES: NonZeroU16 = NonZeroU16::new(5).expect("not zero");
 
 /// Returns `QUEUE.dead-letters`.
 ///
@@ -86,7 +82,10 @@ impl ClusterQueues {
         deadline: Deadline,
     ) -> Result<(), Error> {
         let fits = |KnownQueue { spec, .. }: &KnownQueue| {
-            template.topics.as_ref().is_none_or(|it| *it == spec.topics)
+            template
+                .topics
+                .as_ref()
+                .is_none_or(|it| it.is_subset(&spec.topics))
                 && template.order.is_none_or(|it| it == spec.order)
         };
         // A queue that this node knows works without a majority.
@@ -99,14 +98,10 @@ impl ClusterQueues {
                     .await?;
                 return fits(&known).then_some(()).ok_or(Error::Differs(known.spec));
             }
+            let topics = template.topics.clone().ok_or(Error::NotFound)?;
             let spec = Arc::new(QueueSpec {
-                topics: template.topics.clone().ok_or(Error::NotFound)?,
                 order: template.order.unwrap_or(QueueOrder::None),
-                start: QueueStart::Earliest,
-                isolation_level: IsolationLevel::ReadCommitted,
-                max_deliveries: DEFAULT_DELIVERIES,
-                dead_letter_topic: default_dead_letter_topic(name)?,
-                push: None,
+                ..QueueSpec::new(topics, default_dead_letter_topic(name)?)
             });
             self.authorize_configuration(name, &spec, caller, deadline)
                 .await?;
@@ -118,7 +113,7 @@ impl ClusterQueues {
     }
 
     /// Creates a queue, or changes its configuration. In any case, it creates those of the queue's own
-    /// topics that are missing.
+    /// topics that are missing. A paused queue stays paused.
     ///
     /// # Errors
     /// [`Error::OtherOrder`], [`Error::AccessDenied`], [`Error::TooManyQueues`], [`Error::NoQuorum`],
@@ -134,6 +129,7 @@ impl ClusterQueues {
         self.authorize_configuration(name, spec, caller, deadline)
             .await?;
         loop {
+            let mut spec = Arc::clone(spec);
             let entry = self.0.registry.queue(name);
             if let QueueStatus::Active(current) = &entry.status {
                 self.authorize(name, current, QueueAccess::Manage, caller, deadline)
@@ -141,12 +137,10 @@ impl ClusterQueues {
                 if current.order != spec.order {
                     return Err(Error::OtherOrder(current.order));
                 }
+                Arc::make_mut(&mut spec).is_paused = current.is_paused;
             }
-            if let Some(revision) = self.try_put(name, entry, spec, caller, deadline).await? {
-                return Ok(KnownQueue {
-                    revision,
-                    spec: Arc::clone(spec),
-                });
+            if let Some(revision) = self.try_put(name, entry, &spec, caller, deadline).await? {
+                return Ok(KnownQueue { revision, spec });
             }
         }
     }
@@ -218,7 +212,7 @@ impl ClusterQueues {
         }
     }
 
-    /// Pauses or resumes the push of a queue. Returns false if it has none.
+    /// Pauses or resumes a queue.
     ///
     /// # Errors
     /// Those of [`find`](Self::find), and [`Error::OutcomeUnknown`].
@@ -228,14 +222,11 @@ impl ClusterQueues {
         is_paused: bool,
         caller: &Caller,
         deadline: Deadline,
-    ) -> Result<bool, Error> {
+    ) -> Result<(), Error> {
         loop {
             let finding = self.find(name, QueueAccess::Manage, caller, deadline);
             let KnownQueue { revision, mut spec } = finding.await?;
-            let Some(push) = &mut Arc::make_mut(&mut spec).push else {
-                return Ok(false);
-            };
-            push.is_paused = is_paused;
+            Arc::make_mut(&mut spec).is_paused = is_paused;
             let command = Command::PutQueue {
                 name: name.clone(),
                 revision,
@@ -244,7 +235,7 @@ impl ClusterQueues {
             };
             // Otherwise another change came first.
             if let CommandOutcome::QueueChanged(_) = self.0.registry.propose(command).await? {
-                return Ok(true);
+                return Ok(());
             }
         }
     }

@@ -24,7 +24,8 @@ pub enum QueueAccess {
     Work,
     /// It reads the configuration and the numbers, but no messages.
     View,
-    /// It creates, changes, purges or deletes the queue, or redrives or discards its dead letters.
+    /// It creates, changes, pauses, purges or deletes the queue, retries its failed messages, or
+    /// redrives or discards its dead letters.
     Manage,
 }
 

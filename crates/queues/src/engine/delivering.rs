@@ -21,7 +21,6 @@ pub(crate) struct Wanted {
     pub messages: usize,
     /// The first message can exceed it.
     pub bytes: u64,
-    pub takes_retries: bool,
     pub visibility_ms: u32,
 }
 
@@ -39,7 +38,7 @@ impl Engine {
     pub(crate) fn lease(&mut self, wanted: Wanted) -> Vec<Message> {
         let (mut messages, mut bytes, mut round) = (Vec::new(), 0, Vec::new());
         while messages.len() < wanted.messages {
-            let ready = &self.indexes.ready[..CLASSES - usize::from(!wanted.takes_retries)];
+            let ready = &self.indexes.ready[..CLASSES];
             if round.is_empty() {
                 round.extend(ready.iter().filter_map(|it| it.loaded.first().copied()));
                 // In a fixed order, a round-robin balancer would send all retries to one replica.
@@ -72,7 +71,7 @@ impl Engine {
                 record,
                 receipt: Receipt { id, token },
                 delivery_count: entry.deliveries.saturating_add(1),
-                postponements: entry.postponements,
+                failures: entry.postponements,
             });
             self.put(id, Some(entry));
         }
@@ -140,7 +139,7 @@ impl Engine {
             Stage::Ready | Stage::Retry | Stage::Overdue if is_ack && was_own => {}
             _ => return self.repeat(receipt, action),
         }
-        let is_last = entry.deliveries >= self.spec.max_deliveries.get();
+        let is_last = self.spec.retry.max_deliveries.is_reached(entry.deliveries);
         match action {
             Action::Acknowledge => self.remove(id),
             Action::Extend(time) => {
@@ -149,25 +148,26 @@ impl Engine {
                 self.put(id, Some(entry));
                 return Outcome::Confirmed;
             }
-            Action::Reject(reason) | Action::Release { reason, .. } => {
+            Action::Reject(reason)
+            | Action::Fail { reason, .. }
+            | Action::Unavailable { reason, .. }
+            | Action::Postpone { reason, .. } => {
                 let cut =
                     |it: &str| String::from_iter(it.chars().take(Action::MAX_REASON_LENGTH)).into();
                 entry.detail = reason.as_deref().map(cut).or(entry.detail);
+                if matches!(action, Action::Unavailable { .. } | Action::Postpone { .. }) {
+                    entry.deliveries -= 1;
+                }
                 match action {
-                    Action::Release { delay, .. } if !is_last => {
-                        self.retry(id, entry, millis(*delay))
+                    Action::Fail { .. } if is_last => self.bury(id, entry, Stage::Exhausted),
+                    Action::Fail { min_delay, .. } | Action::Unavailable { min_delay, .. } => {
+                        entry.postponements = entry.postponements.saturating_add(1);
+                        let backoff = self.spec.retry.backoff(entry.postponements);
+                        self.retry(id, entry, millis(backoff.max(*min_delay)));
                     }
-                    Action::Release { .. } => self.bury(id, entry, Stage::Exhausted),
+                    Action::Postpone { delay, .. } => self.retry(id, entry, millis(*delay)),
                     _ => self.bury(id, entry, Stage::Rejected),
                 }
-            }
-            Action::Postpone {
-                delay,
-                postponements,
-            } => {
-                entry.deliveries -= 1;
-                entry.postponements = *postponements;
-                self.retry(id, entry, millis(*delay));
             }
         }
         self.remember(receipt, action);
@@ -214,6 +214,20 @@ impl Engine {
         );
     }
 
+    pub(crate) fn retry_now(&mut self) -> u64 {
+        let retrying = self
+            .state
+            .entries
+            .iter()
+            .filter(|it| it.1.stage == Stage::Retry);
+        let retrying = Vec::from_iter(retrying.map(|(id, entry)| (*id, entry.clone())));
+        let count = retrying.len() as u64;
+        for (id, entry) in retrying {
+            self.retry(id, entry, 0);
+        }
+        count
+    }
+
     fn bury(&mut self, id: Id, entry: Entry, stage: Stage) {
         self.put(
             id,
@@ -245,7 +259,7 @@ impl Engine {
             let entry = self.state.entries[&id].clone();
             timed_out += u64::from(entry.stage == Stage::InFlight);
             match entry.stage {
-                Stage::InFlight if entry.deliveries >= self.spec.max_deliveries.get() => {
+                Stage::InFlight if self.spec.retry.max_deliveries.is_reached(entry.deliveries) => {
                     let (stage, due) = (Stage::Overdue, self.after(GRACE_MS));
                     self.put(
                         id,

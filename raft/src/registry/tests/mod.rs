@@ -17,9 +17,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 use sluice_types::{
     AssignmentMode, AssignmentStrategy, Claim, ConsumerId, CreationStamp, Epoch, Format, Handover,
-    IsolationLevel, KnownTopics, NodeId, Offset, OffsetReset, OverrideSource, Partition,
-    PartitionMap, Partitions, Principal, QueueSpec, QueueStart, Right, SeekSeq, SessionSpec,
-    StartOverride, Timestamp, TopicId, TopicPartition,
+    IsolationLevel, KnownTopics, MaxDeliveries, NodeId, Offset, OffsetReset, OverrideSource,
+    Partition, PartitionMap, Partitions, Principal, QueueSpec, QueueStart, RetryPolicy, Right,
+    SeekSeq, SessionSpec, StartOverride, Timestamp, TopicId, TopicPartition,
 };
 
 use super::*;
@@ -277,7 +277,14 @@ pub(crate) fn queue_spec(max_deliveries: u16) -> QueueSpec {
         order: sluice_types::QueueOrder::Key,
         start: QueueStart::Earliest,
         isolation_level: IsolationLevel::ReadCommitted,
-        max_deliveries: max_deliveries.try_into().unwrap(),
+        retry: RetryPolicy {
+            max_deliveries: MaxDeliveries::Limited(max_deliveries.try_into().unwrap()),
+            backoff_ms: 1,
+            max_backoff_ms: 2,
+        },
+        alert_after_ms: 3,
+        tenant_header: Some("t".to_owned()),
+        is_paused: true,
         dead_letter_topic: "letters".parse().unwrap(),
         push: None,
     }

@@ -322,12 +322,9 @@ fn a_queue_with_push_is_written_as_it_was_recorded() {
         concurrency: 1.try_into().unwrap(),
         rate: 2.try_into().ok(),
         timeout_ms: 3,
-        backoff_ms: 4,
-        max_backoff_ms: 5,
         key_format: sluice_types::Format::Binary,
         value_format: Some(sluice_types::Format::Avro),
         protobuf: sluice_types::ProtobufJson::default(),
-        is_paused: true,
         principal: Some(sluice_types::Principal {
             name: "shop".parse().unwrap(),
             roles: Vec::new(),

@@ -93,7 +93,7 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters(
     for queue in [&worker, &scaler] {
         assert_eq!(missing(queue.configure(json!({})).await), json!([manage]));
         assert_eq!(missing(queue.delete().await), json!([manage]));
-        for action in ["purge", "redrive", "discard"] {
+        for action in ["retry", "pause", "purge", "redrive", "discard"] {
             assert_eq!(
                 missing(queue.post(action, json!({})).await),
                 json!([manage])
@@ -102,6 +102,7 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters(
     }
     let letter = json!({"partition": 0, "offset": 0});
     owner.post("discard", letter).await.expect(200);
+    owner.post("retry", json!({})).await.expect(200);
     owner.post("purge", json!({})).await.expect(204);
     assert_eq!(
         missing(worker.describe().await),
@@ -130,6 +131,7 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters(
             let has = |name: &str, value: Value| lines.iter().any(|line| line[name] == value);
             (names_it("receive")
                 && names_it("configure_queue")
+                && has("action", json!("retry_queue"))
                 && has("action", json!("purge_queue"))
                 && has("dead_letter", json!([0, 0])))
             .then_some(())

@@ -23,7 +23,7 @@ function PushLimit({ push }) {
 
 function Push({ name, push }) {
   const failure = push.last_failure;
-  const [label, action, effect] = push.paused
+  const [label, action, effect] = push.state === 'paused'
     ? ['Resume', 'resume', 'Its messages are sent to the endpoint again.']
     : ['Pause', 'pause', 'Open requests are completed, and further messages wait.'];
   const button = html`<${Action} label=${label} question="${label} the push of ${name}?" path="api/queues/${name}/${action}"><p>${effect}</p><//>`;

@@ -6,8 +6,9 @@ use std::time::Duration;
 use sluice_raft::{PartitionCounts, SessionState};
 use sluice_types::{
     AssignmentMode, AssignmentStrategy, CreationStamp, Epoch, Format, Handover, Incarnation,
-    IsolationLevel, KnownTopics, NodeId, Offset, OffsetAndMetadata, OffsetReset, OverrideSource,
-    Partition, QueueSpec, QueueStart, SeekSeq, SessionSpec, StartOverride, TopicId, TopicPartition,
+    IsolationLevel, KnownTopics, MaxDeliveries, NodeId, Offset, OffsetAndMetadata, OffsetReset,
+    OverrideSource, Partition, QueueSpec, QueueStart, RetryPolicy, SeekSeq, SessionSpec,
+    StartOverride, TopicId, TopicPartition,
 };
 
 use super::*;
@@ -117,7 +118,14 @@ fn queue() -> ExportedQueue {
             order: sluice_types::QueueOrder::Key,
             start: QueueStart::Latest,
             isolation_level: IsolationLevel::ReadCommitted,
-            max_deliveries: 3.try_into().unwrap(),
+            retry: RetryPolicy {
+                max_deliveries: MaxDeliveries::Limited(3.try_into().unwrap()),
+                backoff_ms: 1,
+                max_backoff_ms: 2,
+            },
+            alert_after_ms: 3,
+            tenant_header: Some("t".to_owned()),
+            is_paused: true,
             dead_letter_topic: "letters".parse().unwrap(),
             push: None,
         }),

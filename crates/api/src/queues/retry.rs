@@ -1,0 +1,38 @@
+//! Retries the failed messages of a queue without waiting for their backoff.
+
+use sluice_cluster::operations::RetryNow;
+
+use super::{ApiQueueName, MANAGE_ERRORS, ManagedQueue};
+use crate::prelude::*;
+
+operation! {
+    /// Makes all messages that wait for their backoff due now.
+    ///
+    /// Send it after you have fixed the cause of their failures. They keep their delivery counts.
+    RETRY: POST "/api/queues/{queue}/retry" => serve_here(retry),
+    effect: WriteOnce,
+    audit: RetryQueue,
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS],
+    openapi: {
+        operation_id = "retryMessages",
+        params(("queue" = ApiQueueName, Path, description = "The queue")),
+        responses((status = 200, description = "The messages are due", body = RetryResult)),
+    }
+}
+
+/// The result of a retry.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"retried": 12}))]
+struct RetryResult {
+    /// How many messages were waiting for their backoff.
+    #[schema(value_type = i64, minimum = 0)]
+    retried: u64,
+}
+
+async fn retry(
+    request: &RequestContext,
+    ManagedQueue(queue): ManagedQueue,
+) -> Result<Reply, Problem> {
+    let retried = queue.at_owner(request, |_| RetryNow).await?;
+    Reply::json(&RetryResult { retried })
+}

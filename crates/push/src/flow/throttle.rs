@@ -1,0 +1,165 @@
+//! Keeps the requests within the configured limits, and below what overloads the endpoint.
+//!
+//! Each overload lowers the rate, and each success raises it a little. The two balance when one
+//! request in eight is refused, so rarer refusals that do not depend on the rate cannot keep it low.
+
+use std::time::Duration;
+
+use sluice_types::PushSpec;
+use tokio::time::Instant;
+
+/// The factors for the rate after an overload, and after a success.
+const DECREASE: f64 = 0.93;
+const INCREASE: f64 = 1.01;
+/// The response time in seconds from which the first rate is computed.
+const ASSUMED_RESPONSE_TIME: f64 = 0.25;
+/// The part of an interval that a single refused request uses. With a whole one, an endpoint that
+/// allows no bursts would be idle for almost as long.
+const REFUSED_INTERVAL: f64 = 0.15;
+/// How much the rate exceeds what the lowered concurrency needs, so that requests whose response
+/// times vary can keep all places busy.
+const PACING_GAIN: f64 = 1.08;
+/// A lowered concurrency applies for at least this long after a request was sent.
+const MIN_PATIENCE: Duration = Duration::from_millis(100);
+/// A timer can be this late, so the requests of this time can be sent together.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
+
+/// The limits for the requests to an endpoint.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// The most requests at a time.
+    pub(crate) concurrency: usize,
+    /// The most requests per second, or infinity.
+    pub(crate) rate: f64,
+}
+
+impl Limits {
+    pub(crate) fn of(push: &PushSpec) -> Self {
+        let rate = push.rate.map(|it| f64::from(it.get()) / 1_000.0);
+        Self {
+            concurrency: push.concurrency.get() as usize,
+            rate: rate.unwrap_or(f64::INFINITY),
+        }
+    }
+
+    /// Returns the requests per second that these limits allow if each takes so many seconds.
+    fn full_rate(self, response_time: f64) -> f64 {
+        (self.concurrency as f64 / response_time).min(self.rate)
+    }
+}
+
+/// The throttle for one endpoint.
+pub(super) struct Throttle {
+    pub(super) configured: Limits,
+    /// The requests per second that the endpoint seems to take. It applies after the first overload.
+    rate: f64,
+    was_ever_overloaded: bool,
+    /// The moving average of the seconds that a successful request takes.
+    response_time: Option<f64>,
+    created_at: Instant,
+    /// When the last request was due.
+    last_due: Option<Instant>,
+    /// When the latest successful request was sent.
+    success_sent_at: Option<Instant>,
+    /// How many requests were refused since the last success.
+    refusals: u32,
+}
+
+impl Throttle {
+    pub(super) fn new(configured: Limits, now: Instant) -> Self {
+        Self {
+            configured,
+            rate: configured.full_rate(ASSUMED_RESPONSE_TIME),
+            was_ever_overloaded: false,
+            response_time: None,
+            created_at: now,
+            last_due: None,
+            success_sent_at: None,
+            refusals: 0,
+        }
+    }
+
+    /// Returns the present limits, if they are below the configured ones. The concurrency follows
+    /// from the rate by Little's law.
+    pub(super) fn lowered(&self) -> Option<Limits> {
+        let response_time = self.response_time.unwrap_or(ASSUMED_RESPONSE_TIME);
+        let is_lowered = self.rate < self.configured.full_rate(response_time);
+        (self.was_ever_overloaded && is_lowered).then(|| Limits {
+            concurrency: ((self.rate * response_time / PACING_GAIN).ceil() as usize).max(1),
+            rate: self.rate,
+        })
+    }
+
+    /// Returns how many requests can be open. Requests that hang must not stop all others, so a
+    /// lowered concurrency does not apply when nothing was sent for four response times.
+    pub(super) fn max_open(&self, now: Instant) -> usize {
+        let response_time = Duration::from_secs_f64(self.response_time.unwrap_or(0.0));
+        let patience = MIN_PATIENCE.max(4 * response_time);
+        let has_waited = self.last_due.is_some_and(|due| now >= due + patience);
+        let lowered = self.lowered().filter(|_| !has_waited);
+        lowered.unwrap_or(self.configured).concurrency
+    }
+
+    pub(super) fn send_at(&self) -> Instant {
+        let mut interval = 1.0 / self.lowered().unwrap_or(self.configured).rate;
+        if self.refusals == 1 {
+            interval = (REFUSED_INTERVAL * interval).max(1.0 / self.configured.rate);
+        }
+        let interval = Duration::from_secs_f64(interval);
+        self.last_due.map_or(self.created_at, |due| due + interval)
+    }
+
+    /// Returns how many requests the rate allows within this time from the first.
+    pub(super) fn sendable_within(&self, time: Duration) -> usize {
+        let rate = self.lowered().unwrap_or(self.configured).rate;
+        if rate.is_infinite() {
+            return usize::MAX;
+        }
+        (rate * time.as_secs_f64()) as usize + 1
+    }
+
+    /// Returns how many of so many open requests are expected to end within this time.
+    pub(super) fn ending_within(&self, time: Duration, open: usize) -> usize {
+        let part = self.response_time.map_or(0.0, |it| time.as_secs_f64() / it);
+        (open as f64 * part.min(1.0)) as usize
+    }
+
+    pub(super) fn sent(&mut self, now: Instant) {
+        self.last_due = Some(self.send_at().max(now - TIMER_SLACK));
+    }
+
+    pub(super) fn succeeded(&mut self, sent_at: Instant, now: Instant) {
+        let time = (now - sent_at).as_secs_f64();
+        let average = self.response_time.map_or(time, |it| 0.9 * it + 0.1 * time);
+        self.response_time = Some(average);
+        self.success_sent_at = self.success_sent_at.max(Some(sent_at));
+        self.refusals = 0;
+        self.set_rate(self.rate * INCREASE, average);
+    }
+
+    pub(super) fn refused(&mut self, sent_at: Instant, now: Instant) {
+        self.refusals = self.refusals.saturating_add(1);
+        self.slow_down(now - sent_at);
+    }
+
+    /// If a later request has succeeded, the cause was the message or a replica, and not the load.
+    pub(super) fn timed_out(&mut self, sent_at: Instant, now: Instant) {
+        if self.success_sent_at <= Some(sent_at) {
+            self.slow_down(now - sent_at);
+        }
+    }
+
+    fn slow_down(&mut self, elapsed: Duration) {
+        self.was_ever_overloaded = true;
+        let response_time = self.response_time.unwrap_or(elapsed.as_secs_f64());
+        self.set_rate(self.rate * DECREASE, response_time);
+    }
+
+    /// The rate stays at one request a second, or one at a time if they take longer. It can reach
+    /// twice the full rate, so that a few stray refusals change nothing.
+    fn set_rate(&mut self, rate: f64, response_time: f64) {
+        let lowest = 1.0 / response_time.max(1.0);
+        let highest = 2.0 * self.configured.full_rate(response_time);
+        self.rate = rate.max(lowest).min(highest);
+    }
+}

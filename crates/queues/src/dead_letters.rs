@@ -18,7 +18,7 @@ use sluice_types::{
 
 use crate::Error;
 use crate::log::{decode, encode, value_of};
-use crate::state::{Entry, Stage};
+use crate::state::{DeadLetterCause, Entry};
 
 /// The first header that a dead letter has after those of its message.
 const QUEUE: &str = "sluice-queue";
@@ -32,8 +32,6 @@ const DELIVERIES: &str = "sluice-delivery-count";
 const OMITTED: &str = "sluice-omitted";
 /// The last one.
 const SIGNATURE: &str = "sluice-signature";
-
-pub(crate) const REASONS: [&str; 2] = ["rejected", "max_deliveries"];
 
 /// What happens to one dead letter. Its record stays in its topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,10 +60,6 @@ pub struct LastDeadLetters {
     pub is_complete: bool,
 }
 
-pub(crate) fn reason_of(entry: &Entry) -> &'static str {
-    REASONS[usize::from(entry.stage == Stage::Exhausted)]
-}
-
 /// The writer and reader of the dead letters of one queue.
 pub(crate) struct DeadLetters {
     queue: GroupId,
@@ -78,15 +72,18 @@ impl DeadLetters {
         Self { queue, key }
     }
 
-    /// Returns the dead letter of a message at `position`. Without its record, a header says so.
+    /// Returns the dead letter of a message. Without its record, a header says so, and it names the
+    /// partition `source`.
     pub(crate) fn record(
         &self,
         to: TopicPartition,
-        position: (TopicPartition, i64),
+        source: TopicPartition,
         entry: &Entry,
+        cause: DeadLetterCause,
         record: Option<&Record>,
     ) -> NewRecord {
-        let (at, offset) = record.map_or(position, |it| (it.topic_partition(), it.offset.get()));
+        let at = record.map_or(source, Record::topic_partition);
+        let offset = record.map_or(entry.message.id.offset, |it| it.offset.get());
         let mut headers = RecordHeaders::default();
         for header in record.iter().flat_map(|it| it.headers.iter()) {
             headers.push(
@@ -96,8 +93,8 @@ impl DeadLetters {
         }
         for (name, value) in [
             (QUEUE, Some(self.queue.to_string())),
-            (REASON, Some(reason_of(entry).to_owned())),
-            (DETAIL, entry.detail.as_deref().map(str::to_owned)),
+            (REASON, Some(cause.as_str().to_owned())),
+            (DETAIL, entry.reason.as_deref().map(str::to_owned)),
             (TOPIC, Some(at.topic.to_string())),
             (PARTITION, Some(at.partition.to_string())),
             (OFFSET, Some(offset.to_string())),
@@ -109,7 +106,8 @@ impl DeadLetters {
                 headers.push(name.as_bytes(), Some(value.as_bytes()));
             }
         }
-        let (key, value) = record.map_or((None, None), |it| (it.key.clone(), it.value.clone()));
+        let key = record.and_then(|it| it.key.clone());
+        let value = record.and_then(|it| it.value.clone());
         let signature = hmac::sign(
             &self.key,
             self.digest([&key, &value], headers.iter()).as_ref(),

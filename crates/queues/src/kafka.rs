@@ -6,25 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
 use sluice_kafka::admin::{Admin, TopicSettings};
 use sluice_kafka::{
     Error as KafkaError, Fetched, Followed, Kafka, NewRecord, ProducerConfig, ReadPattern,
-    RecordReader, RecordWriter,
+    RecordWriter,
 };
 use sluice_runtime::Deadline;
 use sluice_types::{
     GroupId, IsolationLevel, KafkaIdentity, Offsets, Partition, PartitionMap, Partitions,
     QueueSpec, TopicName, TopicPartition,
 };
-use tokio::time::Instant;
 
-use crate::storage::{Storage, Surveyed};
+use crate::readers::Readers;
+use crate::storage::{PartitionMetadata, Storage, TopicShape};
 use crate::{Error, log};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the reader for single records stays open without use.
-const KEEP_READER: Duration = Duration::from_secs(10);
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_BATCH_BYTES: &str = "max.message.bytes";
 /// The metadata of the offsets that a queue commits, which tells its group from one of consumers.
@@ -73,9 +70,7 @@ pub struct KafkaStorage {
     clients: Arc<QueueClients>,
     queue: GroupId,
     topic: TopicName,
-    follower: Mutex<Option<(IsolationLevel, Arc<RecordReader>)>>,
-    /// With the time of its last use.
-    fetcher: tokio::sync::Mutex<Option<(RecordReader, Instant)>>,
+    readers: Readers,
 }
 
 impl KafkaStorage {
@@ -84,8 +79,7 @@ impl KafkaStorage {
             clients: Arc::clone(clients),
             queue: queue.clone(),
             topic: log_topic(queue),
-            follower: Mutex::default(),
-            fetcher: Default::default(),
+            readers: Readers::new(&clients.kafka),
         }
     }
 
@@ -275,17 +269,6 @@ impl Storage for KafkaStorage {
         })
     }
 
-    async fn create_log(&self, spec: &QueueSpec) -> Result<(), KafkaError> {
-        match self.exists(&self.topic).await? {
-            true => Ok(()),
-            false => {
-                tracing::warn!("kafka has no delivery log, so the queue begins at its start");
-                self.create_topic(spec, &self.topic, (Some(2), &LOG_SETTINGS))
-                    .await
-            }
-        }
-    }
-
     async fn prepare_dead_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), KafkaError> {
         let topic = &spec.dead_letter_topic;
         if !self.exists(topic).await? {
@@ -303,14 +286,12 @@ impl Storage for KafkaStorage {
             .await
     }
 
-    async fn survey(
+    async fn metadata(
         &self,
         topics: Vec<TopicName>,
         positions: Offsets,
-    ) -> Result<PartitionMap<Surveyed>, KafkaError> {
-        if let Ok(mut fetcher) = self.fetcher.try_lock() {
-            fetcher.take_if(|it| it.1.elapsed() > KEEP_READER);
-        }
+    ) -> Result<PartitionMap<PartitionMetadata>, KafkaError> {
+        self.readers.close_unused();
         // The ids come first: with the offsets of a deleted topic, its successor would start too late.
         let ids = self
             .clients
@@ -318,10 +299,30 @@ impl Storage for KafkaStorage {
             .topic_ids(topics.clone(), &KafkaIdentity::NODE)
             .await?;
         let ranges = self.admin().log_ranges(topics, positions).await?;
-        Ok(ranges.map(|at, bounds| Surveyed {
+        Ok(ranges.map(|at, bounds| PartitionMetadata {
             topic_id: ids.get(&at.topic).copied(),
             offsets: bounds.map(|it| it.first.get()..it.end.get()),
         }))
+    }
+
+    async fn topic_shapes(
+        &self,
+        topics: Vec<TopicName>,
+    ) -> Result<BTreeMap<TopicName, TopicShape>, KafkaError> {
+        let kafka = &self.clients.kafka;
+        let identity = KafkaIdentity::NODE;
+        let (ids, counts) = tokio::try_join!(
+            kafka.topic_ids(topics.clone(), &identity),
+            kafka.describe_topics(&topics, &identity, Deadline::after(TIMEOUT)),
+        )?;
+        let shapes = counts.into_iter().map(|(topic, count)| {
+            let shape = TopicShape {
+                id: ids.get(&topic).copied(),
+                partitions: count as usize,
+            };
+            (topic, shape)
+        });
+        Ok(shapes.collect())
     }
 
     async fn write(&self, records: &[NewRecord]) -> Vec<Result<i64, KafkaError>> {
@@ -336,26 +337,12 @@ impl Storage for KafkaStorage {
 
     async fn fetch(
         &self,
+        pattern: ReadPattern,
         at: TopicPartition,
         wanted: Vec<Range<i64>>,
         max_bytes: u64,
     ) -> Result<Fetched, KafkaError> {
-        let mut fetcher = self.fetcher.lock().await;
-        let reader = match fetcher.take() {
-            Some((reader, _)) => reader,
-            None => {
-                RecordReader::open(
-                    &self.clients.kafka,
-                    ReadPattern::Ranges(IsolationLevel::ReadUncommitted),
-                )
-                .await?
-            }
-        };
-        let fetched = reader
-            .fetch(at, wanted, max_bytes, Deadline::after(TIMEOUT))
-            .await;
-        *fetcher = Some((reader, Instant::now()));
-        fetched
+        self.readers.fetch(pattern, at, wanted, max_bytes).await
     }
 
     async fn follow(
@@ -364,23 +351,15 @@ impl Storage for KafkaStorage {
         isolation: IsolationLevel,
         max_bytes: u64,
     ) -> Result<Followed, KafkaError> {
-        let open = self.follower.lock().clone().filter(|it| it.0 == isolation);
-        let (_, reader) = match open {
-            Some(open) => open,
-            None => {
-                let reader =
-                    RecordReader::open(&self.clients.kafka, ReadPattern::Follow(isolation)).await?;
-                self.follower
-                    .lock()
-                    .insert((isolation, Arc::new(reader)))
-                    .clone()
-            }
-        };
-        reader.follow(positions, max_bytes).await
+        self.readers.follow(positions, isolation, max_bytes).await
     }
 
     fn stop_following(&self) {
-        self.follower.lock().take();
+        self.readers.stop_following();
+    }
+
+    fn close_readers(&self) {
+        self.readers.close_all();
     }
 
     async fn truncate(&self, before: Offsets) -> Result<(), KafkaError> {

@@ -1,13 +1,16 @@
 //! Runs a queue on the node that owns it. It does not know HTTP, Raft or other nodes.
 //!
 //! ```text
-//!   queue.rs        the requests. Each is answered after the next write to the delivery log
-//!     ├─ tasks.rs     reads the topics, writes the log, copies records, writes dead letters
-//!     ├─ engine/      decides who gets which message, without I/O or a clock
-//!     │    └─ state.rs  what the delivery log stores
-//!     ├─ log.rs       the records of that log, and which of them count
-//!     ├─ dead_letters.rs  dead letters as records
-//!     └─ storage.rs   what a queue needs from Kafka. `kafka.rs` implements it, and so does the simulation
+//!   queue.rs, redrive.rs   the requests. Each gets its response after the next write to the delivery log
+//!     ├─ received.rs         messages on their way to a worker
+//!     ├─ shared.rs           what requests and jobs share, behind one lock
+//!     ├─ jobs/               all I/O: the log, the scan, loads, copies, dead letters
+//!     ├─ engine/             decides who gets which message, without I/O or a clock
+//!     │    └─ state/         what the delivery log stores
+//!     ├─ log.rs              the records of that log, and which of them count
+//!     ├─ dead_letters.rs     dead letters and copies as records
+//!     ├─ memory.rs           the shares of a node's memory
+//!     └─ storage.rs          what a queue needs from Kafka. `kafka.rs` implements it, and so does the simulation
 //! ```
 
 #![forbid(unsafe_code)]
@@ -15,26 +18,34 @@
 mod dead_letters;
 mod engine;
 mod error;
+mod jobs;
 mod kafka;
 mod log;
+mod memory;
 mod message;
 mod metrics;
 mod queue;
+mod readers;
+mod received;
+mod redrive;
+mod shared;
 #[cfg(test)]
 mod simulation;
 mod state;
 mod status;
 mod storage;
-mod tasks;
+mod time;
 
 pub use dead_letters::{DeadLetterAction, LastDeadLetters, Redriven};
 pub use error::Error;
 pub use kafka::{KafkaStorage, LOG_SETTINGS, QueueClients, log_topic};
+pub use memory::Memory;
 pub use message::{
     Action, Cancelled, MAX_DELAY, MAX_HOLD, Message, Outcome, Receipt, add_delay_header,
     check_delay_header,
 };
 pub use metrics::Metrics;
-pub use queue::{Memory, Queue, QueueParts, Receive, Received, ResponseLimit, WorkerRights};
+pub use queue::{Queue, QueueParts, Receive, ResponseLimit, WorkerRights};
+pub use received::Received;
 pub use status::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
 pub use storage::{SharedClock, Storage};

@@ -19,7 +19,9 @@ use sluice_runtime::Backoff;
 use sluice_types::{RecordHeaders, TopicPartition};
 use tokio::time::sleep;
 
+use crate::engine::Write;
 use crate::state::{Change, State};
+use crate::time::QueueTime;
 use crate::{Error, Storage};
 
 /// The first byte of every record in the log's topic.
@@ -28,8 +30,50 @@ const CHUNK_BYTES: usize = 256 << 10;
 const FETCH_BYTES: u64 = 1 << 20;
 const WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
-/// The offset of a claim, and its random number. That tells it from a claim in a deleted log.
-type Epoch = (i64, u64);
+/// The identity of a claim.
+#[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+struct Epoch {
+    offset: i64,
+    /// A random number, which tells it from a claim in a deleted log.
+    number: u64,
+}
+
+/// The place of a chunk among those of all owners.
+#[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
+struct ChunkId {
+    epoch: Epoch,
+    sequence: u64,
+}
+
+impl ChunkId {
+    fn first_after_claim(offset: i64, number: u64) -> Self {
+        Self {
+            epoch: Epoch { offset, number },
+            sequence: 0,
+        }
+    }
+
+    fn next(self) -> Self {
+        Self {
+            sequence: self.sequence + 1,
+            ..self
+        }
+    }
+}
+
+/// A queue time, and a wall-clock time that had not passed then.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct ClockReading {
+    pub queue_time: QueueTime,
+    pub wall_ms: i64,
+}
+
+/// What the earlier owners have left in the log.
+pub(crate) struct Inherited {
+    pub state: State,
+    /// The clock of their last frame.
+    pub clock: ClockReading,
+}
 
 #[derive(Serialize, Deserialize)]
 enum LogRecord<'a> {
@@ -38,8 +82,7 @@ enum LogRecord<'a> {
     Reset,
     /// A part of a [`Frame`].
     Chunk {
-        epoch: Epoch,
-        sequence: u64,
+        id: ChunkId,
         starts_snapshot: bool,
         is_last: bool,
         #[serde(with = "serde_bytes")]
@@ -50,8 +93,7 @@ enum LogRecord<'a> {
 /// What one write stores, completely or not at all.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Frame<'a> {
-    /// A queue time, and a wall-clock time that had not passed then.
-    pub clock: (i64, i64),
+    pub clock: ClockReading,
     pub snapshot: Option<Cow<'a, State>>,
     pub changes: Vec<Change>,
 }
@@ -79,6 +121,11 @@ pub(crate) fn value_of(record: &Record) -> &[u8] {
     record.value.as_deref().unwrap_or_default()
 }
 
+/// Returns the key that [`new_record`] has given a record.
+pub(crate) fn key_of(record: &Record) -> Option<u64> {
+    Some(u64::from_be_bytes(record.key.as_deref()?.try_into().ok()?))
+}
+
 /// Returns a record for the log's topic. That is compacted, so each record needs a key of its own.
 pub(crate) fn new_record(to: &TopicPartition, key: u64, value: Option<Bytes>) -> NewRecord {
     NewRecord {
@@ -103,13 +150,13 @@ pub(crate) async fn reset(storage: &dyn Storage) -> Result<(), KafkaError> {
 #[derive(Default)]
 struct Replay {
     next_offset: i64,
-    /// The epoch and the sequence number of the next chunk that counts.
-    expected: Option<(Epoch, u64)>,
+    /// The next chunk that counts.
+    expected: Option<ChunkId>,
     /// Whether the log was truncated after the last claim, so that `expected` is that of a snapshot.
     is_assumed: bool,
-    /// `None` from a truncation to the next snapshot.
-    state: Option<State>,
-    clock: Option<(i64, i64)>,
+    /// Whether the log was truncated, and no snapshot has followed.
+    lacks_snapshot: bool,
+    inherited: Option<Inherited>,
     frame: Vec<u8>,
 }
 
@@ -118,33 +165,35 @@ impl Replay {
         if offset != self.next_offset {
             *self = Self {
                 is_assumed: true,
+                lacks_snapshot: true,
                 ..Self::default()
             };
         }
         self.next_offset = offset + 1;
         match record {
             LogRecord::Claim(number) => {
-                (self.expected, self.is_assumed) = (Some(((offset, number), 0)), false);
+                self.expected = Some(ChunkId::first_after_claim(offset, number));
+                self.is_assumed = false;
                 self.frame.clear();
             }
             LogRecord::Reset => {
-                (self.expected, self.is_assumed) = (None, false);
-                self.state = Some(State::default());
+                *self = Self {
+                    next_offset: self.next_offset,
+                    ..Self::default()
+                };
             }
             LogRecord::Chunk {
-                epoch,
-                sequence,
+                id,
                 starts_snapshot,
                 is_last,
                 bytes,
             } => {
-                let position = Some((epoch, sequence));
-                if starts_snapshot && self.is_assumed && position > self.expected {
-                    self.expected = position;
+                if starts_snapshot && self.is_assumed && Some(id) > self.expected {
+                    self.expected = Some(id);
                     self.frame.clear();
                 }
-                if position == self.expected {
-                    self.expected = Some((epoch, sequence + 1));
+                if Some(id) == self.expected {
+                    self.expected = Some(id.next());
                     self.frame.extend_from_slice(bytes);
                     if is_last {
                         let bytes = std::mem::take(&mut self.frame);
@@ -157,36 +206,36 @@ impl Replay {
     }
 
     fn apply(&mut self, frame: Frame<'_>) {
-        self.clock = Some(frame.clock);
-        self.state = frame.snapshot.map(Cow::into_owned).or(self.state.take());
-        if let Some(state) = &mut self.state {
-            frame
-                .changes
-                .into_iter()
-                .for_each(|change| state.apply(change));
+        let clock = frame.clock;
+        if let Some(snapshot) = frame.snapshot {
+            let state = snapshot.into_owned();
+            self.inherited = Some(Inherited { state, clock });
+            self.lacks_snapshot = false;
+        }
+        if let Some(inherited) = &mut self.inherited {
+            inherited.clock = clock;
+            for change in frame.changes {
+                inherited.state.apply(change);
+            }
         }
     }
 }
 
 /// The end of the log, for its owner.
 pub(crate) struct LogWriter {
-    epoch: Epoch,
-    sequence: u64,
+    next_chunk: ChunkId,
     /// The offset after the owner's last record.
     end: i64,
 }
 
 impl LogWriter {
-    /// Fences all earlier owners. Returns what they have stored, and the clock of their last frame.
-    pub(crate) async fn claim(
-        storage: &dyn Storage,
-    ) -> Result<(Self, State, Option<(i64, i64)>), Error> {
-        let (number, [log, _]) = (fastrand::u64(..), storage.own_partitions());
+    /// Fences all earlier owners. Returns what they have stored, if anything.
+    pub(crate) async fn claim(storage: &dyn Storage) -> Result<(Self, Option<Inherited>), Error> {
+        let [log, _] = storage.own_partitions();
+        let number = fastrand::u64(..);
         let claimed_at = append(storage, &LogRecord::Claim(number)).await?;
-        let mut replay = Replay {
-            state: Some(State::default()),
-            ..Replay::default()
-        };
+        let next_chunk = ChunkId::first_after_claim(claimed_at, number);
+        let mut replay = Replay::default();
         let mut next = 0;
         while next <= claimed_at && claimed_at > 0 {
             let fetched = storage.fetch_range(log.clone(), next..claimed_at + 1, FETCH_BYTES);
@@ -197,17 +246,19 @@ impl LogWriter {
             next = fetched.end;
         }
         // A later owner has truncated the log.
-        if claimed_at > 0 && replay.expected != Some(((claimed_at, number), 0)) {
+        if claimed_at > 0 && replay.expected != Some(next_chunk) {
             return Err(Error::Closed);
         }
-        let lacks_start = || Error::UnusableLog("its last snapshot was deleted".to_owned());
-        let state = replay.state.ok_or_else(lacks_start)?;
+        if replay.lacks_snapshot {
+            return Err(Error::UnusableLog(
+                "its last snapshot was deleted".to_owned(),
+            ));
+        }
         let writer = Self {
-            epoch: (claimed_at, number),
-            sequence: 0,
+            next_chunk,
             end: claimed_at + 1,
         };
-        Ok((writer, state, replay.clock))
+        Ok((writer, replay.inherited))
     }
 
     /// Appends an encoded [`Frame`], and returns its first offset. While Kafka fails, it reports each
@@ -218,15 +269,15 @@ impl LogWriter {
     pub(crate) async fn append(
         &mut self,
         storage: &dyn Storage,
-        (frame, is_snapshot): (&[u8], bool),
+        write: &Write,
         report: impl Fn(&KafkaError),
     ) -> Result<i64, Error> {
-        let (count, mut first) = (frame.len().div_ceil(CHUNK_BYTES), None);
-        for (index, bytes) in frame.chunks(CHUNK_BYTES).enumerate() {
+        let count = write.frame.len().div_ceil(CHUNK_BYTES);
+        let mut first = None;
+        for (index, bytes) in write.frame.chunks(CHUNK_BYTES).enumerate() {
             let chunk = LogRecord::Chunk {
-                epoch: self.epoch,
-                sequence: self.sequence,
-                starts_snapshot: is_snapshot && index == 0,
+                id: self.next_chunk,
+                starts_snapshot: write.snapshot.is_some() && index == 0,
                 is_last: index + 1 == count,
                 bytes,
             };
@@ -241,7 +292,8 @@ impl LogWriter {
                 sleep(WRITE_BACKOFF.delay(failures)).await;
             };
             self.check_gap(storage, offset).await?;
-            (self.end, self.sequence) = (offset + 1, self.sequence + 1);
+            self.end = offset + 1;
+            self.next_chunk = self.next_chunk.next();
             first.get_or_insert(offset);
         }
         Ok(first.unwrap_or(self.end))
@@ -249,7 +301,8 @@ impl LogWriter {
 
     /// Checks that only chunks lie between the previous record and the one at `offset`.
     async fn check_gap(&self, storage: &dyn Storage, offset: i64) -> Result<(), Error> {
-        let (mut next, [log, _]) = (self.end, storage.own_partitions());
+        let [log, _] = storage.own_partitions();
+        let mut next = self.end;
         while next < offset {
             let fetched = storage
                 .fetch_range(log.clone(), next..offset, FETCH_BYTES)

@@ -11,7 +11,8 @@ use sluice_kafka::Record;
 use sluice_types::{GroupId, RecordHeaders, Timestamp};
 
 use crate::SharedClock;
-use crate::state::Id;
+use crate::state::{Id, SourceId, Token};
+use crate::time::millis;
 
 /// The longest time for which a worker can have a message.
 pub const MAX_HOLD: Duration = Duration::from_secs(12 * 3_600);
@@ -49,20 +50,14 @@ pub fn check_delay_header(
     clock: &impl SharedClock,
 ) -> Result<(), &'static str> {
     let is_allowed = |time| time <= clock.latest().as_millis() + millis(MAX_DELAY);
-    match time_in(headers).is_none_or(|time| time.is_some_and(is_allowed)) {
-        true => Ok(()),
-        false => Err(
-            "can have sluice-deliver-at only as milliseconds since 1970, at most 366 days ahead",
-        ),
+    if time_in(headers).is_none_or(|time| time.is_some_and(is_allowed)) {
+        return Ok(());
     }
+    Err("can have sluice-deliver-at only as milliseconds since 1970, at most 366 days ahead")
 }
 
 pub(crate) fn deliver_at(record: &Record) -> Option<i64> {
     time_in(&record.headers)?
-}
-
-pub(crate) fn millis(time: Duration) -> i64 {
-    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// One delivery of a record.
@@ -72,7 +67,7 @@ pub struct Message {
     pub receipt: Receipt,
     /// How often workers have received the message, including this delivery. At least 1.
     pub delivery_count: u16,
-    /// How often it has failed, whether or not that has used a delivery.
+    /// How often it has failed before, including [failures that use no delivery](Action::Unavailable).
     pub failures: u16,
 }
 
@@ -88,7 +83,7 @@ impl Deref for Message {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Receipt {
     pub(crate) id: Id,
-    pub(crate) token: u64,
+    pub(crate) token: Token,
 }
 
 impl Receipt {
@@ -97,8 +92,10 @@ impl Receipt {
     /// Returns the text that clients get. It ends with a checksum, which covers the queue's name.
     pub fn to_text(self, queue: &GroupId) -> String {
         let mut bytes = Vec::with_capacity(24);
-        bytes.extend(self.token.to_be_bytes());
-        bytes.extend(self.id.source.to_be_bytes());
+        bytes.extend(self.token.queue.to_be_bytes());
+        bytes.extend(self.token.message.to_be_bytes());
+        bytes.extend(self.token.lease.to_be_bytes());
+        bytes.extend(self.id.source.0.to_be_bytes());
         bytes.extend(self.id.offset.to_be_bytes());
         let checksum = crc32fast::hash(&bytes) ^ crc32fast::hash(queue.as_str().as_bytes());
         bytes.extend(checksum.to_be_bytes());
@@ -110,12 +107,18 @@ impl Receipt {
         let bytes = URL_SAFE_NO_PAD
             .decode(text.strip_prefix(Self::PREFIX)?)
             .ok()?;
-        let (token, rest) = bytes.split_first_chunk()?;
+        let (queue_number, rest) = bytes.split_first_chunk()?;
+        let (message, rest) = rest.split_first_chunk()?;
+        let (lease, rest) = rest.split_first_chunk()?;
         let (source, rest) = rest.split_first_chunk()?;
         let receipt = Self {
-            token: u64::from_be_bytes(*token),
+            token: Token {
+                queue: u16::from_be_bytes(*queue_number),
+                message: u32::from_be_bytes(*message),
+                lease: u16::from_be_bytes(*lease),
+            },
             id: Id {
-                source: u32::from_be_bytes(*source),
+                source: SourceId(u32::from_be_bytes(*source)),
                 offset: i64::from_be_bytes(*rest.first_chunk()?),
             },
         };
@@ -128,17 +131,19 @@ impl Receipt {
 pub enum Action {
     /// The message is done.
     Acknowledge,
-    /// A failure that uses a delivery. The message waits for its backoff, and at least `min_delay`.
+    /// The delivery has failed. The message comes again after the queue's backoff, and not before
+    /// `min_delay`. After its last delivery it becomes a dead letter instead, with the last reason.
     Fail {
         min_delay: Duration,
         reason: Option<Arc<str>>,
     },
-    /// The same, but it uses no delivery.
+    /// The same, but this delivery does not count, because the receiver could not take any message. HTTP
+    /// clients cannot request it.
     Unavailable {
         min_delay: Duration,
         reason: Option<Arc<str>>,
     },
-    /// The message is delivered again after `delay`. This is not a failure, and uses no delivery.
+    /// The message comes again after `delay`. This is not a failure, and the delivery does not count.
     Postpone {
         delay: Duration,
         reason: Option<Arc<str>>,
@@ -162,7 +167,8 @@ pub enum Outcome {
     Confirmed,
     /// The worker no longer has the message.
     Expired,
-    /// The message has ended, but it is not known whether by this action.
+    /// The message has ended, but it is not known whether by this action. An earlier owner of the queue
+    /// may have stored it, or the message may have ended in another way.
     Finished,
     /// It is not known whether the delivery log has the action. The worker can send it again.
     NotConfirmed,
@@ -188,12 +194,16 @@ mod tests {
     fn a_receipt_is_valid_only_unchanged_and_for_its_queue() {
         let [jobs, mails] = ["jobs", "mails"].map(|name| name.parse().unwrap());
         let id = Id {
-            source: 2,
+            source: SourceId(2),
             offset: 4711,
         };
         let receipt = Receipt {
             id,
-            token: u64::MAX,
+            token: Token {
+                queue: u16::MAX,
+                message: u32::MAX,
+                lease: u16::MAX,
+            },
         };
         let text = receipt.to_text(&jobs);
         assert_eq!(Receipt::parse(&text, &jobs), Some(receipt));

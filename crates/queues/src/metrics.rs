@@ -3,7 +3,7 @@
 use prometheus::{IntCounter, IntCounterVec, Registry};
 use prometheus_metric_storage::MetricStorage;
 
-use crate::dead_letters::REASONS;
+use crate::state::DeadLetterCause;
 use crate::{Action, Message, Outcome};
 
 const ACTIONS: [&str; 4] = ["ack", "release", "reject", "extend"];
@@ -43,8 +43,8 @@ impl Metrics {
                 metrics.finished.with_label_values(&[action, outcome]);
             }
         }
-        for reason in REASONS {
-            metrics.dead_letters.with_label_values(&[reason]);
+        for cause in DeadLetterCause::ALL {
+            metrics.dead_letters.with_label_values(&[cause.as_str()]);
         }
         Ok(metrics)
     }

@@ -1,9 +1,10 @@
 //! Defines the storage and the clock that a queue needs.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use async_trait::async_trait;
-use sluice_kafka::{Error, Fetched, Followed, NewRecord};
+use sluice_kafka::{Error, Fetched, Followed, NewRecord, ReadPattern};
 use sluice_types::{
     IsolationLevel, Offsets, PartitionMap, QueueSpec, Timestamp, TopicId, TopicName, TopicPartition,
 };
@@ -19,10 +20,17 @@ pub trait SharedClock: Send + Sync + 'static {
 
 /// A partition as Kafka describes it.
 #[derive(Clone, Debug)]
-pub struct Surveyed {
+pub struct PartitionMetadata {
     pub topic_id: Option<TopicId>,
     /// The offsets from the first record to the high watermark; `None` if they are not known.
     pub offsets: Option<Range<i64>>,
+}
+
+/// What changes when a topic is created again, or gains partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TopicShape {
+    pub id: Option<TopicId>,
+    pub partitions: usize,
 }
 
 /// Kafka, as one owner of one queue uses it. Every call ends within a bounded time. A write that has
@@ -32,38 +40,45 @@ pub trait Storage: Send + Sync + 'static {
     /// Returns the partition with the delivery log, and the compacted one with copies.
     fn own_partitions(&self) -> [TopicPartition; 2];
 
-    /// Creates the topic of these partitions, unless it exists.
-    async fn create_log(&self, spec: &QueueSpec) -> Result<(), Error>;
-
     /// Creates the topic for dead letters unless it exists, and lets it accept a record of this size.
     async fn prepare_dead_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), Error>;
 
     /// Describes the partitions of those topics that exist. If one of the `positions` is outside the
     /// offsets of its partition, that is certain.
-    async fn survey(
+    async fn metadata(
         &self,
         topics: Vec<TopicName>,
         positions: Offsets,
-    ) -> Result<PartitionMap<Surveyed>, Error>;
+    ) -> Result<PartitionMap<PartitionMetadata>, Error>;
+
+    /// Describes those topics that exist. It costs less than [`metadata`](Self::metadata).
+    async fn topic_shapes(
+        &self,
+        topics: Vec<TopicName>,
+    ) -> Result<BTreeMap<TopicName, TopicShape>, Error>;
 
     /// See [`RecordWriter::write`](sluice_kafka::RecordWriter::write).
     async fn write(&self, records: &[NewRecord]) -> Vec<Result<i64, Error>>;
 
-    /// See [`RecordReader::fetch`](sluice_kafka::RecordReader::fetch).
+    /// See [`RecordReader::fetch`](sluice_kafka::RecordReader::fetch). Calls with the same pattern wait
+    /// for each other.
     async fn fetch(
         &self,
+        pattern: ReadPattern,
         at: TopicPartition,
         wanted: Vec<Range<i64>>,
         max_bytes: u64,
     ) -> Result<Fetched, Error>;
 
+    /// Fetches one range, including the records of open and aborted transactions.
     async fn fetch_range(
         &self,
         at: TopicPartition,
         wanted: Range<i64>,
         max_bytes: u64,
     ) -> Result<Fetched, Error> {
-        self.fetch(at, vec![wanted], max_bytes).await
+        let pattern = ReadPattern::Ranges(IsolationLevel::ReadUncommitted);
+        self.fetch(pattern, at, vec![wanted], max_bytes).await
     }
 
     /// See [`RecordReader::follow`](sluice_kafka::RecordReader::follow).
@@ -76,6 +91,9 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Frees what was read ahead, and its reader.
     fn stop_following(&self);
+
+    /// Closes all readers. A Kafka consumer may never read a topic that was created again.
+    fn close_readers(&self);
 
     /// Deletes the records before these offsets.
     async fn truncate(&self, before: Offsets) -> Result<(), Error>;

@@ -280,7 +280,7 @@ impl ClusterQueues {
                 .memory
                 .of(name, this.registry.queue(name).creator.as_ref()),
             metrics: this.metrics.clone(),
-            survey_interval: this.lag_interval,
+            refresh_interval: this.lag_interval,
         });
         opening.await
     }

@@ -1,253 +1,405 @@
 //! Hands messages to workers, and applies their actions and the passing of time.
 
-use std::mem::discriminant;
+use std::collections::VecDeque;
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use sluice_types::{Limit, QueueOrder, TopicPartition};
+use sluice_kafka::Record;
+use sluice_types::RetryPolicy;
 
-use super::{CLASSES, Engine, GRACE_MS};
-use crate::message::millis;
-use crate::state::{Change, Entry, Id, Stage};
-use crate::{Action, Cancelled, Error, MAX_HOLD, Message, Outcome, Receipt};
+use super::schedule::Holder;
+use super::{Engine, GRACE};
+use crate::state::{
+    BacklogId, DeadLetterCause, Entry, Id, Lease, ReadyCause, Stage, Storing, Token, label,
+};
+use crate::time::QueueTime;
+use crate::{Action, MAX_HOLD, Message, Outcome, Receipt};
 
-/// How many actions are remembered, unless they would take more than an eighth of the state's memory.
+/// How many actions are remembered, unless they would take more than a sixteenth of the state's memory.
 const MAX_RECENT: usize = 2_048;
-/// A token has the prefix of its queue, 32 random bits for its message, and the number of its lease.
-const TOKEN_BITS: u32 = 48;
-const LEASE_BITS: u32 = 16;
+const MIN_RECENT: usize = 64;
+const TIMED_OUT: &str = "the visibility timeout has ended";
 
 /// What one request can take.
 #[derive(Clone, Copy)]
-pub(crate) struct Wanted {
+pub(crate) struct Wanted<'a> {
     pub messages: usize,
     /// The first message can exceed it.
     pub bytes: u64,
     pub visibility_ms: u32,
+    pub worker: Option<&'a Arc<str>>,
+}
+
+struct RecentAction {
+    receipt: Receipt,
+    action: Discriminant<Action>,
+}
+
+/// The latest actions, so that a repeated one is confirmed again.
+#[derive(Default)]
+pub(super) struct RecentActions(VecDeque<RecentAction>);
+
+impl RecentActions {
+    pub(super) fn size(&self) -> u64 {
+        (self.0.capacity() * size_of::<RecentAction>()) as u64
+    }
+
+    fn add(&mut self, receipt: Receipt, action: &Action, max_bytes: u64) {
+        let fitting = max_bytes as usize / size_of::<RecentAction>();
+        let most = fitting.clamp(MIN_RECENT, MAX_RECENT);
+        while self.0.len() >= most {
+            self.0.pop_front();
+        }
+        self.0.shrink_to(2 * most);
+        self.0.push_back(RecentAction {
+            receipt,
+            action: discriminant(action),
+        });
+    }
+
+    fn last_on(&self, id: Id) -> Option<&RecentAction> {
+        self.0.iter().rfind(|it| it.receipt.id == id)
+    }
 }
 
 impl Engine {
-    /// Returns the time after which `millis` have certainly passed: `now` is rounded down.
-    fn after(&self, millis: i64) -> i64 {
-        self.now.saturating_add(1).saturating_add(millis)
+    /// Returns false if no message can be leased now.
+    pub(crate) fn may_have_turns(&self) -> bool {
+        !self.spec.is_paused && !self.indexes.schedule.is_empty()
     }
 
-    pub(crate) fn has_loaded_messages(&self) -> bool {
-        self.indexes.ready.iter().any(|it| !it.loaded.is_empty())
-    }
-
-    /// Takes ready messages for a request. They can be sent when the next frame is written.
-    pub(crate) fn lease(&mut self, wanted: Wanted) -> Vec<Message> {
-        let (mut messages, mut bytes, mut round) = (Vec::new(), 0, Vec::new());
+    /// Takes messages for a request. They can be sent when the next frame is written.
+    pub(crate) fn lease(&mut self, wanted: Wanted<'_>) -> Vec<Message> {
+        let mut messages = Vec::new();
+        let mut bytes = 0;
+        let mut free_entries = self.free_entries();
         while messages.len() < wanted.messages {
-            let ready = &self.indexes.ready[..CLASSES];
-            if round.is_empty() {
-                round.extend(ready.iter().filter_map(|it| it.loaded.first().copied()));
-                // In a fixed order, a round-robin balancer would send all retries to one replica.
-                fastrand::shuffle(&mut round);
-            }
-            let Some((_, id)) = round.pop() else {
+            let is_possible = |holder| free_entries > 0 || matches!(holder, Holder::Entry(_));
+            let Some(holder) = self.indexes.schedule.peek(is_possible) else {
                 break;
             };
-            let record = self.cache[&id].0.clone();
-            bytes += record.size();
-            if bytes > wanted.bytes && !messages.is_empty() {
+            let Some(size) = self.deliverable_record(holder).map(|it| it.size()) else {
+                self.indexes.schedule.take();
+                continue;
+            };
+            if bytes + size > wanted.bytes && !messages.is_empty() {
                 break;
             }
-            let token = match self.state.entries[&id].token {
-                0 => {
-                    u64::from(self.state.token_prefix) << TOKEN_BITS
-                        | u64::from(fastrand::u32(..)) << LEASE_BITS
+            bytes += size;
+            self.indexes.schedule.take();
+            messages.extend(match holder {
+                Holder::Backlog(id) => {
+                    free_entries -= 1;
+                    self.lease_from_backlog(id, wanted)
                 }
-                last => last >> LEASE_BITS << LEASE_BITS | u64::from((last as u16).wrapping_add(1)),
-            };
-            let entry = Entry {
-                stage: Stage::Leased,
-                due: i64::MAX,
-                token,
-                leased_at: self.now,
-                visibility_ms: wanted.visibility_ms,
-                ..self.state.entries[&id].clone()
-            };
-            messages.push(Message {
-                record,
-                receipt: Receipt { id, token },
-                delivery_count: entry.deliveries.saturating_add(1),
-                failures: entry.postponements,
+                Holder::Entry(id) => self.lease_again(id, wanted),
             });
-            self.put(id, Some(entry));
         }
+        self.loader.note_delivered(bytes);
         messages
     }
 
-    /// Returns the entry of a message if the worker with this receipt has it.
-    pub(crate) fn held(&self, receipt: Receipt) -> Option<&Entry> {
-        let entry = self.state.entries.get(&receipt.id);
-        entry.filter(|it| it.is_held() && it.token == receipt.token)
+    /// Returns the record of a holder's message, unless its turn is stale.
+    fn deliverable_record(&self, holder: Holder) -> Option<&Arc<Record>> {
+        match holder {
+            Holder::Backlog(id) if self.is_blocked(id) => None,
+            Holder::Backlog(id) => self.prefixes.get(&id)?.first(),
+            Holder::Entry(id) if self.entry(id)?.is_ready() => self.records.get(&id),
+            Holder::Entry(_) => None,
+        }
+    }
+
+    fn new_lease(&self, previous: Option<&Lease>, wanted: Wanted<'_>) -> Lease {
+        let token = match previous {
+            Some(previous) => Token {
+                lease: previous.token.lease.wrapping_add(1),
+                ..previous.token
+            },
+            None => Token {
+                queue: self.state.secrets.queue_number,
+                message: fastrand::u32(..),
+                lease: 0,
+            },
+        };
+        Lease {
+            token,
+            began: self.now,
+            visibility_ms: wanted.visibility_ms,
+            worker: wanted.worker.cloned(),
+        }
+    }
+
+    fn lease_from_backlog(&mut self, id: BacklogId, wanted: Wanted<'_>) -> Option<Message> {
+        let (summary, record) = self.take_first(id)?;
+        let entry = Entry {
+            lease: Some(self.new_lease(None, wanted)),
+            ..Entry::new(summary, Stage::Sending)
+        };
+        let message = message_of(&entry, &record);
+        self.put(entry, Some(record));
+        message
+    }
+
+    fn lease_again(&mut self, id: Id, wanted: Wanted<'_>) -> Option<Message> {
+        let lease = self.new_lease(self.entry(id)?.lease.as_ref(), wanted);
+        self.modify(id, |entry| {
+            entry.stage = Stage::Sending;
+            entry.lease = Some(lease);
+        });
+        message_of(self.entry(id)?, self.records.get(&id)?)
+    }
+
+    /// Returns the lease of a message if the worker with this receipt has it.
+    pub(crate) fn open_lease(&self, receipt: Receipt) -> Option<&Lease> {
+        let lease = self.entry(receipt.id)?.open_lease();
+        lease.filter(|it| it.token == receipt.token)
     }
 
     /// Records that a worker has its response. This counts the delivery, and starts its time.
     pub(crate) fn sent(&mut self, receipt: Receipt) {
-        if let Some(entry) = self.held(receipt).filter(|it| it.stage == Stage::Leased) {
-            let entry = Entry {
-                stage: Stage::InFlight,
-                due: self.after(entry.visibility_ms.into()),
-                deliveries: entry.deliveries.saturating_add(1),
-                ..entry.clone()
-            };
-            self.put(receipt.id, Some(entry));
+        let Some(lease) = self.open_lease(receipt) else {
+            return;
+        };
+        let deadline = self.now.after(lease.visibility());
+        if !matches!(
+            self.state.entries[&receipt.id].stage,
+            Stage::InFlight { .. }
+        ) {
+            self.modify(receipt.id, |entry| {
+                entry.stage = Stage::InFlight { deadline };
+                entry.deliveries = entry.deliveries.saturating_add(1);
+            });
         }
     }
 
-    /// Takes a message back without counting its delivery. If the worker may be working on it, an
-    /// ordered message first waits for its visibility timeout.
-    pub(crate) fn take_back(&mut self, receipt: Receipt, may_have_it: bool) {
-        let Some(mut entry) = self.held(receipt).cloned() else {
-            return;
-        };
-        entry.deliveries -= u16::from(entry.stage == Stage::InFlight);
-        (entry.stage, entry.due) = match (may_have_it && entry.line != 0, entry.due) {
-            (true, i64::MAX) => (Stage::Leased, self.after(entry.visibility_ms.into())),
-            (true, due) => (Stage::Leased, due),
-            (false, _) => (Stage::Ready, 0),
-        };
-        self.put(receipt.id, Some(entry));
+    /// Takes a message back that has not reached its worker. Its delivery does not count.
+    pub(crate) fn take_back(&mut self, receipt: Receipt) {
+        self.end_lease(receipt, self.ready(ReadyCause::Returned));
     }
 
-    /// Takes a message back that was not sent, and lets all ready ones go first.
+    /// Takes a message back whose worker may be working on it. Its delivery does not count, but an
+    /// ordered message first waits for its visibility timeout.
+    pub(crate) fn abandon(&mut self, receipt: Receipt) {
+        let Some(lease) = self.open_lease(receipt) else {
+            return;
+        };
+        let entry = &self.state.entries[&receipt.id];
+        if self.order_key(&entry.message).is_none() {
+            return self.take_back(receipt);
+        }
+        let until = match entry.stage {
+            Stage::InFlight { deadline: end } | Stage::Unconfirmed { until: end } => end,
+            _ => self.now.after(lease.visibility()),
+        };
+        self.end_lease(receipt, Stage::Unconfirmed { until });
+    }
+
+    /// Takes a message back that cannot be sent now, and lets others go first.
     pub(crate) fn defer(&mut self, receipt: Receipt) {
-        if let Some(entry) = self.held(receipt).cloned() {
-            self.make_ready(receipt.id, entry);
+        self.end_lease(receipt, self.ready(ReadyCause::Retry));
+    }
+
+    fn end_lease(&mut self, receipt: Receipt, stage: Stage) {
+        if self.open_lease(receipt).is_some() {
+            self.modify(receipt.id, |entry| {
+                if let Stage::InFlight { .. } = entry.stage {
+                    entry.deliveries -= 1;
+                }
+                entry.stage = stage;
+            });
+        }
+    }
+
+    pub(super) fn ready(&self, cause: ReadyCause) -> Stage {
+        Stage::Ready {
+            since: self.now,
+            cause,
         }
     }
 
     /// Applies a worker's action. The outcome holds when the next frame is written.
     pub(crate) fn finish(&mut self, receipt: Receipt, action: &Action) -> Outcome {
-        let id = receipt.id;
-        if receipt.token >> TOKEN_BITS != u64::from(self.state.token_prefix) {
+        if receipt.token.queue != self.state.secrets.queue_number {
             return Outcome::Expired;
         }
         self.sent(receipt);
-        let is_ack = *action == Action::Acknowledge;
-        let Some(mut entry) = self.state.entries.get(&id).cloned() else {
-            return self.repeat(receipt, action);
+        let id = receipt.id;
+        let Some(entry) = self.entry(id) else {
+            return self.outcome_of_repeat(receipt, action);
         };
-        let is_own = entry.token == receipt.token;
-        let was_own = entry.token >> LEASE_BITS == receipt.token >> LEASE_BITS;
+        let Some(lease) = entry.lease.clone() else {
+            return Outcome::Expired;
+        };
+        let is_latest = lease.token == receipt.token;
+        // The work was done, although too late.
+        let is_late_ack =
+            *action == Action::Acknowledge && lease.token.message == receipt.token.message;
         match entry.stage {
-            Stage::InFlight | Stage::Overdue if is_own => {}
-            Stage::Leased | Stage::InFlight => return Outcome::Expired,
-            // The work was done, although too late, and no other worker has the message.
-            Stage::Ready | Stage::Retry | Stage::Overdue if is_ack && was_own => {}
-            _ => return self.repeat(receipt, action),
+            Stage::InFlight { .. } | Stage::Overdue { .. } if is_latest => {}
+            _ if entry.open_lease().is_some() => return Outcome::Expired,
+            _ if is_late_ack && !entry.is_dead() => {}
+            _ => return self.outcome_of_repeat(receipt, action),
         }
-        let is_last = self.spec.retry.max_deliveries.is_reached(entry.deliveries);
         match action {
-            Action::Acknowledge => self.remove(id),
+            Action::Acknowledge => {
+                self.totals.finished += 1;
+                self.end(id);
+            }
             Action::Extend(time) => {
-                let end = entry.leased_at + millis(MAX_HOLD);
-                (entry.stage, entry.due) = (Stage::InFlight, self.after(millis(*time)).min(end));
-                self.put(id, Some(entry));
+                let deadline = self.now.after(*time).min(lease.began + MAX_HOLD);
+                self.set_stage(id, Stage::InFlight { deadline });
                 return Outcome::Confirmed;
             }
-            Action::Reject(reason)
-            | Action::Fail { reason, .. }
-            | Action::Unavailable { reason, .. }
-            | Action::Postpone { reason, .. } => {
-                let cut =
-                    |it: &str| String::from_iter(it.chars().take(Action::MAX_REASON_LENGTH)).into();
-                entry.detail = reason.as_deref().map(cut).or(entry.detail);
-                if matches!(action, Action::Unavailable { .. } | Action::Postpone { .. }) {
-                    entry.deliveries -= 1;
-                }
-                match action {
-                    Action::Fail { .. } if is_last => self.bury(id, entry, Stage::Exhausted),
-                    Action::Fail { min_delay, .. } | Action::Unavailable { min_delay, .. } => {
-                        entry.postponements = entry.postponements.saturating_add(1);
-                        let backoff = self.spec.retry.backoff(entry.postponements);
-                        self.retry(id, entry, millis(backoff.max(*min_delay)));
-                    }
-                    Action::Postpone { delay, .. } => self.retry(id, entry, millis(*delay)),
-                    _ => self.bury(id, entry, Stage::Rejected),
-                }
+            Action::Reject(reason) => {
+                self.totals.failed += 1;
+                self.note_reason(id, reason.as_deref());
+                self.make_dead(id, DeadLetterCause::Rejected);
+            }
+            Action::Fail { min_delay, reason } => {
+                self.note_reason(id, reason.as_deref());
+                self.fail(id, *min_delay);
+            }
+            Action::Unavailable { min_delay, reason } => {
+                self.note_reason(id, reason.as_deref());
+                self.modify(id, |entry| entry.deliveries -= 1);
+                self.retry_after_backoff(id, *min_delay);
+            }
+            Action::Postpone { delay, reason } => {
+                self.note_reason(id, reason.as_deref());
+                self.postpone(id, *delay);
             }
         }
-        self.remember(receipt, action);
+        self.recent.add(receipt, action, self.limits.state / 16);
         Outcome::Confirmed
     }
 
-    fn remember(&mut self, receipt: Receipt, action: &Action) {
-        let most =
-            (self.limits.state as usize / 8 / size_of::<(Receipt, u64)>()).clamp(64, MAX_RECENT);
-        self.recent
-            .drain(..(self.recent.len() + 1).saturating_sub(most));
-        self.recent.shrink_to(2 * most);
-        self.recent.push_back((receipt, discriminant(action)));
-    }
-
     /// Returns the outcome of an action on a message that no worker has.
-    fn repeat(&self, receipt: Receipt, action: &Action) -> Outcome {
-        let (id, state) = (receipt.id, &self.state);
-        let is_confirmed = match self.recent.iter().rfind(|it| it.0.id == id) {
-            Some(last) => *last == (receipt, discriminant(action)),
-            // The first request may have been stored by the previous owner.
-            None => {
-                *action == Action::Acknowledge
-                    && !state.entries.contains_key(&id)
-                    && !state.pages.values().any(|page| page.may_have(id))
-            }
-        };
-        if is_confirmed {
-            Outcome::Confirmed
+    fn outcome_of_repeat(&self, receipt: Receipt, action: &Action) -> Outcome {
+        let id = receipt.id;
+        if let Some(last) = self.recent.last_on(id) {
+            let is_same = last.receipt == receipt && last.action == discriminant(action);
+            return if is_same {
+                Outcome::Confirmed
+            } else {
+                Outcome::Expired
+            };
+        }
+        let may_be_unfinished = self.state.entries.contains_key(&id)
+            || self.state.pages.values().any(|page| page.may_have(id));
+        match action {
+            Action::Acknowledge | Action::Reject(_) if !may_be_unfinished => Outcome::Finished,
+            _ => Outcome::Expired,
+        }
+    }
+
+    /// Keeps the reason for a failure, and the label of the key while the record is at hand.
+    pub(super) fn note_reason(&mut self, id: Id, reason: Option<&str>) {
+        let key = self.records.get(&id).and_then(|it| it.key.as_deref());
+        let key_label = key.map(label);
+        let reason = reason.map(|it| String::from_iter(it.chars().take(Action::MAX_REASON_LENGTH)));
+        self.modify(id, |entry| {
+            entry.key_label = key_label.or(entry.key_label.take());
+            entry.reason = reason.map(Arc::from).or(entry.reason.take());
+        });
+    }
+
+    fn has_no_delivery_left(&self, id: Id) -> bool {
+        let deliveries = self.state.entries[&id].deliveries;
+        self.spec.retry.max_deliveries.is_reached(deliveries)
+    }
+
+    fn fail(&mut self, id: Id, min_delay: Duration) {
+        if self.has_no_delivery_left(id) {
+            self.totals.failed += 1;
+            self.make_dead(id, DeadLetterCause::MaxDeliveries);
         } else {
-            Outcome::Expired
+            self.retry_after_backoff(id, min_delay);
         }
     }
 
-    fn retry(&mut self, id: Id, entry: Entry, delay_ms: i64) {
-        let (stage, due) = (Stage::Retry, self.after(delay_ms));
-        self.put(
-            id,
-            Some(Entry {
-                stage,
-                due,
-                ..entry
-            }),
-        );
+    fn retry_after_backoff(&mut self, id: Id, min_delay: Duration) {
+        self.totals.failed += 1;
+        let now = self.now;
+        let failures = self.state.entries[&id].failures.saturating_add(1);
+        // The jitter also separates a message that crashes its worker from those delivered with it.
+        let jitter = 1.0 + RetryPolicy::JITTER * (2.0 * fastrand::f64() - 1.0);
+        let backoff = self.spec.retry.backoff(failures).mul_f64(jitter);
+        self.modify(id, |entry| {
+            entry.failures = failures;
+            entry.first_failure.get_or_insert(now);
+            entry.stage = Stage::Retrying {
+                at: now.after(backoff.max(min_delay)),
+            };
+        });
     }
 
+    fn postpone(&mut self, id: Id, delay: Duration) {
+        let until = self.now.after(delay);
+        let stage = if delay.is_zero() {
+            self.ready(ReadyCause::Retry)
+        } else if self.order_key(&self.state.entries[&id].message).is_some() {
+            Stage::Postponed { until }
+        } else {
+            Stage::Delayed { until }
+        };
+        self.modify(id, |entry| {
+            entry.deliveries -= 1;
+            entry.stage = stage;
+        });
+    }
+
+    pub(super) fn make_dead(&mut self, id: Id, cause: DeadLetterCause) {
+        self.modify(id, |entry| {
+            entry.stage = Stage::Dead { cause };
+            entry.storing = Storing::AsUsual;
+        });
+    }
+
+    /// Ends the backoff of all messages that wait for one. Returns their number.
     pub(crate) fn retry_now(&mut self) -> u64 {
-        let retrying = self
-            .state
-            .entries
-            .iter()
-            .filter(|it| it.1.stage == Stage::Retry);
-        let retrying = Vec::from_iter(retrying.map(|(id, entry)| (*id, entry.clone())));
-        let count = retrying.len() as u64;
-        for (id, entry) in retrying {
-            self.retry(id, entry, 0);
+        let timers = self.indexes.timers.iter().map(|it| it.id);
+        let retrying = Vec::from_iter(timers.filter(|id| {
+            matches!(self.state.entries[id].stage, Stage::Retrying { .. })
+                && self.is_active(id.source)
+        }));
+        for id in &retrying {
+            self.set_stage(*id, self.ready(ReadyCause::Retry));
         }
-        count
+        retrying.len() as u64
     }
 
-    fn bury(&mut self, id: Id, entry: Entry, stage: Stage) {
-        self.put(
-            id,
-            Some(Entry {
-                stage,
-                retry_at: 0,
-                ..entry
-            }),
-        );
+    /// Returns whether a message that is due at this time must wait for one in a page.
+    pub(super) fn has_earlier_reminder(&self, due: QueueTime) -> bool {
+        let first_page = self.indexes.pages.first();
+        self.has_key_order() && first_page.is_some_and(|it| it.next.at <= due)
     }
 
-    /// Lets the delayed messages that are due join their lines, in the order of their times and offsets.
-    /// They wait for earlier ones in a page, unless there is no memory for those.
+    /// Makes the delayed messages that are due ready, or puts them behind their keys. That happens in the
+    /// order of their times and offsets, unless there is no memory to load the earlier ones.
     pub(super) fn end_delays(&mut self) {
-        while let Some(&next) = self.indexes.delayed.first().filter(|it| it.0 <= self.now) {
-            let is_behind_page = self.indexes.pages.first().is_some_and(|it| it.0 < next);
-            if is_behind_page && self.spec.order == QueueOrder::Key && self.can_load_page() {
+        while let Some(&due) = self.indexes.delayed.first().filter(|it| it.at <= self.now) {
+            let is_behind_page = self.indexes.pages.first().is_some_and(|it| it.next < due);
+            if is_behind_page && self.has_key_order() && self.has_memory_for_page() {
                 break;
             }
-            self.join_line(next.1, self.state.entries[&next.1].clone());
+            let message = self.state.entries[&due.id].message;
+            match self.order_key(&message) {
+                Some(key) if self.has_messages(key) => {
+                    let backlog = BacklogId::Key(key);
+                    let record = self.records.get(&due.id).cloned();
+                    let labels = self.labels(backlog, record.as_deref());
+                    self.remove_entry(due.id);
+                    self.join(backlog, message, labels, record);
+                }
+                _ => {
+                    let ready = Stage::Ready {
+                        since: due.at,
+                        cause: ReadyCause::Due,
+                    };
+                    self.set_stage(due.id, ready);
+                }
+            }
         }
     }
 
@@ -255,126 +407,75 @@ impl Engine {
     pub(crate) fn advance(&mut self) -> u64 {
         self.end_delays();
         let mut timed_out = 0;
-        while let Some(&(_, id)) = self.indexes.timers.first().filter(|it| it.0 <= self.now) {
-            let entry = self.state.entries[&id].clone();
-            timed_out += u64::from(entry.stage == Stage::InFlight);
-            match entry.stage {
-                Stage::InFlight if self.spec.retry.max_deliveries.is_reached(entry.deliveries) => {
-                    let (stage, due) = (Stage::Overdue, self.after(GRACE_MS));
-                    self.put(
-                        id,
-                        Some(Entry {
-                            stage,
-                            due,
-                            ..entry
-                        }),
-                    );
+        while let Some(id) = self.first_due_timer() {
+            match self.state.entries[&id].stage {
+                Stage::InFlight { .. } => {
+                    timed_out += 1;
+                    self.time_out(id);
                 }
-                Stage::Overdue => {
-                    self.remember(
-                        Receipt {
-                            id,
-                            token: entry.token,
-                        },
-                        &Action::Reject(None),
-                    );
-                    self.bury(id, entry, Stage::Exhausted);
-                }
-                _ => self.make_ready(id, entry),
+                Stage::Overdue { .. } => self.give_up(id),
+                Stage::Retrying { .. } => self.set_stage(id, self.ready(ReadyCause::Retry)),
+                Stage::Postponed { .. } => self.set_stage(id, self.ready(ReadyCause::Due)),
+                _ => self.set_stage(id, self.ready(ReadyCause::Returned)),
             }
         }
         timed_out
     }
 
-    /// Returns when the next timer, page, copy or dead letter is due.
-    pub(crate) fn next_due(&self) -> Option<i64> {
+    /// Fails the last delivery of a message on behalf of its worker, which learns that it is too late.
+    fn give_up(&mut self, id: Id) {
+        let failure = Action::Fail {
+            min_delay: Duration::ZERO,
+            reason: None,
+        };
+        if let Some(lease) = &self.state.entries[&id].lease {
+            let token = lease.token;
+            self.recent
+                .add(Receipt { id, token }, &failure, self.limits.state / 16);
+        }
+        self.fail(id, Duration::ZERO);
+    }
+
+    fn first_due_timer(&self) -> Option<Id> {
+        let first = self.indexes.timers.first()?;
+        (first.at <= self.now).then_some(first.id)
+    }
+
+    fn time_out(&mut self, id: Id) {
+        let has_reason = self.state.entries[&id].reason.is_some();
+        self.note_reason(id, (!has_reason).then_some(TIMED_OUT));
+        if self.has_no_delivery_left(id) {
+            let until = self.now.after(GRACE);
+            self.set_stage(id, Stage::Overdue { until });
+        } else {
+            self.retry_after_backoff(id, Duration::ZERO);
+        }
+    }
+
+    /// Returns when something is due next, other than what is due already.
+    pub(crate) fn next_due(&self) -> Option<QueueTime> {
         let indexes = &self.indexes;
-        let messages = [
+        let sets = [
             &indexes.timers,
             &indexes.delayed,
             &indexes.to_copy,
             &indexes.dead_letters,
         ];
-        let messages = messages.into_iter().filter_map(|it| Some(it.first()?.0));
-        let page = indexes.pages.first().map(|it| it.0.0);
-        messages.chain(page).filter(|due| *due > self.now).min()
+        let messages = sets.into_iter().filter_map(|it| Some(it.first()?.at));
+        let page = indexes.pages.first().map(|it| it.next.at);
+        let all = messages.chain(page).chain([self.loader.next_eviction()]);
+        all.filter(|at| *at > self.now).min()
     }
+}
 
-    /// Returns the identifier of the message at a position.
-    pub(crate) fn identify(&self, at: &TopicPartition, offset: i64) -> Result<Id, Error> {
-        let found = self
-            .current_sources(false)
-            .find(|(_, source, _)| source.at == *at);
-        let Some((source, _, view)) = found else {
-            return Err(Error::MessageNotFound(format!(
-                "the queue does not read {at}"
-            )));
-        };
-        match view.end {
-            end if offset < end => Ok(Id { source, offset }),
-            end => Err(Error::MessageNotFound(format!(
-                "{at} has no offset {offset}: it ends before {end}"
-            ))),
-        }
-    }
-
-    /// Ends a message that is not in flight and not in a page.
-    pub(crate) fn cancel(&mut self, id: Id) -> Result<Cancelled, Error> {
-        let source = &self.state.sources[id.source as usize];
-        if id.offset >= source.next {
-            return Ok(match self.skip(id)? {
-                true => Cancelled::Cancelled,
-                false => Cancelled::Finished,
-            });
-        }
-        match self.state.entries.get(&id) {
-            Some(entry) if entry.is_held() => return Ok(Cancelled::InFlight),
-            Some(entry) if entry.is_dead() => return Ok(Cancelled::Finished),
-            Some(_) => {}
-            None => {
-                let mut lines = self.state.lines.iter();
-                let found = lines
-                    .find_map(|(line, all)| Some((*line, all.iter().find(|it| it.0 == id)?.1)));
-                let Some((line, copy)) = found else {
-                    return Ok(Cancelled::Finished);
-                };
-                self.garbage.extend(copy.map(|it| it.key));
-                self.change(Change::Leave { line, id });
-            }
-        }
-        self.remove(id);
-        Ok(Cancelled::Cancelled)
-    }
-
-    /// Keeps an offset from being read. Returns false if it was read or skipped before.
-    pub(crate) fn skip(&mut self, id: Id) -> Result<bool, Error> {
-        if !self.is_unread(id) {
-            return Ok(false);
-        }
-        if self.used().state >= self.limits.state {
-            return Err(sluice_kafka::Error::LimitReached(Limit::QueueStateBytes).into());
-        }
-        self.change(Change::Skip(id));
-        Ok(true)
-    }
-
-    /// Ends all messages up to the known ends of the topics. Dead letters are still written.
-    pub(crate) fn purge(&mut self) {
-        let ends = self
-            .current_sources(false)
-            .map(|(source, _, view)| (source, view.end));
-        for (source, end) in Vec::from_iter(ends) {
-            self.read_up_to(source, end);
-        }
-        let state = &mut self.state;
-        let ended = state.entries.extract_if(.., |_, entry| !entry.is_dead());
-        self.garbage
-            .extend(ended.filter_map(|(_, entry)| Some(entry.copy?.key)));
-        state.pages.clear();
-        state.lines.clear();
-        self.cache.retain(|id, _| state.entries.contains_key(id));
-        self.cache_bytes = self.cache.values().map(|it| it.0.size()).sum();
-        self.needs_snapshot = true;
-        self.rebuild_indexes();
-    }
+fn message_of(entry: &Entry, record: &Arc<Record>) -> Option<Message> {
+    Some(Message {
+        record: Arc::clone(record),
+        receipt: Receipt {
+            id: entry.message.id,
+            token: entry.lease.as_ref()?.token,
+        },
+        delivery_count: entry.delivery_count(),
+        failures: entry.failures,
+    })
 }

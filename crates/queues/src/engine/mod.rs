@@ -1,110 +1,131 @@
 //! Decides what happens to the messages of a queue. It does no I/O and reads no clock.
 //!
 //! ```text
-//!   mod.rs         the state with its indexes, and the records in memory
-//!   delivering.rs  leases, workers' actions, timers, cancel and purge
-//!   reading.rs     the partitions: what to read, and what was read
-//!   storing.rs     what to load, to copy, and to move to pages
+//!   Kafka ──scan──▶ backlogs ──load──▶ turns ──lease──▶ entries ──▶ finished, or dead letters
+//!            │                          ▲
+//!            └────▶ delayed entries ────┘
+//!                      ▲ ▼
+//!                     pages
+//!
+//!   sources.rs     the partitions: new, recreated and truncated ones
+//!   scanning.rs    reads every record once, ahead of the workers, and keeps a few bytes of it
+//!   loading.rs     which records are in memory, and which are read again
+//!   schedule.rs    whose turn it is
+//!   delivering.rs  leases, the actions of workers, and timers
+//!   ending.rs      cancel, purge and redrive
+//!   copying.rs     copies, pages, their tombstones, and dead letters
 //!   reporting.rs   the status
+//!   indexes.rs     what follows from the state
 //! ```
-//! Every change goes through [`Engine::put`] or [`Engine::change`], which note it for the next frame
-//! of the log. A record in memory is only a cache: it can always be read again, from its copy or from
-//! its topic.
+//! Every change of the state goes through [`Engine::change`], [`Engine::put`], [`Engine::modify`] or
+//! [`Engine::remove_entry`], which note it for the next frame of the log. A record in memory is only a
+//! cache: it can be read again, from its copy or from its topic.
 
+mod copying;
 mod delivering;
-mod reading;
+mod ending;
+mod indexes;
+mod loading;
 mod reporting;
-mod storing;
+mod scanning;
+mod schedule;
+mod sources;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::mem::{self, Discriminant};
+use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_kafka::Record;
-use sluice_types::QueueSpec;
+use sluice_types::{QueueOrder, QueueSpec, Timestamp, TopicName};
 
-use crate::log::{Frame, encode};
-use crate::state::{Change, Entry, Id, Page, Stage, State};
-use crate::{Action, Receipt};
+use crate::log::{ClockReading, Frame, encode};
+use crate::state::{BacklogId, Change, Entry, Id, KeyHash, Map, SourceId, Stage, State, Summary};
+use crate::time::QueueTime;
 
+use copying::Paging;
+pub(crate) use copying::{CopyPlan, Gathered};
+use delivering::RecentActions;
 pub(crate) use delivering::Wanted;
-use reading::View;
-pub(crate) use storing::{Location, PageEntries};
+use indexes::Indexes;
+pub(crate) use loading::{Gaps, Load, LoadedRecord, Place, Reader};
+use loading::{Loader, Prefix};
+pub(crate) use scanning::{Demand, EpochChange, SourceRange};
+pub(crate) use sources::Shortened;
+use sources::View;
 
-/// How many ready messages of each class have their records in memory before anyone asks.
-const PREFETCH: usize = 1_000;
 /// How long a worker can be late with the last delivery, and with any after the owner has changed.
-const GRACE_MS: i64 = 5_000;
-/// How long a message can be in flight before its record is copied.
-const COPY_AFTER_MS: i64 = 5_000;
+const GRACE: Duration = Duration::from_secs(5);
 /// A snapshot follows when the changes since the last one are larger than it, and than an eighth of the
 /// memory for the state, up to this. It bounds what the next owner has to replay.
 const MAX_CHANGE_BYTES: u64 = 256 << 10;
-const MAX_UNWRITTEN: usize = 10_000;
-/// The memory of an entry with its places in the indexes.
-const ENTRY_BYTES: u64 = 300;
+/// What Kafka adds to each record.
+const RECORD_OVERHEAD_BYTES: usize = 100;
+/// With this many changes that wait for the log, they are written at once and the scan pauses.
+const MAX_UNWRITTEN_CHANGES: usize = 5_000;
+/// A queue can always use this much for its state, and deliver this many messages at a time.
+const MIN_STATE_BYTES: u64 = 16 << 10;
+const MIN_OPEN_ENTRIES: usize = 16;
+/// The memory for an item in a hash set, and in a B-tree.
+const KEY_BYTES: u64 = 10;
+const RANGE_BYTES: u64 = 50;
 
-/// Ready messages take turns by class, so that none holds up the others: new messages, those that
-/// were delayed or redriven, and those that have failed.
-const CLASSES: usize = 3;
-
-/// The ready messages of a class, by rank.
-#[derive(Default)]
-struct ReadyMessages {
-    loaded: BTreeSet<(i64, Id)>,
-    loaded_bytes: u64,
-    missing: BTreeSet<(i64, Id)>,
+/// The bytes that the engine uses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub records: u64,
+    pub state: u64,
 }
 
-/// What follows from the state and from the cache.
-#[derive(Default)]
-struct Indexes {
-    ready: [ReadyMessages; CLASSES],
-    timers: BTreeSet<(i64, Id)>,
-    delayed: BTreeSet<(i64, Id)>,
-    /// The message that holds each line.
-    heads: BTreeMap<u64, Id>,
-    to_copy: BTreeSet<(i64, Id)>,
-    dead_letters: BTreeSet<(i64, Id)>,
-    /// The messages that could move to a page.
-    pageable: BTreeSet<Id>,
-    /// The pages by their first message.
-    pages: BTreeSet<((i64, Id), i64)>,
-    blocked: u64,
-    page_bytes: u64,
-    /// The memory of entries, lines and these indexes.
-    bytes: u64,
-}
-
-/// The bytes that the engine may use for records, and for its state.
-#[derive(Clone, Copy, Default)]
+/// The bytes that the engine may use.
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Limits {
     pub records: u64,
     pub state: u64,
+    /// The part of `state` up to which it scans messages that no worker waits for.
+    pub read_ahead: u64,
+}
+
+/// What has happened since this owner began.
+#[derive(Clone, Copy, Debug, Default)]
+struct Totals {
+    /// The messages that were acknowledged.
+    finished: u64,
+    /// The deliveries that have failed, or were rejected.
+    failed: u64,
 }
 
 pub(crate) struct Engine {
     spec: Arc<QueueSpec>,
     state: State,
     indexes: Indexes,
-    /// What is known about each source.
-    views: Vec<View>,
-    /// Records, each with the rank at which it came into memory.
-    cache: BTreeMap<Id, (Arc<Record>, i64)>,
-    cache_bytes: u64,
-    pub limits: Limits,
-    pub now: i64,
-    /// The most by which `now` is ahead of the wall clock.
+    /// What this owner knows about each source.
+    views: BTreeMap<SourceId, View>,
+    /// How many partitions each topic had at the last metadata refresh.
+    partition_counts: BTreeMap<TopicName, usize>,
+    /// The records of the first messages of backlogs.
+    prefixes: Map<BacklogId, Prefix>,
+    /// The records of entries.
+    records: Map<Id, Arc<Record>>,
+    loader: Loader,
+    paging: Paging,
+    limits: Limits,
+    pub now: QueueTime,
+    /// The most milliseconds by which `now` is ahead of the wall clock.
     ahead_of_wall: Option<i64>,
-    next_rank: i64,
-    /// The latest actions, so that a repeated one is confirmed again.
-    recent: VecDeque<(Receipt, Discriminant<Action>)>,
-    /// The keys of copies and pages that are not needed once the next frame is written.
-    garbage: Vec<u64>,
+    recent: RecentActions,
+    totals: Totals,
+    unwritten: Unwritten,
+}
+
+/// What the next frame of the log must have.
+#[derive(Default)]
+struct Unwritten {
     changes: Vec<Change>,
-    changed_entries: BTreeSet<Id>,
+    /// The entries that have changed, possibly more than once. Only their last value is written.
+    entries: Vec<Id>,
     needs_snapshot: bool,
     bytes_until_snapshot: usize,
 }
@@ -112,48 +133,52 @@ pub(crate) struct Engine {
 /// The changes since the last write.
 pub(crate) struct Write {
     pub frame: Bytes,
-    /// For a snapshot: the offset before which no copy is needed once it is written.
-    pub first_needed_copy: Option<i64>,
-    pub garbage: Vec<u64>,
+    pub snapshot: Option<Snapshot>,
+}
+
+/// What can be deleted when a frame with the whole state is written.
+#[derive(Clone, Copy)]
+pub(crate) struct Snapshot {
+    pub first_needed_copy: i64,
 }
 
 impl Engine {
-    /// Continues from the state of the previous owner. `secret` is used if there was none.
-    pub(crate) fn new(spec: Arc<QueueSpec>, mut state: State, now: i64, secret: [u8; 32]) -> Self {
-        if state.secret == [0; 32] {
-            (state.secret, state.token_prefix) = (secret, fastrand::u16(1..));
-        }
-        let mut next_rank = 1;
+    /// Continues from the state of the previous owner.
+    pub(crate) fn new(spec: Arc<QueueSpec>, mut state: State, now: QueueTime) -> Self {
         for entry in state.entries.values_mut() {
-            match entry.stage {
-                Stage::Ready => next_rank = next_rank.max(entry.due + 1),
+            match (&mut entry.stage, &entry.lease) {
                 // Its worker may get it only now.
-                Stage::Leased if entry.due == i64::MAX => {
-                    entry.due = now + 1 + i64::from(entry.visibility_ms);
+                (Stage::Sending, Some(lease)) => {
+                    let until = now.after(lease.visibility());
+                    entry.stage = Stage::Unconfirmed { until };
                 }
-                Stage::InFlight | Stage::Overdue => entry.due = entry.due.max(now + GRACE_MS),
+                (Stage::InFlight { deadline: end } | Stage::Overdue { until: end }, _) => {
+                    *end = (now + GRACE).max(*end);
+                }
                 _ => {}
             }
         }
         let mut engine = Self {
             spec,
-            views: Vec::new(),
             state,
             indexes: Indexes::default(),
-            cache: BTreeMap::new(),
-            cache_bytes: 0,
+            views: BTreeMap::new(),
+            partition_counts: BTreeMap::new(),
+            prefixes: Map::default(),
+            records: Map::default(),
+            loader: Loader::new(now),
+            paging: Paging::default(),
             limits: Limits::default(),
             now,
             ahead_of_wall: None,
-            next_rank,
-            recent: VecDeque::new(),
-            garbage: Vec::new(),
-            changes: Vec::new(),
-            changed_entries: BTreeSet::new(),
-            needs_snapshot: true,
-            bytes_until_snapshot: 0,
+            recent: RecentActions::default(),
+            totals: Totals::default(),
+            unwritten: Unwritten {
+                needs_snapshot: true,
+                ..Unwritten::default()
+            },
         };
-        engine.add_views();
+        engine.update_views();
         engine.rebuild_indexes();
         engine
     }
@@ -162,276 +187,172 @@ impl Engine {
         &self.spec
     }
 
-    pub(crate) fn secret(&self) -> &[u8] {
-        &self.state.secret
-    }
-
     /// Messages of a topic that is taken out stay as they are, in case it comes back.
     pub(crate) fn set_spec(&mut self, spec: Arc<QueueSpec>) {
-        if mem::replace(&mut self.spec, spec).topics != self.spec.topics {
+        let previous = mem::replace(&mut self.spec, spec);
+        if previous.topics != self.spec.topics {
+            self.update_views();
             self.rebuild_indexes();
-            // Redriven messages are checked against the topics when they are loaded.
-            self.trim(true);
         }
     }
 
-    /// Returns the bytes that the engine uses.
-    pub(crate) fn used(&self) -> Limits {
-        let skipped = self.state.sources.iter().map(|it| it.skipped.len() as u64);
-        let recent = (self.recent.capacity() * size_of::<(Receipt, u64)>()) as u64;
-        Limits {
-            records: self.cache_bytes,
-            state: self.indexes.bytes
-                + self.indexes.page_bytes
-                + recent
-                + 24 * skipped.sum::<u64>(),
+    pub(crate) fn entry(&self, id: Id) -> Option<&Entry> {
+        self.state.entries.get(&id)
+    }
+
+    fn has_key_order(&self) -> bool {
+        self.spec.order == QueueOrder::Key
+    }
+
+    /// Returns the key of a message if it has to wait for others with that key.
+    fn order_key(&self, message: &Summary) -> Option<KeyHash> {
+        message.key.filter(|_| self.has_key_order())
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        let sources = self.state.sources.values();
+        let skipped: usize = sources.map(|it| it.skipped.len()).sum();
+        let ranges = skipped + self.state.garbage.len();
+        Usage {
+            records: self.indexes.record_bytes,
+            state: self.indexes.state_bytes
+                + KEY_BYTES * self.indexes.taken_keys.capacity() as u64
+                + RANGE_BYTES * ranges as u64
+                + self.recent.size(),
         }
     }
 
-    /// Returns whether there is no memory for more messages. There always is for a few.
-    pub(crate) fn is_full(&self) -> bool {
-        self.indexes.bytes > 16 * ENTRY_BYTES && self.used().state >= self.limits.state
+    pub(crate) fn limits(&self) -> Limits {
+        self.limits
     }
 
-    /// Returns whether so many changes wait for the log that no more should be caused.
-    fn is_backed_up(&self) -> bool {
-        self.changes.len() >= MAX_UNWRITTEN
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        self.limits = Limits {
+            records: limits.records,
+            state: limits.state.max(MIN_STATE_BYTES),
+            read_ahead: limits.read_ahead.max(MIN_STATE_BYTES / 2),
+        };
+    }
+
+    /// Returns how many more messages can have an entry.
+    fn free_entries(&self) -> usize {
+        let free_bytes = self.limits.state.saturating_sub(self.usage().state);
+        let open = self.state.entries.len() - self.indexes.delayed.len();
+        let free = (free_bytes / crate::state::ENTRY_BYTES) as usize;
+        free.max(MIN_OPEN_ENTRIES.saturating_sub(open))
+    }
+
+    /// Frees the memory of tables that are mostly empty.
+    pub(crate) fn shrink(&mut self) {
+        fn shrink<K: Eq + std::hash::Hash, V>(map: &mut Map<K, V>) {
+            map.shrink_to(2 * map.len());
+        }
+        shrink(&mut self.state.backlogs);
+        shrink(&mut self.state.entries);
+        shrink(&mut self.prefixes);
+        shrink(&mut self.records);
+        let keys = &mut self.indexes.taken_keys;
+        keys.shrink_to(2 * keys.len());
     }
 
     pub(crate) fn has_changes(&self) -> bool {
-        self.needs_snapshot || !self.changes.is_empty() || !self.changed_entries.is_empty()
+        let unwritten = &self.unwritten;
+        unwritten.needs_snapshot || !unwritten.changes.is_empty() || !unwritten.entries.is_empty()
     }
 
-    /// Takes the changes as a frame. `wall` is a wall-clock time that has not passed.
-    pub(crate) fn take_write(&mut self, wall: i64) -> Write {
-        let is_snapshot = mem::take(&mut self.needs_snapshot) || self.bytes_until_snapshot == 0;
-        let (mut changes, ids) = (
-            mem::take(&mut self.changes),
-            mem::take(&mut self.changed_entries),
-        );
-        let entry = |id| Change::Entry(id, self.state.entries.get(&id).cloned());
-        match is_snapshot {
-            true => changes.clear(),
-            false => changes.extend(ids.into_iter().map(entry)),
+    /// Returns whether so many changes wait for the log that no more should be caused.
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.unwritten.changes.len() + self.unwritten.entries.len() >= MAX_UNWRITTEN_CHANGES
+    }
+
+    /// Takes the changes as a frame. `wall` is a time that has not passed.
+    pub(crate) fn take_write(&mut self, wall: Timestamp) -> Write {
+        let Unwritten {
+            mut changes,
+            mut entries,
+            needs_snapshot,
+            bytes_until_snapshot,
+        } = mem::take(&mut self.unwritten);
+        let clock = ClockReading {
+            queue_time: self.now,
+            wall_ms: wall.as_millis(),
+        };
+        if needs_snapshot || bytes_until_snapshot == 0 {
+            return self.take_snapshot(clock);
         }
-        let snapshot = is_snapshot.then_some(Cow::Borrowed(&self.state));
+        entries.sort_unstable();
+        entries.dedup();
+        changes.extend(entries.into_iter().map(|id| match self.entry(id) {
+            Some(entry) => Change::PutEntry(entry.clone()),
+            None => Change::RemoveEntry(id),
+        }));
         let frame = encode(&Frame {
-            clock: (self.now, wall),
-            snapshot,
+            clock,
+            snapshot: None,
             changes,
         });
-        // Kafka adds about this much to each record.
-        let bytes = frame.len() + 100;
-        self.bytes_until_snapshot = match is_snapshot {
-            true => bytes.max((self.limits.state / 8).min(MAX_CHANGE_BYTES) as usize),
-            false => self.bytes_until_snapshot.saturating_sub(bytes),
-        };
+        self.unwritten.bytes_until_snapshot =
+            bytes_until_snapshot.saturating_sub(frame.len() + RECORD_OVERHEAD_BYTES);
         Write {
             frame,
-            first_needed_copy: is_snapshot.then(|| self.state.first_needed_copy()),
-            garbage: mem::take(&mut self.garbage),
+            snapshot: None,
         }
     }
 
-    fn rank(&mut self) -> i64 {
-        self.next_rank += 1;
-        self.next_rank
-    }
-
-    /// Applies a change other than that of an entry.
-    fn change(&mut self, change: Change) {
-        let measure = |state: &State| match &change {
-            Change::Join { line, .. } | Change::Leave { line, .. } => (
-                state
-                    .lines
-                    .get(line)
-                    .map_or((0, 0), |it| (it.len, it.size())),
-                None,
-            ),
-            Change::Page(offset, _) => (
-                (0, 0),
-                state
-                    .pages
-                    .get(offset)
-                    .map(|it| ((it.first, *offset), it.size())),
-            ),
-            _ => ((0, 0), None),
-        };
-        let (old_line, old_page) = measure(&self.state);
-        self.state.apply(change.clone());
-        let (new_line, new_page) = measure(&self.state);
-        let indexes = &mut self.indexes;
-        indexes.blocked = indexes.blocked + new_line.0 - old_line.0;
-        indexes.bytes = indexes.bytes + new_line.1 - old_line.1;
-        if let Some((key, bytes)) = old_page {
-            indexes.pages.remove(&key);
-            indexes.page_bytes -= bytes;
-        }
-        if let Some((key, bytes)) = new_page {
-            indexes.pages.insert(key);
-            indexes.page_bytes += bytes;
-        }
-        self.changes.push(change);
-    }
-
-    /// Replaces or removes the entry of a message. If that frees its line, the next one is ready.
-    fn put(&mut self, id: Id, entry: Option<Entry>) {
-        self.index(id, false);
-        let held = self.state.entries.get(&id).filter(|it| it.holds_line());
-        let freed = held
-            .map(|it| it.line)
-            .filter(|_| !entry.as_ref().is_some_and(Entry::holds_line));
-        self.state.apply(Change::Entry(id, entry));
-        self.changed_entries.insert(id);
-        self.index(id, true);
-        if let Some(line) = freed
-            && let Some((next, copy)) = self.state.lines.get(&line).and_then(|it| it.iter().next())
-        {
-            self.change(Change::Leave { line, id: next });
-            self.make_ready(
-                next,
-                Entry {
-                    line,
-                    copy,
-                    ..Entry::default()
-                },
-            );
-        }
-    }
-
-    fn make_ready(&mut self, id: Id, entry: Entry) {
-        let (stage, due) = (Stage::Ready, self.rank());
-        self.put(
-            id,
-            Some(Entry {
-                stage,
-                due,
-                ..entry
-            }),
-        );
-    }
-
-    /// Puts a message at the end of its line, or makes it ready.
-    fn join_line(&mut self, id: Id, entry: Entry) {
-        let line = entry.line;
-        if !self.indexes.heads.contains_key(&line) {
-            return self.make_ready(id, entry);
-        }
-        let is_first = !self.state.lines.contains_key(&line);
-        let key = self
-            .cache
-            .get(&id)
-            .and_then(|it| it.0.key.as_deref())
-            .filter(|_| is_first);
-        let key = key.unwrap_or_default().iter().copied().take(100).collect();
-        self.change(Change::Join {
-            line,
-            id,
-            copy: entry.copy,
-            key,
+    fn take_snapshot(&mut self, clock: ClockReading) -> Write {
+        let frame = encode(&Frame {
+            clock,
+            snapshot: Some(Cow::Borrowed(&self.state)),
+            changes: Vec::new(),
         });
-        if self.state.entries.contains_key(&id) {
-            self.put(id, None);
+        let least = (self.limits.state / 8).min(MAX_CHANGE_BYTES) as usize;
+        self.unwritten.bytes_until_snapshot = frame.len().max(least);
+        let first_needed_copy = self.state.first_needed_copy();
+        Write {
+            frame,
+            snapshot: Some(Snapshot { first_needed_copy }),
         }
     }
 
-    /// Forgets a message that is finished, and its copy.
-    fn remove(&mut self, id: Id) {
-        let copy = self.state.entries.get(&id).and_then(|it| it.copy);
-        self.garbage.extend(copy.map(|it| it.key));
-        self.put(id, None);
-        self.set_record(id, None);
+    /// Applies a change other than that of an entry. The caller updates the indexes.
+    fn change(&mut self, change: Change) {
+        self.state.apply(change.clone());
+        self.unwritten.changes.push(change);
     }
 
-    fn set_record(&mut self, id: Id, record: Option<Arc<Record>>) {
-        self.index(id, false);
-        self.cache_bytes += record.as_ref().map_or(0, |it| it.size());
-        let old = match record {
-            Some(record) => {
-                let rank = self.rank();
-                self.cache.insert(id, (record, rank))
-            }
-            None => self.cache.remove(&id),
-        };
-        self.cache_bytes -= old.map_or(0, |it| it.0.size());
-        self.index(id, true);
+    /// Adds an entry, with its record if that is in memory.
+    fn put(&mut self, entry: Entry, record: Option<Arc<Record>>) {
+        let id = entry.message.id;
+        self.unwritten.entries.push(id);
+        self.update_entry(id, |engine| {
+            engine.state.entries.insert(id, entry);
+            engine.records.extend(record.map(|it| (id, it)));
+        });
     }
 
-    /// Returns whether the queue delivers the messages of a source.
-    fn is_active(&self, source: u32) -> bool {
-        let source = &self.state.sources[source as usize];
-        source.has_dead_letters || self.spec.topics.contains(&source.at.topic)
+    /// Changes an entry, if it exists.
+    fn modify(&mut self, id: Id, modify: impl FnOnce(&mut Entry)) {
+        self.unwritten.entries.push(id);
+        self.update_entry(id, |engine| engine.state.entries.get_mut(&id).map(modify));
     }
 
-    /// Adds a message to the indexes, or takes it out.
-    fn index(&mut self, id: Id, adds: bool) {
-        fn set<T: Ord>(set: &mut BTreeSet<T>, item: T, adds: bool) {
-            match adds {
-                true => set.insert(item),
-                false => set.remove(&item),
-            };
-        }
-        let count = |sum: &mut u64, bytes| *sum = if adds { *sum + bytes } else { *sum - bytes };
-        let Some(entry) = self.state.entries.get(&id) else {
-            return;
-        };
-        let is_active = self.is_active(id.source);
-        let indexes = &mut self.indexes;
-        count(
-            &mut indexes.bytes,
-            ENTRY_BYTES + entry.detail.as_ref().map_or(0, |it| it.len() as u64),
-        );
-        if entry.holds_line() {
-            match adds {
-                true => indexes.heads.insert(entry.line, id),
-                false => indexes.heads.remove(&entry.line),
-            };
-        }
-        match entry.stage {
-            Stage::Ready if is_active => {
-                let is_redriven = self.state.sources[id.source as usize].has_dead_letters;
-                let ready = &mut indexes.ready[match (entry.deliveries, entry.postponements) {
-                    (0, 0) => usize::from(is_redriven || entry.copy.is_some()),
-                    _ => 2,
-                }];
-                match self.cache.get(&id) {
-                    Some((record, _)) => {
-                        set(&mut ready.loaded, (entry.due, id), adds);
-                        count(&mut ready.loaded_bytes, record.size());
-                    }
-                    None => set(&mut ready.missing, (entry.due, id), adds),
-                }
-            }
-            Stage::Ready => {}
-            Stage::Rejected | Stage::Exhausted => {
-                set(&mut indexes.dead_letters, (entry.retry_at, id), adds)
-            }
-            Stage::Delayed => set(&mut indexes.delayed, (entry.due, id), adds),
-            _ => set(&mut indexes.timers, (entry.due, id), adds),
-        }
-        let is_waiting = matches!(entry.stage, Stage::Delayed | Stage::Retry);
-        match entry.copy {
-            None if is_waiting => set(&mut indexes.to_copy, (entry.retry_at, id), adds),
-            None if entry.token != 0 => {
-                let at = entry.retry_at.max(entry.leased_at + COPY_AFTER_MS);
-                set(&mut indexes.to_copy, (at, id), adds);
-            }
-            Some(_) if is_waiting && !entry.holds_line() => set(&mut indexes.pageable, id, adds),
-            _ => {}
-        }
+    fn set_stage(&mut self, id: Id, stage: Stage) {
+        self.modify(id, |entry| entry.stage = stage);
     }
 
-    fn rebuild_indexes(&mut self) {
-        let (lines, pages) = (&self.state.lines, self.state.pages.iter());
-        self.indexes = Indexes {
-            blocked: lines.values().map(|line| line.len).sum(),
-            bytes: lines.values().map(|line| line.size()).sum(),
-            page_bytes: self.state.pages.values().map(Page::size).sum(),
-            pages: pages.map(|(offset, page)| (page.first, *offset)).collect(),
-            ..Indexes::default()
-        };
-        for id in Vec::from_iter(self.state.entries.keys().copied()) {
-            self.index(id, true);
+    /// Removes an entry and its record, but not its copy.
+    fn remove_entry(&mut self, id: Id) -> Option<Entry> {
+        self.unwritten.entries.push(id);
+        self.update_entry(id, |engine| {
+            engine.records.remove(&id);
+            engine.state.entries.remove(&id)
+        })
+    }
+
+    /// Forgets a message that has an entry, and has its copy deleted.
+    fn end(&mut self, id: Id) {
+        if let Some(entry) = self.remove_entry(id) {
+            self.discard_copy(entry.message.copy);
         }
     }
 }

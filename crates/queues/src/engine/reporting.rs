@@ -2,171 +2,325 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use sluice_types::{Offset, Offsets};
+use sluice_types::{Offset, Offsets, Timestamp, TopicPartition};
 
 use super::Engine;
-use crate::state::{Entry, Id, Line, Stage};
-use crate::{BlockedKey, InFlightMessage, QueueStatus};
+use crate::state::{
+    Backlog, BacklogId, Entry, Id, KeyHash, Map, SourceKind, Stage, Summary, TenantId, label,
+};
+use crate::time::QueueTime;
+use crate::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
 
-const MAX_BLOCKED_KEYS: usize = 5;
+/// How many keys, tenants and stuck messages the status lists.
+const MAX_LISTED: usize = 5;
+/// How far into each lane the status looks for the message that blocks a key.
+const MAX_SEARCHED_IN_LANE: usize = 10_000;
+
+/// Returns the [`MAX_LISTED`] items with the lowest keys, in order.
+fn lowest<T, K: Ord>(mut items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
+    if items.len() > MAX_LISTED {
+        items.select_nth_unstable_by_key(MAX_LISTED, &key);
+        items.truncate(MAX_LISTED);
+    }
+    items.sort_by_key(key);
+    items
+}
+
+/// A backlog of a topic that the queue has.
+struct ActiveBacklog<'a> {
+    id: BacklogId,
+    backlog: &'a Backlog,
+    first: Summary,
+}
 
 impl Engine {
-    fn since(&self, time: i64) -> u64 {
-        (self.now - time).max(0) as u64
+    fn millis_since(&self, time: QueueTime) -> u64 {
+        (self.now - time).as_millis() as u64
     }
 
-    /// Returns how many offsets of the topics, or of that for dead letters, were not read.
-    pub(super) fn unread(&self, dead_letters: bool, with_missing: bool) -> u64 {
-        let existing = self
-            .current_sources(dead_letters)
-            .filter(|it| it.2.exists || with_missing);
-        let unread =
-            existing.map(|(_, it, view)| (view.end - it.next - it.skipped.len() as i64).max(0));
-        unread.sum::<i64>() as u64
+    fn active_entries(&self) -> impl Iterator<Item = &Entry> {
+        let entries = self.state.entries.values();
+        entries.filter(|it| self.is_active(it.message.id.source))
     }
 
-    /// Returns whether the queue has no message that it has read.
+    fn active_backlogs(&self) -> impl Iterator<Item = ActiveBacklog<'_>> {
+        self.state.backlogs.iter().filter_map(|(id, backlog)| {
+            let first = backlog.first().filter(|it| self.is_active(it.id.source))?;
+            Some(ActiveBacklog {
+                id: *id,
+                backlog,
+                first,
+            })
+        })
+    }
+
+    /// Returns whether the queue has no message that it has scanned.
     pub(crate) fn is_empty(&self) -> bool {
-        self.state.entries.is_empty() && self.state.pages.is_empty()
+        let state = &self.state;
+        state.entries.is_empty() && state.backlogs.is_empty() && state.pages.is_empty()
     }
 
-    /// Returns the part of the status that the engine knows.
-    pub(crate) fn status(&self) -> QueueStatus {
-        let (state, mut status) = (&self.state, QueueStatus::default());
-        let (mut depth, mut oldest) = (self.unread(false, false), None::<(Id, &Entry)>);
-        for (id, entry) in state
-            .entries
-            .iter()
-            .filter(|it| self.is_active(it.0.source))
-        {
+    /// Returns the part of the status that the engine knows. `wall` is the current time.
+    pub(crate) fn status(&self, wall: Timestamp) -> QueueStatus {
+        let topics = self.topic_sources().filter(|it| it.view.exists);
+        let dead_letters = self.dead_letter_sources().filter(|it| it.view.exists);
+        let stalls = self.views.values().filter_map(|it| it.stalled_since);
+        let losses = self.state.losses;
+        let mut status = QueueStatus {
+            dead_letters: Some(
+                dead_letters
+                    .map(|it| it.source.unread_before(it.view.end))
+                    .sum(),
+            ),
+            lost: losses.deleted,
+            lost_ms: losses.last_deleted_at.map(|at| self.millis_since(at)),
+            compacted: losses.compacted,
+            finished_total: self.totals.finished,
+            failed_total: self.totals.failed,
+            stalled_ms: stalls.min().map(|since| self.millis_since(since)),
+            is_full: self.is_full(),
+            is_read_ahead_limited: self.is_read_ahead_limited(),
+            oldest: self.oldest_in_flight(),
+            oldest_waiting_ms: self.oldest_waiting_ms(wall),
+            blocked_keys: self.blocked_keys(),
+            tenants: self.largest_tenants(),
+            ..QueueStatus::default()
+        };
+        let mut depth: u64 = topics.map(|it| it.source.unread_before(it.view.end)).sum();
+        for entry in self.active_entries() {
             match entry.stage {
-                Stage::Delayed | Stage::Retry if entry.due > self.now + 1 => status.delayed += 1,
-                Stage::Rejected | Stage::Exhausted => status.unwritten_dead_letters += 1,
+                Stage::Delayed { until } | Stage::Postponed { until } if until > self.now => {
+                    status.delayed += 1;
+                }
+                Stage::Retrying { .. } => status.retrying += 1,
+                Stage::Dead { .. } => status.unwritten_dead_letters += 1,
                 _ => depth += 1,
             }
-            if entry.is_held() {
+            if entry.open_lease().is_some() {
                 status.in_flight += 1;
-                status.redelivered += u64::from(delivery_count(entry) > 1);
-                oldest = oldest
-                    .filter(|it| it.1.leased_at <= entry.leased_at)
-                    .or(Some((*id, entry)));
+                status.redelivered += u64::from(entry.delivery_count() > 1);
             }
         }
-        for page in state.pages.values() {
-            *(if page.last_due <= self.now {
-                &mut depth
-            } else {
-                &mut status.delayed
-            }) += page.len();
+        for page in self.state.pages.values() {
+            let overdue = page.overdue(self.now);
+            depth += overdue;
+            status.delayed += page.len() - overdue;
         }
-        let lines = state
-            .lines
-            .iter()
-            .filter_map(|(hash, line)| Some((line, *self.indexes.heads.get(hash)?)));
-        let mut lines = Vec::from_iter(lines.filter(|it| self.is_active(it.1.source)));
-        lines.sort_unstable_by_key(|it| Reverse(it.0.len));
-        status.blocked = lines.iter().map(|it| it.0.len).sum();
-        let stalled = self
-            .views
-            .iter()
-            .filter_map(|view| view.stalled_since)
-            .min();
+        for active in self.active_backlogs() {
+            depth += active.backlog.len();
+            status.blocked += self.blocked_in(&active);
+        }
+        let stuck = self.stuck_entries();
         QueueStatus {
-            depth: Some(depth + status.blocked),
-            blocked_keys: lines
-                .iter()
-                .take(MAX_BLOCKED_KEYS)
-                .map(|it| self.blocked_key(*it))
+            depth: Some(depth),
+            stuck_count: stuck.len() as u64,
+            stuck: lowest(stuck, |(since, entry)| (*since, entry.message.id))
+                .into_iter()
+                .map(|(since, entry)| self.stuck_message(entry, since))
                 .collect(),
-            oldest: oldest.map(|(id, entry)| self.in_flight(id, entry)),
-            dead_letters: Some(self.unread(true, false)),
-            lost: state.lost.0,
-            lost_ms: (state.lost.0 > 0).then(|| self.since(state.lost.1)),
-            stalled_ms: stalled.map(|since| self.since(since)),
-            is_full: self.is_full(),
             ..status
         }
     }
 
+    /// Returns how many messages of a backlog wait for an earlier one with their key.
+    fn blocked_in(&self, active: &ActiveBacklog<'_>) -> u64 {
+        match active.id {
+            BacklogId::Lane { .. } => 0,
+            id if self.is_blocked(id) => active.backlog.len(),
+            BacklogId::Key(_) => active.backlog.len() - 1,
+        }
+    }
+
     /// A redriven message has the position of its dead letter, unless its record is in memory.
-    fn in_flight(&self, id: Id, entry: &Entry) -> InFlightMessage {
-        let own = || (self.state.sources[id.source as usize].at.clone(), id.offset);
-        let (at, offset) = self
-            .record(id)
-            .map_or_else(own, |it| (it.topic_partition(), it.offset.get()));
-        InFlightMessage {
+    fn shown_position(&self, id: Id) -> (TopicPartition, i64) {
+        match self.records.get(&id) {
+            Some(record) => (record.topic_partition(), record.offset.get()),
+            None => (self.partition_of(id).clone(), id.offset),
+        }
+    }
+
+    fn key_label(&self, entry: &Entry) -> Option<Box<str>> {
+        let record = self.records.get(&entry.message.id);
+        let key = record.and_then(|it| it.key.as_deref());
+        key.map(label).or_else(|| entry.key_label.clone())
+    }
+
+    fn oldest_in_flight(&self) -> Option<InFlightMessage> {
+        let open = self.active_entries();
+        let open = open.filter_map(|entry| Some((entry.open_lease()?.began, entry)));
+        let (began, entry) = open.min_by_key(|(began, entry)| (*began, entry.message.id))?;
+        let (at, offset) = self.shown_position(entry.message.id);
+        Some(InFlightMessage {
             topic: at.topic,
             partition: at.partition,
             offset,
-            in_flight_ms: self.since(entry.leased_at),
-            delivery_count: delivery_count(entry),
+            in_flight_ms: self.millis_since(began),
+            delivery_count: entry.delivery_count(),
+        })
+    }
+
+    fn oldest_waiting_ms(&self, wall: Timestamp) -> Option<u64> {
+        // The timestamp of another message says nothing about when it began to wait.
+        let is_new = |message: &Summary| {
+            let kind = &self.state.sources[&message.id.source].kind;
+            *kind == SourceKind::Topic && message.copy.is_none()
+        };
+        let of_backlogs = self
+            .active_backlogs()
+            .filter(|it| is_new(&it.first) && it.first.fingerprint.timestamp >= 0)
+            .map(|it| wall.as_millis() - it.first.fingerprint.timestamp)
+            .map(|age| age.max(0).cast_unsigned());
+        let of_entries = self.active_entries().filter_map(|it| match it.stage {
+            Stage::Ready { since, .. } | Stage::Delayed { until: since } => Some(since),
+            _ => None,
+        });
+        let of_pages = self.indexes.pages.first().map(|it| it.next.at);
+        let due = of_entries.chain(of_pages).filter(|it| *it <= self.now);
+        due.map(|it| self.millis_since(it)).chain(of_backlogs).max()
+    }
+
+    /// Returns the entries that have been failing or in flight for too long, each with the beginning.
+    fn stuck_entries(&self) -> Vec<(QueueTime, &Entry)> {
+        let limit = Duration::from_millis(self.spec.alert_after_ms.into());
+        let stuck_since = |entry: &Entry| match entry.stage {
+            Stage::Delayed { .. } | Stage::Postponed { .. } | Stage::Dead { .. } => None,
+            _ => entry
+                .first_failure
+                .or(entry.open_lease().map(|it| it.began)),
+        };
+        self.active_entries()
+            .filter_map(|entry| Some((stuck_since(entry)?, entry)))
+            .filter(|(since, _)| *since + limit <= self.now)
+            .collect()
+    }
+
+    fn stuck_message(&self, entry: &Entry, since: QueueTime) -> StuckMessage {
+        let (at, offset) = self.shown_position(entry.message.id);
+        let worker = entry.lease.as_ref().and_then(|it| it.worker.as_deref());
+        StuckMessage {
+            topic: at.topic,
+            partition: at.partition,
+            offset,
+            key: self.key_label(entry).map(String::from),
+            worker: worker.map(str::to_owned),
+            reason: entry.reason.as_deref().map(str::to_owned),
+            delivery_count: entry.delivery_count(),
+            stuck_ms: self.millis_since(since),
+            is_in_flight: entry.open_lease().is_some(),
         }
     }
 
-    fn blocked_key(&self, (line, head): (&Line, Id)) -> BlockedKey {
-        let entry = &self.state.entries[&head];
-        let (first, record) = (self.in_flight(head, entry), self.record(head));
-        let key = record
-            .as_ref()
-            .and_then(|it| it.key.as_deref())
-            .filter(|_| line.key.is_empty());
-        BlockedKey {
-            key: String::from_utf8_lossy(key.unwrap_or(&line.key))
-                .chars()
-                .take(100)
-                .collect(),
-            blocked: line.len,
-            topic: first.topic,
-            partition: first.partition,
-            offset: first.offset,
-            delivery_count: first.delivery_count,
-            in_flight_ms: entry.is_held().then_some(first.in_flight_ms),
-            retry_in_ms: (entry.stage == Stage::Retry)
-                .then(|| (entry.due - self.now).max(0) as u64),
-            detail: entry.detail.as_deref().map(str::to_owned),
-        }
+    fn blocked_keys(&self) -> Vec<BlockedKey> {
+        let blocking = self.active_backlogs().filter(|it| self.blocked_in(it) > 0);
+        let largest = lowest(blocking.collect(), |it| {
+            (Reverse(self.blocked_in(it)), it.first.id)
+        });
+        let keys = Vec::from_iter(largest.iter().filter_map(|it| it.first.key));
+        let first_messages = self.first_messages(&keys);
+        let describe = |active: &ActiveBacklog<'_>| {
+            let first = if self.is_blocked(active.id) {
+                *first_messages.get(&active.first.key?)?
+            } else {
+                active.first.id
+            };
+            Some(self.blocked_key(active, first))
+        };
+        largest.iter().filter_map(describe).collect()
     }
 
-    /// Returns the lowest offset of each source among the blocked messages and the selected entries.
-    pub(super) fn first_unfinished(&self, counts: impl Fn(&Entry) -> bool) -> BTreeMap<u32, i64> {
-        let entries = self
-            .state
-            .entries
+    /// Returns the messages that have taken these keys.
+    fn first_messages(&self, keys: &[KeyHash]) -> BTreeMap<KeyHash, Id> {
+        let entries = self.state.entries.values();
+        let with_entry = entries
+            .filter(|it| !matches!(it.stage, Stage::Delayed { .. } | Stage::Dead { .. }))
+            .map(|it| it.message);
+        let lanes = self.state.backlogs.iter();
+        let in_lanes = lanes
+            .filter(|(id, _)| matches!(id, BacklogId::Lane { .. }))
+            .flat_map(|(_, lane)| lane.iter().take(MAX_SEARCHED_IN_LANE));
+        let taken = keys
             .iter()
-            .filter(|it| counts(it.1))
-            .map(|it| *it.0);
-        let blocked = self
-            .state
-            .lines
-            .values()
-            .filter_map(|line| Some(line.iter().next()?.0));
-        let mut first = BTreeMap::new();
-        for id in entries.chain(blocked) {
-            let lowest = first.entry(id.source).or_insert(id.offset);
-            *lowest = id.offset.min(*lowest);
+            .filter(|it| self.indexes.taken_keys.contains(it));
+        with_entry
+            .chain(in_lanes)
+            .filter_map(|it| Some((it.key.filter(|key| keys.contains(key))?, it.id)))
+            .take(taken.count())
+            .collect()
+    }
+
+    fn blocked_key(&self, active: &ActiveBacklog<'_>, first: Id) -> BlockedKey {
+        let (at, offset) = self.shown_position(first);
+        let entry = self.entry(first);
+        let key = active.backlog.labels.key.clone();
+        let key = key.or_else(|| self.key_label(entry?));
+        let retry_at = entry.and_then(|it| match it.stage {
+            Stage::Retrying { at } | Stage::Postponed { until: at } => Some(at),
+            _ => None,
+        });
+        let open_lease = entry.and_then(Entry::open_lease);
+        BlockedKey {
+            key: key.map(String::from).unwrap_or_default(),
+            blocked: self.blocked_in(active),
+            topic: at.topic,
+            partition: at.partition,
+            offset,
+            delivery_count: entry.map_or(0, Entry::delivery_count),
+            in_flight_ms: open_lease.map(|it| self.millis_since(it.began)),
+            retry_in_ms: retry_at.map(|at| (at - self.now).as_millis() as u64),
+            detail: entry.and_then(|it| it.reason.as_deref()).map(str::to_owned),
         }
-        first
     }
 
-    /// Returns for each partition the first offset that counts in the depth.
+    /// The backlog of a key counts for the tenant of its first message.
+    fn largest_tenants(&self) -> Vec<TenantBacklog> {
+        #[derive(Default)]
+        struct Sum<'a> {
+            name: Option<&'a str>,
+            waiting: u64,
+        }
+        if self.spec.tenant_header.is_none() {
+            return Vec::new();
+        }
+        let mut sums = Map::<TenantId, Sum<'_>>::default();
+        for active in self.active_backlogs() {
+            let sum = sums.entry(active.first.tenant).or_default();
+            sum.waiting += active.backlog.len();
+            // A key may have begun with another tenant.
+            if sum.name.is_none() || matches!(active.id, BacklogId::Lane { .. }) {
+                sum.name = active.backlog.labels.tenant.as_deref();
+            }
+        }
+        let named = sums.into_iter().filter_map(|(id, sum)| match id {
+            TenantId::UNNAMED => Some(Sum { name: None, ..sum }),
+            _ => sum.name.is_some().then_some(sum),
+        });
+        lowest(named.collect(), |it| (Reverse(it.waiting), it.name))
+            .into_iter()
+            .map(|it| TenantBacklog {
+                name: it.name.map(str::to_owned),
+                waiting: it.waiting,
+            })
+            .collect()
+    }
+
+    /// Returns for each partition the first offset of a message that is neither delayed nor retrying.
     pub(crate) fn progress(&self) -> Offsets {
-        let first = self.first_unfinished(|it| {
-            !it.is_dead() && !matches!(it.stage, Stage::Delayed | Stage::Retry)
-        });
-        let existing = self.current_sources(false).filter(|it| it.2.exists);
-        let offsets = existing.filter_map(|(index, source, _)| {
-            Some((
-                source.at.clone(),
-                Offset::new(*first.get(&index).unwrap_or(&source.next)).ok()?,
-            ))
-        });
-        offsets.collect()
+        let is_waited_for = |entry: &&Entry| entry.is_ready() || entry.open_lease().is_some();
+        let entries = self.active_entries().filter(is_waited_for);
+        let firsts = self.active_backlogs().map(|it| it.first.id);
+        let mut lowest = BTreeMap::new();
+        for id in entries.map(|it| it.message.id).chain(firsts) {
+            let offset = lowest.entry(id.source).or_insert(id.offset);
+            *offset = id.offset.min(*offset);
+        }
+        let existing = self.topic_sources().filter(|it| it.view.exists);
+        existing
+            .filter_map(|it| {
+                let offset = lowest.get(&it.id).unwrap_or(&it.source.next);
+                Some((it.source.at.clone(), Offset::new(*offset).ok()?))
+            })
+            .collect()
     }
-}
-
-fn delivery_count(entry: &Entry) -> u16 {
-    entry
-        .deliveries
-        .saturating_add((entry.stage == Stage::Leased).into())
 }

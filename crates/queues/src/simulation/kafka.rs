@@ -3,27 +3,32 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use sluice_kafka::{Error, Fetched, Followed, NewRecord, Record};
+use sluice_kafka::{Error, Fetched, Followed, NewRecord, ReadPattern, Record};
 use sluice_types::{
-    IsolationLevel, Offset, Offsets, Partition, PartitionMap, QueueSpec, RecordHeaders, Timestamp,
+    IsolationLevel, Offset, Offsets, Partition, PartitionMap, QueueSpec, Timestamp, TopicId,
     TopicName, TopicPartition,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{chance, ms};
-use crate::storage::Surveyed;
-use crate::{SharedClock, Storage, add_delay_header};
+use crate::storage::{PartitionMetadata, TopicShape};
+use crate::{SharedClock, Storage};
 
 pub(super) const TOPIC: &str = "jobs";
+pub(super) const OTHER_TOPIC: &str = "other_jobs";
 pub(super) const DEAD_LETTERS: &str = "dead_letters";
 const LOG: &str = "log";
+
+/// A fetch begins at the start of a batch, and its last response is full.
+const BATCH_BYTES: u64 = 64 << 10;
+const RANGE_RESPONSE_BYTES: u64 = 256 << 10;
 
 pub(super) fn partition(topic: &str, number: i32) -> TopicPartition {
     TopicPartition {
@@ -32,24 +37,38 @@ pub(super) fn partition(topic: &str, number: i32) -> TopicPartition {
     }
 }
 
+pub(super) fn copies() -> TopicPartition {
+    partition(LOG, 1)
+}
+
+struct StoredRecord {
+    record: Record,
+    /// The bytes of its log that precede it.
+    position: u64,
+}
+
 #[derive(Default)]
 struct Log {
     offsets: Range<i64>,
-    records: BTreeMap<i64, NewRecord>,
+    records: BTreeMap<i64, StoredRecord>,
+    bytes: u64,
+    leader_epoch: i32,
+    /// The times for which its topic was deleted.
+    generation: u128,
 }
 
 impl Log {
     fn read(&self, offsets: Range<i64>) -> impl Iterator<Item = Record> {
-        self.records.range(offsets).map(|(offset, it)| Record {
-            topic: it.to.topic.clone(),
-            partition: it.to.partition,
-            offset: Offset::new(*offset).unwrap(),
-            timestamp: 0,
-            leader_epoch: None,
-            key: it.key.clone(),
-            value: it.value.clone(),
-            headers: it.headers.clone(),
-        })
+        self.records.range(offsets).map(|(_, it)| it.record.clone())
+    }
+
+    fn position(&self, offset: i64) -> u64 {
+        let next = self.records.range(offset..).next();
+        next.map_or(self.bytes, |(_, it)| it.position)
+    }
+
+    fn topic_id(&self) -> Option<TopicId> {
+        TopicId::new(self.generation + 1)
     }
 }
 
@@ -60,14 +79,16 @@ pub(super) struct Broker {
     copies: Mutex<BTreeMap<Option<Bytes>, i64>>,
     produced: Notify,
     has_faults: AtomicBool,
-    /// The topic whose fetches time out.
-    offline: Mutex<&'static str>,
+    /// The topic whose fetches and writes time out.
+    offline: Mutex<Option<&'static str>>,
     connections: AtomicUsize,
+    bytes_read: AtomicU64,
+    published: Mutex<Offsets>,
 }
 
 impl Default for Broker {
     fn default() -> Self {
-        let all = [TOPIC, DEAD_LETTERS, LOG]
+        let all = [TOPIC, OTHER_TOPIC, DEAD_LETTERS, LOG]
             .into_iter()
             .flat_map(|it| [partition(it, 0), partition(it, 1)]);
         Self {
@@ -78,6 +99,8 @@ impl Default for Broker {
             has_faults: false.into(),
             offline: Mutex::default(),
             connections: 0.into(),
+            bytes_read: 0.into(),
+            published: Mutex::default(),
         }
     }
 }
@@ -92,56 +115,129 @@ impl Broker {
     }
 
     pub(super) fn set_offline(&self, topic: &'static str) {
-        *self.offline.lock() = topic;
+        *self.offline.lock() = Some(topic);
     }
 
-    fn now(&self) -> i64 {
-        1_000_000_000 + self.start.elapsed().as_millis() as i64
+    pub(super) fn set_log_offline(&self) {
+        self.set_offline(LOG);
+    }
+
+    fn is_offline(&self, at: &TopicPartition) -> bool {
+        *self.offline.lock() == Some(at.topic.as_str())
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        Timestamp::from_millis(1_000_000_000 + self.start.elapsed().as_millis() as i64)
+    }
+
+    /// Returns how many bytes all fetches have cost.
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.bytes_read.load(Relaxed)
+    }
+
+    pub(super) fn take_published(&self) -> Offsets {
+        std::mem::take(&mut self.published.lock())
     }
 
     /// The partition for copies is compacted at once.
-    fn append(&self, record: NewRecord) -> i64 {
+    pub(super) fn append(&self, new: NewRecord) -> i64 {
         let mut logs = self.logs.lock();
-        let log = logs.get_mut(&record.to).unwrap();
-        let (offset, is_copy) = (
-            log.offsets.end,
-            record.to.partition.get() == 1 && record.to.topic.as_str() == LOG,
-        );
+        let log = logs.get_mut(&new.to).unwrap();
+        let offset = log.offsets.end;
         log.offsets.end += 1;
-        if is_copy && let Some(replaced) = self.copies.lock().insert(record.key.clone(), offset) {
+        if new.to.topic.as_str() != LOG {
+            self.produced.notify_waiters();
+        } else if new.to.partition.get() == 1
+            && let Some(replaced) = self.copies.lock().insert(new.key.clone(), offset)
+            && log
+                .records
+                .get(&replaced)
+                .is_some_and(|it| it.record.key == new.key)
+        {
             log.records.remove(&replaced);
         }
-        if record.value.is_some() {
-            log.records.insert(offset, record);
-        }
+        let Some(value_bytes) = new.value.as_ref().map(Bytes::len) else {
+            return offset;
+        };
+        let record = Record {
+            topic: new.to.topic,
+            partition: new.to.partition,
+            offset: Offset::new(offset).unwrap(),
+            timestamp: self.now().as_millis(),
+            leader_epoch: Some(log.leader_epoch),
+            key: new.key,
+            value: new.value,
+            headers: new.headers,
+        };
+        let position = log.bytes;
+        log.bytes += (20 + value_bytes + record.headers.size()) as u64;
+        log.records
+            .insert(offset, StoredRecord { record, position });
         offset
     }
 
-    pub(super) fn produce(&self, number: i32, key: Option<u8>, delay: Duration) -> i64 {
-        let (mut headers, key) = (RecordHeaders::default(), key.map(|it| vec![it].into()));
-        add_delay_header(&mut headers, Timestamp::from_millis(self.now()), delay);
-        self.produced.notify_waiters();
-        self.append(NewRecord {
-            to: partition(TOPIC, number),
-            key,
-            value: Some(Bytes::new()),
-            headers,
-        })
+    pub(super) fn append_to_log(&self, value: &[u8]) {
+        let value = Some(value.to_vec().into());
+        self.append(crate::log::new_record(&partition(LOG, 0), 0, value));
     }
 
-    pub(super) fn append_to_log(&self, value: &[u8]) {
-        self.append(crate::log::new_record(
-            &partition(LOG, 0),
-            0,
-            Some(value.to_vec().into()),
-        ));
+    pub(super) fn partition_count(&self, topic: &str) -> i32 {
+        let logs = self.logs.lock();
+        logs.keys().filter(|it| it.topic.as_str() == topic).count() as i32
+    }
+
+    pub(super) fn add_partition(&self, topic: &str) {
+        let at = partition(topic, self.partition_count(topic));
+        let mut logs = self.logs.lock();
+        let log = Log {
+            generation: logs[&partition(topic, 0)].generation,
+            ..Log::default()
+        };
+        logs.insert(at, log);
+    }
+
+    /// Deletes a topic and creates it again. Returns the records that it had.
+    pub(super) fn recreate(&self, topic: &str) -> Vec<Record> {
+        let mut logs = self.logs.lock();
+        let mut deleted = Vec::new();
+        for (_, log) in logs.iter_mut().filter(|it| it.0.topic.as_str() == topic) {
+            deleted.extend(log.read(log.offsets.clone()));
+            *log = Log {
+                generation: log.generation + 1,
+                ..Log::default()
+            };
+        }
+        deleted
+    }
+
+    /// Elects a leader that lacks the last `count` offsets of a partition. Returns their records.
+    pub(super) fn lose_tail(&self, at: &TopicPartition, count: i64) -> Vec<Record> {
+        let mut logs = self.logs.lock();
+        let log = logs.get_mut(at).unwrap();
+        log.offsets.end = (log.offsets.end - count).max(log.offsets.start);
+        log.leader_epoch += 1;
+        let lost = log.records.split_off(&log.offsets.end);
+        lost.into_values().map(|it| it.record).collect()
     }
 
     pub(super) fn delete_records(&self, at: &TopicPartition, before: i64) {
         let mut logs = self.logs.lock();
         let log = logs.get_mut(at).unwrap();
-        log.records = log.records.split_off(&before);
-        log.offsets.start = log.offsets.start.max(before);
+        if before <= log.offsets.end {
+            log.records = log.records.split_off(&before);
+            log.offsets.start = log.offsets.start.max(before);
+        }
+    }
+
+    /// Keeps only the last record of each key.
+    pub(super) fn compact(&self, at: &TopicPartition) {
+        let mut logs = self.logs.lock();
+        let records = &mut logs.get_mut(at).unwrap().records;
+        let keys = records
+            .iter()
+            .map(|(offset, it)| (it.record.key.clone(), *offset));
+        let last = BTreeMap::from_iter(keys);
+        records.retain(|offset, it| last[&it.record.key] == *offset);
     }
 
     pub(super) fn dead_letters(&self) -> Vec<Record> {
@@ -152,12 +248,20 @@ impl Broker {
     }
 
     pub(super) fn live_copies(&self) -> usize {
-        self.logs.lock()[&partition(LOG, 1)].records.len()
+        self.logs.lock()[&copies()].records.len()
+    }
+
+    pub(super) fn end_of(&self, at: &TopicPartition) -> i64 {
+        self.logs.lock()[at].offsets.end
     }
 }
 
 /// The interval of a node that cannot tell whether its clock or that of another node is wrong.
-pub(super) struct OwnerClock(Arc<Broker>, [i64; 2]);
+pub(super) struct OwnerClock {
+    broker: Arc<Broker>,
+    behind_ms: i64,
+    ahead_ms: i64,
+}
 
 impl OwnerClock {
     pub(super) fn new(broker: &Arc<Broker>) -> Self {
@@ -168,17 +272,21 @@ impl OwnerClock {
                 0
             }
         };
-        Self(Arc::clone(broker), [-error(), error() + 1])
+        Self {
+            broker: Arc::clone(broker),
+            behind_ms: error(),
+            ahead_ms: error() + 1,
+        }
     }
 }
 
 impl SharedClock for OwnerClock {
     fn earliest(&self) -> Timestamp {
-        Timestamp::from_millis(self.0.now() + self.1[0])
+        Timestamp::from_millis(self.broker.now().as_millis() - self.behind_ms)
     }
 
     fn latest(&self) -> Timestamp {
-        Timestamp::from_millis(self.0.now() + self.1[1])
+        Timestamp::from_millis(self.broker.now().as_millis() + self.ahead_ms)
     }
 }
 
@@ -209,58 +317,74 @@ impl Connection {
     }
 
     async fn travel(&self) -> Result<(), Error> {
-        let (has_faults, cut_until) = (self.broker.has_faults(), *self.cut_until.lock());
-        let time = ms(fastrand::u64(
-            1..if has_faults && chance(30) { 1_500 } else { 5 },
-        ));
-        sleep_until(cut_until.max(Instant::now() + time)).await;
-        (!has_faults || !chance(40))
-            .then_some(())
-            .ok_or(Error::KafkaTimeout)
+        let has_faults = self.broker.has_faults();
+        let cut_until = *self.cut_until.lock();
+        let longest = if has_faults && chance(30) { 1_500 } else { 5 };
+        let arrival = Instant::now() + ms(fastrand::u64(1..longest));
+        sleep_until(cut_until.max(arrival)).await;
+        if has_faults && chance(40) {
+            return Err(Error::KafkaTimeout);
+        }
+        Ok(())
+    }
+
+    async fn time_out<T>(&self) -> Result<T, Error> {
+        sleep(ms(5_000)).await;
+        Err(Error::KafkaTimeout)
     }
 }
 
 #[async_trait]
 impl Storage for Connection {
     fn own_partitions(&self) -> [TopicPartition; 2] {
-        [partition(LOG, 0), partition(LOG, 1)]
-    }
-
-    async fn create_log(&self, _: &QueueSpec) -> Result<(), Error> {
-        self.travel().await
+        [partition(LOG, 0), copies()]
     }
 
     async fn prepare_dead_letters(&self, _: &QueueSpec, _: u64) -> Result<(), Error> {
         self.travel().await
     }
 
-    async fn survey(
+    async fn metadata(
         &self,
         topics: Vec<TopicName>,
         _: Offsets,
-    ) -> Result<PartitionMap<Surveyed>, Error> {
+    ) -> Result<PartitionMap<PartitionMetadata>, Error> {
         self.travel().await?;
-        let found = {
-            let logs = self.broker.logs.lock();
-            let asked = logs.iter().filter(|it| topics.contains(&it.0.topic));
-            asked
-                .map(|(at, log)| {
-                    (
-                        at.clone(),
-                        Surveyed {
-                            topic_id: None,
-                            offsets: Some(log.offsets.clone()),
-                        },
-                    )
-                })
-                .collect()
+        let mut found = PartitionMap::new();
+        for (at, log) in self.broker.logs.lock().iter() {
+            if topics.contains(&at.topic) {
+                let metadata = PartitionMetadata {
+                    topic_id: log.topic_id(),
+                    offsets: Some(log.offsets.clone()),
+                };
+                found.insert(at, metadata);
+            }
+        }
+        self.travel().await?;
+        Ok(found)
+    }
+
+    /// It never fails: the queue would go on without it, and could not promise anything about topics that
+    /// change at that moment.
+    async fn topic_shapes(
+        &self,
+        topics: Vec<TopicName>,
+    ) -> Result<BTreeMap<TopicName, TopicShape>, Error> {
+        sleep(ms(1)).await;
+        let shape = |topic: &TopicName| TopicShape {
+            partitions: self.broker.partition_count(topic.as_str()) as usize,
+            id: self.broker.logs.lock()[&partition(topic.as_str(), 0)].topic_id(),
         };
-        self.travel().await.map(|()| found)
+        Ok(topics.iter().map(|it| (it.clone(), shape(it))).collect())
     }
 
     async fn write(&self, records: &[NewRecord]) -> Vec<Result<i64, Error>> {
+        if records.iter().any(|it| self.broker.is_offline(&it.to)) {
+            return vec![self.time_out().await; records.len()];
+        }
         if self.broker.has_faults() && chance(15) {
-            let (broker, late) = (Arc::clone(&self.broker), records.to_vec());
+            let broker = Arc::clone(&self.broker);
+            let late = records.to_vec();
             tokio::spawn(async move {
                 sleep(ms(fastrand::u64(..8_000))).await;
                 for record in late {
@@ -273,11 +397,8 @@ impl Storage for Connection {
             }
         }
         let sent = self.travel().await;
-        let offsets = Vec::from_iter(
-            records
-                .iter()
-                .map(|it| sent.clone().map(|()| self.broker.append(it.clone()))),
-        );
+        let append = |record: &NewRecord| sent.clone().map(|()| self.broker.append(record.clone()));
+        let offsets = Vec::from_iter(records.iter().map(append));
         let confirmed = self.travel().await;
         offsets
             .into_iter()
@@ -287,21 +408,25 @@ impl Storage for Connection {
 
     async fn fetch(
         &self,
+        pattern: ReadPattern,
         at: TopicPartition,
         wanted: Vec<Range<i64>>,
         max_bytes: u64,
     ) -> Result<Fetched, Error> {
         self.travel().await?;
-        if at.topic.as_str() == *self.broker.offline.lock() {
-            sleep(ms(5_000)).await;
-            return Err(Error::KafkaTimeout);
+        let start = wanted[0].start;
+        let log_end = self.broker.end_of(&at);
+        if self.broker.is_offline(&at) || start >= log_end {
+            return self.time_out().await;
         }
-        let (logs, mut bytes) = (self.broker.logs.lock(), 0);
+        let logs = self.broker.logs.lock();
+        let log = &logs[&at];
         let mut fetched = Fetched {
             records: Vec::new(),
-            end: wanted.last().unwrap().end,
+            end: wanted[wanted.len() - 1].end.min(log_end),
         };
-        for record in wanted.into_iter().flat_map(|it| logs[&at].read(it)) {
+        let mut bytes = 0;
+        for record in wanted.into_iter().flat_map(|it| log.read(it)) {
             if bytes >= max_bytes.max(1) {
                 fetched.end = record.offset.get();
                 break;
@@ -309,55 +434,75 @@ impl Storage for Connection {
             bytes += record.size();
             fetched.records.push(record);
         }
+        let response_bytes = match pattern {
+            ReadPattern::FewRecords => BATCH_BYTES,
+            _ => RANGE_RESPONSE_BYTES,
+        };
+        let from = log.position(start) / BATCH_BYTES * BATCH_BYTES;
+        let cost = (log.position(fetched.end) - from).next_multiple_of(response_bytes);
+        self.broker
+            .bytes_read
+            .fetch_add(cost.min(log.bytes - from), Relaxed);
         Ok(fetched)
     }
 
+    /// Like a Kafka consumer, it continues at its offsets whatever has happened to a partition.
     async fn follow(
         &self,
-        mut positions: Offsets,
+        positions: Offsets,
         _: IsolationLevel,
         max_bytes: u64,
     ) -> Result<Followed, Error> {
         self.travel().await?;
-        let is_at_end = |(at, it): (TopicPartition, &Offset)| {
-            self.broker.logs.lock()[&at].offsets.end == it.get()
-        };
-        if positions.iter().all(is_at_end) {
+        if positions
+            .iter()
+            .all(|(at, it)| self.broker.end_of(&at) == it.get())
+        {
             let _ = timeout(ms(2_000), self.broker.produced.notified()).await;
         }
-        let (logs, mut followed) = (self.broker.logs.lock(), Followed::default());
-        positions.retain(|at, position| {
-            let (log, most) = (&logs[at], max_bytes as usize / 600 + 1);
-            followed.is_outdated |= position.get() < log.offsets.start;
-            for record in log
-                .read(position.get()..i64::MAX)
-                .take(if followed.is_outdated { 0 } else { most })
-            {
-                *position = record.offset.next();
-                followed.records.push(record);
+        let logs = self.broker.logs.lock();
+        let mut followed = Followed::default();
+        for (at, start) in positions.iter() {
+            let log = &logs[&at];
+            let mut position = *start;
+            if (log.offsets.start..=log.offsets.end).contains(&start.get()) {
+                let mut bytes = 0;
+                for record in log.read(start.get()..i64::MAX) {
+                    if bytes > max_bytes / 2 {
+                        break;
+                    }
+                    bytes += record.size();
+                    position = record.offset.next();
+                    followed.records.push(record);
+                }
+                let cost = log.position(position.get()) - log.position(start.get());
+                self.broker.bytes_read.fetch_add(cost, Relaxed);
+            } else {
+                followed.is_outdated = true;
             }
             if position.get() == log.offsets.end {
                 followed.ended.insert(at.clone());
             }
-            true
-        });
-        Ok(Followed {
-            positions,
-            ..followed
-        })
+            followed.positions.insert(&at, position);
+        }
+        Ok(followed)
     }
 
     fn stop_following(&self) {}
 
+    fn close_readers(&self) {}
+
     async fn truncate(&self, before: Offsets) -> Result<(), Error> {
         self.travel().await?;
-        before
-            .iter()
-            .for_each(|(at, offset)| self.broker.delete_records(&at, offset.get()));
+        for (at, offset) in before.iter() {
+            self.broker.delete_records(&at, offset.get());
+        }
         Ok(())
     }
 
-    async fn publish(&self, _: Offsets) -> Result<(), Error> {
-        self.travel().await
+    async fn publish(&self, offsets: Offsets) -> Result<(), Error> {
+        self.travel().await?;
+        *self.broker.published.lock() = offsets;
+        Ok(())
     }
 }

@@ -1,142 +1,164 @@
 //! Judges what the clients of a queue see, by its promises. A request takes effect at some time after
 //! it has begun, or possibly never if its outcome is not known.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sluice_kafka::Record;
 use sluice_types::QueueOrder;
 use tokio::time::Instant;
 
-use super::VISIBILITY;
+use super::{MAX_DELIVERIES, VISIBILITY, key_of, number_of, secs};
 use crate::{Action, Message, Outcome, Receipt};
 
-type Position = (i32, i64);
+/// A time in which a message is not for other workers.
+#[derive(Debug)]
+struct Reserved {
+    /// It applies to requests that begin after this time.
+    since: Instant,
+    until: Instant,
+}
 
 #[derive(Debug)]
 struct Job {
-    key: Option<u8>,
+    key: Option<u32>,
     was_delayed: bool,
-    /// A request that begins after the first time must not get it before the second.
-    reserved: (Instant, Instant),
+    reserved: Reserved,
     last: Option<Receipt>,
     /// The deliveries that may have counted.
     deliveries: u16,
     /// Whether a request was sent that can end it.
-    may_be_done: bool,
+    may_be_acknowledged: bool,
     may_be_cancelled: bool,
     may_be_rejected: bool,
-    /// When its end was confirmed.
+    /// Whether Kafka has lost its record.
+    may_be_lost: bool,
+    /// When its end was reported.
     done_at: Option<Instant>,
+    /// The receipt whose acknowledgement was confirmed.
+    acknowledged_by: Option<Receipt>,
+}
+
+impl Job {
+    fn is_certainly_open(&self) -> bool {
+        let may_have_ended = self.may_be_acknowledged
+            || self.may_be_cancelled
+            || self.may_be_rejected
+            || self.may_be_lost;
+        !may_have_ended && self.deliveries < MAX_DELIVERIES
+    }
 }
 
 pub(super) struct Model {
     order: QueueOrder,
-    jobs: BTreeMap<Position, Job>,
+    /// By their numbers.
+    jobs: Vec<Job>,
     violation: Option<String>,
-}
-
-fn position(message: &Record) -> Position {
-    (message.partition.get(), message.offset.get())
 }
 
 impl Model {
     pub(super) fn new(order: QueueOrder) -> Self {
         Self {
             order,
-            jobs: BTreeMap::new(),
+            jobs: Vec::new(),
             violation: None,
         }
     }
 
-    pub(super) fn fail(&mut self, violation: String) {
-        self.violation.get_or_insert(violation);
+    fn require(&mut self, holds: bool, number: u32, otherwise: &str) {
+        if !holds && self.violation.is_none() {
+            let job = &self.jobs[number as usize];
+            self.violation = Some(format!("job {number} {otherwise}: {job:?}"));
+        }
     }
 
-    fn job(&mut self, at: Position) -> &mut Job {
-        self.jobs.get_mut(&at).unwrap()
+    fn job(&mut self, number: u32) -> &mut Job {
+        &mut self.jobs[number as usize]
     }
 
-    pub(super) fn produced(&mut self, at: Position, key: Option<u8>, delay: Duration) {
+    /// Notes the next job. Returns its number.
+    pub(super) fn produced(&mut self, key: Option<u32>, delay: Duration) -> u32 {
         let now = Instant::now();
-        let job = Job {
+        self.jobs.push(Job {
             key,
             was_delayed: !delay.is_zero(),
-            reserved: (now - Duration::from_secs(3_600), now + delay),
+            reserved: Reserved {
+                since: now - secs(3_600),
+                until: now + delay,
+            },
             last: None,
             deliveries: 0,
-            may_be_done: false,
+            may_be_acknowledged: false,
             may_be_cancelled: false,
             may_be_rejected: false,
+            may_be_lost: false,
             done_at: None,
-        };
-        self.jobs.insert(at, job);
+            acknowledged_by: None,
+        });
+        self.jobs.len() as u32 - 1
+    }
+
+    pub(super) fn kafka_has_lost(&mut self, records: &[Record]) {
+        for record in records {
+            self.job(number_of(record)).may_be_lost = true;
+        }
     }
 
     /// Notes a message in the response to a request that `began` then.
     pub(super) fn delivered(&mut self, message: &Message, began: Instant) {
-        let (at, now) = (position(message), Instant::now());
-        let job = &self.jobs[&at];
-        let mut broken = vec![
-            (
-                "has changed",
-                message.key.as_deref().map(|it| it[0]) != job.key,
-            ),
-            (
-                "comes after its end",
-                job.done_at.is_some_and(|it| it < began),
-            ),
-            (
-                "comes early",
-                job.reserved.0 < began && now < job.reserved.1,
-            ),
-            ("has a wrong count", message.delivery_count > 3),
-        ];
-        let line = self
-            .jobs
-            .iter()
-            .filter(|(other, it)| other.0 == at.0 && **other != at && it.key == job.key);
-        for (other, it) in line.filter(|_| self.order == QueueOrder::Key && job.key.is_some()) {
-            let is_open = !(it.may_be_done
-                || it.may_be_cancelled
-                || it.may_be_rejected
-                || it.deliveries >= 3);
-            // The response of a stale owner can arrive after those of its successor.
-            let is_timely = now < began + VISIBILITY;
-            let is_earlier = other.1 < at.1 && !it.was_delayed;
-            let has_begun = it.last.is_some() && it.reserved.0 < began;
-            broken.push((
-                "overtakes an earlier message",
-                is_open && is_earlier && is_timely,
-            ));
-            broken.push((
-                "comes while its key is taken",
-                is_open && has_begun && is_timely,
-            ));
+        let number = number_of(message);
+        let now = Instant::now();
+        let job = self.job(number);
+        let is_unchanged = key_of(message) == job.key;
+        let is_over = job.done_at.is_some_and(|it| it < began);
+        let is_early = job.reserved.since < began && now < job.reserved.until;
+        self.require(is_unchanged, number, "has changed");
+        self.require(!is_over, number, "comes after its end");
+        self.require(!is_early, number, "comes early");
+        let is_counted = message.delivery_count <= MAX_DELIVERIES;
+        self.require(is_counted, number, "has a wrong count");
+        // The response of a stale owner can arrive after those of its successor.
+        if self.order == QueueOrder::Key && message.key.is_some() && now < began + VISIBILITY {
+            self.check_order(number, began);
         }
-        if let Some((what, _)) = broken.into_iter().find(|it| it.1) {
-            self.fail(format!("{at:?} {what}: {:?}", self.jobs[&at]));
+        let job = self.job(number);
+        job.last = Some(message.receipt);
+        job.deliveries += 1;
+        job.reserved = Reserved {
+            since: now,
+            until: began + VISIBILITY,
+        };
+    }
+
+    fn check_order(&mut self, number: u32, began: Instant) {
+        let key = self.job(number).key;
+        for other in (0..self.jobs.len() as u32).filter(|it| *it != number) {
+            let job = self.job(other);
+            if job.key == key && job.is_certainly_open() {
+                let is_earlier = other < number && !job.was_delayed;
+                let has_begun = job.last.is_some() && job.reserved.since < began;
+                self.require(!is_earlier, number, &format!("overtakes job {other}"));
+                self.require(!has_begun, number, &format!("comes beside job {other}"));
+            }
         }
-        let job = self.job(at);
-        (job.last, job.deliveries) = (Some(message.receipt), job.deliveries + 1);
-        job.reserved = (now, began + VISIBILITY);
     }
 
     pub(super) fn requested(&mut self, message: &Message, action: &Action) {
-        let job = self.job(position(message));
+        let job = self.job(number_of(message));
         match action {
-            Action::Acknowledge => job.may_be_done = true,
+            Action::Acknowledge => job.may_be_acknowledged = true,
             Action::Reject(_) => job.may_be_rejected = true,
-            Action::Release { .. } => self.given_back(message),
-            _ => {}
+            Action::Extend(_) => {}
+            Action::Fail { .. } | Action::Unavailable { .. } | Action::Postpone { .. } => {
+                self.given_back(message);
+            }
         }
     }
 
     /// Notes that the message may be delivered again before its visibility timeout.
     pub(super) fn given_back(&mut self, message: &Message) {
-        let job = self.job(position(message));
+        let job = self.job(number_of(message));
         if job.last == Some(message.receipt) {
-            job.reserved.1 = Instant::now();
+            job.reserved.until = Instant::now();
         }
     }
 
@@ -147,73 +169,85 @@ impl Model {
         began: Instant,
         outcome: Outcome,
     ) {
-        let (at, now) = (position(message), Instant::now());
-        let job = self.job(at);
+        let number = number_of(message);
+        let now = Instant::now();
+        let job = self.job(number);
         let is_latest = job.last == Some(message.receipt);
-        if let (Outcome::Confirmed, Action::Postpone { .. }) = (outcome, action) {
+        match outcome {
+            Outcome::Confirmed => self.confirmed(message, action, began),
+            Outcome::Finished => job.done_at = job.done_at.or(Some(now)),
+            Outcome::Expired => {
+                let is_early = is_latest && now < job.reserved.until && !job.may_be_acknowledged;
+                self.require(!is_early, number, "has expired early");
+            }
+            Outcome::NotConfirmed => {}
+        }
+    }
+
+    fn confirmed(&mut self, message: &Message, action: &Action, began: Instant) {
+        let number = number_of(message);
+        let job = self.job(number);
+        if let Action::Unavailable { .. } | Action::Postpone { .. } = action {
             job.deliveries -= 1;
         }
-        match (outcome, action) {
-            (Outcome::Confirmed, Action::Acknowledge | Action::Reject(_)) => {
-                job.done_at = job.done_at.or(Some(now));
+        match action {
+            Action::Acknowledge => {
+                job.done_at = job.done_at.or(Some(Instant::now()));
+                let first = *job.acknowledged_by.get_or_insert(message.receipt);
+                self.require(
+                    first == message.receipt,
+                    number,
+                    "is confirmed to two workers",
+                );
             }
-            (
-                Outcome::Confirmed,
-                Action::Release { delay: time, .. }
-                | Action::Postpone { delay: time, .. }
-                | Action::Extend(time),
-            ) if is_latest => {
-                job.reserved = (job.reserved.0, began + *time);
+            Action::Reject(_) => job.done_at = job.done_at.or(Some(Instant::now())),
+            Action::Fail {
+                min_delay: time, ..
             }
-            (Outcome::Expired, _) if is_latest && now < job.reserved.1 && !job.may_be_done => {
-                let violation = format!("{at:?} has expired early: {job:?}");
-                self.fail(violation);
+            | Action::Unavailable {
+                min_delay: time, ..
             }
-            _ => {}
+            | Action::Postpone { delay: time, .. }
+            | Action::Extend(time) => {
+                if job.last == Some(message.receipt) {
+                    job.reserved.until = began + *time;
+                }
+            }
         }
     }
 
-    pub(super) fn cancelling(&mut self, at: Position) {
-        self.job(at).may_be_cancelled = true;
+    pub(super) fn cancelling(&mut self, number: u32) {
+        self.job(number).may_be_cancelled = true;
     }
 
-    pub(super) fn cancelled(&mut self, at: Position, is_cancelled: bool) {
-        let job = self.job(at);
+    pub(super) fn cancelled(&mut self, number: u32, is_cancelled: bool) {
+        let job = self.job(number);
         job.may_be_cancelled = is_cancelled;
         job.done_at = job.done_at.or(is_cancelled.then(Instant::now));
     }
 
-    /// Checks that nothing was broken, and that every message is done or a dead letter with a cause.
-    pub(super) fn check_end(&self, dead_letters: &[Record]) -> Result<(), String> {
+    /// Checks that nothing was broken, and that every message is done or a dead letter with a cause. The
+    /// queue has counted `lost` messages as lost.
+    pub(super) fn check_end(&self, dead_letters: &[Record], lost: u64) -> Result<(), String> {
         self.violation.clone().map_or(Ok(()), Err)?;
-        let number = |dead_letter: &Record, name: &str| {
-            let found = dead_letter
-                .headers
-                .iter()
-                .find(|it| it.name == name.as_bytes())
-                .unwrap();
-            str::from_utf8(found.value.unwrap())
-                .unwrap()
-                .parse::<i64>()
-                .unwrap()
-        };
-        let dead = dead_letters.iter().map(|it| {
-            (
-                number(it, "sluice-partition") as i32,
-                number(it, "sluice-offset"),
-            )
-        });
-        let dead = Vec::from_iter(dead);
-        for (at, job) in &self.jobs {
-            match dead.contains(at) {
-                true if !job.may_be_rejected && job.deliveries < 3 => {
-                    return Err(format!("{at:?} is a dead letter without a cause"));
+        let with_record = dead_letters.iter().filter(|it| it.value.is_some());
+        let dead = Vec::from_iter(with_record.map(number_of));
+        for (number, job) in (0..).zip(&self.jobs) {
+            if !dead.contains(&number) {
+                if !job.may_be_acknowledged && !job.may_be_cancelled && !job.may_be_lost {
+                    return Err(format!("job {number} is lost: {job:?}"));
                 }
-                false if !job.may_be_done && !job.may_be_cancelled => {
-                    return Err(format!("{at:?} is lost: {job:?}"));
-                }
-                _ => {}
+            } else if job.acknowledged_by.is_some() {
+                return Err(format!("job {number} is confirmed, but a dead letter"));
+            } else if !job.may_be_rejected && job.deliveries < MAX_DELIVERIES {
+                return Err(format!("job {number} is a dead letter without a cause"));
             }
+        }
+        let destroyed = self.jobs.iter().filter(|it| it.may_be_lost).count();
+        if lost > destroyed as u64 {
+            return Err(format!(
+                "{lost} are counted as lost, but Kafka lost {destroyed}"
+            ));
         }
         Ok(())
     }

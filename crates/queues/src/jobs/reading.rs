@@ -1,0 +1,313 @@
+//! Scans the topics, and reads records and pages again.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use sluice_kafka::{Error as KafkaError, Followed, ReadPattern, Record};
+use sluice_types::{IsolationLevel, Offset, Offsets, PartitionMap};
+use tokio::time::sleep;
+
+use super::{ERROR_PAUSE, JobResult};
+use crate::Error;
+use crate::dead_letters::from_copy;
+use crate::engine::{Gaps, Gathered, Load, LoadedRecord, SourceRange};
+use crate::log::{decode, key_of, value_of};
+use crate::shared::{IDLE_TIME, Inner};
+use crate::state::{Id, PageEntries, Stored};
+
+/// The records of a [`Load`].
+struct Loaded {
+    records: Vec<LoadedRecord>,
+    /// Wanted offsets before this one that are not in `records` have no record.
+    end: i64,
+}
+
+/// What is left of a partition that is merged with others.
+struct MergedPartition {
+    /// The offsets that were not fetched.
+    range: SourceRange,
+    records: VecDeque<Record>,
+}
+
+impl MergedPartition {
+    fn needs_fetch(&self) -> bool {
+        self.records.is_empty() && !self.range.offsets.is_empty()
+    }
+}
+
+impl Inner {
+    /// A topic may have been replaced, or have grown, while nobody read it.
+    pub(super) async fn begin_following(&self) -> JobResult {
+        let _ = self.refresh_metadata().await;
+        self.lock().is_following = true;
+        Ok(())
+    }
+
+    pub(super) async fn scan(&self, max_bytes: u64) -> JobResult {
+        let before_barrier = self.lock().engine.ranges_before_barrier();
+        let result = if before_barrier.is_empty() {
+            self.follow(max_bytes).await
+        } else {
+            self.merge(before_barrier, max_bytes).await
+        };
+        match result {
+            Ok(()) => Ok(()),
+            Err(error) => self.pause_after(error).await,
+        }
+    }
+
+    fn isolation_level(&self) -> IsolationLevel {
+        self.lock().engine.spec().isolation_level
+    }
+
+    /// Takes in the next records of all partitions, or none after a short wait.
+    async fn follow(&self, max_bytes: u64) -> Result<(), Error> {
+        let from = self.lock().engine.scan_positions();
+        let offsets = from.iter();
+        let offsets = offsets.filter_map(|(at, id)| Some((at, Offset::new(id.offset).ok()?)));
+        let positions = Offsets::from_iter(offsets);
+        let storage = &self.parts.storage;
+        let following = storage.follow(positions.clone(), self.isolation_level(), max_bytes);
+        let mut followed = following.await?;
+        if let Some(error) = followed.error.take() {
+            self.note(error.into());
+        }
+        let has_advanced = followed.positions != positions;
+        if has_advanced && !self.has_same_topics().await {
+            followed.is_outdated = true;
+        } else {
+            self.take_followed(&from, &mut followed).await?;
+        }
+        if followed.is_outdated {
+            let _ = self.refresh_metadata().await;
+            sleep(ERROR_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn take_followed(
+        &self,
+        from: &PartitionMap<Id>,
+        followed: &mut Followed,
+    ) -> Result<(), Error> {
+        loop {
+            let wall = self.parts.clock.earliest();
+            let changes = {
+                let mut shared = self.lock();
+                let demand = shared.demand(IDLE_TIME);
+                shared.engine.take_followed(from, followed, demand, wall)
+            };
+            if changes.is_empty() {
+                return Ok(());
+            }
+            self.wake.notify_one();
+            for change in &changes {
+                self.check_epoch_change(change).await?;
+            }
+        }
+    }
+
+    /// Takes in the records of these ranges in the order of their timestamps, as long as the queue can
+    /// take more.
+    async fn merge(&self, ranges: Vec<SourceRange>, max_bytes: u64) -> Result<(), Error> {
+        let pattern = ReadPattern::Ranges(self.isolation_level());
+        let bytes_each = max_bytes / ranges.len() as u64;
+        let mut partitions = Vec::from_iter(ranges.into_iter().map(|range| MergedPartition {
+            range,
+            records: VecDeque::new(),
+        }));
+        loop {
+            for partition in &mut partitions {
+                while partition.needs_fetch() {
+                    let SourceRange { at, offsets, .. } = &mut partition.range;
+                    let wanted = vec![offsets.clone()];
+                    let fetching =
+                        self.parts
+                            .storage
+                            .fetch(pattern, at.clone(), wanted, bytes_each);
+                    let fetched = fetching.await?;
+                    offsets.start = fetched.end.min(offsets.end);
+                    partition.records = fetched.records.into();
+                }
+            }
+            if !self.has_same_topics().await {
+                return self.refresh_metadata().await;
+            }
+            if !self.take_merged(&mut partitions) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Takes in records until a partition needs more. Returns whether the merge should go on.
+    fn take_merged(&self, partitions: &mut [MergedPartition]) -> bool {
+        let wall = self.parts.clock.earliest();
+        let mut shared = self.lock();
+        let demand = shared.demand(IDLE_TIME);
+        let engine = &mut shared.engine;
+        while !partitions.iter().any(MergedPartition::needs_fetch) {
+            let with_records = partitions.iter_mut().filter(|it| !it.records.is_empty());
+            let Some(oldest) = with_records.min_by_key(|it| it.records[0].timestamp) else {
+                break;
+            };
+            let record = oldest.records.pop_front();
+            engine.take_scanned(oldest.range.source, record.into_iter(), demand, wall);
+        }
+        for partition in partitions.iter().filter(|it| it.records.is_empty()) {
+            engine.scanned_up_to(partition.range.source, partition.range.offsets.start);
+        }
+        self.wake.notify_one();
+        partitions.iter().any(MergedPartition::needs_fetch) && engine.plan_scan(demand).is_some()
+    }
+
+    async fn fetch(&self, load: &Load) -> Result<Loaded, Error> {
+        let Some(wanted_end) = load.wanted.last().map(|it| it.end) else {
+            return Ok(Loaded {
+                records: Vec::new(),
+                end: 0,
+            });
+        };
+        let storage = &self.parts.storage;
+        let [_, copies] = storage.own_partitions();
+        let pattern = match load.at {
+            Some(_) => ReadPattern::Ranges(IsolationLevel::ReadUncommitted),
+            None => ReadPattern::FewRecords,
+        };
+        let at = load.at.clone().unwrap_or(copies);
+        let _memory = self.parts.memory.reserve_in_transit(load.max_bytes);
+        let fetched = storage
+            .fetch(pattern, at, load.wanted.clone(), load.max_bytes)
+            .await?;
+        let restore = |stored: Record| {
+            let offset = stored.offset.get();
+            let copy_key = load.at.is_none().then(|| key_of(&stored)).flatten();
+            let record = match load.at {
+                // The offset may now be that of a page or a tombstone.
+                None => from_copy(&stored).ok()?,
+                Some(_) if load.has_dead_letters => self.dead_letters.message(stored)?,
+                Some(_) => stored,
+            };
+            Some(LoadedRecord {
+                offset,
+                copy_key,
+                record: Arc::new(record),
+            })
+        };
+        Ok(Loaded {
+            records: fetched.records.into_iter().filter_map(restore).collect(),
+            end: fetched.end.min(wanted_end),
+        })
+    }
+
+    pub(super) async fn load_records(&self, load: Load) -> JobResult {
+        if let Err(error) = self.try_load_records(&load).await {
+            let mut shared = self.lock();
+            shared.engine.note_failed_load(load.place);
+            // The partition may have become shorter.
+            shared.wants_refresh = true;
+            drop(shared);
+            self.note(error);
+        }
+        Ok(())
+    }
+
+    async fn try_load_records(&self, load: &Load) -> Result<(), Error> {
+        let Loaded { records, end } = self.fetch(load).await?;
+        let offsets = load.wanted.first().map_or(end, |it| it.start)..end;
+        let is_complete = self.change(|engine| {
+            engine.note_loaded(load.place, &records);
+            engine.take_loaded(load.place, offsets.clone(), &records, Gaps::Unexplained)
+        });
+        if !is_complete {
+            self.refresh_metadata().await?;
+            self.change(|engine| {
+                engine.take_loaded(load.place, offsets, &records, Gaps::Explained)
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the records of some of these entries, from memory or else from Kafka, until they have
+    /// `max_bytes`.
+    pub(super) async fn gather(&self, ids: &[Id], max_bytes: u64) -> Result<Vec<Gathered>, Error> {
+        let mut gathered = Vec::new();
+        let mut missing = Vec::new();
+        let mut bytes = 0;
+        {
+            let engine = &self.lock().engine;
+            for &id in ids {
+                if bytes > max_bytes {
+                    break;
+                }
+                match engine.record(id) {
+                    Some(record) => {
+                        bytes += record.size();
+                        let record = Some(record);
+                        gathered.push(Gathered { id, record });
+                    }
+                    None => missing.push(id),
+                }
+            }
+        }
+        while bytes <= max_bytes {
+            let Some(load) = self.lock().engine.plan_fetch(&missing, max_bytes - bytes) else {
+                break;
+            };
+            let Loaded { records, end } = match self.fetch(&load).await {
+                Ok(loaded) => loaded,
+                Err(error) if gathered.is_empty() => return Err(error),
+                Err(_) => break,
+            };
+            let found =
+                self.change(|engine| engine.match_fetched(&missing, load.place, end, &records));
+            if found.is_empty() {
+                break;
+            }
+            let found_ids = BTreeSet::from_iter(found.iter().map(|it| it.id));
+            missing.retain(|id| !found_ids.contains(id));
+            bytes += records.iter().map(|it| it.record.size()).sum::<u64>();
+            gathered.extend(found);
+        }
+        Ok(gathered)
+    }
+
+    /// Returns the entries of a page, including those that were taken; `None` if Kafka has lost it.
+    pub(crate) async fn read_page(&self, page: Stored) -> Result<Option<PageEntries>, Error> {
+        if !self.lock().engine.may_have_page(page) {
+            return Ok(None);
+        }
+        let storage = &self.parts.storage;
+        let [_, copies] = storage.own_partitions();
+        let wanted = std::iter::once(page.offset..page.offset + 1).collect();
+        let fetched = storage
+            .fetch(ReadPattern::FewRecords, copies, wanted, 0)
+            .await?;
+        let stored = fetched.records.first();
+        let stored = stored.filter(|it| key_of(it) == Some(page.key) && it.value.is_some());
+        stored.map(|it| decode(value_of(it))).transpose()
+    }
+
+    /// Brings the next entries of a page back, with their records if there are workers.
+    pub(super) async fn load_page(&self, page: Stored) -> JobResult {
+        let entries = match self.read_page(page).await {
+            Ok(Some(entries)) => entries,
+            Ok(None) => {
+                self.change(|engine| engine.page_lost(page));
+                return Ok(());
+            }
+            Err(error) => {
+                self.lock().wants_refresh |= error == KafkaError::KafkaTimeout.into();
+                return self.pause_after(error).await;
+            }
+        };
+        let ids = self.change(|engine| engine.unpage_due(page, &entries));
+        if self.lock().has_workers(IDLE_TIME) {
+            let max_bytes = self.lock().engine.limits().records / 16;
+            // After an error, they are loaded when they are due.
+            if let Ok(gathered) = self.gather(&ids, max_bytes).await {
+                self.change(|engine| engine.keep_records(gathered));
+            }
+        }
+        Ok(())
+    }
+}

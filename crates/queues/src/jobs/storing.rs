@@ -1,0 +1,271 @@
+//! Writes copies, pages, their tombstones, and dead letters.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sluice_kafka::{Error as KafkaError, NewRecord};
+use sluice_types::QueueSpec;
+use tokio::time::sleep;
+
+use super::{ERROR_PAUSE, JobResult};
+use crate::Error;
+use crate::dead_letters::to_copy;
+use crate::engine::{CopyPlan, Engine, Gathered, SourceRange};
+use crate::log::{encode, new_record};
+use crate::shared::Inner;
+use crate::state::{DeadLetterCause, Garbage, Id, SourceId, Stage, Stored};
+
+/// The most bytes of records in one write.
+const MAX_COPY_BYTES: u64 = 16 << 20;
+const MAX_DEAD_LETTER_BYTES: u64 = 4 << 20;
+/// The pause in which tombstones gather after a few were written.
+const GARBAGE_PAUSE: Duration = Duration::from_millis(100);
+const FEW_TOMBSTONES: usize = 500;
+
+/// A dead letter that is being written.
+struct OutgoingDeadLetter {
+    id: Id,
+    cause: DeadLetterCause,
+    to: SourceId,
+}
+
+/// The dead letters that were not written, and why.
+struct Unwritten {
+    ids: Vec<Id>,
+    reason: String,
+}
+
+impl Inner {
+    pub(super) async fn copy(&self, plan: CopyPlan) -> JobResult {
+        let max_bytes = (self.lock().engine.limits().records / 4).min(MAX_COPY_BYTES);
+        let gathered = match self.gather(&plan.ids, max_bytes).await {
+            Ok(gathered) => gathered,
+            Err(error) => {
+                self.change(|engine| engine.retry_later(&plan.ids));
+                return self.pause_after(error).await;
+            }
+        };
+        let selected = self.lock().engine.select_copies(&gathered);
+        drop(gathered);
+        let values = selected.iter().map(|(_, record)| to_copy(record));
+        let copied = |engine: &mut Engine, index: usize, stored| {
+            let (id, record) = &selected[index];
+            match stored {
+                Some(copy) => engine.copied(*id, record, copy),
+                None => engine.retry_later(&[*id]),
+            }
+        };
+        self.store(values.collect(), copied).await?;
+        if !plan.is_for_pages {
+            return Ok(());
+        }
+        let ids = Vec::from_iter(selected.into_iter().map(|(id, _)| id));
+        let pages = self.lock().engine.plan_pages(&ids);
+        let paged = |engine: &mut Engine, index: usize, stored| {
+            if let Some(page) = stored {
+                engine.paged(page, &pages[index]);
+            }
+        };
+        self.store(pages.iter().map(encode).collect(), paged).await
+    }
+
+    /// Writes values to the partition for copies, and reports for each where it is, if it was written.
+    async fn store(
+        &self,
+        values: Vec<Bytes>,
+        report: impl Fn(&mut Engine, usize, Option<Stored>),
+    ) -> JobResult {
+        if values.is_empty() {
+            return Ok(());
+        }
+        let bytes: usize = values.iter().map(Bytes::len).sum();
+        let _memory = self.parts.memory.reserve_in_transit(bytes as u64);
+        let keys = self.change(|engine| engine.reserve_keys(values.len()));
+        self.flush().await?;
+
+        let [_, copies] = self.parts.storage.own_partitions();
+        let records = (keys.first_key..).zip(values);
+        let records =
+            Vec::from_iter(records.map(|(key, value)| new_record(&copies, key, Some(value))));
+        let results = self.parts.storage.write(&records).await;
+        let offsets = Vec::from_iter(results.iter().map(|it| it.as_ref().ok().copied()));
+        self.change(|engine| {
+            for (index, stored) in engine.settle_keys(keys, &offsets).into_iter().enumerate() {
+                report(engine, index, stored);
+            }
+        });
+        match results.into_iter().find_map(Result::err) {
+            Some(error) => self.pause_after(error.into()).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn write_tombstones(&self, keys: &[u64]) -> Result<(), KafkaError> {
+        let [_, copies] = self.parts.storage.own_partitions();
+        let tombstones = Vec::from_iter(keys.iter().map(|key| new_record(&copies, *key, None)));
+        let results = self.parts.storage.write(&tombstones).await;
+        results.into_iter().try_for_each(|it| it.map(drop))
+    }
+
+    pub(super) async fn delete_garbage(&self, garbage: Vec<Garbage>) -> JobResult {
+        // Another owner must not need these copies.
+        self.flush().await?;
+        let keys = garbage
+            .iter()
+            .flat_map(|it| it.first_key..it.first_key + it.count);
+        if let Err(error) = self.write_tombstones(&Vec::from_iter(keys)).await {
+            return self.pause_after(error.into()).await;
+        }
+        self.change(|engine| engine.garbage_deleted(&garbage));
+        if garbage.len() < FEW_TOMBSTONES {
+            sleep(GARBAGE_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Makes Kafka close the segment with the last tombstones, so that it compacts it.
+    pub(super) async fn roll_segment(&self) -> JobResult {
+        // No copy has this key.
+        match self.write_tombstones(&[u64::MAX]).await {
+            Ok(()) => self.change(Engine::rolled),
+            Err(error) => self.pause_after(error.into()).await?,
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write_dead_letters(&self, ids: Vec<Id>) -> JobResult {
+        // Another owner must not deliver these messages again.
+        self.flush().await?;
+        let Err(Unwritten { ids, reason }) = self.try_write_dead_letters(&ids).await else {
+            return Ok(());
+        };
+        {
+            let mut shared = self.lock();
+            shared.engine.retry_later(&ids);
+            if shared.dead_letter_error.as_ref() != Some(&reason) {
+                tracing::warn!(error = reason, "cannot write a dead letter yet");
+            }
+            shared.dead_letter_error = Some(reason);
+        }
+        sleep(ERROR_PAUSE).await;
+        Ok(())
+    }
+
+    /// Writes some of these dead letters.
+    async fn try_write_dead_letters(&self, ids: &[Id]) -> Result<(), Unwritten> {
+        let spec = self.lock().engine.spec().clone();
+        let all_unwritten = |error: Error| Unwritten {
+            ids: ids.to_vec(),
+            reason: error.to_string(),
+        };
+        let partitions = self
+            .dead_letter_partitions(&spec)
+            .await
+            .map_err(all_unwritten)?;
+        let gathered = self.gather_dead_letters(ids).await.map_err(all_unwritten)?;
+        let (outgoing, records) = self.encode_dead_letters(&gathered, &partitions);
+        let results = self.parts.storage.write(&records).await;
+
+        let mut failed = Vec::new();
+        let mut last_error = None;
+        for (dead_letter, result) in outgoing.into_iter().zip(results) {
+            match result {
+                Ok(offset) => {
+                    let counters = &self.parts.metrics.dead_letters;
+                    counters
+                        .with_label_values(&[dead_letter.cause.as_str()])
+                        .inc();
+                    let written = Id {
+                        source: dead_letter.to,
+                        offset,
+                    };
+                    self.change(|engine| engine.dead_letter_written(dead_letter.id, written));
+                }
+                Err(error) => {
+                    failed.push(dead_letter.id);
+                    last_error = Some(error);
+                }
+            }
+        }
+        match last_error {
+            None => Ok(()),
+            Some(error) => Err(Unwritten {
+                ids: failed,
+                reason: self.mend_dead_letter_topic(&spec, error).await,
+            }),
+        }
+    }
+
+    /// Returns the partitions of the dead-letter topic, of which there is at least one. It creates the
+    /// topic if that is missing.
+    async fn dead_letter_partitions(&self, spec: &QueueSpec) -> Result<Vec<SourceRange>, Error> {
+        if self.lock().engine.dead_letter_ranges().is_empty() {
+            self.parts.storage.prepare_dead_letters(spec, 0).await?;
+            self.refresh_metadata().await?;
+        }
+        let partitions = self.lock().engine.dead_letter_ranges();
+        if partitions.is_empty() {
+            return Err(KafkaError::TopicNotFound(vec![spec.dead_letter_topic.clone()]).into());
+        }
+        Ok(partitions)
+    }
+
+    async fn gather_dead_letters(&self, ids: &[Id]) -> Result<Vec<Gathered>, Error> {
+        let max_bytes = (self.lock().engine.limits().records / 8).min(MAX_DEAD_LETTER_BYTES);
+        match self.gather(ids, max_bytes).await {
+            Err(Error::Kafka(KafkaError::TopicNotFound(_)))
+                if self.lock().engine.is_in_deleted_topic(ids[0]) =>
+            {
+                Ok(vec![Gathered {
+                    id: ids[0],
+                    record: None,
+                }])
+            }
+            gathered => gathered,
+        }
+    }
+
+    fn encode_dead_letters(
+        &self,
+        gathered: &[Gathered],
+        partitions: &[SourceRange],
+    ) -> (Vec<OutgoingDeadLetter>, Vec<NewRecord>) {
+        let engine = &self.lock().engine;
+        let encode = |Gathered { id, record }: &Gathered| {
+            let entry = engine.entry(*id)?;
+            let Stage::Dead { cause } = entry.stage else {
+                return None;
+            };
+            let source = engine.partition_of(*id).clone();
+            let origin = record.as_ref().map_or(source.partition, |it| it.partition);
+            let to = &partitions[origin.get() as usize % partitions.len()];
+            let outgoing = OutgoingDeadLetter {
+                id: *id,
+                cause,
+                to: to.source,
+            };
+            let dead_letters = &self.dead_letters;
+            let record =
+                dead_letters.record(to.at.clone(), source, entry, cause, record.as_deref());
+            Some((outgoing, record))
+        };
+        gathered.iter().filter_map(encode).unzip()
+    }
+
+    /// Does what may let the next write of a dead letter succeed. Returns the error as a text.
+    async fn mend_dead_letter_topic(&self, spec: &QueueSpec, error: KafkaError) -> String {
+        let topic = &spec.dead_letter_topic;
+        let KafkaError::RequestTooLarge { limit, .. } = error else {
+            let _ = self.refresh_metadata().await;
+            return format!("cannot write to {topic}: {error}");
+        };
+        let limit = (limit + 1_024).next_multiple_of(1 << 20);
+        let text = format!(
+            "a dead letter is too large for {topic}: raise its max.message.bytes to {limit}"
+        );
+        match self.parts.storage.prepare_dead_letters(spec, limit).await {
+            Ok(()) => text,
+            Err(error) => format!("{text}. This node cannot do that: {error}"),
+        }
+    }
+}

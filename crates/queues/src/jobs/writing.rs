@@ -1,0 +1,116 @@
+//! Writes and truncates the delivery log, and shows the queue's progress to Kafka's lag tools.
+
+use std::time::Duration;
+
+use sluice_kafka::Error as KafkaError;
+use sluice_types::{Offset, Offsets};
+use tokio::sync::broadcast;
+use tokio::time::{Instant, sleep};
+
+use super::JobResult;
+use crate::engine::Write;
+use crate::shared::{Inner, OpenWrite, Served, Shared};
+use crate::{Queue, Received};
+
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
+/// Kafka's tools can overwrite the offsets, and Kafka deletes them some days after their last commit.
+const REPUBLISH_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause after a truncation has failed, which limits its warnings.
+const TRUNCATION_PAUSE: Duration = Duration::from_secs(600);
+
+/// A write to the log, with the requests that wait for it.
+pub(super) struct PendingWrite {
+    write: Write,
+    served: Vec<Served>,
+    written: Option<broadcast::Sender<()>>,
+}
+
+impl Queue {
+    pub(super) fn begin_write(&self, shared: &mut Shared, served: Vec<Served>) -> PendingWrite {
+        shared.open_write = Some(OpenWrite {
+            began: Instant::now(),
+            last_error: None,
+        });
+        PendingWrite {
+            write: shared.engine.take_write(self.0.parts.clock.latest()),
+            served,
+            written: shared.next_write.take(),
+        }
+    }
+
+    pub(super) async fn write_log(&self, pending: PendingWrite) -> JobResult {
+        let this = &*self.0;
+        let storage = &*this.parts.storage;
+        let report = |error: &KafkaError| {
+            this.note(error.clone().into());
+            if let Some(write) = &mut this.lock().open_write {
+                write.last_error = Some(error.clone());
+            }
+        };
+        let mut log = this.log.lock().await;
+        let offset = log.append(storage, &pending.write, report).await?;
+
+        this.lock().open_write = None;
+        for Served { messages, reply } in pending.served {
+            this.parts.metrics.count_received(&messages);
+            let _ = reply.send(Received::new(self, messages));
+        }
+        if let Some(written) = pending.written {
+            let _ = written.send(());
+        }
+        if let Some(snapshot) = pending.write.snapshot {
+            let [log, copies] = storage.own_partitions();
+            let mut truncation = Offsets::new();
+            // The first snapshot follows only its claim.
+            if let Some(start) = Offset::new(offset).ok().filter(|it| it.get() > 1) {
+                truncation.insert(&log, start);
+            }
+            if let Some(start) = Offset::new(snapshot.first_needed_copy)
+                .ok()
+                .filter(|it| it.get() > 0)
+            {
+                truncation.insert(&copies, start);
+            }
+            this.lock().truncation = truncation;
+        }
+        Ok(())
+    }
+}
+
+impl Inner {
+    pub(super) async fn truncate_log(&self, before: Offsets) -> JobResult {
+        match self.parts.storage.truncate(before).await {
+            Ok(()) => {}
+            Err(error @ KafkaError::AccessDenied(_)) => {
+                tracing::warn!(%error, "cannot delete the old records of a delivery log");
+                sleep(TRUNCATION_PAUSE).await;
+            }
+            // The truncation after the next snapshot deletes these records too.
+            Err(error) => {
+                tracing::info!(%error, "the old records of a delivery log remain for now")
+            }
+        }
+        Ok(())
+    }
+
+    /// Never ends.
+    pub(super) async fn publish_progress(&self) -> JobResult {
+        let mut published = Offsets::new();
+        let mut published_at = Instant::now();
+        loop {
+            sleep(PUBLISH_INTERVAL).await;
+            let offsets = self.lock().engine.progress();
+            let is_due = offsets != published || published_at.elapsed() >= REPUBLISH_INTERVAL;
+            if offsets.is_empty() || !is_due {
+                continue;
+            }
+            match self.parts.storage.publish(offsets.clone()).await {
+                Ok(()) => {
+                    published = offsets;
+                    published_at = Instant::now();
+                }
+                Err(error) => tracing::debug!(%error, "cannot publish the progress of a queue"),
+            }
+        }
+    }
+}

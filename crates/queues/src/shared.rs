@@ -1,0 +1,324 @@
+//! Holds what the requests and the jobs of a queue share, behind one lock that nobody holds while waiting.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use sluice_kafka::Error as KafkaError;
+use sluice_types::Offsets;
+use tokio::sync::{Notify, broadcast, oneshot};
+use tokio::time::Instant;
+
+use crate::dead_letters::DeadLetters;
+use crate::engine::{Demand, Engine, Usage, Wanted};
+use crate::log::LogWriter;
+use crate::memory::Account;
+use crate::time::QueueTime;
+use crate::{Error, Message, QueueParts, Receipt, Receive, Received, WorkerRights};
+
+/// A queue without a worker for this long drops its records, and has a reader only to catch up.
+pub(crate) const IDLE_TIME: Duration = Duration::from_secs(60);
+/// A write to the log that takes longer is reported as an error.
+const SLOW_WRITE: Duration = Duration::from_secs(2);
+
+pub(crate) struct Inner {
+    pub parts: QueueParts,
+    pub dead_letters: DeadLetters,
+    /// When this owner has opened the queue, on both clocks.
+    pub opened_at: Instant,
+    opened_at_queue_time: QueueTime,
+    shared: Mutex<Shared>,
+    pub log: tokio::sync::Mutex<LogWriter>,
+    /// The signal that there may be something for the jobs to do.
+    pub wake: Notify,
+    /// Notified whenever the jobs have been planned, and when the queue closes.
+    changed: Notify,
+    pub last_refresh: tokio::sync::Mutex<Refresh>,
+    pub redriving: tokio::sync::Mutex<()>,
+    /// A token that is cloned for each response that is being sent.
+    pub sending: Arc<()>,
+}
+
+/// A metadata refresh that has ended.
+pub(crate) struct Refresh {
+    pub number: u64,
+    pub result: Result<(), Error>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Open,
+    /// It takes no more requests for messages, and stores what has been decided.
+    Stopping,
+    Closed,
+}
+
+/// A request that waits for messages.
+pub(crate) struct Waiter {
+    pub request: Receive,
+    pub reply: oneshot::Sender<Received>,
+}
+
+/// Messages that can be sent when the log has their leases.
+pub(crate) struct Served {
+    pub messages: Vec<Message>,
+    pub reply: oneshot::Sender<Received>,
+}
+
+/// The messages of a worker whose rights can change.
+struct Holding {
+    rights: Arc<dyn WorkerRights>,
+    receipts: Vec<Receipt>,
+}
+
+pub(crate) struct NotedError {
+    pub error: Error,
+    pub at: Instant,
+}
+
+/// The write to the log that is in progress.
+pub(crate) struct OpenWrite {
+    pub began: Instant,
+    pub last_error: Option<KafkaError>,
+}
+
+pub(crate) struct Shared {
+    pub engine: Engine,
+    account: Account,
+    pub phase: Phase,
+    /// By the order of their arrival.
+    pub waiters: BTreeMap<u64, Waiter>,
+    pub next_waiter: u64,
+    /// When a request for messages last began or ended; `None` if there has been none.
+    pub asked_at: Option<Instant>,
+    holdings: Vec<Holding>,
+    /// The signal that the next write has succeeded, if a request has asked for one.
+    pub next_write: Option<broadcast::Sender<()>>,
+    pub open_write: Option<OpenWrite>,
+    /// The offsets before which the records of the log's topic can go.
+    pub truncation: Offsets,
+    pub refreshes_begun: u64,
+    pub wants_refresh: bool,
+    /// Whether the last refresh has found the ends of all partitions.
+    pub knows_ends: bool,
+    /// Until when the scan need not check that Kafka still has the same topics.
+    pub topics_valid_until: Option<Instant>,
+    /// Whether the topics are being scanned.
+    pub is_following: bool,
+    pub kafka_error: Option<NotedError>,
+    pub dead_letter_error: Option<String>,
+}
+
+impl Shared {
+    /// Counts what the engine uses, and tells it what it may use.
+    pub(crate) fn update_limits(&mut self) {
+        let limits = self.account.update(self.engine.usage());
+        self.engine.set_limits(limits);
+    }
+
+    /// Returns whether a worker has asked for messages within this time.
+    pub(crate) fn has_workers(&self, within: Duration) -> bool {
+        !self.waiters.is_empty() || self.asked_at.is_some_and(|at| at.elapsed() < within)
+    }
+
+    pub(crate) fn demand(&self, within: Duration) -> Demand {
+        if !self.waiters.is_empty() {
+            Demand::Waiting
+        } else if self.has_workers(within) {
+            Demand::Busy
+        } else {
+            Demand::NoWorkers
+        }
+    }
+
+    /// Leases messages to the waiting requests, oldest first.
+    pub(crate) fn dispatch(&mut self) -> Vec<Served> {
+        let mut served = Vec::new();
+        while self.engine.may_have_turns()
+            && let Some(first) = self.waiters.first_entry()
+        {
+            let request = &first.get().request;
+            let messages = self.engine.lease(Wanted {
+                messages: request.max_messages,
+                bytes: request.response_limit.max_bytes(),
+                visibility_ms: u32::try_from(request.visibility.as_millis()).unwrap_or(u32::MAX),
+                worker: request.worker.as_ref(),
+            });
+            if messages.is_empty() {
+                break;
+            }
+            let Waiter { request, reply } = first.remove();
+            if let Some(rights) = request.rights {
+                let receipts = messages.iter().map(|it| it.receipt).collect();
+                self.holdings.push(Holding { rights, receipts });
+            }
+            served.push(Served { messages, reply });
+        }
+        served
+    }
+
+    /// Takes back the messages of workers that may no longer finish them.
+    pub(crate) fn check_rights(&mut self) {
+        let engine = &mut self.engine;
+        self.holdings.retain_mut(|holding| {
+            holding
+                .receipts
+                .retain(|it| engine.open_lease(*it).is_some());
+            if !holding.receipts.is_empty() && !holding.rights.can_finish(engine.spec()) {
+                for receipt in holding.receipts.drain(..) {
+                    engine.abandon(receipt);
+                }
+            }
+            !holding.receipts.is_empty()
+        });
+    }
+
+    /// Returns the last error, if it has occurred within this time.
+    pub(crate) fn recent_error(&self, within: Duration) -> Option<&Error> {
+        let noted = self.kafka_error.as_ref()?;
+        (noted.at.elapsed() < within).then_some(&noted.error)
+    }
+
+    /// Returns an error if the current write to the log takes too long.
+    pub(crate) fn write_error(&self) -> Option<Error> {
+        let write = self.open_write.as_ref();
+        let write = write.filter(|it| it.began.elapsed() >= SLOW_WRITE)?;
+        let error = match &write.last_error {
+            Some(denied @ KafkaError::AccessDenied(_)) => denied.clone(),
+            Some(error) => KafkaError::KafkaUnavailable(format!(
+                "the queue cannot write its delivery log: {error}"
+            )),
+            None => KafkaError::KafkaUnavailable(
+                "it does not confirm the writes to the queue's delivery log".to_owned(),
+            ),
+        };
+        Some(error.into())
+    }
+}
+
+impl Inner {
+    pub(crate) fn new(
+        parts: QueueParts,
+        engine: Engine,
+        log: LogWriter,
+        dead_letters: DeadLetters,
+    ) -> Self {
+        let opened_at_queue_time = engine.now;
+        let mut shared = Shared {
+            engine,
+            account: Account::new(&parts.memory),
+            phase: Phase::Open,
+            waiters: BTreeMap::new(),
+            next_waiter: 0,
+            asked_at: None,
+            holdings: Vec::new(),
+            next_write: None,
+            open_write: None,
+            truncation: Offsets::new(),
+            refreshes_begun: 0,
+            wants_refresh: true,
+            knows_ends: false,
+            topics_valid_until: None,
+            is_following: false,
+            kafka_error: None,
+            dead_letter_error: None,
+        };
+        shared.update_limits();
+        let no_refresh = Refresh {
+            number: 0,
+            result: Ok(()),
+        };
+        Self {
+            parts,
+            dead_letters,
+            opened_at: Instant::now(),
+            opened_at_queue_time,
+            shared: Mutex::new(shared),
+            log: log.into(),
+            wake: Notify::new(),
+            changed: Notify::new(),
+            last_refresh: no_refresh.into(),
+            redriving: Default::default(),
+            sending: Arc::default(),
+        }
+    }
+
+    /// Locks the shared state, and sets the engine's time.
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
+        let mut shared = self.shared.lock();
+        shared.engine.now = self.opened_at_queue_time + self.opened_at.elapsed();
+        shared
+    }
+
+    /// Changes the engine, and has the change written.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Engine) -> T) -> T {
+        let result = change(&mut self.lock().engine);
+        self.wake.notify_one();
+        result
+    }
+
+    /// Returns when a time comes, or else `latest`.
+    pub(crate) fn instant_of(&self, time: QueueTime, latest: Instant) -> Instant {
+        let since_opened = time - self.opened_at_queue_time;
+        self.opened_at + since_opened.min(latest - self.opened_at)
+    }
+
+    pub(crate) fn notify_changed(&self) {
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until a condition holds.
+    pub(crate) async fn until(
+        &self,
+        mut condition: impl FnMut(&mut Shared) -> bool,
+    ) -> Result<(), Error> {
+        loop {
+            let changed = self.changed.notified();
+            {
+                let shared = &mut *self.lock();
+                if shared.phase == Phase::Closed {
+                    return Err(Error::Closed);
+                }
+                if condition(shared) {
+                    return Ok(());
+                }
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until the log has all changes so far, which proves that this node was still the owner.
+    pub(crate) async fn flush(&self) -> Result<(), Error> {
+        let mut written = {
+            let mut shared = self.shared.lock();
+            if shared.phase == Phase::Closed {
+                return Err(Error::Closed);
+            }
+            let signal = || broadcast::Sender::new(1);
+            shared.next_write.get_or_insert_with(signal).subscribe()
+        };
+        self.wake.notify_one();
+        written.recv().await.map_err(|_| Error::Closed)
+    }
+
+    /// Shows an error in the status, and logs it unless it is the same as the last one.
+    pub(crate) fn note(&self, error: Error) {
+        let mut shared = self.lock();
+        if shared.recent_error(IDLE_TIME) != Some(&error) {
+            tracing::warn!(%error, "a queue has a problem with kafka");
+        }
+        let at = Instant::now();
+        shared.kafka_error = Some(NotedError { error, at });
+    }
+
+    pub(crate) fn close(&self) {
+        let mut shared = self.lock();
+        shared.phase = Phase::Closed;
+        shared.next_write = None;
+        shared.waiters.clear();
+        shared.engine.drop_deliverable_records();
+        shared.account.update(Usage::default());
+        self.notify_changed();
+    }
+}

@@ -1,0 +1,194 @@
+//! Tests the retry policy with its default settings.
+
+use std::collections::BTreeMap;
+
+use super::*;
+
+fn in_key_order() -> QueueSpec {
+    QueueSpec {
+        order: QueueOrder::Key,
+        ..default_spec()
+    }
+}
+
+/// Fails every message for a time, and then acknowledges all. Checks their order and the memory.
+async fn outlast_outage(messages: u32, outage: Duration, memory: u64) {
+    let world = World::start(in_key_order(), memory).await;
+    for number in 0..messages {
+        world.produce(keyed(number % (messages / 2 + 1)));
+    }
+    let end = Instant::now() + outage;
+    while Instant::now() < end {
+        let received = world.receive_many(1_000, secs(20)).await;
+        world
+            .finish_many(&received, &fail("the mail server is down"))
+            .await;
+        let used = world.queue().await.0.lock().engine.usage().state;
+        assert!(used < memory / 10 * 6, "{used} bytes");
+        sleep(secs(1)).await;
+    }
+    let delivered = world.drain(secs(400)).await;
+    assert_eq!(numbers(&delivered), Vec::from_iter(0..messages));
+    let mut last = BTreeMap::new();
+    for message in &delivered {
+        let number = number_of(message);
+        assert!(last.insert(key_of(message), number) < Some(number));
+    }
+    assert_eq!(world.broker.dead_letters().len(), 0);
+}
+
+#[test]
+fn no_message_dies_in_an_outage_of_six_hours() {
+    for messages in [1, 3] {
+        run(1, outlast_outage(messages, secs(20), 1 << 20));
+        run(1, outlast_outage(messages, secs(6 * 3_600), 1 << 20));
+    }
+}
+
+#[test]
+fn the_retries_of_a_large_backlog_stay_within_the_memory() {
+    // The entries of 2,500 failing keys would take twice the queue's share.
+    run(2, outlast_outage(5_000, secs(600), 1 << 20));
+}
+
+#[test]
+#[ignore = "100,000 messages fail for six hours"]
+fn no_message_of_a_large_backlog_dies_in_an_outage_of_six_hours() {
+    run(3, outlast_outage(100_000, secs(6 * 3_600), SMALL_NODE));
+}
+
+#[test]
+fn a_message_that_always_fails_becomes_a_dead_letter_after_about_a_day() {
+    run(4, async {
+        let world = World::start(default_spec(), 1 << 20).await;
+        world.produce(JOB);
+        let start = Instant::now();
+        let mut deliveries = Vec::new();
+        while let Some(message) = world.receive(secs(400)).await {
+            deliveries.push(start.elapsed());
+            world.finish(&message, &fail("broken")).await;
+        }
+        assert_eq!(
+            (deliveries.len(), world.broker.dead_letters().len()),
+            (300, 1)
+        );
+        assert!(
+            (ms(750)..ms(1_300)).contains(&deliveries[1]),
+            "{deliveries:?}"
+        );
+        let window = RetryPolicy::DEFAULT.window().unwrap();
+        assert!(deliveries[299].abs_diff(window) < secs(3_600), "{window:?}");
+        assert!(window.abs_diff(secs(86_400)) < secs(3_600), "{window:?}");
+    });
+}
+
+#[test]
+fn later_uses_no_delivery_and_unlimited_never_gives_up() {
+    run(5, async {
+        let world = World::start(spec(QueueOrder::Key), 1 << 20).await;
+        world.produce(keyed(1));
+        let later = Action::Postpone {
+            delay: secs(1),
+            reason: None,
+        };
+        let unavailable = Action::Unavailable {
+            min_delay: Duration::ZERO,
+            reason: None,
+        };
+        for action in [&later, &unavailable].repeat(5) {
+            let message = world.receive(secs(2)).await.unwrap();
+            assert_eq!(message.delivery_count, 1);
+            world.finish(&message, action).await;
+        }
+
+        let mut unlimited = spec(QueueOrder::Key);
+        unlimited.retry.max_deliveries = MaxDeliveries::Unlimited;
+        world.set_spec(unlimited).await;
+        for count in 1..10 {
+            let message = world.receive(secs(3)).await.unwrap();
+            assert_eq!(message.delivery_count, count);
+        }
+    });
+}
+
+#[test]
+fn the_jobs_beside_one_that_kills_its_worker_finish_and_the_status_names_it() {
+    for seed in 0..10 {
+        run(seed, async {
+            let world = World::start(in_key_order(), 1 << 20).await;
+            for key in 0..8 {
+                world.produce(keyed(key));
+            }
+            let end = Instant::now() + secs(600);
+            while Instant::now() < end {
+                // The jobs take a second, and the worker three seconds to start again.
+                let messages = world.receive_many(8, secs(5)).await;
+                sleep(secs(1)).await;
+                if messages.iter().any(|it| key_of(it) == Some(7)) {
+                    sleep(secs(3)).await;
+                } else {
+                    world.finish_many(&messages, &Action::Acknowledge).await;
+                }
+            }
+            let status = world.status().await;
+            assert_eq!((status.finished_total, status.stuck_count), (7, 1));
+            let stuck = &status.stuck[0];
+            assert_eq!(stuck.key.as_deref(), Some("7"));
+            assert_eq!(stuck.worker.as_deref(), Some("worker-1"));
+            assert!(
+                stuck
+                    .reason
+                    .as_ref()
+                    .unwrap()
+                    .contains("visibility timeout")
+            );
+        });
+    }
+}
+
+#[test]
+fn a_message_is_stuck_when_it_has_been_in_flight_for_long() {
+    run(6, async {
+        let world = World::start(default_spec(), 1 << 20).await;
+        world.produce(keyed(1));
+        let message = world.receive(secs(1)).await.unwrap();
+        world.finish(&message, &Action::Extend(secs(3_600))).await;
+        sleep(secs(290)).await;
+        assert_eq!(world.status().await.stuck_count, 0);
+
+        world.crash().await;
+        sleep(secs(20)).await;
+
+        let stuck = &world.status().await.stuck[0];
+        assert_eq!(
+            (stuck.key.as_deref(), stuck.is_in_flight),
+            (Some("1"), true)
+        );
+    });
+}
+
+#[test]
+fn one_request_ends_all_backoffs_but_no_postponement() {
+    run(7, async {
+        let world = World::start(in_key_order(), 1 << 20).await;
+        for key in 0..3 {
+            world.produce(keyed(key));
+        }
+        let messages = world.receive_many(3, secs(1)).await;
+        let hour = secs(3_600);
+        let failure = Action::Fail {
+            min_delay: hour,
+            reason: None,
+        };
+        let later = Action::Postpone {
+            delay: hour,
+            reason: None,
+        };
+        world.finish_many(&messages[..2], &failure).await;
+        world.finish(&messages[2], &later).await;
+
+        assert_eq!(world.queue().await.retry_now().await, Ok(2));
+
+        assert_eq!(numbers(&world.drain(secs(1)).await), [0, 1]);
+    });
+}

@@ -1,0 +1,294 @@
+//! Stores the messages that wait for their first delivery, at a few bytes each.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Fingerprint, Id, KeyHash, SourceId, Summary, TenantId};
+
+/// The memory of an empty backlog, with its places in the engine's indexes.
+const BACKLOG_BYTES: usize = 320;
+/// More than the longest encoded [`Delta`].
+const MAX_DELTA_BYTES: usize = 80;
+
+/// The key of a [`Backlog`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum BacklogId {
+    /// The messages of a tenant in a source that wait only for a worker.
+    Lane { tenant: TenantId, source: SourceId },
+    /// The messages that came while their key had an unfinished one.
+    Key(KeyHash),
+}
+
+/// The texts by which operators know the first message of a backlog.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Labels {
+    pub key: Option<Box<str>>,
+    pub tenant: Option<Box<str>>,
+}
+
+/// The fields of a message that the next one is likely to share, or to be close to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Base {
+    source: SourceId,
+    tenant: TenantId,
+    offset: i64,
+    timestamp: i64,
+    key: Option<KeyHash>,
+}
+
+impl Base {
+    fn of(message: &Summary) -> Self {
+        Self {
+            source: message.id.source,
+            tenant: message.tenant,
+            offset: message.id.offset,
+            timestamp: message.fingerprint.timestamp,
+            key: message.key,
+        }
+    }
+}
+
+/// The differences in offset and timestamp from the previous message.
+#[derive(Serialize, Deserialize)]
+struct Step {
+    offset: i64,
+    timestamp: i64,
+    checksum: [u8; 2],
+}
+
+/// A message as it differs from the previous one. The first two usually take 5 and 13 bytes.
+#[derive(Serialize, Deserialize)]
+enum Delta {
+    SameKey(Step),
+    OtherKey(Step, KeyHash),
+    Whole(Summary),
+}
+
+impl Delta {
+    fn between(base: &Base, message: &Summary) -> Self {
+        let is_similar = message.id.source == base.source
+            && message.tenant == base.tenant
+            && message.copy.is_none();
+        let step = Step {
+            offset: message.id.offset.wrapping_sub(base.offset),
+            timestamp: message.fingerprint.timestamp.wrapping_sub(base.timestamp),
+            checksum: message.fingerprint.checksum,
+        };
+        match message.key {
+            key if is_similar && key == base.key => Self::SameKey(step),
+            Some(key) if is_similar => Self::OtherKey(step, key),
+            _ => Self::Whole(*message),
+        }
+    }
+
+    fn apply(self, base: &Base) -> Summary {
+        let after = |step: Step, key| Summary {
+            id: Id {
+                source: base.source,
+                offset: base.offset.wrapping_add(step.offset),
+            },
+            fingerprint: Fingerprint {
+                timestamp: base.timestamp.wrapping_add(step.timestamp),
+                checksum: step.checksum,
+            },
+            key,
+            tenant: base.tenant,
+            copy: None,
+        };
+        match self {
+            Self::SameKey(step) => after(step, base.key),
+            Self::OtherKey(step, key) => after(step, Some(key)),
+            Self::Whole(message) => message,
+        }
+    }
+
+    fn encode<'a>(&self, buffer: &'a mut [u8; MAX_DELTA_BYTES]) -> &'a [u8] {
+        postcard::to_slice(self, buffer).expect("the buffer is large enough")
+    }
+}
+
+/// A place between two messages of a backlog. It stays valid until [`Backlog::remove`] is called, or
+/// the message after it is taken.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    base: Base,
+    /// The number of bytes that were ever stored before it.
+    position: usize,
+}
+
+/// A FIFO queue of messages.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Backlog {
+    pub labels: Labels,
+    len: u64,
+    /// Encoded [`Delta`]s. Those before `front` are taken.
+    #[serde(with = "serde_bytes")]
+    bytes: Vec<u8>,
+    /// The position of the first of the `bytes`.
+    origin: usize,
+    front: Cursor,
+    back: Base,
+}
+
+impl Backlog {
+    /// Returns an empty backlog that expects this message.
+    pub(super) fn new(first: &Summary, labels: Labels) -> Self {
+        let base = Base::of(first);
+        Self {
+            labels,
+            len: 0,
+            bytes: Vec::new(),
+            origin: 0,
+            front: Cursor { base, position: 0 },
+            back: base,
+        }
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Returns the bytes that it takes in memory.
+    pub(crate) fn size(&self) -> u64 {
+        let labels = [&self.labels.key, &self.labels.tenant];
+        let label_bytes: usize = labels.into_iter().flatten().map(|it| it.len()).sum();
+        (BACKLOG_BYTES + label_bytes + self.bytes.capacity()) as u64
+    }
+
+    /// Returns the cursor before the first message.
+    pub(crate) fn front(&self) -> Cursor {
+        self.front
+    }
+
+    pub(crate) fn first(&self) -> Option<Summary> {
+        let mut cursor = self.front;
+        self.read(&mut cursor)
+    }
+
+    /// Returns the identifier of the message that was added last.
+    pub(crate) fn last_id(&self) -> Id {
+        Id {
+            source: self.back.source,
+            offset: self.back.offset,
+        }
+    }
+
+    /// Returns the message after a cursor, and moves the cursor past it.
+    pub(crate) fn read(&self, cursor: &mut Cursor) -> Option<Summary> {
+        let bytes = self.bytes.get(cursor.position - self.origin..)?;
+        let (delta, rest) = postcard::take_from_bytes::<Delta>(bytes).ok()?;
+        let message = delta.apply(&cursor.base);
+        cursor.base = Base::of(&message);
+        cursor.position += bytes.len() - rest.len();
+        Some(message)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Summary> {
+        let mut cursor = self.front;
+        std::iter::from_fn(move || self.read(&mut cursor))
+    }
+
+    pub(super) fn push(&mut self, message: &Summary) {
+        let mut buffer = [0; MAX_DELTA_BYTES];
+        let encoded = Delta::between(&self.back, message).encode(&mut buffer);
+        // Doubling would waste up to half of the memory.
+        if self.bytes.capacity() - self.bytes.len() < encoded.len() {
+            self.bytes
+                .reserve_exact(self.bytes.len() / 16 + 4 * encoded.len());
+        }
+        self.bytes.extend_from_slice(encoded);
+        self.back = Base::of(message);
+        self.len += 1;
+    }
+
+    /// Removes the first `count` messages.
+    pub(super) fn take(&mut self, count: u64) {
+        let mut cursor = self.front;
+        for _ in 0..count {
+            self.read(&mut cursor);
+        }
+        self.front = cursor;
+        self.len -= count;
+        let taken_bytes = self.front.position - self.origin;
+        if taken_bytes > 256 && taken_bytes > self.bytes.len() / 4 {
+            self.bytes.drain(..taken_bytes);
+            self.bytes.shrink_to_fit();
+            self.origin = self.front.position;
+        }
+    }
+
+    /// Removes a message from any place. The time grows with the length of the backlog.
+    pub(super) fn remove(&mut self, id: Id) {
+        let mut before = self.front;
+        let mut after = before;
+        loop {
+            match self.read(&mut after) {
+                Some(message) if message.id == id => break,
+                Some(_) => before = after,
+                None => return,
+            }
+        }
+        let mut buffer = [0; MAX_DELTA_BYTES];
+        let replacement = match self.read(&mut after) {
+            Some(next) => Delta::between(&before.base, &next).encode(&mut buffer),
+            None => {
+                self.back = before.base;
+                &[]
+            }
+        };
+        let replaced = before.position - self.origin..after.position - self.origin;
+        self.bytes.splice(replaced, replacement.iter().copied());
+        self.len -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::super::Stored;
+    use super::*;
+
+    fn random_message(number: i64) -> Summary {
+        let extreme = Stored {
+            offset: i64::MIN,
+            key: u64::MAX,
+        };
+        Summary {
+            id: Id {
+                source: SourceId(fastrand::u32(..2) * u32::MAX),
+                offset: number.wrapping_mul(0x1234_5678_9abc_def1),
+            },
+            fingerprint: Fingerprint {
+                timestamp: fastrand::i64(..),
+                checksum: [fastrand::u8(..), 0],
+            },
+            key: fastrand::bool().then(|| KeyHash::new(fastrand::u64(..3))),
+            tenant: TenantId(fastrand::u32(..2) * u32::MAX),
+            copy: (fastrand::u8(..5) == 0).then_some(extreme),
+        }
+    }
+
+    #[test]
+    fn behaves_like_a_plain_queue() {
+        fastrand::seed(1);
+        let mut backlog = Backlog::new(&random_message(0), Labels::default());
+        let mut expected = VecDeque::new();
+        for number in 0..1_000 {
+            match fastrand::u8(..4) {
+                0 if expected.pop_front().is_some() => backlog.take(1),
+                1 if !expected.is_empty() => {
+                    let removed: Option<Summary> =
+                        expected.remove(fastrand::usize(..expected.len()));
+                    backlog.remove(removed.unwrap().id);
+                }
+                _ => {
+                    let message = random_message(number);
+                    backlog.push(&message);
+                    expected.push_back(message);
+                }
+            }
+            assert_eq!(VecDeque::from_iter(backlog.iter()), expected);
+            assert_eq!(backlog.len(), expected.len() as u64);
+        }
+    }
+}

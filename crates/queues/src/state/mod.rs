@@ -1,0 +1,299 @@
+//! Defines what the delivery log stores. All types here are part of its format: see `log.rs`.
+//!
+//! An unfinished message is in exactly one of four places. Nothing is kept about a finished one.
+//!
+//! | place | which messages | bytes each |
+//! |---|---|---|
+//! | its source, at or after `next` | those that were not scanned | 0 |
+//! | a [`Backlog`] | those that wait for their first delivery | 5 to 30 |
+//! | an [`Entry`] | those that are delayed, or have been delivered | 400 |
+//! | a [`Page`] | many that are delayed for long | 9 |
+
+mod backlog;
+mod entry;
+mod page;
+mod summary;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use foldhash::fast::FixedState;
+use rangemap::RangeSet;
+use serde::{Deserialize, Serialize};
+use sluice_types::{TopicId, TopicName, TopicPartition};
+
+use crate::time::QueueTime;
+pub(crate) use backlog::{Backlog, BacklogId, Cursor, Labels};
+pub(crate) use entry::{
+    DeadLetterCause, ENTRY_BYTES, Entry, Lease, ReadyCause, Stage, Storing, Token,
+};
+pub(crate) use page::{Due, PAGE_SIZE, Page, PageEntries, Taken};
+pub(crate) use summary::{Fingerprint, Id, KeyHash, SourceId, Stored, Summary, TenantId, label};
+
+/// A hash map with a fixed order, so that a seed repeats a simulation. Clients cannot choose its keys:
+/// those are offsets, or hashes with a secret seed.
+pub(crate) type Map<K, V> = std::collections::HashMap<K, V, FixedState>;
+pub(crate) type Set<T> = std::collections::HashSet<T, FixedState>;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum SourceKind {
+    /// A partition of one of the queue's topics.
+    Topic,
+    /// A partition of the dead-letter topic. It has no messages of its own: its `next` and `skipped`
+    /// say which dead letters were redriven or discarded.
+    DeadLetters,
+    /// The redriven messages of one topic, at the offsets of their dead letters in the source `from`.
+    Redriven { from: SourceId, topic: TopicName },
+}
+
+/// A sequence of offsets in which each names one record for good. A partition gets a new source when its
+/// topic is created again, or when Kafka loses its end.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Source {
+    pub at: TopicPartition,
+    pub topic_id: Option<TopicId>,
+    pub kind: SourceKind,
+    /// The first offset that was not scanned.
+    pub next: i64,
+    /// The leader epoch of the last record that was scanned.
+    pub leader_epoch: Option<i32>,
+    /// Later offsets that the scan leaves out, such as those of cancelled messages.
+    pub skipped: RangeSet<i64>,
+    /// Where the partition ended when its topic last gained partitions. What precedes it comes before
+    /// all later records of the topic.
+    pub barrier: Option<i64>,
+    /// The first offset whose record the partition no longer has, if another source has replaced this.
+    pub replaced_from: Option<i64>,
+}
+
+impl Source {
+    pub(crate) fn new(
+        at: TopicPartition,
+        topic_id: Option<TopicId>,
+        kind: SourceKind,
+        next: i64,
+    ) -> Self {
+        Self {
+            at,
+            topic_id,
+            kind,
+            next,
+            leader_epoch: None,
+            skipped: RangeSet::new(),
+            barrier: None,
+            replaced_from: None,
+        }
+    }
+
+    /// Returns the topic to which its messages were written.
+    pub(crate) fn topic(&self) -> &TopicName {
+        match &self.kind {
+            SourceKind::Redriven { topic, .. } => topic,
+            SourceKind::Topic | SourceKind::DeadLetters => &self.at.topic,
+        }
+    }
+
+    /// Returns whether the scan has yet to take an offset.
+    pub(crate) fn is_unread(&self, offset: i64) -> bool {
+        offset >= self.next && !self.skipped.contains(&offset)
+    }
+
+    /// Returns how many offsets before `end` the scan has yet to take.
+    pub(crate) fn unread_before(&self, end: i64) -> u64 {
+        let skipped = self.skipped.iter().take_while(|it| it.start < end);
+        let skipped: i64 = skipped.map(|it| it.end.min(end) - it.start).sum();
+        (end - self.next - skipped).max(0).cast_unsigned()
+    }
+}
+
+/// The messages that have ended because Kafka no longer had their records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Losses {
+    /// Those that retention has deleted, or that were lost with their partition.
+    pub deleted: u64,
+    pub last_deleted_at: Option<QueueTime>,
+    /// Those that compaction has removed.
+    pub compacted: u64,
+}
+
+/// Consecutive keys in the partition for copies that need tombstones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Garbage {
+    pub not_before: QueueTime,
+    pub first_key: u64,
+    pub count: u64,
+}
+
+/// The random numbers that the first owner of a queue has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Secrets {
+    /// The key that signs dead letters.
+    pub signing_key: [u8; 32],
+    /// The seed for the hashes of keys and tenants.
+    pub hash_seed: [u8; 16],
+    /// The number that tells its receipts from those of a deleted queue with the same name.
+    pub queue_number: u16,
+}
+
+/// Everything that a new owner needs.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct State {
+    pub secrets: Secrets,
+    /// The topics in which the queue's `start` has been applied.
+    pub started: BTreeSet<TopicName>,
+    pub sources: BTreeMap<SourceId, Source>,
+    pub next_source: SourceId,
+    pub backlogs: Map<BacklogId, Box<Backlog>>,
+    pub entries: Map<Id, Entry>,
+    pub pages: BTreeMap<Stored, Page>,
+    /// The offset after the last copy or page that was recorded.
+    pub copies_end: i64,
+    pub garbage: BTreeSet<Garbage>,
+    /// When to write one more record after the last tombstones. Kafka compacts only closed segments,
+    /// and closes one only when a record arrives.
+    pub roll_at: Option<QueueTime>,
+    pub losses: Losses,
+}
+
+/// A frequent change of the [`State`]. After other changes, a snapshot is written.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Scanned {
+        source: SourceId,
+        next: i64,
+        leader_epoch: Option<i32>,
+    },
+    Skip(Id),
+    /// Appends a message to a backlog. The labels are used if that is new.
+    Join {
+        backlog: BacklogId,
+        message: Summary,
+        labels: Labels,
+    },
+    /// Removes the first messages of a backlog.
+    Take {
+        backlog: BacklogId,
+        count: u64,
+    },
+    /// Removes a message from any place in a backlog.
+    Leave {
+        backlog: BacklogId,
+        id: Id,
+    },
+    PutEntry(Entry),
+    RemoveEntry(Id),
+    AddPage(Stored, Page),
+    TakeFromPage {
+        page: Stored,
+        taken: Taken,
+        next: Due,
+    },
+    RemovePage(Stored),
+    CopiesEnd(i64),
+    AddGarbage(Garbage),
+    RemoveGarbage(Garbage),
+    RollAt(Option<QueueTime>),
+    Losses(Losses),
+}
+
+impl State {
+    pub(crate) fn new(secrets: Secrets) -> Self {
+        Self {
+            secrets,
+            started: BTreeSet::new(),
+            sources: BTreeMap::new(),
+            next_source: SourceId::default(),
+            backlogs: Map::default(),
+            entries: Map::default(),
+            pages: BTreeMap::new(),
+            copies_end: 0,
+            garbage: BTreeSet::new(),
+            roll_at: None,
+            losses: Losses::default(),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, change: Change) {
+        match change {
+            Change::Scanned {
+                source,
+                next,
+                leader_epoch,
+            } => {
+                if let Some(source) = self.sources.get_mut(&source) {
+                    source.next = next;
+                    source.leader_epoch = leader_epoch;
+                    source.skipped.remove(i64::MIN..next);
+                    source.barrier.take_if(|end| *end <= next);
+                }
+            }
+            Change::Skip(id) => {
+                if let Some(source) = self.sources.get_mut(&id.source) {
+                    source.skipped.insert(id.offset..id.offset + 1);
+                }
+            }
+            Change::Join {
+                backlog,
+                message,
+                labels,
+            } => {
+                let new = || Box::new(Backlog::new(&message, labels));
+                let backlog = self.backlogs.entry(backlog).or_insert_with(new);
+                backlog.push(&message);
+            }
+            Change::Take { backlog, count } => self.shorten(backlog, |it| it.take(count)),
+            Change::Leave { backlog, id } => self.shorten(backlog, |it| it.remove(id)),
+            Change::PutEntry(entry) => {
+                self.entries.insert(entry.message.id, entry);
+            }
+            Change::RemoveEntry(id) => {
+                self.entries.remove(&id);
+            }
+            Change::AddPage(stored, page) => {
+                self.pages.insert(stored, page);
+            }
+            Change::TakeFromPage { page, taken, next } => {
+                if let Some(page) = self.pages.get_mut(&page) {
+                    page.taken = taken;
+                    page.next = next;
+                }
+            }
+            Change::RemovePage(stored) => {
+                self.pages.remove(&stored);
+            }
+            Change::CopiesEnd(end) => self.copies_end = end,
+            Change::AddGarbage(garbage) => {
+                self.garbage.insert(garbage);
+            }
+            Change::RemoveGarbage(garbage) => {
+                self.garbage.remove(&garbage);
+            }
+            Change::RollAt(time) => self.roll_at = time,
+            Change::Losses(losses) => self.losses = losses,
+        }
+    }
+
+    fn shorten(&mut self, id: BacklogId, shorten: impl FnOnce(&mut Backlog)) {
+        if let Some(backlog) = self.backlogs.get_mut(&id) {
+            shorten(backlog);
+            if backlog.len() == 0 {
+                self.backlogs.remove(&id);
+            }
+        }
+    }
+
+    /// Returns the offset before which nothing in the partition for copies is needed.
+    pub(crate) fn first_needed_copy(&self) -> i64 {
+        let with_entry = self.entries.values().map(|entry| entry.message);
+        let blocked = self
+            .backlogs
+            .iter()
+            .filter(|(id, _)| matches!(id, BacklogId::Key(_)))
+            .flat_map(|(_, backlog)| backlog.iter());
+        let copies = with_entry.chain(blocked).filter_map(|it| it.copy);
+        let of_pages = self.pages.values().map(|page| page.first_needed);
+        copies
+            .map(|copy| copy.offset)
+            .chain(of_pages)
+            .fold(self.copies_end, i64::min)
+    }
+}

@@ -305,15 +305,6 @@ impl Queue {
         self.0.flush().await
     }
 
-    /// Makes all retrying messages due now, and returns their number.
-    ///
-    /// # Errors
-    /// [`Error::Closed`].
-    pub async fn retry_now(&self) -> Result<u64, Error> {
-        let retried = self.0.change(Engine::retry_now);
-        self.0.flush().await.map(|()| retried)
-    }
-
     /// Waits until the log says where the queue starts in each of its topics.
     ///
     /// # Errors

@@ -121,24 +121,3 @@ pub struct BlockedKey {
     /// The last reason that a worker has given.
     pub detail: Option<String>,
 }
-
-/// A message that has been failing or in flight for longer than `alert_after_ms`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StuckMessage {
-    pub topic: TopicName,
-    pub partition: Partition,
-    pub offset: i64,
-    pub key: Option<String>,
-    pub worker: Option<String>,
-    pub reason: Option<String>,
-    pub delivery_count: u16,
-    pub stuck_ms: u64,
-    pub is_in_flight: bool,
-}
-
-/// The waiting messages of a tenant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TenantBacklog {
-    pub name: Option<String>,
-    pub waiting: u64,
-}

@@ -27,7 +27,7 @@ pub(super) struct View {
     /// Whether the last metadata refresh has found the partition.
     pub exists: bool,
     pub first: i64,
-    /// The highest end that a refresh has found, or that the scan has passed.
+    /// The end that the last refresh has found, unless the scan has passed it.
     pub end: i64,
     /// The position at which Kafka last had no more records.
     pub ended_at: Option<i64>,
@@ -263,8 +263,14 @@ impl Engine {
         let outdated = Vec::from_iter(outdated.map(|it| it.id));
         for source in &outdated {
             self.count_unread_as_lost(*source, self.views[source].end);
-            self.source_mut(*source).replaced_from = Some(0);
         }
+        for source in self.state.sources.values_mut() {
+            let is_partition = !matches!(source.kind, SourceKind::Redriven { .. });
+            if is_partition && source.at.topic == *topic && is_other_topic(source.topic_id, id) {
+                source.replaced_from = Some(0);
+            }
+        }
+        self.unwritten.needs_snapshot |= !outdated.is_empty();
         !outdated.is_empty()
     }
 
@@ -323,9 +329,14 @@ impl Engine {
             if source.topic_id.is_none() && metadata.topic_id.is_some() {
                 self.source_mut(id).topic_id = metadata.topic_id;
             }
+            let source = &self.state.sources[&id];
+            let next = source.next;
+            if source.barrier.is_some_and(|end| end > offsets.end) {
+                self.source_mut(id).barrier = Some(offsets.end).filter(|end| *end > next);
+            }
             let view = self.view_mut(id);
             view.first = offsets.start;
-            view.end = view.end.max(offsets.end);
+            view.end = offsets.end.max(next);
             self.count_unread_as_lost(id, offsets.start);
             self.skip_to(id, offsets.start);
         }
@@ -402,8 +413,17 @@ impl Engine {
         }
         // Without an id, this may be another topic with the same name.
         let offset = if source.topic_id.is_some() { offset } else { 0 };
-        self.source_mut(id).replaced_from = Some(offset);
-        let next = self.add_source(Source::new(source.at, source.topic_id, source.kind, offset));
+        let of_partition = self.state.sources.values_mut();
+        for earlier in of_partition.filter(|it| it.at == source.at && it.kind == source.kind) {
+            let end = earlier.replaced_from.unwrap_or(offset);
+            earlier.replaced_from = Some(end.min(offset));
+        }
+        let next = self.add_source(Source {
+            // A second truncation may go further back.
+            leader_epoch: source.leader_epoch.filter(|_| offset > 0),
+            barrier: source.barrier.filter(|end| *end > offset),
+            ..Source::new(source.at, source.topic_id, source.kind, offset)
+        });
         self.view_mut(next).exists = self.views[&id].exists;
         self.drop_unreadable();
     }

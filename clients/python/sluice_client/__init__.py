@@ -7,6 +7,7 @@ Retries are logged as warnings by the logger `sluice_client`.
 from ._async_client import AsyncClient
 from ._client import Client
 from ._types import (
+    Cancelled,
     ConsumeOptions,
     Message,
     NewRecord,
@@ -16,6 +17,7 @@ from ._types import (
     Record,
     RecordError,
     Reject,
+    RetryLater,
     SluiceError,
     StreamOptions,
     StreamRecord,
@@ -27,6 +29,7 @@ from ._types import (
 
 __all__ = [
     "AsyncClient",
+    "Cancelled",
     "Client",
     "ConsumeOptions",
     "Message",
@@ -37,6 +40,7 @@ __all__ = [
     "Record",
     "RecordError",
     "Reject",
+    "RetryLater",
     "SluiceError",
     "StreamOptions",
     "StreamRecord",

@@ -7,14 +7,15 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Itera
 from typing import Any, Self, TypeVar, Unpack, cast, overload
 from urllib.parse import quote
 
-from ._http import Http
-from ._producer import Producer
+from ._handlers import GENERATOR_HANDLER, call_handler, check_handler, refuse_generator
+from ._http import Http, Token
+from ._producer import Producer, Write
+from ._runtime import PerLoop
 from ._session import Session
 from ._stop import SIGNALS, Stop
 from ._stream import Stream
 from ._transformer import Transformer
 from ._types import (
-    GENERATOR_HANDLER,
     Cancelled,
     ConsumeOptions,
     Message,
@@ -27,10 +28,6 @@ from ._types import (
     WorkOptions,
     WriteFormats,
     Written,
-    check_handler,
-    encode_all,
-    is_generator,
-    refuse_generator,
 )
 from ._worker import Worker
 
@@ -42,9 +39,11 @@ Member = TypeVar("Member", bound=Session | Worker)
 class AsyncClient:
     """Talks to a load balancer, or to the first of several nodes that works. Use it in `async with`.
 
-    `token` is an API key or a token, or a function that returns the current one. A request fails
-    after `timeout_ms` without a response, or after a fifth of it without a connection. Polls and renewals
-    give up earlier. `httpx_options` are passed to `httpx.AsyncClient`, for example `verify`.
+    `token` is an API key or a token, or a function that returns the current one. Calls share requests, so
+    the function must not depend on the caller. If it raises, that is a temporary error.
+
+    A request fails after `timeout_ms` without a response, or after a fifth of it without a connection. Polls
+    and renewals give up earlier. `httpx_options` are passed to `httpx.AsyncClient`, for example `verify`.
 
     Consumers, workers and streams run until `stop`, or until a SIGINT or SIGTERM for which the program has
     no handler. They retry temporary errors for ever, and raise `SluiceError` for others. Sessions and
@@ -55,14 +54,14 @@ class AsyncClient:
         self,
         url: str | Sequence[str] = DEFAULT_URL,
         *,
-        token: str | Callable[[], str] | None = None,
+        token: Token = None,
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         **httpx_options: Any,
     ) -> None:
         self._http = Http(url, token, timeout_ms, httpx_options)
-        self._producer = Producer(self._http)
+        self._producer = PerLoop(lambda: Producer(self._http))
         # Python closes an abandoned async generator only later, when the connections could be gone.
-        self._closings: dict[Session | Worker, asyncio.Task[None] | None] = {}
+        self._closings = PerLoop[dict[Session | Worker, asyncio.Task[None] | None]](dict)
         self._stops: set[Stop] = set()
         self._is_stopped = False
 
@@ -85,8 +84,8 @@ class AsyncClient:
     async def close(self) -> None:
         """Interrupts running work, commits what is processed, leaves the groups, and closes the connections."""
         self.stop()
-        await asyncio.gather(self._producer.close(), *map(self._close, list(self._closings)))
-        await self._http.client.aclose()
+        await asyncio.gather(self._producer.get().close(), *map(self._close, list(self._closings.get())))
+        await self._http.close()
 
     @overload
     async def produce(self, topic: str, records: NewRecord, **options: Unpack[ProduceOptions]) -> Written: ...
@@ -99,10 +98,13 @@ class AsyncClient:
     ) -> Written | list[Written]:
         """Writes one record or up to 10,000, and returns when all in-sync replicas have them.
 
+        Concurrent calls with the same topic and options share requests, in the order of the calls. If more
+        than 64 MiB of them are waiting, a call fails at once with `overloaded`.
+
         Without `exactly_once`, records that were certainly not written are sent again, and are then stored
         behind the others. Raises `ProduceError`, with the result of each record, unless all are written.
         """
-        results = await self._producer.produce(topic, encode_all(records), options)
+        results = await self._write(Write.of(topic, records, options))
         return results[0] if isinstance(records, Mapping) else results
 
     async def consume(
@@ -123,8 +125,7 @@ class AsyncClient:
             while (polled := await session.poll()) is not None:
                 for record in session.one_by_one(polled):
                     with session.blaming(record):
-                        if inspect.isawaitable(result := handler(record)):
-                            await result
+                        result = await call_handler(handler, record)
                     refuse_generator(result)
 
     async def records(
@@ -172,8 +173,8 @@ class AsyncClient:
                 for record in session.inputs(records):
                     result = None
                     with session.handling() as set_output:
-                        result = handler(record)
-                        set_output(await result if inspect.isawaitable(result) else result)
+                        result = await call_handler(handler, record)
+                        set_output(result)
                     if inspect.isasyncgen(result):
                         raise TypeError(GENERATOR_HANDLER)
                 await session.write_and_commit()
@@ -182,29 +183,27 @@ class AsyncClient:
         """Calls `handler` for each message of a queue, for up to `concurrency` at a time.
 
         If the handler returns, the message is acknowledged. If it raises `Reject`, the message becomes a
-        dead letter. After another exception it comes again, up to the queue's `max_deliveries`. A message
-        whose value does not have `value_format` becomes a dead letter without a call.
+        dead letter, and after `RetryLater` it comes again later. Any other exception is a failure: the message
+        comes again after the queue's backoff, up to its `max_deliveries`. A message whose value does not have
+        `value_format` becomes a dead letter without a call.
+
+        The handler is cancelled if the worker loses its message, and after `job_timeout_ms` or `stop_timeout_ms`.
         """
         check_handler(handler)
-        # Raised when the other jobs are finished.
-        mistakes: list[TypeError] = []
 
-        async def attempt(message: Message) -> Exception | None:
+        async def attempt(message: Message) -> BaseException | None:
             try:
-                if inspect.isawaitable(result := handler(message)):
-                    await result
-                if is_generator(result):
-                    mistakes.append(TypeError(GENERATOR_HANDLER))
-                    worker.stop.set()
-                    return mistakes[-1]
-            except Exception as error:  # noqa: BLE001 (the worker logs it)
+                refuse_generator(await call_handler(handler, message))
+            except (asyncio.CancelledError, GeneratorExit):
+                raise
+            except BaseException as error:  # noqa: BLE001 (the worker reports it)
                 return error
             return None
 
         async with self._open(Worker, queue, options) as worker:
-            await worker.run(attempt)
-        if mistakes:
-            raise mistakes[0]
+            await worker.run(lambda message: asyncio.create_task(attempt(message)))
+        if worker.failure:
+            raise worker.failure
 
     async def cancel(self, queue: str, topic: str, written: Written) -> Cancelled:
         """Cancels a message that `produce` has written. After a lost response, `cancelled` can be `finished`."""
@@ -217,8 +216,12 @@ class AsyncClient:
     ) -> AsyncGenerator[StreamRecord, None]:
         """Yields all records of topics, without a group. After a failure, it continues behind the last one."""
         with self._open_stream(topics, options) as stream:
-            while record := await stream.next():
-                yield record
+            while records := await stream.next():
+                for record in stream.until_stop(records):
+                    yield record
+
+    async def _write(self, write: Write) -> list[Written]:
+        return await self._producer.get().produce(write)
 
     @contextlib.contextmanager
     def _stoppable(self, *, by_signals: bool = True) -> Iterator[Stop]:
@@ -240,15 +243,20 @@ class AsyncClient:
     @contextlib.asynccontextmanager
     async def _open(self, kind: Callable[..., Member], *arguments: object) -> AsyncGenerator[Member, None]:
         with self._stoppable() as stop:
-            self._closings[member := kind(self._http, stop, *arguments)] = None
+            member = kind(self._http, stop, *arguments)
+            await self._add(member)
             try:
                 yield member
             finally:
                 await self._close(member)
 
+    async def _add(self, member: Session | Worker) -> None:
+        self._closings.get()[member] = None
+
     async def _close(self, member: Session | Worker) -> None:
         """Closes a session or a worker once. Every caller waits for that."""
-        if member in self._closings:
-            closing = self._closings[member] = self._closings[member] or asyncio.create_task(member.close())
+        closings = self._closings.get()
+        if member in closings:
+            closing = closings[member] = closings[member] or asyncio.create_task(member.close())
             await asyncio.shield(closing)
-            self._closings.pop(member, None)
+            closings.pop(member, None)

@@ -4,17 +4,19 @@ import asyncio
 import atexit
 import contextlib
 import inspect
+import os
 import threading
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from queue import SimpleQueue
 from typing import Any, Self, TypeVar, Unpack, overload
 
 from ._async_client import DEFAULT_TIMEOUT_MS, DEFAULT_URL, AsyncClient, Member
+from ._handlers import ASYNC_HANDLER, check_handler, refuse_awaitable, refuse_generator
+from ._http import Token
+from ._producer import Write
+from ._runtime import LoopThread, PerLoop, Threads
 from ._session import Session
 from ._transformer import Transformer
 from ._types import (
-    GENERATOR_HANDLER,
     Cancelled,
     ConsumeOptions,
     Message,
@@ -27,46 +29,33 @@ from ._types import (
     WorkOptions,
     WriteFormats,
     Written,
-    check_handler,
-    encode_all,
-    is_generator,
-    refuse_generator,
 )
 from ._worker import Worker
 
 T = TypeVar("T")
-ASYNC_HANDLER = "an async handler needs AsyncClient"
-
-
-def refuse_awaitable(result: object) -> None:
-    """This mistake is not the fault of a record."""
-    if inspect.isawaitable(result) or inspect.isasyncgen(result):
-        raise TypeError(ASYNC_HANDLER)
 
 
 class Client:
     """`AsyncClient` for programs without asyncio. Its methods and arguments mean the same.
 
     Requests run on a thread of the client, which also renews sessions and messages during slow work.
-    Handlers run on the calling thread, or with `concurrency` on a pool. Threads can share a client, but
-    processes cannot: create it after a `fork`. It is closed by `with`, by `close`, or when the program exits.
+    Threads and greenlets can share a client. After a `fork`, each process has its own thread and connections.
+    The client is closed by `with`, by `close`, or when the program exits.
     """
 
     def __init__(
         self,
         url: str | Sequence[str] = DEFAULT_URL,
         *,
-        token: str | Callable[[], str] | None = None,
+        token: Token = None,
         timeout_ms: int = DEFAULT_TIMEOUT_MS,
         **httpx_options: Any,
     ) -> None:
         self._client = AsyncClient(url, token=token, timeout_ms=timeout_ms, **httpx_options)
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="sluice-client", daemon=True)
-        self._thread.start()
-        self._calls: set[asyncio.Task[Any]] = set()
+        # By process id. A thread starts with the first call, when gevent has patched the program.
+        self._threads: dict[int, LoopThread] = {}
+        self._calls = PerLoop[set[asyncio.Task[Any]]](set)
         self._is_closed = False
-        atexit.register(self.close)
 
     def __enter__(self) -> Self:
         return self
@@ -81,24 +70,24 @@ class Client:
     def close(self) -> None:
         """See `AsyncClient.close`. Calls on other threads raise `CancelledError` or `RuntimeError`.
 
-        Their handlers run on while their messages are released. To keep the order of keys, use `stop`.
+        Their handlers are aborted, and may run on while their messages are released. To let them finish, use `stop`.
         """
-        if self._is_closed or not self._thread.is_alive():
+        if self._is_closed:
             return
         self._is_closed = True
         atexit.unregister(self.close)
 
         async def stop() -> None:
-            for call in self._calls:
+            calls = self._calls.get()
+            for call in calls:
                 call.cancel()
-            await asyncio.gather(*self._calls, return_exceptions=True)
+            await asyncio.gather(*calls, return_exceptions=True)
             await self._client.close()
-            await self._loop.shutdown_asyncgens()
+            await asyncio.get_running_loop().shutdown_asyncgens()
 
-        asyncio.run_coroutine_threadsafe(stop(), self._loop).result()
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
+        if thread := self._threads.get(os.getpid()):
+            asyncio.run_coroutine_threadsafe(stop(), thread.loop).result()
+            thread.close()
 
     @overload
     def produce(self, topic: str, records: NewRecord, **options: Unpack[ProduceOptions]) -> Written: ...
@@ -108,7 +97,7 @@ class Client:
         self, topic: str, records: NewRecord | Iterable[NewRecord], **options: Unpack[ProduceOptions]
     ) -> Written | list[Written]:
         """Writes one record or several. See `AsyncClient.produce`."""
-        results = self._run(self._client._producer.produce(topic, encode_all(records), options))
+        results = self._run(self._client._write(Write.of(topic, records, options)))
         return results[0] if isinstance(records, Mapping) else results
 
     def consume(
@@ -167,47 +156,27 @@ class Client:
                 self._run(session.write_and_commit())
 
     def work(self, queue: str, handler: Callable[[Message], object], **options: Unpack[WorkOptions]) -> None:
-        """Calls `handler` for each message of a queue. See `AsyncClient.work`."""
+        """Calls `handler` for each message of a queue, on other threads. See `AsyncClient.work`.
+
+        A thread cannot be cancelled, so a long handler should check `message.is_aborted`.
+        """
         check_handler(handler)
         if inspect.iscoroutinefunction(handler):
             raise TypeError(ASYNC_HANDLER)
-        jobs: SimpleQueue[tuple[Message, Future[BaseException | None]] | None] = SimpleQueue()
-        # Raised when the other jobs are finished.
-        exits: list[BaseException] = []
 
-        async def attempt(message: Message) -> BaseException | None:
-            outcome: Future[BaseException | None] = Future()
-            jobs.put((message, outcome))
-            return await asyncio.wrap_future(outcome)
-
-        def run(message: Message, outcome: Future[BaseException | None]) -> None:
-            if not outcome.set_running_or_notify_cancel():
-                return
+        def attempt(message: Message) -> BaseException | None:
             try:
                 result = handler(message)
-                if inspect.isawaitable(result) or is_generator(result):
-                    exits.append(TypeError(GENERATOR_HANDLER if is_generator(result) else ASYNC_HANDLER))
-                    raise exits[-1]
-            except BaseException as error:  # noqa: BLE001 (the worker logs it)
-                if not isinstance(error, Exception):
-                    exits.append(error)
-                if exits:
-                    worker.stop.set()
-                outcome.set_result(error)
-            else:
-                outcome.set_result(None)
+                refuse_awaitable(result)
+                refuse_generator(result)
+            except BaseException as error:  # noqa: BLE001 (the worker reports it)
+                return error
+            return None
 
-        with self._open(Worker, queue, options) as worker, ThreadPoolExecutor(worker.concurrency) as pool:
-            running = self._start(worker.run(attempt))
-            running.add_done_callback(lambda _: jobs.put(None))
-            try:
-                while job := jobs.get():
-                    run(*job) if worker.concurrency == 1 else pool.submit(run, *job)
-                running.result()
-            finally:
-                running.cancel()  # after KeyboardInterrupt
-        if exits:
-            raise exits[0]
+        with contextlib.closing(Threads()) as threads, self._open(Worker, queue, options) as worker:
+            self._run(worker.run(lambda message: threads.run(lambda: attempt(message))))
+        if worker.failure:
+            raise worker.failure
 
     def cancel(self, queue: str, topic: str, written: Written) -> Cancelled:
         """Cancels a message that `produce` has written. See `AsyncClient.cancel`."""
@@ -218,33 +187,47 @@ class Client:
     ) -> Generator[StreamRecord, None, None]:
         """Yields all records of topics, without a group. See `AsyncClient.stream`."""
         with self._client._open_stream(topics, options) as stream:
-            while record := self._run(stream.next()):
-                yield record
+            while records := self._run(stream.next()):
+                yield from stream.until_stop(records)
 
     @contextlib.contextmanager
     def _open(self, kind: Callable[..., Member], *arguments: object) -> Iterator[Member]:
         with self._client._stoppable() as stop:
-            self._client._closings[member := kind(self._client._http, stop, *arguments)] = None
+            member = kind(self._client._http, stop, *arguments)
+            self._run(self._client._add(member))
             try:
                 yield member
             finally:
                 self._clean_up(self._client._close(member))
 
-    def _start(self, call: Coroutine[Any, Any, T]) -> Future[T]:
-        if self._is_closed or not self._thread.is_alive():
-            call.close()
-            raise RuntimeError("the client is closed, or was created before a fork")
-
-        async def tracked() -> T:
-            task = asyncio.create_task(call)
-            self._calls.add(task)
-            task.add_done_callback(self._calls.discard)
-            return await task
-
-        return asyncio.run_coroutine_threadsafe(tracked(), self._loop)
+    def _thread(self) -> LoopThread:
+        process = os.getpid()
+        if process not in self._threads:
+            # No lock: it could be inherited in its locked state, or block all greenlets.
+            new = LoopThread()
+            if self._threads.setdefault(process, new) is new:
+                atexit.register(self.close)
+                new.thread.start()
+            else:
+                new.loop.close()
+        return self._threads[process]
 
     def _run(self, call: Coroutine[Any, Any, T]) -> T:
-        future = self._start(call)
+        if self._is_closed:
+            call.close()
+            raise RuntimeError("the client is closed")
+
+        async def tracked() -> T:
+            task = asyncio.current_task()
+            assert task
+            calls = self._calls.get()
+            calls.add(task)
+            try:
+                return await call
+            finally:
+                calls.remove(task)
+
+        future = asyncio.run_coroutine_threadsafe(tracked(), self._thread().loop)
         try:
             return future.result()
         finally:
@@ -254,8 +237,8 @@ class Client:
         """Does nothing after `close`, which has cleaned up everything."""
         if self._is_closed:
             call.close()
-        elif threading.current_thread() is self._thread:
+        elif threading.current_thread() is self._thread().thread:
             # The garbage collector has closed a generator here. Waiting would be a deadlock.
-            self._loop.create_task(call)
+            self._thread().loop.create_task(call)
         else:
             self._run(call)

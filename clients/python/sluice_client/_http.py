@@ -6,6 +6,8 @@ request tells the node when to respond at the latest, and a connection counts as
 
 import asyncio
 import contextlib
+import functools
+import inspect
 import logging
 import math
 import random
@@ -14,9 +16,12 @@ from typing import Any
 
 import httpx
 
-from ._types import Json, SluiceError, check_range
+from ._runtime import PerLoop, Threads
+from ._types import Json, SluiceError, check_range, to_json
 
 log = logging.getLogger("sluice_client")
+
+Token = str | Callable[[], str | Awaitable[str]] | None
 
 # Seconds. A poll needs time for its commit, however short its session is.
 MIN_POLL_TIMEOUT = 3.0
@@ -62,8 +67,8 @@ def repeat(seconds: float, request: Callable[[], Awaitable[object]]) -> asyncio.
             await asyncio.sleep(seconds)
             try:
                 await request()
-            except Exception as error:  # noqa: BLE001 (a token function can raise anything)
-                log.warning("cannot renew a session or a message: %s", error)
+            except Exception as error:  # noqa: BLE001 (the next poll reports a lasting error)
+                log.warning("cannot renew a session: %s", error)
 
     return asyncio.create_task(run())
 
@@ -79,10 +84,34 @@ async def at_exit(action: str) -> AsyncIterator[None]:
             log.warning("cannot %s: %s", action, str(error) or "the time is over")
 
 
+class Connections:
+    """The connection pools of one event loop."""
+
+    def __init__(self, options: Json) -> None:
+        self._options = options
+        self._pools: list[httpx.AsyncClient] = []
+
+    @functools.cached_property
+    def for_requests(self) -> httpx.AsyncClient:
+        # Waiting polls must not take the connections that renewals need.
+        return self._open({"limits": httpx.Limits(max_connections=None), **self._options})
+
+    @functools.cached_property
+    def for_streams(self) -> httpx.AsyncClient:
+        """Reuses no connection, because a load balancer would keep it on the node that has just ended a stream."""
+        return self._open({**self._options, "limits": httpx.Limits(max_connections=None, max_keepalive_connections=0)})
+
+    async def close(self) -> None:
+        for pool in self._pools:
+            await pool.aclose()
+
+    def _open(self, options: Json) -> httpx.AsyncClient:
+        self._pools.append(httpx.AsyncClient(**options))
+        return self._pools[-1]
+
+
 class Http:
-    def __init__(
-        self, url: str | Sequence[str], token: str | Callable[[], str] | None, timeout_ms: int, options: Json
-    ) -> None:
+    def __init__(self, url: str | Sequence[str], token: Token, timeout_ms: int, options: Json) -> None:
         self._urls = [each.rstrip("/") for each in ([url] if isinstance(url, str) else url)]
         if not self._urls or not all(each.startswith(("http://", "https://")) for each in self._urls):
             raise ValueError(f"url must be one or more addresses with http:// or https://, not {url!r}")
@@ -94,8 +123,11 @@ class Http:
         self._timeout = timeout_ms / 1_000
         self._current = 0
         self._token = token
-        # Waiting polls must not take the connections that renewals need.
-        self.client = httpx.AsyncClient(**{"limits": httpx.Limits(max_connections=None), **options})
+        inspect.signature(httpx.AsyncClient).bind(**options)  # A wrong name fails here, and not in the first call.
+        self._connections = PerLoop(lambda: Connections(options))
+
+    async def close(self) -> None:
+        await self._connections.get().close()
 
     def poll_timeout(self, lifetime_ms: int) -> float:
         """Leaves time for several retries before a session or a message with this lifetime expires."""
@@ -106,31 +138,42 @@ class Http:
         self,
         method: str,
         path: str,
-        body: Json | None = None,
+        body: Json | bytes | None = None,
         *,
         timeout: float | None = None,
         query: Mapping[str, Any] | None = None,
-        accept: str = "application/json",
+        is_stream: bool = False,
     ) -> AsyncIterator[httpx.Response]:
         """Makes one attempt, and yields a successful response before its body is read.
 
         `timeout` is the longest wait for the next bytes, in seconds, and by default that of the client.
+        After a temporary error, including one that the block raises, the next request goes to the next node.
         """
         node, timeout = self._current, timeout or self._timeout
         deadline = timeout - min(timeout / 4, 2)
-        headers = {"accept": accept, "x-request-timeout-ms": str(math.ceil(deadline * 1_000))}
-        if token := await asyncio.to_thread(self._token) if callable(self._token) else self._token:
+        headers = {
+            "accept": "application/x-ndjson" if is_stream else "application/json",
+            "x-request-timeout-ms": str(math.ceil(deadline * 1_000)),
+        }
+        if token := await self._get_token():
             headers["authorization"] = f"Bearer {token}"
+        if body is not None:
+            headers["content-type"] = "application/json"
+        content = to_json(body) if isinstance(body, dict) else body
+        connections = self._connections.get()
+        pool = connections.for_streams if is_stream else connections.for_requests
         limits = httpx.Timeout(timeout, connect=min(timeout, self._timeout / 5))
         try:
-            async with self.client.stream(
-                method, self._urls[node] + path, json=body, params=query, headers=headers, timeout=limits
+            async with pool.stream(
+                method, self._urls[node] + path, content=content, params=query, headers=headers, timeout=limits
             ) as response:
                 if response.is_success:
                     yield response
                     return
                 await response.aread()
                 error = error_of(response)
+        except SluiceError as raised:
+            error = raised
         except httpx.LocalProtocolError:
             # Its text could have the token.
             raise ValueError("the token or another header has characters that HTTP does not allow") from None
@@ -142,7 +185,19 @@ class Http:
             self._current = (node + 1) % len(self._urls)
         raise error
 
-    async def once(self, method: str, path: str, body: Json | None = None, **options: Any) -> Json:
+    async def _get_token(self) -> str | None:
+        if not callable(self._token):
+            return self._token
+        try:
+            # Not the default executor, where the token could wait behind the program's slow jobs.
+            with contextlib.closing(Threads()) as threads:
+                async with asyncio.timeout(self._timeout):
+                    token = await threads.run(self._token)
+                    return await token if inspect.isawaitable(token) else token
+        except Exception as cause:
+            raise SluiceError({"code": "unreachable", "detail": f"the token function has failed: {cause!r}"}) from cause
+
+    async def once(self, method: str, path: str, body: Json | bytes | None = None, **options: Any) -> Json:
         async with self.open(method, path, body, **options) as response:
             await response.aread()
         try:

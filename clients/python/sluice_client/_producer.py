@@ -1,119 +1,147 @@
-"""Writes records: each with its own result, or exactly once in the transactions of a writer."""
+"""Writes records: each with its own result, or exactly once in the transactions of a writer.
 
+Calls with the same topic and options have one request open at a time, which keeps their order. The calls that
+arrive meanwhile share the next request.
+"""
+
+import abc
 import asyncio
 import collections
-import json
-import os
+import contextvars
+import sys
 import time
 import uuid
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import cast
+from typing import Self, cast
 from urllib.parse import quote
 
 from ._http import Http, is_temporary, pause
-from ._types import Json, ProduceError, ProduceOptions, SluiceError, Written, checked
+from ._types import Json, ProduceError, ProduceOptions, SluiceError, Written, checked, encode_all, to_json
 
-# Calls share a transaction up to this length of JSON, which is far below the limits of a request.
-SHARED_LENGTH = 200_000
+# Calls share a request up to these sizes. Proxies often allow no more than 1 MB.
+SHARED_BYTES = 500_000
+SHARED_RECORDS = 10_000
+# Of the unfinished calls with the same topic and options.
+MAX_WAITING_BYTES = 64 * 1024 * 1024
+
+
+@dataclass
+class Write:
+    """The arguments of a call, encoded on the caller's thread. Later changes of its records have no effect."""
+
+    topic: str
+    records: list[bytes]
+    query: Json
+    exactly_once: bool
+    resend_unknown: bool
+    deadline: float
+
+    @classmethod
+    def of(cls, topic: str, records: object, options: ProduceOptions) -> Self:
+        query: Json = {"key_format": "string", **checked(options, ProduceOptions)}
+        exactly_once = query.pop("exactly_once", False)
+        resend_unknown = query.pop("resend_unknown", False)
+        deadline = time.monotonic() + query.pop("retry_ms", 120_000) / 1_000
+        if exactly_once and resend_unknown:
+            raise TypeError("resend_unknown allows duplicates, so it cannot be combined with exactly_once")
+        traceparent = current_traceparent()
+        encoded = []
+        for record in encode_all(records):
+            if exactly_once:
+                record["topic"] = topic
+            if traceparent:
+                record["headers"] = {"traceparent": traceparent, **(record.get("headers") or {})}
+            encoded.append(to_json(record))
+        return cls(topic, encoded, query, exactly_once, resend_unknown, deadline)
+
+
+class Call:
+    def __init__(self, write: Write) -> None:
+        self.write = write
+        self.size = sum(map(len, write.records))
+        self.result: asyncio.Future[list[Written]] = asyncio.get_running_loop().create_future()
+        # The indexes of the records that must still be sent, and the latest result of each that was sent.
+        self.pending = list(range(len(write.records)))
+        self.results: dict[int, Written | SluiceError] = {}
+
+    def note(self, results: Iterable[Written | SluiceError]) -> SluiceError | None:
+        """Takes the results of the pending records. Returns an error for which a record is sent again."""
+        retried = None
+        sent = self.pending
+        self.pending = []
+        for index, result in zip(sent, results, strict=True):
+            earlier = self.results.get(index)
+            # A later refusal does not prove that an earlier attempt has failed.
+            if isinstance(result, Written) or not may_be_written(earlier):
+                self.results[index] = result
+            is_safe = self.write.resend_unknown or not may_be_written(result)
+            if isinstance(result, SluiceError) and is_temporary(result) and is_safe:
+                self.pending.append(index)
+                retried = result
+        if not self.pending:
+            self.finish()
+        return retried
+
+    def finish(self) -> None:
+        if self.result.done():
+            return
+        results = list(self.results.values())
+        if any(isinstance(result, SluiceError) for result in results):
+            self.result.set_exception(ProduceError(results))
+        else:
+            self.result.set_result(cast(list[Written], results))
+
+    def fail(self, cause: Exception) -> None:
+        """Records that were sent keep their own results."""
+        if isinstance(cause, SluiceError):
+            for index in self.pending:
+                self.results.setdefault(index, cause)
+            self.finish()
+        elif not self.result.done():
+            self.result.set_exception(cause)
 
 
 class Producer:
     def __init__(self, http: Http) -> None:
         self._http = http
-        self._writers: dict[object, Writer] = {}
+        self._senders: dict[object, Sender] = {}
 
-    async def produce(self, topic: str, records: list[Json], options: ProduceOptions) -> list[Written]:
-        query: Json = {"key_format": "string", **checked(options, ProduceOptions)}
-        exactly_once, resend_unknown = query.pop("exactly_once", False), query.pop("resend_unknown", False)
-        deadline = time.monotonic() + query.pop("retry_ms", 120_000) / 1_000
-        if exactly_once and resend_unknown:
-            raise TypeError("resend_unknown allows duplicates, so it cannot be combined with exactly_once")
-        if not exactly_once or not records:
-            return await self._write_each(topic, records, query, resend_unknown, deadline)
-        # After a fork, two processes would use the same numbers, and one's records would count as repeated.
-        key = os.getpid(), topic, frozenset(query.items())
-        if key not in self._writers:
-            self._writers[key] = Writer(self._http, query)
-        return await self._writers[key].write([{**record, "topic": topic} for record in records], deadline)
+    async def produce(self, write: Write) -> list[Written]:
+        if not write.records:
+            return []
+        key = write.topic, write.exactly_once, frozenset(write.query.items())
+        if key not in self._senders:
+            kind = TransactionSender if write.exactly_once else RecordSender
+            self._senders[key] = kind(self._http, write.topic, write.query)
+        return await self._senders[key].write(Call(write))
 
     async def close(self) -> None:
-        await asyncio.gather(*(writer.close() for writer in self._writers.values()))
-
-    async def _write_each(
-        self, topic: str, records: list[Json], query: Json, resend_unknown: bool, deadline: float
-    ) -> list[Written]:
-        pending = dict(enumerate(records))
-        results: dict[int, Written | SluiceError] = {}
-        unknown: dict[int, SluiceError] = {}
-        attempt = 0
-        while pending:
-            retried = None
-            for index, result in zip(list(pending), await self._attempt(topic, list(pending.values()), query)):
-                # A later refusal does not prove that an earlier attempt has failed.
-                results[index] = result if isinstance(result, Written) else unknown.get(index, result)
-                if isinstance(result, SluiceError) and may_be_written(result):
-                    unknown[index] = result
-                if (
-                    isinstance(result, SluiceError)
-                    and is_temporary(result)
-                    and (resend_unknown or index not in unknown)
-                ):
-                    retried = result
-                else:
-                    del pending[index]
-            if retried:
-                if time.monotonic() + retried.retry_after >= deadline:
-                    break
-                await pause(retried, attempt)
-                attempt += 1
-        if any(isinstance(result, SluiceError) for result in results.values()):
-            raise ProduceError(list(results.values()))
-        return cast(list[Written], list(results.values()))
-
-    async def _attempt(self, topic: str, records: list[Json], query: Json) -> list[Written | SluiceError]:
-        path, retry_after = f"/api/topics/{quote(topic, safe='')}/produce", 0.0
-        try:
-            response = await self._http.once("POST", path, {"records": records}, query=query)
-        except SluiceError as error:
-            if "offsets" not in error.problem:
-                return [error] * len(records)
-            response, retry_after = error.problem, error.retry_after
-        return [
-            SluiceError(entry["error"], retry_after) if "error" in entry else written(entry)
-            for entry in response["offsets"]
-        ]
+        await asyncio.gather(*(sender.close() for sender in self._senders.values()))
 
 
-@dataclass
-class Call:
-    records: list[Json]
-    length: int
-    deadline: float
-    result: asyncio.Future[list[Written]]
+class Sender(abc.ABC):
+    """The calls with the same topic and options."""
 
-    def fail(self, cause: Exception) -> None:
-        if isinstance(cause, SluiceError):
-            cause = ProduceError([cause] * len(self.records))
-        if not self.result.done():
-            self.result.set_exception(cause)
-
-
-class Writer:
-    """Numbers its transactions, and sends one at a time. The calls that wait meanwhile share the next one."""
-
-    def __init__(self, http: Http, query: Json) -> None:
-        self._http, self._query = http, query
+    def __init__(self, http: Http, topic: str, query: Json) -> None:
+        self._http = http
+        self._topic = topic
+        self._query = query
         self._waiting: collections.deque[Call] = collections.deque()
+        self._waiting_bytes = 0
+        self._max_calls = SHARED_RECORDS
         self._sending: asyncio.Task[None] | None = None
-        self._begin_again()
 
-    async def write(self, records: list[Json], deadline: float) -> list[Written]:
-        # Each attempt must have the same records, and a value that is not JSON must fail only its own call.
-        text = json.dumps(records, allow_nan=False, ensure_ascii=False).encode()
-        call = Call(json.loads(text), len(text), deadline, asyncio.get_running_loop().create_future())
+    async def write(self, call: Call) -> list[Written]:
+        if self._waiting and self._waiting_bytes + call.size > MAX_WAITING_BYTES:
+            detail = f"not sent, because {MAX_WAITING_BYTES >> 20} MiB of earlier calls are waiting for {self._topic}"
+            call.fail(SluiceError({"code": "overloaded", "detail": detail}))
+            return await call.result
         self._waiting.append(call)
+        self._waiting_bytes += call.size
         if not self._sending or self._sending.done():
-            self._sending = asyncio.create_task(self._send_waiting())
+            # A shared request must not belong to the trace of its first caller.
+            self._sending = asyncio.create_task(self._send_waiting(), context=contextvars.Context())
         return await call.result
 
     async def close(self) -> None:
@@ -123,26 +151,122 @@ class Writer:
             self._sending.cancel()
             await asyncio.wait([self._sending])
 
+    @abc.abstractmethod
+    async def _send(self, calls: list[Call]) -> None:
+        """Calls that have no result afterwards begin the next request."""
+
+    async def _send_waiting(self) -> None:
+        while self._waiting:
+            calls = self._take()
+            try:
+                if calls:
+                    await self._send(calls)
+            except Exception as error:  # noqa: BLE001 (the calls raise it)
+                for call in calls:
+                    call.fail(error)
+            except asyncio.CancelledError:
+                for call in calls:
+                    call.result.cancel()
+                raise
+            unfinished = [call for call in calls if not call.result.done()]
+            self._waiting.extendleft(reversed(unfinished))
+            self._waiting_bytes += sum(call.size for call in unfinished)
+
+    def _take(self) -> list[Call]:
+        """Removes the calls for the next request, and drops those that are cancelled or have expired."""
+        calls: list[Call] = []
+        size = 0
+        records = 0
+        while self._waiting and len(calls) < self._max_calls:
+            call = self._waiting[0]
+            if not call.result.done():
+                size += call.size
+                records += len(call.pending)
+                if calls and (size > SHARED_BYTES or records > SHARED_RECORDS):
+                    break
+                calls.append(call)
+            self._waiting_bytes -= self._waiting.popleft().size
+        return calls
+
+    def _expire(self, sent: list[Call], cause: SluiceError, error: SluiceError) -> None:
+        """Fails the calls that have no time for an attempt after `error`. Those that were `sent` get `cause`."""
+        retry_at = time.monotonic() + error.retry_after
+        for call in sent:
+            if retry_at >= call.write.deadline:
+                call.fail(cause)
+        unsent = SluiceError({"code": "unreachable", "detail": f"not sent, because of an earlier call's {error}"})
+        for call in self._waiting:
+            if retry_at >= call.write.deadline:
+                call.fail(unsent)
+
+
+class RecordSender(Sender):
+    """Gives each record its own result."""
+
+    _attempt = 0
+
+    async def _send(self, calls: list[Call]) -> None:
+        try:
+            results = await self._request([call.write.records[index] for call in calls for index in call.pending])
+            self._max_calls = min(2 * self._max_calls, SHARED_RECORDS)
+        except SluiceError as error:
+            if is_refusal(error) and len(calls) > 1:
+                # Smaller requests follow, until only the call with the refused record fails.
+                self._max_calls = len(calls) // 2
+                return
+            results = [error] * sum(len(call.pending) for call in calls)
+        remaining = iter(results)
+        retried = None
+        for call in calls:
+            retried = call.note([next(remaining) for _ in call.pending]) or retried
+        # A request that is not retried can also have used up the time of the calls behind it.
+        temporary = retried or next((each for each in results if may_be_written(each)), None)
+        if isinstance(temporary, SluiceError):
+            self._expire(calls, temporary, temporary)
+        if any(isinstance(result, Written) for result in results):
+            self._attempt = 0
+        if retried and not all(call.result.done() for call in calls):
+            await pause(retried, self._attempt)
+            self._attempt += 1
+
+    async def _request(self, records: list[bytes]) -> list[Written | SluiceError]:
+        """Raises `SluiceError` if the records have no results of their own."""
+        path = f"/api/topics/{quote(self._topic, safe='')}/produce"
+        body = b'{"records":[%b]}' % b",".join(records)
+        retry_after = 0.0
+        try:
+            response = await self._http.once("POST", path, body, query=self._query)
+        except SluiceError as error:
+            if "offsets" not in error.problem:
+                raise
+            response = error.problem
+            retry_after = error.retry_after
+        return [
+            SluiceError(entry["error"], retry_after) if "error" in entry else written(entry)
+            for entry in response["offsets"]
+        ]
+
+
+class TransactionSender(Sender):
+    """A writer, which numbers its transactions."""
+
+    def __init__(self, http: Http, topic: str, query: Json) -> None:
+        super().__init__(http, topic, query)
+        self._begin_again()
+
     def _begin_again(self) -> None:
         self._name, self._sequence = uuid.uuid4().hex, 1
         # The error of an attempt that may have taken this number, or still can.
         self._unknown: SluiceError | None = None
 
-    async def _send_waiting(self) -> None:
-        while self._waiting:
-            calls = [self._waiting.popleft()]
-            length = calls[0].length
-            while self._waiting and (length := length + self._waiting[0].length) <= SHARED_LENGTH:
-                calls.append(self._waiting.popleft())
-            try:
-                await self._send(calls)
-            finally:
-                if self._unknown:
-                    self._begin_again()
-                for call in calls:
-                    call.result.cancel()  # It has a result, unless this task is cancelled.
-
     async def _send(self, calls: list[Call]) -> None:
+        try:
+            await self._send_in_parts(calls)
+        finally:
+            if self._unknown:
+                self._begin_again()
+
+    async def _send_in_parts(self, calls: list[Call]) -> None:
         """Halves a refused transaction until only the calls with the refused records fail."""
         parts, failures = [calls], list[tuple[Call, Exception]]()
         while parts:
@@ -167,8 +291,9 @@ class Writer:
         attempt = 0
         # Calls that are cancelled or have expired are left out, unless their records may be written.
         while part := [call for call in part if self._unknown or not call.result.done()]:
-            records = [record for call in part for record in call.records]
-            body = {"writer": self._name, "sequence": self._sequence, "records": records}
+            records = [record for call in part for record in call.write.records]
+            fields = self._name.encode(), self._sequence, b",".join(records)
+            body = b'{"writer":"%b","sequence":%d,"records":[%b]}' % fields
             try:
                 response = await self._http.once("POST", "/api/transactions", body, query=self._query)
             except SluiceError as error:
@@ -178,7 +303,7 @@ class Writer:
                     self._begin_again()  # Kafka forgets an idle writer.
                     continue
                 if is_temporary(error):
-                    self._expire(unfinished, error)
+                    self._expire(unfinished, self._unknown or error, error)
                 if not is_temporary(error) or all(call.result.done() for call in unfinished):
                     raise
                 await pause(error, attempt)
@@ -187,28 +312,32 @@ class Writer:
                 self._sequence, self._unknown = self._sequence + 1, None
                 entries = iter(response.get("offsets") or [{}] * len(records))
                 for call in part:
-                    results = [written(next(entries)) for _ in call.records]
-                    if not call.result.done():
-                        call.result.set_result(results)
+                    call.note([written(next(entries)) for _ in call.write.records])
                 return
 
-    def _expire(self, unfinished: list[Call], error: SluiceError) -> None:
-        """Fails the calls that have no time for another attempt."""
-        unsent = SluiceError({"code": "unreachable", "detail": f"not sent, because of an earlier call's {error}"})
-        for calls, cause in (unfinished, self._unknown or error), (self._waiting, unsent):
-            for call in calls:
-                if time.monotonic() + error.retry_after >= call.deadline:
-                    call.fail(cause)
+
+def current_traceparent() -> str | None:
+    """Identifies the caller's span, if the program uses OpenTelemetry."""
+    get_current_span = getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)
+    span = get_current_span().get_span_context() if get_current_span else None
+    if not span or not span.is_valid:
+        return None
+    return f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
 
 
 def is_refusal(error: Exception) -> bool:
-    return isinstance(error, SluiceError) and error.status in (400, 404, 413, 422)
+    """Whether a single record can be the cause."""
+    return isinstance(error, SluiceError) and error.status in (400, 404, 413, 422) and error.code != "topic_not_found"
 
 
 def written(entry: Json) -> Written:
     return Written(entry.get("partition"), entry.get("offset"), entry.get("timestamp"))
 
 
-def may_be_written(error: SluiceError) -> bool:
+def may_be_written(result: Written | SluiceError | None) -> bool:
+    """Whether this is an error after which the record may be stored."""
+    if not isinstance(result, SluiceError):
+        return False
     # A load balancer can respond with 502, 503 or 504 after it has passed the request on.
-    return error.code in ("outcome_unknown", "internal") or error.code == "http_error" and (error.status or 0) >= 500
+    is_from_balancer = result.code == "http_error" and (result.status or 0) >= 500
+    return is_from_balancer or result.code in ("outcome_unknown", "internal")

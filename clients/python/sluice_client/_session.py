@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote
 
+from ._handlers import warn_of_blocked_loop
 from ._http import EXIT_TIMEOUT, Http, at_exit, log, poll_wait_ms, repeat
 from ._stop import Stop
 from ._types import ConsumeOptions, Json, Place, Record, RecordError, SluiceError, checked, decode, names, place_of
@@ -28,7 +29,8 @@ class Session:
         self._http, self._stop = http, stop
         # With an id, subscribe can be repeated.
         spec: Json = {"consumer_id": default_id(), "value_format": "json", **checked(options, ConsumeOptions)}
-        self._poll_timeout = http.poll_timeout(spec.get("session_timeout_ms", 30_000))
+        self._lifetime_ms: int = spec.get("session_timeout_ms", 30_000)
+        self._poll_timeout = http.poll_timeout(self._lifetime_ms)
         self._poll: Json = {
             "commit": True,
             "timeout_ms": poll_wait_ms(self._poll_timeout),
@@ -39,6 +41,7 @@ class Session:
         self._path = "/api/consumers/" + quote(spec["consumer_id"], safe="")
         self._cursor: str | None = None
         self._renewal: asyncio.Task[None] | None = None
+        self._warning: asyncio.Task[None] | None = None
         self._processed: dict[tuple[str, int], int] = {}
         self._committed: dict[tuple[str, int], int] = {}
         self._committing = asyncio.Lock()
@@ -50,6 +53,8 @@ class Session:
     async def poll(self) -> list[Record] | None:
         """Commits the earlier records, and returns the next ones. Returns `None` after the stop."""
         response = None
+        if not self._warning:
+            self._warning = asyncio.create_task(warn_of_blocked_loop(self._lifetime_ms))
         async with self._stop.interrupts():
             await self._stop_renewal()
             while not response and not self._stop.is_set:
@@ -59,7 +64,7 @@ class Session:
                 response = await self._advance("consume", self._poll, timeout=self._poll_timeout)
         if not response or self._stop.is_set:
             return None
-        seconds = min(self._spec.get("session_timeout_ms", 30_000) / 4_000, EXIT_TIMEOUT)
+        seconds = min(self._lifetime_ms / 4_000, EXIT_TIMEOUT)
         self._renewal = repeat(min(seconds, COMMIT_INTERVAL), partial(self._commit_processed, seconds, self._http.once))
         return [Record(**decode(record, self._spec)) for record in response["records"]]
 
@@ -89,6 +94,8 @@ class Session:
     async def close(self) -> None:
         """Commits the records that are processed, and leaves the group."""
         self._stop.set()
+        if self._warning:
+            self._warning.cancel()
         await self._stop_renewal()
         if self._may_exist:
             self._may_exist = False

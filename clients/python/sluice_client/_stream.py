@@ -1,8 +1,12 @@
 """Follows topics without a group."""
 
+import itertools
 import json
-from collections.abc import AsyncGenerator, Sequence
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from urllib.parse import quote
+
+import httpx
 
 from ._http import Http, is_temporary, log, pause
 from ._stop import Stop
@@ -10,21 +14,30 @@ from ._types import Json, SluiceError, StreamOptions, StreamRecord, checked, dec
 
 # Seconds. A stream has a byte every 15 s.
 TIMEOUT = 18.0
+# Seconds. A connection that ends sooner, and has no record, counts as a failed attempt.
+MIN_LIFETIME = 1.0
 
 
 class Stream:
     def __init__(self, http: Http, stop: Stop, topics: str | Sequence[str], options: StreamOptions) -> None:
         self._stop = stop
-        self._records = follow(http, topics, {"value_format": "json", **checked(options, StreamOptions)})
+        self._batches = follow(http, topics, {"value_format": "json", **checked(options, StreamOptions)})
 
-    async def next(self) -> StreamRecord | None:
+    async def next(self) -> list[StreamRecord] | None:
+        """Returns the records that have arrived together, or `None` at the end."""
         if not self._stop.is_set:
             async with self._stop.interrupts():
-                return await anext(self._records, None)
+                return await anext(self._batches, None)
         return None
 
+    def until_stop(self, records: list[StreamRecord]) -> Iterator[StreamRecord]:
+        for record in records:
+            if self._stop.is_set:
+                return
+            yield record
 
-async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncGenerator[StreamRecord, None]:
+
+async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncGenerator[list[StreamRecord], None]:
     """The event loop closes this generator when it is no longer referenced."""
     on_gap = query.pop("on_gap", lambda event: log.warning("the stream has lost records: %s", event))
     if "start" in query:
@@ -33,28 +46,47 @@ async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncG
     attempt = 0
     while True:
         ending: Json = {}
+        opened_at = None
+        has_records = False
         try:
-            async with http.open("GET", path, timeout=TIMEOUT, query=query, accept="application/x-ndjson") as response:
-                rest = b""
-                # `aiter_lines` would also split at characters within a JSON string, such as U+2028.
-                async for chunk in response.aiter_bytes():
-                    *lines, rest = (rest + chunk).split(b"\n")
-                    for event in map(json.loads, lines):
-                        if "cursor" in event:
-                            query["after"] = event["cursor"]
-                        if "event" not in event:
-                            attempt = 0
-                            yield StreamRecord(**decode(event, query), cursor=event["cursor"])
-                        elif event["event"] in ("gap", "recreated"):
-                            on_gap(event)
-                        elif event["event"] in ("end", "problem"):
-                            ending = event
-            if "until" in query and not ending:
-                return
-            raise SluiceError({"code": "shutting_down", "detail": "the stream has ended", **ending})
+            async with http.open("GET", path, timeout=TIMEOUT, query=query, is_stream=True) as response:
+                opened_at = time.monotonic()
+                async for item in read(response, query):
+                    if isinstance(item, list):
+                        has_records = True
+                        query["after"] = item[-1].cursor
+                        yield item
+                        continue
+                    if "cursor" in item:
+                        query["after"] = item["cursor"]
+                    if item["event"] in ("gap", "recreated"):
+                        on_gap(item)
+                    elif item["event"] in ("end", "problem"):
+                        ending = item
+                if "until" in query and not ending:
+                    return
+                raise SluiceError({"code": "shutting_down", "detail": "the stream has ended", **ending})
         except SluiceError as error:
             # A token that has expired during the stream may have a successor.
             if not is_temporary(error) and ending.get("code") != "unauthorized":
                 raise
-            await pause(error, attempt)
-            attempt += 1
+            if has_records or (opened_at and time.monotonic() > opened_at + MIN_LIFETIME):
+                log.info("reconnecting after %s", error)
+                attempt = 0
+            else:
+                await pause(error, attempt)
+                attempt += 1
+
+
+async def read(response: httpx.Response, formats: Json) -> AsyncIterator[list[StreamRecord] | Json]:
+    """Yields the records that arrive together as one list, and each event by itself."""
+    rest = b""
+    # `aiter_lines` would also split at characters within a JSON string, such as U+2028.
+    async for chunk in response.aiter_bytes():
+        *lines, rest = (rest + chunk).split(b"\n")
+        for is_event, items in itertools.groupby(map(json.loads, lines), lambda item: "event" in item):
+            if is_event:
+                for event in items:
+                    yield event
+            else:
+                yield [StreamRecord(**decode(item, formats), cursor=item["cursor"]) for item in items]

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from ._handlers import reason_of
 from ._http import EXIT_TIMEOUT, Http, log
 from ._session import Session
 from ._stop import Stop
@@ -25,6 +26,7 @@ from ._types import (
     encode,
     encode_all,
     place_of,
+    to_json,
 )
 
 # Seconds of work for one transaction. A transaction commits a whole poll, so slow work needs small polls.
@@ -110,7 +112,7 @@ class Transformer(Session):
 
         def set_output(output: Output) -> None:
             # A copy, so that a value that is not JSON fails here, and not in the request for the whole poll.
-            result.output = json.loads(json.dumps(encode_all(output), allow_nan=False, ensure_ascii=False).encode())
+            result.output = json.loads(to_json(encode_all(output)))
 
         try:
             yield set_output
@@ -155,11 +157,10 @@ class Transformer(Session):
     async def _dead_letter(self, place: Place, error: Exception) -> Json:
         log.error("%s[%d]@%d becomes a dead letter", *place, exc_info=error)
         original, is_rejected = await self._read_bytes(place), isinstance(error, Reject)
-        detail = str(error) if is_rejected else f"{type(error).__name__}: {error}"
         added = {
             "group": self._spec["group_id"],
             "reason": "rejected" if is_rejected else "failed",
-            "detail": detail[:500].encode(errors="replace").decode(),
+            "detail": reason_of(error),
             **dict(zip(("topic", "partition", "offset"), place)),
             **({"timestamp": original.timestamp} if original else {"omitted": "record"}),
         }
@@ -175,10 +176,10 @@ class Transformer(Session):
         query: Json = {"partitions": partition, "offsets": f"{partition}:{offset}", "until": "end"}
         query |= {"key_format": "binary", "value_format": "binary"}
         try:
-            async with contextlib.aclosing(follow(self._http, topic, query)) as records:
-                record = await anext(records, None)
+            async with contextlib.aclosing(follow(self._http, topic, query)) as batches:
+                records = await anext(batches, None)
         except SluiceError as error:
             if error.code != "offset_out_of_range":
                 raise
             return None
-        return record if record and record.offset == offset else None
+        return records[0] if records and records[0].offset == offset else None

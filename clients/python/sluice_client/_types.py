@@ -1,6 +1,6 @@
 """Records, options and errors. An option without a comment is the field of the HTTP API with that name."""
 
-import inspect
+import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -10,6 +10,8 @@ Json = dict[str, Any]
 # The topic, partition and offset of a record.
 Place = tuple[str, int, int]
 WriteFormat = Literal["string", "json", "binary", "avro", "protobuf", "json_schema"]
+BYTES = (bytes, bytearray, memoryview)
+JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
 
 @dataclass(frozen=True)
@@ -35,6 +37,9 @@ class Message(Record):
 
     delivery_count: int
     """How often workers have received it, this time included."""
+    is_aborted: bool = field(default=False, kw_only=True, compare=False)
+    """Becomes `True` when the handler should end early: the message is no longer this worker's, or a time
+    limit has passed. The handler's result is then ignored. An async handler is also cancelled."""
 
 
 @dataclass(frozen=True)
@@ -52,7 +57,10 @@ def fake_message(value: Any = None, **fields: Any) -> Message:
 
 
 class NewRecord(TypedDict, total=False):
-    """A record to write. `bytes` are stored as they are, whatever the format is."""
+    """A record to write. `bytes` are stored as they are, whatever the format is.
+
+    It must have a `value`. `None` is a tombstone, which deletes the key from a compacted topic.
+    """
 
     key: Any
     value: Any
@@ -134,8 +142,12 @@ class WorkOptions(ReadFormats, total=False):
     """How many handlers run at the same time, up to 1,000. By default 1."""
     visibility_ms: int
     """When the message of a crashed worker comes again. It is extended during the work. By default 30,000."""
-    retry_delay_ms: int
-    """How long a failed message waits. It doubles with each delivery. By default 1,000."""
+    job_timeout_ms: int
+    """How long a handler can run. It is then aborted, which counts as a failure. By default 30 minutes."""
+    stop_timeout_ms: int
+    """How long a stop waits for handlers. They are then aborted, which uses no delivery. By default 20,000."""
+    worker: str
+    """The name under which operators see the worker, up to 100 characters. By default `HOST:PID`."""
 
 
 class StreamOptions(ReadFormats, total=False):
@@ -201,38 +213,28 @@ class Reject(Exception):
     """Raised by the handler of a worker: the message becomes a dead letter, with this text as its reason."""
 
 
-# The options that a request does not carry unchanged, so that the node cannot check them.
+class RetryLater(Exception):
+    """Raised by the handler of a worker: the message comes again after `delay_ms`, at most a year.
+
+    This is not a failure, and does not count towards the queue's `max_deliveries`.
+    """
+
+    def __init__(self, delay_ms: int) -> None:
+        check_range("delay_ms", delay_ms)
+        super().__init__(delay_ms)
+        self.delay_ms = delay_ms
+
+
+# The options that the library uses before a node can check them.
 RANGES = {
     "concurrency": (1, 1_000),
+    "delay_ms": (0, 31_622_400_000),
+    "job_timeout_ms": (1, 43_200_000),
     "max_records": (1, 10_000),
-    "retry_delay_ms": (0, 43_200_000),
+    "stop_timeout_ms": (0, 43_200_000),
     "timeout_ms": (1_000, 3_600_000),
+    "visibility_ms": (1_000, 43_200_000),
 }
-
-
-GENERATOR_HANDLER = "the handler must not be a generator"
-
-
-def check_handler(handler: Callable[..., object], may_yield: bool = False) -> None:
-    """Raises `TypeError` for mistakes that would blame a good record, or commit it unprocessed."""
-    if inspect.isasyncgenfunction(handler) or (inspect.isgeneratorfunction(handler) and not may_yield):
-        raise TypeError(GENERATOR_HANDLER)
-    try:
-        inspect.signature(handler, follow_wrapped=False).bind(None)
-    except TypeError as error:
-        raise TypeError(f"the handler must be a function of one argument: {error}") from None
-    except ValueError:
-        pass  # Some built-in functions have no signature.
-
-
-def is_generator(result: object) -> bool:
-    """Finds a generator that a wrapper has hidden from `check_handler`."""
-    return inspect.isgenerator(result) or inspect.isasyncgen(result)
-
-
-def refuse_generator(result: object) -> None:
-    if is_generator(result):
-        raise TypeError(GENERATOR_HANDLER)
 
 
 def check_range(name: str, value: object) -> None:
@@ -280,12 +282,23 @@ def encode_all(records: object) -> list[Json]:
 def encode(record: object) -> Json:
     if not isinstance(record, Mapping):
         raise TypeError(f'expected a record such as {{"value": 1}}, or a list of records, not {type(record).__name__}')
+    if "value" not in record:
+        raise TypeError('a record must have a "value". For a tombstone, it is None')
     fields: Json = dict(record)
     for part in ("key", "value"):
-        if isinstance(fields.get(part), bytes):
+        if isinstance(fields.get(part), BYTES):
             fields |= {part: b64encode(fields[part]).decode(), f"{part}_encoding": "base64"}
-    headers = record.get("headers", {})
-    binary = {name: b64encode(value).decode() for name, value in headers.items() if isinstance(value, bytes)}
-    if binary:
-        fields |= {"headers": {**headers, **binary}, "binary_headers": list(binary)}
+    headers = record.get("headers") or {}
+    if not isinstance(headers, Mapping):
+        raise TypeError(f"the headers of a record must be a mapping, not {type(headers).__name__}")
+    if headers:
+        binary = {name: b64encode(value).decode() for name, value in headers.items() if isinstance(value, BYTES)}
+        fields["headers"] = {**headers, **binary}
+        if binary:
+            fields["binary_headers"] = list(binary)
     return fields
+
+
+def to_json(value: object) -> bytes:
+    """Raises `TypeError` or `ValueError` for anything that JSON cannot hold, such as NaN."""
+    return JSON_ENCODER.encode(value).encode()

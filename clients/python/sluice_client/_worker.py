@@ -1,128 +1,272 @@
-"""A worker of a queue. It receives only messages whose work can begin at once."""
+"""A worker of a queue. It receives only messages whose work can begin at once.
+
+Receiving and each kind of request with receipts have at most one request open, so none waits behind another.
+"""
 
 import asyncio
+import os
+import socket
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from urllib.parse import quote
 
-from ._http import EXIT_TIMEOUT, Http, at_exit, log, pause, poll_wait_ms, repeat
+from ._handlers import HandlerTypeError, reason_of, warn_of_blocked_loop
+from ._http import EXIT_TIMEOUT, Http, at_exit, log, poll_wait_ms
+from ._receipts import Action, ReceiptSender
 from ._stop import Stop
-from ._types import Json, Message, Reject, SluiceError, WorkOptions, checked, decode, names
+from ._types import Json, Message, Reject, RetryLater, WorkOptions, checked, decode, names
 
-MAX_DELAY_MS = 43_200_000
 # Seconds. A younger request probably gets messages, and would lose them if it were interrupted.
 RECEIVE_GRACE = 1.0
+# Seconds for which the worker waits for an aborted handler, before it goes on without it.
+ABORT_GRACE = 1.0
+# Seconds between two checks of the time limits.
+CHECK_INTERVAL = 0.1
+# Each handler that the worker has given up on keeps a thread or a task, until it returns.
+MAX_ABANDONED = 1_000
 
-# Calls the handler, and returns what it has raised.
-Attempt = Callable[[Message], Awaitable[BaseException | None]]
+ACK = Action("ack")
+RELEASE_AT_STOP = Action("release", reason="the worker has stopped", delay_ms=0)
+
+# A running handler. Its result is the exception that the handler has raised.
+Handling = asyncio.Future[BaseException | None]
+
+
+@dataclass(eq=False)
+class Job:
+    """A message that the worker holds. Times are those of `time.monotonic`."""
+
+    message: Message
+    receipt: str
+    received_at: float
+    renewed_at: float
+    handling: Handling | None = None
+    # What becomes of the message after its handler is aborted. `None` if it is no longer the worker's.
+    action_after_abort: Action | None = None
+    grace: asyncio.TimerHandle | None = None
+
+    def __str__(self) -> str:
+        return f"{self.message.topic}[{self.message.partition}]@{self.message.offset}"
 
 
 class Worker:
     def __init__(self, http: Http, stop: Stop, queue: str, options: WorkOptions) -> None:
-        self._http, self.stop = http, stop
+        self._http = http
+        self._stop = stop
         self._path = "/api/queues/" + quote(queue, safe="")
-        request: Json = {"value_format": "json", "visibility_ms": 30_000, **checked(options, WorkOptions)}
-        self.concurrency: int = request.pop("concurrency", 1)
-        self._retry_delay_ms = request.pop("retry_delay_ms", 1_000)
+        request: Json = {"value_format": "json", "visibility_ms": 30_000, "worker": default_name()}
+        request |= checked(options, WorkOptions)
+        self._concurrency: int = request.pop("concurrency", 1)
+        self._job_timeout: float = request.pop("job_timeout_ms", 1_800_000) / 1_000
+        self._stop_timeout: float = request.pop("stop_timeout_ms", 20_000) / 1_000
+        self._visibility: float = request["visibility_ms"] / 1_000
         if "topics" in request:
             request["topics"] = names(request["topics"])
         self._request = request
-        self._jobs: set[asyncio.Task[None]] = set()
-        self._failure: Exception | None = None
+        sender = partial(ReceiptSender, http, self._path, on_refusal=self._on_refusal)
+        self._renewals = sender(http.poll_timeout(request["visibility_ms"]), self._on_renewed)
+        self._endings = {name: sender(EXIT_TIMEOUT / 2, self._on_ended) for name in ("ack", "release", "reject")}
+        # By receipt. A message is held and renewed until its end is confirmed.
+        self._held: dict[str, Job] = {}
+        self._running: set[Job] = set()
+        self._abandoned: set[Job] = set()
+        self._has_changed = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        # The first error that has ended the worker.
+        self.failure: BaseException | None = None
 
-    async def run(self, attempt: Attempt) -> None:
-        """Returns after the stop, or raises the first error of a request, when the running jobs are finished."""
-        try:
-            while not self.stop.is_set:
-                self._jobs = {job for job in self._jobs if not job.done()}
-                if len(self._jobs) == self.concurrency:
-                    await asyncio.wait(self._jobs, return_when=asyncio.FIRST_COMPLETED)
-                    continue
-                for held in await self._receive(self.concurrency - len(self._jobs)):
-                    self._jobs.add(asyncio.create_task(self._run_job(held, attempt)))
-        except Exception as error:  # noqa: BLE001 (it is raised below)
-            self._fail(error)
-        if self._jobs:
-            await asyncio.wait(self._jobs)
-        if self._failure:
-            raise self._failure
+    async def run(self, start: Callable[[Message], Handling]) -> None:
+        """Returns after the stop or a `failure`, when the running jobs have ended."""
+        receiving = asyncio.create_task(self._receive_until_stop(start))
+        watching = asyncio.create_task(self._watch())
+        warning = asyncio.create_task(warn_of_blocked_loop(self._request["visibility_ms"]))
+        self._tasks = [receiving, watching, warning]
+        await asyncio.wait([receiving])
+        await self._until(lambda: not self._running)
 
     async def close(self) -> None:
-        """Interrupts the running jobs, which release their messages."""
-        self.stop.set()
-        for job in self._jobs:
-            job.cancel()
-        await asyncio.gather(*self._jobs, return_exceptions=True)
+        """Aborts the running jobs, releases their messages, and sends the remaining receipts."""
+        self._stop.set()
+        for task in self._tasks:
+            task.cancel()
+        for job in self._running:
+            if not job.grace:
+                self._interrupt(job, RELEASE_AT_STOP)
+        await self._until(lambda: not self._running)
+        async with at_exit("finish all messages"):
+            for sender in self._endings.values():
+                await sender.flush()
+        for job in self._held.values():
+            log.warning("%s is not finished, and may come again", job)
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        for sender in (self._renewals, *self._endings.values()):
+            await sender.close()
 
-    def _fail(self, error: Exception) -> None:
-        self._failure = self._failure or error
-        self.stop.set()
+    def _fail(self, error: BaseException) -> None:
+        self.failure = self.failure or error
+        self._stop.set()
+
+    async def _until(self, condition: Callable[[], object]) -> None:
+        while not condition():
+            self._has_changed.clear()
+            await self._has_changed.wait()
+
+    def _room(self) -> int:
+        """How many messages the worker can take. Acknowledgements that lag behind lower this."""
+        return max(min(self._concurrency - len(self._running), 2 * self._concurrency - len(self._held)), 0)
+
+    async def _receive_until_stop(self, start: Callable[[Message], Handling]) -> None:
+        try:
+            while True:
+                async with self._stop.interrupts():
+                    await self._until(self._room)
+                if self._stop.is_set:
+                    return
+                for received in await self._receive(self._room()):
+                    self._begin(received, start)
+        except Exception as error:  # noqa: BLE001 (`work` raises it)
+            self._fail(error)
 
     async def _receive(self, count: int) -> list[Json]:
         timeout = self._http.poll_timeout(self._request["visibility_ms"])
         body = {**self._request, "max_records": count, "timeout_ms": poll_wait_ms(timeout)}
-        # The end of a running job frees the next message of its key, which an interrupted request could lose.
-        is_expecting = self._jobs and self._request.get("order") == "key"
-        async with self.stop.interrupts(not_before=timeout if is_expecting else RECEIVE_GRACE):
+        # The end of a job frees the next message of its key, which an interrupted request could lose.
+        is_expecting = self._held and self._request.get("order") == "key"
+        async with self._stop.interrupts(not_before=timeout if is_expecting else RECEIVE_GRACE):
             return list((await self._http.call("POST", f"{self._path}/receive", body, timeout=timeout))["messages"])
         return []
 
-    async def _run_job(self, held: Json, attempt: Attempt) -> None:
-        visibility_ms = self._request["visibility_ms"]
-        body, seconds = {"receipts": [held["receipt"]], "visibility_ms": visibility_ms}, visibility_ms / 4_000
-        renewal = repeat(seconds, partial(self._http.call, "POST", f"{self._path}/extend", body, timeout=seconds))
-        ending: tuple[str, Json] = "release", {"reason": "the worker was interrupted"}
-        try:
-            if reason := held.get("value_error"):
-                log.error("%s becomes a dead letter: %s", place(held), reason)
-                ending = self._ending(held, Reject(reason))
-            else:
-                message = Message(**decode(held, self._request), delivery_count=held["delivery_count"])
-                ending = self._ending(held, await attempt(message))
-            renewal.cancel()
-            async with self.stop.interrupts(not_before=EXIT_TIMEOUT):
-                return await self._finish(held, *ending)
-            log.warning("%s is not finished, and may come again", place(held))
-        except Exception as error:  # noqa: BLE001 (`run` raises it)
-            self._fail(error)
-        except (asyncio.CancelledError, KeyboardInterrupt, SystemExit):
-            renewal.cancel()
-            async with at_exit(f"finish {place(held)}"):
-                await self._finish(held, *ending)
-            raise
-        finally:
-            renewal.cancel()
+    def _begin(self, received: Json, start: Callable[[Message], Handling]) -> None:
+        now = time.monotonic()
+        message = Message(**decode(received, self._request), delivery_count=received["delivery_count"])
+        job = Job(message, received["receipt"], received_at=now, renewed_at=now)
+        self._held[job.receipt] = job
+        if self._stop.is_set:
+            self._end(job, RELEASE_AT_STOP)
+        elif message.value_error:
+            log.error("%s becomes a dead letter: %s", job, message.value_error)
+            self._end(job, Action("reject", reason_of(Reject(message.value_error))))
+        else:
+            job.handling = start(message)
+            job.handling.add_done_callback(partial(self._on_handled, job))
+            self._running.add(job)
 
-    def _ending(self, held: Json, error: BaseException | None) -> tuple[str, Json]:
+    def _on_handled(self, job: Job, handling: Handling) -> None:
+        if job in self._abandoned:
+            self._abandoned.remove(job)
+        elif job.message.is_aborted:
+            # Even a handler that returns may have left its work half done.
+            self._end(job, job.action_after_abort)
+        elif handling.cancelled() and all(task.cancelling() for task in self._tasks if not task.done()):
+            # `asyncio.run` cancels all tasks at its end.
+            self._end(job, RELEASE_AT_STOP)
+        else:
+            error = asyncio.CancelledError() if handling.cancelled() else handling.result()
+            self._end(job, self._action_for(job, error))
+
+    def _action_for(self, job: Job, error: BaseException | None) -> Action:
         if error is None:
-            return "ack", {}
+            return ACK
         if isinstance(error, Reject):
-            return "reject", {"reason": as_reason(str(error))}
-        if isinstance(error, Exception):
-            log.error("the handler has failed for %s", place(held), exc_info=error)
-        delay_ms = min(self._retry_delay_ms * 2 ** (held["delivery_count"] - 1), MAX_DELAY_MS)
-        return "release", {"delay_ms": delay_ms, "reason": as_reason(f"{type(error).__name__}: {error}")}
+            return Action("reject", reason_of(error))
+        if isinstance(error, RetryLater):
+            return Action("release", delay_ms=error.delay_ms)
+        if isinstance(error, SystemExit | KeyboardInterrupt | HandlerTypeError):
+            self._fail(error)
+        else:
+            log.error("the handler has failed for %s", job, exc_info=error)
+        return Action("release", reason_of(error))
 
-    async def _finish(self, held: Json, action: str, fields: Json) -> None:
-        body = {"receipts": [held["receipt"]], **fields}
-        attempt, deadline = 0, time.monotonic() + self._request["visibility_ms"] / 1_000
+    def _end(self, job: Job, action: Action | None) -> None:
+        if job.grace:
+            job.grace.cancel()
+        self._running.discard(job)
+        self._has_changed.set()
+        if action:
+            self._endings[action.name].add(job.receipt, action)
+
+    def _on_ended(self, receipt: str, result: str) -> None:
+        job = self._held.get(receipt)
+        self._forget(receipt)
+        if job and result == "expired":
+            log.warning("%s was no longer this worker's when its job ended, and may come again", job)
+
+    def _on_renewed(self, receipt: str, result: str) -> None:
+        if job := self._held.get(receipt):
+            if result == "confirmed":
+                job.renewed_at = time.monotonic()
+            elif job in self._running:
+                self._lose(job, f"the result of its renewal is {result}")
+
+    def _on_refusal(self, receipts: list[str], error: Exception) -> None:
+        self._fail(error)
+        for receipt in receipts:
+            if self._held.get(receipt) not in self._running:
+                self._forget(receipt)
+
+    def _forget(self, receipt: str) -> None:
+        self._held.pop(receipt, None)
+        self._renewals.discard(receipt)
+        self._has_changed.set()
+
+    async def _watch(self) -> None:
+        """Renews all messages together, and enforces the time limits."""
+        renewal = Action("extend", visibility_ms=self._request["visibility_ms"])
+        renewed_at = time.monotonic()
         while True:
-            response = await self._http.call("POST", f"{self._path}/{action}", body, timeout=EXIT_TIMEOUT / 2)
-            [result] = response["results"]
-            if result != "not_confirmed" or time.monotonic() > deadline:
-                break
-            await pause(SluiceError({"code": result, "detail": action}), attempt)
-            attempt += 1
-        # A repeated release is always `expired`.
-        if result != "confirmed" and action != "release":
-            log.warning("%s is not finished, and may come again", place(held))
+            await asyncio.sleep(CHECK_INTERVAL)
+            now = time.monotonic()
+            if now >= renewed_at + self._visibility / 4:
+                renewed_at = now
+                for receipt in self._held:
+                    self._renewals.add(receipt, renewal)
+            for job in self._running:
+                self._check_time_limits(job, now)
+
+    def _check_time_limits(self, job: Job, now: float) -> None:
+        if job.grace:
+            return
+        if job.receipt in self._held and now > job.renewed_at + self._visibility:
+            self._lose(job, "no renewal was confirmed within visibility_ms")
+        elif now > job.received_at + self._job_timeout:
+            reason = f"the job has not ended within job_timeout_ms ({self._job_timeout:g} s)"
+            log.error("aborting %s: %s", job, reason)
+            self._interrupt(job, Action("release", reason))
+        elif self._stop.since and now > self._stop.since + self._stop_timeout:
+            log.error("aborting %s: the job has not ended within stop_timeout_ms (%g s)", job, self._stop_timeout)
+            self._interrupt(job, RELEASE_AT_STOP)
+
+    def _lose(self, job: Job, why: str) -> None:
+        """The handler keeps its place among `concurrency` until it returns or reaches a time limit."""
+        log.warning("aborting %s, which is no longer this worker's: %s", job, why)
+        self._forget(job.receipt)
+        self._abort(job, None)
+
+    def _interrupt(self, job: Job, action: Action) -> None:
+        self._abort(job, action)
+        job.grace = asyncio.get_running_loop().call_later(ABORT_GRACE, self._abandon, job)
+
+    def _abort(self, job: Job, action: Action | None) -> None:
+        """Tells the handler to end. One that has just ended keeps its own result."""
+        assert job.handling
+        has_ended = job.handling.done() and not job.handling.cancelled()
+        if job.message.is_aborted or has_ended:
+            return
+        job.action_after_abort = action
+        object.__setattr__(job.message, "is_aborted", True)  # It is frozen for the program.
+        if isinstance(job.handling, asyncio.Task):
+            job.handling.cancel()
+
+    def _abandon(self, job: Job) -> None:
+        log.error("the handler of %s still runs although it is aborted", job)
+        self._abandoned.add(job)
+        self._end(job, job.action_after_abort)
+        if len(self._abandoned) > MAX_ABANDONED:
+            self._fail(RuntimeError(f"more than {MAX_ABANDONED} aborted handlers have not returned"))
 
 
-def as_reason(text: str) -> str | None:
-    """The API takes 1 to 500 characters, and no lone surrogate."""
-    return text[:500].encode(errors="replace").decode() or None
-
-
-def place(held: Json) -> str:
-    return "{topic}[{partition}]@{offset}".format_map(held)
+def default_name() -> str:
+    """Has at most 100 characters. The names of pods differ at their end."""
+    return f"{socket.gethostname()}:{os.getpid()}"[-100:]

@@ -85,7 +85,7 @@ def finish(record: Record) -> OutputRecord:
     if isinstance(record, Message) and record.value and record.delivery_count <= record.value.get("failures", 0):
         raise RuntimeError("not yet")
     if isinstance(record.value, dict) and "is_refused" in record.value:
-        return {"topic": f"{name}-out"}
+        return {"topic": f"{name}-out", "value": None}
     return {"topic": f"{name}-out", "key": record.key, "value": record.value}
 
 

@@ -240,7 +240,7 @@ def key_order(stage):
     # At the signal, the worker has long been waiting for more messages.
     stage.write(of_key("slow", jobs([0], work_ms=4_000, gate=str(gate)) + jobs(range(1, 5))))
     stage.write(of_key("failing", jobs([5], failures=2) + jobs([6], fail="reject") + jobs([7])))
-    options = {"topics": topic, "order": "key", "concurrency": 4, "retry_delay_ms": 200}
+    options = {"topics": topic, "order": "key", "concurrency": 4}
     program = stage.call("work", topic, {"ack": ["lose"], "release": ["lose"]}, **options)
     program.wait("the other key is done", lambda: 7 in numbers(program.lines()))
     lines = program.stop_at(gate, signal.SIGTERM)
@@ -287,12 +287,10 @@ def worker(stage):
         jobs([0], fail="raise") + jobs([1], fail="reject") + jobs([2], work_ms=SLOW_MS) + jobs(range(3, 10))
     )
     stage.write([{"key": "key-bytes", "value": "/wA=", "value_encoding": "base64"}])
+    stage.ask("PUT", f"/api/queues/{topic}", {"topics": [topic], "max_deliveries": 5, "backoff_ms": 100})
     faults = {"receive": TWICE, "ack": TWICE, "release": ["lose"], "reject": ["lose"]}
     # The second worker would get the slow job if the first one did not extend it.
-    programs = [
-        stage.call("work", topic, faults, topics=[topic], visibility_ms=LIFETIME_MS, retry_delay_ms=10)
-        for _ in range(2)
-    ]
+    programs = [stage.call("work", topic, faults, topics=[topic], visibility_ms=LIFETIME_MS) for _ in range(2)]
 
     def handled():
         return numbers(line for program in programs for line in program.lines())

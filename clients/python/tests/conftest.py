@@ -1,0 +1,60 @@
+"""The tests share one `sluice dev`. `make clients` runs them, and so does `SLUICE=target/debug/sluice pytest`."""
+
+import asyncio
+import inspect
+import os
+import subprocess
+from pathlib import Path
+
+import httpx
+import pytest
+from support import DEADLINE, Node, free_address, wait_until
+
+TOPICS = [f"test-{number}" for number in range(45)]
+
+
+@pytest.fixture(scope="session")
+def node(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("node")
+    address = free_address()
+    command = [Path(os.environ["SLUICE"]).resolve(), "dev", "--http", address, "--admin", free_address()]
+    command += [f"--topic={topic}:1" for topic in TOPICS]
+    log = folder / "node.log"
+    with log.open("w") as output:
+        process = subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+
+    def is_running():
+        assert process.poll() is None, log.read_text()
+        return "Sluice is running" in log.read_text()
+
+    try:
+        wait_until(is_running)
+        with httpx.Client(base_url=f"http://{address}", timeout=DEADLINE, trust_env=False) as http:
+            yield Node(f"http://{address}", http, iter(TOPICS))
+    finally:
+        process.kill()
+        process.wait()
+
+
+@pytest.fixture
+def topic(node):
+    """An empty topic with one partition."""
+    return next(node.unused_topics)
+
+
+@pytest.fixture
+def queue(node, topic):
+    """A queue that reads `topic` and has its name. A message that has failed does not come again in time."""
+    node.configure(topic, backoff_ms=300_000)
+    return topic
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem):
+    """Runs each async test in an event loop of its own, with a deadline."""
+    test = pyfuncitem.obj
+    if not inspect.iscoroutinefunction(test):
+        return None
+    arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}
+    asyncio.run(asyncio.wait_for(test(**arguments), DEADLINE))
+    return True

@@ -1,0 +1,83 @@
+"""Token functions, consumers and streams. The scenarios in tests/checks/clients add killed nodes."""
+
+import asyncio
+import json
+import logging
+import re
+
+import pytest
+from sluice_client import AsyncClient, RecordError
+from support import Network, forever
+
+
+async def test_a_token_function_that_raises_is_a_temporary_error(node, queue, caplog):
+    node.write(queue, [0])
+    failures = []
+
+    def token():
+        if failures:
+            raise failures.pop()
+        return "secret"
+
+    def handle(message):
+        failures.append(OSError("no issuer"))
+        client.stop()
+
+    network = Network()
+    async with AsyncClient(node.url, token=token, transport=network) as client:
+        await client.work(queue, handle)
+    assert len(network.bodies("ack")) == 1
+    assert "the token function has failed: OSError('no issuer')" in caplog.text
+
+
+async def test_a_token_function_can_be_async(node, topic):
+    async def token():
+        return "secret"
+
+    network = Network()
+    async with AsyncClient(node.url, token=token, transport=network) as client:
+        await client.produce(topic, {"value": 0})
+    assert network.requests[0].headers["authorization"] == "Bearer secret"
+
+
+async def test_a_consumer_that_awaits_a_cancelled_task_fails_at_its_record(node, topic):
+    node.write(topic, [0])
+
+    async def handle(record):
+        task = asyncio.create_task(forever())
+        task.cancel()
+        await task
+
+    async with AsyncClient(node.url) as client:
+        with pytest.raises(RecordError, match="offset 0"):
+            await client.consume(topic, handle, group=topic, auto_offset_reset="earliest")
+
+
+async def test_a_stream_continues_at_once_on_a_new_connection(caplog):
+    """A node behind a TCP load balancer ends its streams, and keeps their connections open."""
+    requests = []
+
+    async def serve(reader, writer):
+        request = await reader.readuntil(b"\r\n\r\n")
+        requests.append(re.search(rb"GET (\S+)", request)[1].decode())
+        record = {"offset": len(requests), "headers": {}, "cursor": f"cursor-{len(requests)}"}
+        body = f"{json.dumps(record)}\n{json.dumps({'event': 'end', 'reason': 'shutting_down'})}\n".encode()
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body))
+        await reader.read()
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1") as server:
+        async with AsyncClient(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}") as client:
+            async for record in client.stream("orders"):
+                if record.offset == 2:
+                    client.stop()
+        await asyncio.get_running_loop().shutdown_asyncgens()
+    assert "after=cursor-1" in requests[1]
+    assert [record for record in caplog.records if record.levelno >= logging.WARNING] == []
+
+
+def test_an_async_client_works_in_one_event_loop_after_another(node, topic):
+    client = AsyncClient(node.url)
+    for number in range(2):
+        asyncio.run(client.produce(topic, {"value": number}))
+    assert node.values(topic) == [0, 1]

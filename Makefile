@@ -14,7 +14,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-compare bench-protobuf bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
+.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -43,7 +43,7 @@ test: ### run the tests (Java 17, Maven)
 	$(CARGO) test --workspace --locked
 
 SOAK_PARTS = soak-failover soak-queues soak-transactions soak-others soak-simulation soak-faults soak-contract \
-	librdkafka balancers stream-clients serializers senders rest-clients
+	librdkafka balancers stream-clients serializers senders rest-clients runtimes
 SERIAL_TESTS = $(CARGO) test --workspace --locked --test all -- --nocapture --test-threads 1
 .PHONY: $(SOAK_PARTS) notices
 
@@ -76,6 +76,10 @@ librdkafka: ## test our patches of librdkafka with AddressSanitizer: random faul
 # Test the client libraries, the examples and generated clients, and kill nodes (Python, Node, Go, JDK; Debian: chromium).
 clients: $(TOOLS)/clients ### test the client libraries and the examples
 	$(TOOLS)/clients/bin/python tests/checks/check-clients $(ARGS)
+	$(if $(findstring --only,$(ARGS)),,tests/checks/check-typescript $(ARGS))
+
+runtimes: ## test the TypeScript library in Bun, Deno and workerd (Node)
+	tests/checks/check-typescript --runtimes $(ARGS)
 
 # Run the main benchmarks, and write their results into docs/internals/benchmarks.md (Debian: nginx-light libnginx-mod-nchan).
 bench: ### run the main benchmarks
@@ -83,6 +87,9 @@ bench: ### run the main benchmarks
 
 bench-%: ### run one benchmark; bench-help lists them
 	ulimit -n $$(ulimit -Hn); $(BENCH) $* $(ARGS)
+
+bench-clients: $(TOOLS)/bench ## measure the client libraries beside BullMQ, and print a table (Python, Node; Debian: redis-server)
+	$(TOOLS)/bench/bin/python clients/bench/run $(ARGS)
 
 bench-compare: ## measure whether this tree is faster or slower than the commit BASE; options in ARGS
 	$(BENCH) compare --base "$(or $(BASE),$(error pass the commit before the change: BASE=HEAD if the change is not committed, otherwise for example BASE=HEAD~1))" $(ARGS)
@@ -187,7 +194,8 @@ $(TOOLS)/python: .ci/tools/requirements.txt
 $(TOOLS)/clients: tests/checks/clients/requirements.txt
 $(TOOLS)/serializers: tests/checks/serializers/requirements.txt
 $(TOOLS)/push: examples/push/requirements.txt
-$(TOOLS)/python $(TOOLS)/clients $(TOOLS)/serializers $(TOOLS)/push:
+$(TOOLS)/bench: clients/bench/requirements.txt
+$(TOOLS)/python $(TOOLS)/clients $(TOOLS)/serializers $(TOOLS)/push $(TOOLS)/bench:
 	$(call needs,python3,Python 3.11 or newer)
 	python3 -m venv --clear $@
 	$@/bin/pip install --quiet --disable-pip-version-check --requirement $<

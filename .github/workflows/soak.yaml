@@ -30,6 +30,7 @@ jobs:
           - { target: serializers }
           - { target: senders, debian: prometheus-alertmanager syslog-ng-mod-http }
           - { target: rest-clients, debian: haproxy, conda: python=3.12 }
+          - { target: runtimes }
     runs-on: ubuntu-24.04
     timeout-minutes: 330
     # The same system as in checks.yaml.

@@ -81,9 +81,22 @@ class Harness:
     def start_cluster(self, topics, kafka_properties=None, **env):
         """Starts Kafka and three nodes, and returns when they are ready. `topics` has the numbers of partitions."""
         say("starting Kafka and three nodes")
-        self.bootstrap = self.call("start_kafka", topics=topics, properties=kafka_properties or {})
+        self.start_kafka(topics, kafka_properties)
         started = self.call("start_cluster", env={"SLUICE_LOG": "info", **env})
         self.nodes += [Node(self, number, description) for number, description in enumerate(started)]
+
+    def start_kafka(self, topics, properties=None):
+        self.bootstrap = self.call("start_kafka", topics=topics, properties=properties or {})
+
+    def start_single_node(self, name, **env):
+        """Starts a node without peers, after Kafka. Returns its `Process`, with its `url`, when it is ready."""
+        address = f"127.0.0.1:{self.call('reserve_port')}"
+        command = [self.program("sluice"), "serve", "--kafka", self.bootstrap, "--http", address]
+        node = Process(name, command, self.folder, {"SLUICE_ADMIN__BIND": "127.0.0.1:0", **env})
+        self.cleanup.callback(node.process.kill)
+        node.url = f"http://{address}"
+        node.wait("it is ready", lambda: get(f"{node.url}/readyz"), 60)
+        return node
 
     def start_dev_node(self, **env):
         self.nodes.append(node := Node(self, 0, self.call("start_dev_node", env=env)))

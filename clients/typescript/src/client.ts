@@ -2,7 +2,7 @@ import { GENERATOR_HANDLER } from "./errors.js";
 import { Http } from "./http.js";
 import * as rules from "./options.js";
 import { Producer } from "./producer.js";
-import { encodeAll, placeOf } from "./records.js";
+import { placeOf } from "./records.js";
 import { Session } from "./session.js";
 import { Stop, setBySignals } from "./stop.js";
 import { follow } from "./stream.js";
@@ -22,7 +22,12 @@ import type {
   WorkOptions,
   Written,
 } from "./types.js";
-import { work } from "./worker.js";
+import { Worker } from "./worker.js";
+
+type Records = NewRecord | readonly NewRecord[];
+// The overloads of `produce` are generic only for stubs. TypeScript ignores type parameters when it compares
+// overloads, so a stub can have either signature instead of both.
+type ResultOf<Input> = Input extends readonly unknown[] ? Written[] : Written;
 
 /**
  * Talks to a load balancer, or to the first of several nodes that works.
@@ -56,15 +61,25 @@ export class Client {
   /**
    * Writes one record or up to 10,000, and returns when all in-sync replicas have them.
    *
-   * Without `exactly_once`, records that were certainly not written are sent again, and are then stored
-   * behind the others.
+   * Concurrent calls with the same topic and options share requests, and keep their order. Without
+   * `exactly_once`, records that were certainly not written are sent again, and are then stored behind the
+   * others of their request.
+   * @throws {TypeError} for a record that would not be stored as it is. Nothing is written then.
    * @throws {ProduceError} with the result of each record, unless all are written.
    */
-  produce(topic: string, records: readonly NewRecord[], options?: ProduceOptions): Promise<Written[]>;
-  produce(topic: string, record: NewRecord, options?: ProduceOptions): Promise<Written>;
-  async produce(topic: string, records: NewRecord | readonly NewRecord[], options: ProduceOptions = {}) {
+  produce<Input extends Records = readonly NewRecord[]>(
+    topic: string,
+    records: NoInfer<Input>,
+    options?: ProduceOptions,
+  ): Promise<ResultOf<Input>>;
+  produce<Input extends Records = NewRecord>(
+    topic: string,
+    record: NoInfer<Input>,
+    options?: ProduceOptions,
+  ): Promise<ResultOf<Input>>;
+  async produce(topic: string, records: Records, options: ProduceOptions = {}) {
     rules.check(options, rules.PRODUCE);
-    const results = await this.producer.produce(topic, encodeAll(records), options);
+    const results = await this.producer.produce(topic, records, options);
     return Array.isArray(records) ? results : results[0];
   }
 
@@ -154,14 +169,15 @@ export class Client {
    * Calls `handler` for each message of a queue, for up to `concurrency` at a time.
    *
    * If the handler returns, the message is acknowledged. If it throws `Reject`, the message becomes a
-   * dead letter. After another error it comes again, up to the queue's `max_deliveries`. A message whose
-   * value does not have `value_format` becomes a dead letter without a call.
+   * dead letter, and after `RetryLater` it comes again without using a delivery. After another error, or
+   * after `job_timeout_ms`, it comes again after the queue's backoff, up to its `max_deliveries`. A message
+   * whose value does not have `value_format` becomes a dead letter without a call.
    */
   async work<Value = Json>(queue: string, handler: (message: Message<Value>) => unknown, options: WorkOptions = {}) {
     checkHandler(handler);
     rules.check(options, rules.WORK);
     const [stop, end] = this.begin(options.signal);
-    await work(this.http, stop, queue, handler, options).finally(end);
+    await new Worker(this.http, stop, queue, handler, options).run().finally(end);
   }
 
   /** Cancels a message that `produce` has written. After a lost response, `cancelled` can be `finished`. */

@@ -1,5 +1,5 @@
-import type { Place } from "./records.js";
-import type { Written } from "./types.js";
+import { type Place, typeOf } from "./records.js";
+import type { Json, Written } from "./types.js";
 
 /** The body of an error response. */
 export type Problem = { code: string; status?: number; detail?: string; [member: string]: unknown };
@@ -57,6 +57,47 @@ export class Reject extends Error {
   override name = "Reject";
 }
 
+/** The longest delay of a message: 366 days. */
+const MAX_DELAY_MS = 31_622_400_000;
+
+/** Thrown by the handler of a worker: the message comes again after `delay_ms`, and uses no delivery. */
+export class RetryLater extends Error {
+  override name = "RetryLater";
+
+  /** @throws {RangeError} unless `delay_ms` is from 0 to 366 days. */
+  constructor(readonly delay_ms: number) {
+    super(`retry after ${delay_ms} ms`);
+    if (typeof delay_ms !== "number" || !(delay_ms >= 0 && delay_ms <= MAX_DELAY_MS)) {
+      throw new RangeError(`delay_ms must be a number from 0 to ${MAX_DELAY_MS}, not ${delay_ms}`);
+    }
+  }
+}
+
+/** Causes can form a cycle. */
+const MAX_CAUSES = 5;
+
+/** Returns the text of anything that can be thrown, followed by that of its causes. */
+export function describe(error: unknown): string {
+  const texts: string[] = [];
+  let current: Json = error;
+  do {
+    texts.push(textOf(current));
+    // An `AggregateError` has `errors` instead.
+    current = current?.cause ?? current?.errors?.[0];
+  } while (current !== undefined && texts.length <= MAX_CAUSES);
+  return texts.join("; caused by ");
+}
+
+function textOf(error: unknown): string {
+  if (error instanceof Reject) return error.message;
+  try {
+    const isPlainObject = typeOf(error) === "Object" && !(error instanceof Error);
+    return isPlainObject ? JSON.stringify(error) : String(error);
+  } catch {
+    return typeOf(error);
+  }
+}
+
 // Errors of connections and of single records have no status. A poll is `superseded` if an earlier
 // attempt arrives after it.
 const TEMPORARY_CODES = [
@@ -89,5 +130,5 @@ export const GENERATOR_HANDLER = "the handler must not be a generator";
 
 /** Finds a generator that a wrapper around the handler has hidden. */
 export function isGenerator(result: unknown): boolean {
-  return Object.prototype.toString.call(result).endsWith("Generator]");
+  return typeOf(result).endsWith("Generator");
 }

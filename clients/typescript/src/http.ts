@@ -5,7 +5,8 @@
  * the node when to respond at the latest, and a connection counts as broken soon after that.
  */
 
-import { hasCode, isTemporary, SluiceError } from "./errors.js";
+import { describe, hasCode, isTemporary, SluiceError } from "./errors.js";
+import { isWorkerd } from "./runtime.js";
 import type { ClientOptions, Json } from "./types.js";
 
 // Node gives up connecting after 10 s. Only then is it certain that a write was not sent, and can be repeated.
@@ -26,9 +27,10 @@ export const randomHex = (bytes: number) =>
   Array.from(crypto.getRandomValues(new Uint8Array(bytes)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 
 export interface Request {
-  body?: object;
+  /** An object, or its JSON. */
+  body?: object | string;
   query?: object;
-  accept?: string;
+  headers?: { [name: string]: string };
   /** The longest wait for the response, by default that of the client. */
   timeout?: number;
   /** The longest wait for the next bytes of its body, by default `timeout`. */
@@ -41,6 +43,7 @@ export class Http {
   readonly timeout: number;
   private readonly urls: string[];
   private current = 0;
+  private lastResponding?: number;
 
   constructor(
     url: string | string[],
@@ -68,7 +71,8 @@ export class Http {
     for (const [name, values] of Object.entries(request.query ?? {})) {
       for (const value of [values ?? []].flat()) url.searchParams.append(name, value);
     }
-    const [headers, body] = [await this.headers(request, timeout), JSON.stringify(request.body)];
+    const headers = await this.headers(request, timeout);
+    const body = typeof request.body === "string" ? request.body : JSON.stringify(request.body);
     const attempt = new AbortController();
     const abort = () => attempt.abort();
     const inTime = async <T>(step: Promise<T>, ms = timeout): Promise<T> => {
@@ -77,34 +81,48 @@ export class Http {
         return await step;
       } catch (error) {
         signal?.throwIfAborted();
-        const { cause, message }: Json = error;
-        const reason = attempt.signal.aborted ? `silent for ${ms} ms` : (cause?.code ?? message);
+        const reason = attempt.signal.aborted ? `silent for ${ms} ms` : describe(error);
         const detail = `no response from ${url.origin}: ${reason}`;
-        throw new SluiceError({ code: isUnsent(cause) ? "unreachable" : "outcome_unknown", detail });
+        throw new SluiceError({ code: isUnsent(error) ? "unreachable" : "outcome_unknown", detail });
       } finally {
         clearTimeout(timer);
       }
     };
     signal?.throwIfAborted();
     signal?.addEventListener("abort", abort);
+    let isComplete = false;
     try {
       const response = await inTime(
         (this.options.fetch ?? fetch)(url, { method, headers, body, signal: attempt.signal }),
       );
+      this.lastResponding = node;
       if (!response.ok) throw errorOf(response, await inTime(response.text()));
-      const [reader, decoder] = [response.body?.getReader(), new TextDecoder()];
+      const reader = response.body?.getReader();
+      const decoder = new TextDecoder();
       while (reader) {
         const chunk = await inTime(reader.read(), bodyTimeout);
         if (chunk.done) break;
         yield decoder.decode(chunk.value, { stream: true });
       }
+      isComplete = true;
     } catch (error) {
       if (isTemporary(error)) this.useNextNode(node);
       throw error;
     } finally {
       signal?.removeEventListener("abort", abort);
-      abort();
+      if (!isComplete) abort();
     }
+  }
+
+  /**
+   * Must be awaited before a write that cannot be repeated. workerd reports a refused connection in the same way as
+   * a lost response, so there a node first gets a request without an effect.
+   */
+  async checkNode(): Promise<void> {
+    if (!isWorkerd || this.urls.length === 1 || this.lastResponding === this.current) return;
+    await this.once("GET", "/livez", {}).catch((error) => {
+      if (isTemporary(error)) throw new SluiceError({ code: "unreachable", detail: error.problem.detail });
+    });
   }
 
   async once(method: string, path: string, request: Request): Promise<Json> {
@@ -147,7 +165,10 @@ export class Http {
     const { signal } = stop;
     void (async () => {
       for (;;) {
+        const dueAt = performance.now() + ms;
         await sleep(ms, signal);
+        const lateMs = performance.now() - dueAt;
+        if (lateMs > ms) this.log(blockedWarning(lateMs));
         if (signal.aborted) return;
         await send(signal).catch((error) => {
           if (!signal.aborted) this.log(`cannot renew a session or a message: ${error}`);
@@ -164,12 +185,14 @@ export class Http {
     });
   }
 
-  private async headers({ body, accept = "application/json" }: Request, timeout: number): Promise<HeadersInit> {
-    const token = typeof this.options.token === "function" ? await this.options.token() : this.options.token;
+  private async headers({ body, headers, signal }: Request, timeout: number): Promise<HeadersInit> {
+    const source = this.options.token;
+    const token = typeof source === "function" ? await callTokenFunction(source, this.timeout, signal) : source;
     // The error of `fetch` would have the token.
     if (token && /[^ -~]/.test(token)) throw new TypeError("the token has characters that HTTP does not allow");
     return {
-      accept,
+      accept: "application/json",
+      ...headers,
       "x-request-timeout-ms": `${Math.ceil(timeout - Math.min(timeout / 4, 2_000))}`,
       ...(body && { "content-type": "application/json" }),
       ...(token && { authorization: `Bearer ${token}` }),
@@ -177,12 +200,40 @@ export class Http {
   }
 }
 
-/** Only Node tells why a request has failed. In a browser, every request may have been sent. */
-function isUnsent(cause: Json): boolean {
-  return (
-    cause?.errors?.every(isUnsent) ??
-    (["connect", "getaddrinfo"].includes(cause?.syscall) || cause?.code === "UND_ERR_CONNECT_TIMEOUT")
-  );
+const blockedWarning = (ms: number) =>
+  `the event loop was blocked for at least ${(ms / 1_000).toFixed(1)} s. No renewals are sent meanwhile, so work ` +
+  "can run twice. Move blocking work to a worker thread, or raise visibility_ms or session_timeout_ms";
+
+/** A function that throws or hangs is a temporary error, because it usually asks another server. */
+async function callTokenFunction(source: () => string | Promise<string>, timeout: number, signal?: AbortSignal) {
+  const ended = new AbortController();
+  const end = () => ended.abort(null);
+  const giveUp = async () => {
+    await sleep(timeout, ended.signal);
+    throw `no result after ${timeout} ms`;
+  };
+  signal?.throwIfAborted();
+  signal?.addEventListener("abort", end);
+  try {
+    return await Promise.race([source(), giveUp()]);
+  } catch (error) {
+    signal?.throwIfAborted();
+    throw new SluiceError({ code: "unreachable", detail: `the token function has failed: ${describe(error)}` });
+  } finally {
+    signal?.removeEventListener("abort", end);
+    end();
+  }
+}
+
+/** Whether `fetch` has failed before it had a connection. Browsers and workerd do not tell. */
+function isUnsent(error: Json): boolean {
+  // Bun has no `cause`.
+  const cause = error?.cause ?? error;
+  // Node has one error for each address of a name.
+  if (cause?.errors?.length) return cause.errors.every(isUnsent);
+  if (["connect", "getaddrinfo"].includes(cause?.syscall) || cause?.code === "UND_ERR_CONNECT_TIMEOUT") return true;
+  // Deno has only a text.
+  return String(cause?.message).includes("): client error (Connect): ");
 }
 
 function errorOf({ status, headers }: Response, text: string): SluiceError {

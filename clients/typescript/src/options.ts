@@ -43,7 +43,9 @@ export const WORK: Rules<types.WorkOptions> = {
   order: 0,
   concurrency: [1, 1_000],
   visibility_ms: 0,
-  retry_delay_ms: [0, 43_200_000],
+  job_timeout_ms: [1, 43_200_000],
+  stop_timeout_ms: [0, 43_200_000],
+  worker: 0,
 };
 export const STREAM: Rules<types.StreamOptions> = {
   ...READ,

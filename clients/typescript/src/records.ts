@@ -1,6 +1,6 @@
-/** Converts between bytes and the base64 of the HTTP API. */
+/** Converts between records and the JSON of the HTTP API. */
 
-import type { Json, KafkaRecord, Message, NewRecord, ReadOptions } from "./types.js";
+import type { Json, KafkaRecord, Message, NewRecord, ReadOptions, RecordHeaders } from "./types.js";
 
 const fromBase64 = (text: string) => Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
 const toBase64 = (bytes: Uint8Array) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
@@ -36,31 +36,71 @@ export function fakeMessage<Value = Json>(
     key: null,
     headers: {},
     delivery_count: 1,
+    signal: new AbortController().signal,
     value,
     ...fields,
   };
 }
 
-/** Returns one record or several as a request has them. */
-export function encodeAll(records: NewRecord | readonly NewRecord[]): object[] {
-  return (Array.isArray(records) ? records : [records]).map(encode);
+/** Returns the built-in type of a value, such as `Map`. Unlike `instanceof`, it also works across realms. */
+export const typeOf = (value: unknown) => Object.prototype.toString.call(value).slice(8, -1);
+
+/**
+ * Returns the JSON of each record, as a request has it. Those without a `traceparent` get `traceHeaders`.
+ * @throws {TypeError} for anything that would not be stored as it is.
+ */
+export function encodeAll(records: NewRecord | readonly NewRecord[], traceHeaders?: RecordHeaders): string[] {
+  return (Array.isArray(records) ? records : [records]).map((record) => encode(record, traceHeaders));
 }
 
-function encode(record: NewRecord): object {
-  const type = Object.prototype.toString.call(record).slice(8, -1);
-  if (type !== "Object")
-    throw new TypeError(`expected a record such as { value: 1 }, or an array of records, not ${type}`);
+/** Returns the body of a request with encoded records and other fields. */
+export function bodyWith(records: string[], fields: object = {}): string {
+  const start = JSON.stringify({ ...fields, records: [] }).slice(0, -"]}".length);
+  return `${start}${records.join(",")}]}`;
+}
+
+function encode(record: NewRecord, traceHeaders?: RecordHeaders): string {
+  if (typeOf(record) !== "Object") {
+    throw new TypeError(`expected a record such as { value: 1 }, or an array of records, not ${typeOf(record)}`);
+  }
   const fields: Json = { ...record };
+  if (fields.value === undefined) throw new TypeError("the value of a record is undefined. For a tombstone, pass null");
   for (const part of ["key", "value"]) {
-    if (fields[part] instanceof Uint8Array) {
-      Object.assign(fields, { [part]: toBase64(fields[part]), [`${part}_encoding`]: "base64" });
-    }
+    const bytes = asBytes(fields[part]);
+    if (!bytes) continue;
+    fields[part] = toBase64(bytes);
+    fields[`${part}_encoding`] = "base64";
   }
-  for (const [name, value] of Object.entries(record.headers ?? {})) {
-    if (value instanceof Uint8Array) {
-      fields.headers = { ...fields.headers, [name]: toBase64(value) };
-      fields.binary_headers = [...(fields.binary_headers ?? []), name];
-    }
+  const headers = record.headers ?? {};
+  if (typeOf(headers) !== "Object") throw new TypeError(`headers must be a plain object, not ${typeOf(headers)}`);
+  if (traceHeaders && !headers.traceparent) fields.headers = { ...headers, ...traceHeaders };
+  for (const [name, value] of Object.entries(headers)) {
+    const bytes = asBytes(value);
+    if (!bytes) continue;
+    fields.headers = { ...fields.headers, [name]: toBase64(bytes) };
+    fields.binary_headers = [...(fields.binary_headers ?? []), name];
   }
-  return fields;
+  return JSON.stringify(fields, refuseLoss);
+}
+
+function asBytes(value: unknown): Uint8Array | undefined {
+  if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
+  if (typeOf(value).endsWith("ArrayBuffer")) return new Uint8Array(value as ArrayBuffer);
+}
+
+/** A replacer for `JSON.stringify`. It gets `value` after `toJSON`, and finds the original in `this`. */
+function refuseLoss(this: Json, name: string, value: unknown): unknown {
+  const original = this[name];
+  if (isKeptInJson(original, value) || (original === undefined && !Array.isArray(this))) return value;
+  const found = typeof original === "number" ? original : typeOf(original);
+  throw new TypeError(`a record cannot have ${found} in ${JSON.stringify(name)}, because JSON would not keep it`);
+}
+
+function isKeptInJson(original: unknown, value: unknown): boolean {
+  if (typeof value === "string" || typeof value === "boolean") return true;
+  if (typeof value === "number") return Number.isFinite(value);
+  // An invalid `Date` becomes null, and a `Buffer` an object.
+  if (value === null) return typeOf(original) !== "Date";
+  if (ArrayBuffer.isView(original)) return false;
+  return Array.isArray(value) || typeOf(value) === "Object";
 }

@@ -1,7 +1,8 @@
 import { GENERATOR_HANDLER, hasCode, isGenerator, RecordError, SluiceError } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http, pollWait, type Request, randomHex } from "./http.js";
 import { decode, nameOf, type Place, placeOf } from "./records.js";
-import { nodeProcess, type Stop } from "./stop.js";
+import { hostName, nodeProcess } from "./runtime.js";
+import type { Stop } from "./stop.js";
 import type { ConsumeOptions, Json, KafkaRecord } from "./types.js";
 
 /** The time between two commits during slow work. */
@@ -165,8 +166,5 @@ export class Session {
 
 /** Has at most 64 characters. The names of pods differ at their end. */
 function defaultId(): string {
-  // An import of `node:os` would not load in a browser. Node has `getBuiltinModule` since 20.16.
-  const name = nodeProcess?.getBuiltinModule?.("node:os").hostname() ?? nodeProcess?.env.HOSTNAME ?? "unknown";
-  const host = name.split(".")[0].replace(/[^\w-]/g, "-");
-  return `${nodeProcess ? `${host.slice(-44)}-${nodeProcess.pid}` : "browser"}-${randomHex(4)}`;
+  return `${nodeProcess ? `${hostName().slice(-44)}-${nodeProcess.pid}` : "browser"}-${randomHex(4)}`;
 }

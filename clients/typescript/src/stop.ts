@@ -1,9 +1,7 @@
 /** Ends consumers, workers and streams gracefully, on request or after SIGINT and SIGTERM. */
 
+import { nodeProcess } from "./runtime.js";
 import type { Json } from "./types.js";
-
-/** Node's `process`. A browser has none. */
-export const nodeProcess: Json = (globalThis as Json).process?.versions?.node && (globalThis as Json).process;
 
 // `timeout`, and launchers that forward Ctrl-C, deliver one signal twice.
 const SAME_SIGNAL_MS = 500;
@@ -64,9 +62,18 @@ export class Stop {
 const stops = new Set<Stop>();
 let first: { time: number; exitCode: number } | undefined;
 
+/**
+ * Counts the listeners of the package `signal-exit`, versions 4 and 3, which execa and many others use. They do not
+ * handle a signal: they end the process if no other listener is left.
+ */
+function signalExitListeners(): number {
+  const emitters = [(globalThis as Json)[Symbol.for("signal-exit emitter")], nodeProcess.__signal_exit_emitter__];
+  return emitters.reduce((sum, emitter) => sum + (emitter?.count ?? 0), 0);
+}
+
 const listeners = Object.entries({ SIGINT: 130, SIGTERM: 143 }).map(([name, exitCode]) => {
   const listener = () => {
-    if (nodeProcess.listenerCount(name) > 1) {
+    if (nodeProcess.listenerCount(name) > 1 + signalExitListeners()) {
       nodeProcess.off(name, listener);
     } else if (!first) {
       first = { time: performance.now(), exitCode };

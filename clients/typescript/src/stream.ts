@@ -7,6 +7,8 @@ import type { Json, StreamOptions, StreamRecord } from "./types.js";
 
 /** A stream has a byte every 15 s. */
 const BODY_TIMEOUT_MS = 18_000;
+/** If streams end more often than this, the next one begins after a pause. */
+const RECONNECT_INTERVAL_MS = 1_000;
 
 /** Returns when `options.signal` is aborted. */
 export async function* follow(http: Http, topics: string[], options: StreamOptions): AsyncGenerator<StreamRecord> {
@@ -14,12 +16,15 @@ export async function* follow(http: Http, topics: string[], options: StreamOptio
   const { signal, on_gap = logGap, value_format = "json", ...others } = options;
   const query = { ...others, value_format };
   const path = `/api/topics/${topics.map(encodeURIComponent).join(",")}/stream`;
+  let reconnectedAt = -Infinity;
   for (let attempt = 0, { timeout } = http; !signal?.aborted; attempt++) {
     let ending: Json;
     try {
       // Not NDJSON, which has no `end` with `until`: Node's `fetch` can take a broken connection for the end.
       let [rest, retry_ms] = ["", 0];
-      const request = { query, signal, accept: "text/event-stream", timeout, bodyTimeout: BODY_TIMEOUT_MS };
+      // Behind a load balancer, a connection that is used again would lead to the node that has just ended the stream.
+      const headers = { accept: "text/event-stream", connection: "close" };
+      const request = { query, signal, headers, timeout, bodyTimeout: BODY_TIMEOUT_MS };
       for await (const chunk of http.open("GET", path, request)) {
         const blocks = (rest + chunk).split("\n\n");
         rest = blocks.pop() ?? "";
@@ -37,6 +42,11 @@ export async function* follow(http: Http, topics: string[], options: StreamOptio
       }
       if (ending?.reason === "complete") return;
       http.useNextNode();
+      if (ending?.reason === "shutting_down" && performance.now() > reconnectedAt + RECONNECT_INTERVAL_MS) {
+        reconnectedAt = performance.now();
+        attempt = 0;
+        continue;
+      }
       throw new SluiceError(
         { code: "shutting_down", detail: "the stream has ended", ...ending },
         ending ? retry_ms : 0,

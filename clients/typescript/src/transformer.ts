@@ -1,6 +1,6 @@
-import { GENERATOR_HANDLER, hasCode, isGenerator, RecordError, Reject, SluiceError } from "./errors.js";
+import { describe, GENERATOR_HANDLER, hasCode, isGenerator, RecordError, Reject, SluiceError } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http } from "./http.js";
-import { asReason, encodeAll, nameOf, type Place, placeOf } from "./records.js";
+import { asReason, bodyWith, encodeAll, nameOf, type Place, placeOf } from "./records.js";
 import { Session } from "./session.js";
 import type { Stop } from "./stop.js";
 import { follow } from "./stream.js";
@@ -20,7 +20,7 @@ type Handler = (record: KafkaRecord) => Output | Promise<Output>;
 /** What has become of one input record. */
 interface Result {
   place: Place;
-  output: object[];
+  output: string[];
   error?: RecordError;
   isDeadLetter?: boolean;
 }
@@ -70,8 +70,7 @@ export class Transformer extends Session {
       let output: Json;
       try {
         output = await handler(record);
-        // A copy, so that a value that is not JSON fails here, and not in the request for the whole poll.
-        result.output = JSON.parse(JSON.stringify(encodeAll(output)));
+        result.output = encodeAll(output);
       } catch (cause) {
         if (isGenerator(output)) throw new TypeError(GENERATOR_HANDLER);
         result.error = new RecordError(result.place, cause);
@@ -93,7 +92,8 @@ export class Transformer extends Session {
       const output = await this.deadLetter(this.deadLetterTopic, result.error, signal);
       Object.assign(result, { output, error: undefined, isDeadLetter: true });
     }
-    const body = { cursor: this.cursor, records: results.flatMap((result) => result.output) };
+    const records = results.flatMap((result) => result.output);
+    const body = bodyWith(records, { cursor: this.cursor });
     try {
       // Whatever the outcome is, the cursor of the response continues at the right place.
       const response = await this.advance("transaction", { body, query: this.formats, signal });
@@ -118,14 +118,14 @@ export class Transformer extends Session {
     [this.cursor, this.pollBody.max_records] = [this.pollBody.after, before.length];
   }
 
-  private async deadLetter(topic: string, error: RecordError, signal: AbortSignal): Promise<object[]> {
+  private async deadLetter(topic: string, error: RecordError, signal: AbortSignal): Promise<string[]> {
     const { cause } = error;
     this.http.log(`${nameOf(error)} becomes a dead letter`, cause);
     const original = await this.readBytes(error, signal);
     const added = {
       group: this.options.group,
       reason: cause instanceof Reject ? "rejected" : "failed",
-      detail: asReason(cause instanceof Reject ? cause.message : String(cause)) ?? "",
+      detail: asReason(describe(cause)) ?? "",
       ...placeOf(error),
       ...(original ? { timestamp: original.timestamp } : { omitted: "record" }),
     };

@@ -31,6 +31,8 @@ export interface Message<Value = Json> extends RecordFields {
   value: Value | null;
   /** How often workers have received it, this time included. */
   delivery_count: number;
+  /** Aborted when the handler must stop: the message has expired, or a time limit is reached. */
+  readonly signal: AbortSignal;
 }
 
 /** A record of a stream. */
@@ -39,11 +41,18 @@ export type StreamRecord<Value = Json> = KafkaRecord<Value> & {
   cursor: string;
 };
 
-/** A record to write. A `Uint8Array` is stored as it is, whatever the format is. */
+/** An `ArrayBuffer`, or a view of one, such as a `Uint8Array` or a `Buffer`. */
+export type Bytes = ArrayBufferLike | ArrayBufferView;
+
+/**
+ * A record to write. A key or value that is `Bytes` is stored as it is, whatever the format is. Any other
+ * must be JSON. What JSON would lose, such as a `Map` or `NaN`, is a `TypeError`.
+ */
 export interface NewRecord {
   key?: unknown;
-  value?: unknown;
-  headers?: RecordHeaders;
+  /** `null` writes a tombstone, and `undefined` is a `TypeError`. */
+  value: unknown;
+  headers?: { [name: string]: string | Bytes | null };
   partition?: number;
   timestamp?: number;
   /** Queues deliver the record only after this time, at most a year. */
@@ -65,7 +74,10 @@ export interface Written {
 }
 
 export interface ClientOptions {
-  /** An API key or a token, or a function that returns the current one. */
+  /**
+   * An API key or a token, or a function that returns the current one. If the function throws, the request
+   * is retried. Calls share requests, so its result must not depend on the caller.
+   */
   token?: string | (() => string | Promise<string>);
   /** How long a request may get no response. Polls and renewals give up earlier. By default 15,000. */
   timeout_ms?: number;
@@ -137,8 +149,12 @@ export interface WorkOptions extends ReadOptions {
   concurrency?: number;
   /** When the message of a crashed worker comes again. It is extended during the work. By default 30,000. */
   visibility_ms?: number;
-  /** How long a failed message waits. It doubles with each delivery. By default 1,000. */
-  retry_delay_ms?: number;
+  /** How long a handler may run, up to 12 hours. After that, its message has failed. By default 1,800,000. */
+  job_timeout_ms?: number;
+  /** How long a stop waits for running handlers. After that, their messages are given back. By default 20,000. */
+  stop_timeout_ms?: number;
+  /** The name under which operators see this worker, 1 to 100 characters. By default `HOST:PID`. */
+  worker?: string;
 }
 
 export interface StreamOptions extends ReadOptions {

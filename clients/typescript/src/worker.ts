@@ -1,101 +1,263 @@
 /** A worker of a queue. It receives only messages whose work can begin at once. */
 
-import { GENERATOR_HANDLER, isGenerator, Reject, SluiceError } from "./errors.js";
+import { describe, GENERATOR_HANDLER, hasCode, isGenerator, Reject, RetryLater } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http, pollWait } from "./http.js";
+import { type Action, ReceiptSender } from "./receipts.js";
 import { asReason, decode, nameOf } from "./records.js";
+import { hostName, nextTurn, nodeProcess } from "./runtime.js";
 import type { Stop } from "./stop.js";
 import type { Json, Message, WorkOptions } from "./types.js";
 
-const MAX_DELAY_MS = 43_200_000;
+const JOB_TIMEOUT_MS = 1_800_000;
+/** With `EXIT_TIMEOUT_MS`, this fits into the 30 s that Kubernetes allows by default. */
+const STOP_TIMEOUT_MS = 20_000;
 /** A younger request probably gets messages, and would lose them if it were interrupted. */
 const RECEIVE_GRACE_MS = 1_000;
 
-/** Returns after the stop, or throws the first error of a request, when the running jobs are finished. */
-export async function work(
-  http: Http,
-  stop: Stop,
-  queue: string,
-  handler: (message: Message) => unknown,
-  options: WorkOptions,
-): Promise<void> {
-  const { signal, topics, concurrency = 1, retry_delay_ms = 1_000, ...others } = options;
-  const { visibility_ms = 30_000, value_format = "json" } = others;
-  const path = `/api/queues/${encodeURIComponent(queue)}`;
-  const body = { ...others, topics: topics && [topics].flat(), visibility_ms, value_format };
+const ACKNOWLEDGE: Action = { name: "ack" };
+const later = (delay_ms: number): Action => ({ name: "release", fields: { delay_ms: Math.ceil(delay_ms) } });
+const failure = (reason: string): Action => ({ name: "release", fields: { reason: asReason(reason) } });
+const rejection = (reason: string): Action => ({ name: "reject", fields: { reason: asReason(reason) } });
 
-  async function receive(running: number): Promise<Json[]> {
-    const timeout = http.pollTimeout(visibility_ms);
-    const request = { body: { ...body, max_records: concurrency - running, timeout_ms: pollWait(timeout) }, timeout };
-    const send = (signal: AbortSignal) => http.call("POST", `${path}/receive`, { ...request, signal });
-    // The end of a running job frees the next message of its key, which an interrupted request could lose.
-    const isExpecting = running > 0 && options.order === "key";
-    return (await stop.interrupts(send, isExpecting ? timeout : RECEIVE_GRACE_MS))?.messages ?? [];
+/** A message that the worker holds. */
+class Job {
+  readonly controller = new AbortController();
+  /** The timer of `job_timeout_ms`. */
+  timer?: ReturnType<typeof setTimeout>;
+  renewedAt = performance.now();
+  isRenewing = false;
+  /** Whether the message is no longer this worker's. */
+  isExpired = false;
+
+  /** @param received The message as the response has it. */
+  constructor(readonly received: Json) {}
+
+  get name(): string {
+    return nameOf(this.received);
+  }
+}
+
+export class Worker {
+  private readonly path: string;
+  private readonly concurrency: number;
+  private readonly visibilityMs: number;
+  private readonly receiveFields: object;
+  /** The topics to name in the next `receive`. */
+  private topics?: string[];
+  /** The jobs for whose handlers the worker waits. */
+  private readonly running = new Set<Job>();
+  /** The running jobs, and those whose result is still being sent. */
+  private readonly held = new Set<Job>();
+  // Each of these has its own request, so that none waits for another.
+  private readonly acks: ReceiptSender;
+  private readonly releases: ReceiptSender;
+  private readonly renewals: ReceiptSender;
+  private readonly exit = new AbortController();
+  private readonly errors: unknown[] = [];
+  private wake = () => {};
+
+  constructor(
+    private readonly http: Http,
+    private readonly stop: Stop,
+    queue: string,
+    private readonly handler: (message: Message) => unknown,
+    private readonly options: WorkOptions,
+  ) {
+    const { signal, topics, concurrency = 1, job_timeout_ms, stop_timeout_ms, ...others } = options;
+    const { visibility_ms = 30_000, value_format = "json", worker = defaultName() } = others;
+    this.path = `/api/queues/${encodeURIComponent(queue)}`;
+    this.concurrency = concurrency;
+    this.visibilityMs = visibility_ms;
+    this.receiveFields = { ...others, visibility_ms, value_format, worker };
+    this.topics = this.namedTopics();
+    const settings = {
+      path: this.path,
+      timeout: EXIT_TIMEOUT_MS / 2,
+      retryMs: visibility_ms,
+      signal: this.exit.signal,
+      onError: this.fail,
+    };
+    this.acks = new ReceiptSender(http, settings);
+    this.releases = new ReceiptSender(http, settings);
+    this.renewals = new ReceiptSender(http, {
+      ...settings,
+      timeout: Math.min(visibility_ms / 4, http.timeout),
+      onError: (error) => http.log(`cannot renew messages: ${error}`),
+    });
   }
 
-  async function handle(held: Json): Promise<[action: string, fields: object]> {
-    const extend = { body: { receipts: [held.receipt], visibility_ms }, timeout: visibility_ms / 4 };
-    const stopRenewal = http.repeat(extend.timeout, (signal) =>
-      http.call("POST", `${path}/extend`, { ...extend, signal }),
-    );
+  /** Returns after the stop, or throws the first error of a request, when the running jobs are finished. */
+  async run(): Promise<void> {
+    const stopRenewals = this.http.repeat(this.visibilityMs / 4, async () => this.renewAll());
+    let stopTimer: ReturnType<typeof setTimeout> | undefined;
+    this.stop.signal.addEventListener("abort", () => {
+      stopTimer = setTimeout(() => this.giveBackRunning(), this.options.stop_timeout_ms ?? STOP_TIMEOUT_MS);
+      this.wake();
+    });
+    await this.receiveUntilStop().catch(this.fail);
+    await this.until(() => !this.running.size);
+    clearTimeout(stopTimer);
+    const exitTimer = setTimeout(() => this.exit.abort(), EXIT_TIMEOUT_MS);
+    await this.until(() => !this.held.size);
+    clearTimeout(exitTimer);
+    stopRenewals();
+    this.exit.abort();
+    if (this.errors.length) throw this.errors[0];
+  }
+
+  private async receiveUntilStop(): Promise<void> {
+    for (;;) {
+      await this.until(() => this.freeSlots() > 0 || this.stop.isSet);
+      await nextTurn();
+      if (this.stop.isSet) return;
+      for (const received of await this.receive()) this.start(new Job(received));
+    }
+  }
+
+  /** A slot is free before its last result is confirmed, but a worker holds at most twice `concurrency`. */
+  private freeSlots(): number {
+    return Math.min(this.concurrency - this.running.size, 2 * this.concurrency - this.held.size);
+  }
+
+  private async receive(): Promise<Json[]> {
+    const { topics } = this;
+    const timeout = this.http.pollTimeout(this.visibilityMs);
+    const body = { ...this.receiveFields, topics, max_records: this.freeSlots(), timeout_ms: pollWait(timeout) };
+    const send = (signal: AbortSignal) => this.http.call("POST", `${this.path}/receive`, { body, timeout, signal });
+    // The end of a job frees the next message of its key, which an interrupted request could lose.
+    const isExpecting = this.held.size > 0 && this.options.order === "key";
     try {
-      if (held.value_error) {
-        http.log(`${nameOf(held)} becomes a dead letter: ${held.value_error}`);
-        throw new Reject(held.value_error);
-      }
-      const result = await handler({ ...decode(held, options), delivery_count: held.delivery_count });
-      if (!isGenerator(result)) return ["ack", {}];
-      fail(new TypeError(GENERATOR_HANDLER));
-      return ["release", {}];
+      const response = await this.stop.interrupts(send, isExpecting ? timeout : RECEIVE_GRACE_MS);
+      // The queue exists, and an operator may change its topics.
+      this.topics = undefined;
+      return response?.messages ?? [];
     } catch (error) {
-      if (error instanceof Reject) return ["reject", { reason: asReason(error.message) }];
-      http.log(`the handler has failed for ${nameOf(held)}`, error);
-      const delay_ms = Math.min(retry_delay_ms * 2 ** (held.delivery_count - 1), MAX_DELAY_MS);
-      return ["release", { delay_ms, reason: asReason(String(error)) }];
-    } finally {
-      stopRenewal();
+      if (!hasCode(error, "queue_not_found") || topics || !this.options.topics) throw error;
+      this.topics = this.namedTopics();
+      return [];
     }
   }
 
-  /** Returns whether the action has had its effect. */
-  async function finish(held: Json, action: string, fields: object, signal: AbortSignal): Promise<boolean> {
-    const request = { body: { receipts: [held.receipt], ...fields }, timeout: EXIT_TIMEOUT_MS / 2, signal };
-    for (let attempt = 0, deadline = performance.now() + visibility_ms; ; attempt++) {
-      const [result] = (await http.call("POST", `${path}/${action}`, request)).results;
-      // A repeated release is always `expired`.
-      if (result !== "not_confirmed" || performance.now() > deadline)
-        return result === "confirmed" || action === "release";
-      await http.pause(new SluiceError({ code: result, detail: action }), attempt, signal);
+  private namedTopics(): string[] | undefined {
+    return this.options.topics === undefined ? undefined : [this.options.topics].flat();
+  }
+
+  private start(job: Job): void {
+    this.held.add(job);
+    this.running.add(job);
+    if (this.stop.isSet) {
+      this.end(job, later(0));
+      return;
     }
+    const limit = this.options.job_timeout_ms ?? JOB_TIMEOUT_MS;
+    job.timer = setTimeout(() => {
+      const reason = `the handler has not returned within job_timeout_ms (${limit})`;
+      this.end(job, failure(reason));
+      this.interrupt(job, reason);
+    }, limit);
+    void this.handle(job).then((action) => this.end(job, action), this.fail);
   }
 
-  async function runJob(held: Json): Promise<void> {
-    const [action, fields] = await handle(held);
-    const isFinished = await stop.interrupts((signal) => finish(held, action, fields, signal), EXIT_TIMEOUT_MS);
-    if (!isFinished) http.log(`${nameOf(held)} is not finished, and may come again`);
-  }
-
-  const failures: unknown[] = [];
-  const fail = (error: unknown) => {
-    failures.push(error);
-    stop.set();
-  };
-  let [running, wake] = [0, () => {}];
-  while (running || !stop.isSet) {
-    if (running === concurrency || stop.isSet) {
-      await new Promise<void>((resolve) => {
-        wake = resolve;
+  private async handle(job: Job): Promise<Action> {
+    const { received, controller } = job;
+    if (received.value_error) {
+      this.http.log(`${job.name} becomes a dead letter: ${received.value_error}`);
+      return rejection(received.value_error);
+    }
+    try {
+      const result = await this.handler({
+        ...decode(received, this.options),
+        delivery_count: received.delivery_count,
+        // Node creates a signal only when it is first used, which costs more than the rest of a job.
+        get signal() {
+          return controller.signal;
+        },
       });
-      continue;
-    }
-    for (const held of (await receive(running).catch(fail)) ?? []) {
-      running++;
-      void runJob(held)
-        .catch(fail)
-        .then(() => {
-          running--;
-          wake();
-        });
+      if (!isGenerator(result)) return ACKNOWLEDGE;
+      this.fail(new TypeError(GENERATOR_HANDLER));
+      return later(0);
+    } catch (error) {
+      if (error instanceof Reject) return rejection(describe(error));
+      if (error instanceof RetryLater) return later(error.delay_ms);
+      if (!controller.signal.aborted) this.http.log(`the handler has failed for ${job.name}`, error);
+      return failure(describe(error));
     }
   }
-  if (failures.length) throw failures[0];
+
+  /** Frees the slot of a job, and sends its result. Only the first call for a job counts. */
+  private end(job: Job, action: Action): void {
+    if (!this.running.delete(job)) return;
+    clearTimeout(job.timer);
+    this.wake();
+    void this.finish(job, action).catch(this.fail);
+  }
+
+  private async finish(job: Job, action: Action): Promise<void> {
+    try {
+      if (job.isExpired) return;
+      const sender = action === ACKNOWLEDGE ? this.acks : this.releases;
+      const result = await sender.send(job.received.receipt, action);
+      // A repeated release is always `expired`.
+      const isLost = result === "not_confirmed" || (result === "expired" && action.name !== "release");
+      if (isLost) this.http.log(`${job.name} is not finished, and may come again`);
+    } finally {
+      this.held.delete(job);
+      this.wake();
+    }
+  }
+
+  private renewAll(): void {
+    for (const job of this.held) {
+      const isOverdue = performance.now() > job.renewedAt + this.visibilityMs;
+      if (isOverdue) this.expire(job, "no renewal was confirmed within visibility_ms");
+      if (!job.isRenewing && !job.isExpired) void this.renew(job);
+    }
+  }
+
+  private async renew(job: Job): Promise<void> {
+    job.isRenewing = true;
+    const extend: Action = { name: "extend", fields: { visibility_ms: this.visibilityMs } };
+    const result = await this.renewals.send(job.received.receipt, extend);
+    job.isRenewing = false;
+    if (result === "confirmed") job.renewedAt = performance.now();
+    else if (result !== "not_confirmed") this.expire(job, `the message is ${result}`);
+  }
+
+  /** The handler keeps its slot until it returns, and its result is ignored. */
+  private expire(job: Job, reason: string): void {
+    if (!this.running.has(job) || job.isExpired) return;
+    job.isExpired = true;
+    this.interrupt(job, `${reason}, so it is no longer this worker's`);
+  }
+
+  private giveBackRunning(): void {
+    for (const job of this.running) {
+      this.end(job, later(0));
+      this.interrupt(job, "the handler has not returned within stop_timeout_ms");
+    }
+  }
+
+  /** Tells the handler to stop. JavaScript cannot force it to. */
+  private interrupt(job: Job, reason: string): void {
+    this.http.log(`giving up ${job.name}: ${reason}`);
+    job.controller.abort(new DOMException(reason, "AbortError"));
+  }
+
+  /** Waits for a condition on the jobs. Only `run` may wait, for one at a time. */
+  private async until(condition: () => boolean): Promise<void> {
+    while (!condition()) {
+      await new Promise<void>((resolve) => {
+        this.wake = resolve;
+      });
+    }
+  }
+
+  private readonly fail = (error: unknown): void => {
+    this.errors.push(error);
+    this.stop.set();
+  };
+}
+
+function defaultName(): string {
+  return nodeProcess ? `${hostName()}:${nodeProcess.pid}` : "browser";
 }

@@ -41,7 +41,7 @@ async function handle(record: KafkaRecord) {
   show(record);
   if (fail) throw new (fail === "reject" ? Reject : Error)(`a bad job \ud800${".".repeat(500)}`);
   if ((record as Message).delivery_count <= failures) throw new Error("not yet");
-  if (is_refused) return { topic: `${name}-out` };
+  if (is_refused) return { topic: `${name}-out`, value: null };
   return { topic: `${name}-out`, key: record.key, value: record.value };
 }
 

@@ -1,0 +1,30 @@
+/** What differs between Node, Bun, Deno, workerd and browsers. */
+
+import type { Json } from "./types.js";
+
+const globals: Json = globalThis;
+
+/** The runtime of Cloudflare Workers. It cancels the I/O and the timers of an incoming request when that ends. */
+export const isWorkerd = globals.navigator?.userAgent === "Cloudflare-Workers";
+
+/** The `process` of Node, Bun or Deno. */
+export const nodeProcess: Json = !isWorkerd && globals.process?.versions?.node ? globals.process : undefined;
+
+/** Returns the name of this machine without its domain. */
+export function hostName(): string {
+  try {
+    // An import of `node:os` would not load in a browser. Node has `getBuiltinModule` since 20.16.
+    const name = nodeProcess.getBuiltinModule?.("node:os").hostname() ?? nodeProcess.env.HOSTNAME ?? "unknown";
+    return name.split(".")[0].replace(/[^\w-]/g, "-");
+  } catch {
+    // Deno needs a permission for both.
+    return "unknown";
+  }
+}
+
+/** Lets other work that is ready run first, so that it can join the next request. It does not wait for a timer. */
+export function nextTurn(): Promise<void> {
+  return nodeProcess && globals.setImmediate
+    ? new Promise((resolve) => globals.setImmediate(resolve))
+    : Promise.resolve();
+}

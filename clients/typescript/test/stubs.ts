@@ -1,0 +1,24 @@
+// Only the compiler looks at this.
+
+import type { Client, NewRecord, Written } from "sluice-client";
+
+type Producer = Pick<Client, "produce">;
+const written: Written = { partition: 0, offset: 0, timestamp: 0 };
+
+export const stubs: Producer[] = [
+  { produce: async () => written },
+  { produce: async (_topic, _record) => written },
+  { produce: async (_topic: string, _record: NewRecord) => written },
+  { produce: async (_topic: string, records: readonly NewRecord[]) => records.map(() => written) },
+];
+
+export async function callsKeepTheirTypes(client: Client) {
+  const one = await client.produce("a", { value: 1 });
+  const several = await client.produce("a", [{ value: 1 }]);
+  // @ts-expect-error: the value is missing
+  await client.produce("a", { key: "a" });
+  // @ts-expect-error: the field is `delay_ms`
+  await client.produce("a", { value: 1, delay: 1 });
+  // @ts-expect-error: it is not an array
+  return [one.offset, several[0].offset, one.length];
+}

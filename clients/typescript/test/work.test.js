@@ -1,0 +1,223 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { hostname } from "node:os";
+import { describe, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { RetryLater } from "sluice-client";
+import { api, checkSigterm, never, newTopic, range, read, Spy, UNUSED_URL, until, untilEmpty } from "./support.js";
+
+/** Creates a topic with these values, and its queue. */
+async function newQueue(values, settings) {
+  const name = await newTopic(values);
+  await api("PUT", `/api/queues/${name}`, { topics: [name], ...settings });
+  return name;
+}
+
+/** Works until the queue is empty. */
+async function workAll(spy, queue, handler, options) {
+  const stop = new AbortController();
+  const working = spy.client.work(queue, handler, { ...options, signal: stop.signal });
+  const hasEndedJob = () => spy.requests.some(({ kind }) => kind === "ack" || kind === "release");
+  await Promise.race([working, until("a job has ended", hasEndedJob).then(() => untilEmpty(queue))]);
+  stop.abort();
+  await working;
+}
+
+/** Returns the `sluice-detail` of the dead letters, by their values. */
+async function deadLetterDetails(queue, count) {
+  const letters = await read(`${queue}.dead-letters`, count);
+  return Object.fromEntries(letters.map(({ value, headers }) => [value, headers["sluice-detail"]]));
+}
+
+describe("work", { concurrency: 4 }, () => {
+  test("jobs share acknowledgements and renewals, and at most `concurrency` run", async (t) => {
+    const queue = await newQueue(range(1_000));
+    const spy = new Spy(t);
+    const handled = [];
+    let running = 0;
+    let mostRunning = 0;
+    const renewed = until("200 jobs share a renewal", () =>
+      spy.bodies("extend").some((body) => body.receipts.length === 200),
+    );
+    async function handle({ value }) {
+      mostRunning = Math.max(mostRunning, ++running);
+      await renewed;
+      handled.push(value);
+      running--;
+    }
+    await workAll(spy, queue, handle, { concurrency: 200, visibility_ms: 12_000 });
+    assert.deepEqual(
+      handled.sort((a, b) => a - b),
+      range(1_000),
+    );
+    assert.equal(mostRunning, 200);
+    assert.ok(spy.mostInFlight <= 3);
+    assert.ok(spy.bodies("ack").length < 200);
+  });
+
+  test("a worker whose acknowledgements fail holds at most twice `concurrency`", async (t) => {
+    const queue = await newQueue(range(10));
+    const spy = new Spy(t);
+    let handled = 0;
+    spy.intercept = ({ kind, body }) => {
+      if (kind === "ack") return Response.json({ results: body.receipts.map(() => "not_confirmed") });
+    };
+    const working = workAll(spy, queue, () => handled++, { concurrency: 2 });
+    await until("it has repeated acknowledgements", () => handled >= 4 && spy.bodies("ack").length > 3);
+    assert.equal(handled, 4);
+    spy.intercept = () => {};
+    await working;
+    assert.equal(handled, 10);
+  });
+
+  test("`finished` is final, and no reason for a warning", async (t) => {
+    const queue = await newQueue([1]);
+    const spy = new Spy(t);
+    spy.intercept = ({ kind }) => (kind === "ack" ? Response.json({ results: ["finished"] }) : undefined);
+    await spy.client.work(queue, () => spy.client.stop());
+    assert.equal(spy.bodies("ack").length, 1);
+    assert.deepEqual(spy.logged(/not finished/), []);
+  });
+
+  test("any failure leaves the delay to the queue, and its reason has the cause", async (t) => {
+    const handlers = {
+      fetch: () => fetch(UNUSED_URL),
+      cancelled: () => setTimeout(0, 0, { signal: AbortSignal.abort("by the handler") }),
+      object: () => Promise.reject(Object.assign(Object.create(null), { status: 500 })),
+      delay: () => Promise.reject(new RetryLater(-1)),
+      hanging: never,
+    };
+    const queue = await newQueue(Object.keys(handlers), { max_deliveries: 1 });
+    const spy = new Spy(t);
+    await workAll(spy, queue, ({ value }) => handlers[value](), { job_timeout_ms: 3_000 });
+    const details = await deadLetterDetails(queue, 5);
+    assert.match(details.fetch, /fetch failed; caused by .*ECONNREFUSED/);
+    assert.match(details.cancelled, /AbortError.*caused by by the handler/);
+    assert.equal(details.object, '{"status":500}');
+    assert.match(details.delay, /RangeError: delay_ms must be a number from 0/);
+    assert.match(details.hanging, /job_timeout_ms/);
+    assert.equal(spy.logged(/the handler has failed/).length, 4);
+    assert.equal(spy.logged(/\[0\]@4: .*job_timeout_ms/).length, 1);
+    assert.deepEqual(
+      spy.bodies("release").filter((body) => "delay_ms" in body),
+      [],
+    );
+  });
+
+  test("RetryLater uses no delivery", async (t) => {
+    const queue = await newQueue([1], { max_deliveries: 1 });
+    const spy = new Spy(t);
+    const deliveries = [];
+    await workAll(spy, queue, (message) => {
+      if (deliveries.push(message.delivery_count) < 3) throw new RetryLater(10.5);
+    });
+    assert.deepEqual(deliveries, [1, 1, 1]);
+    assert.equal(spy.bodies("release")[0].delay_ms, 11);
+  });
+
+  test("a stop gives up a hanging job after stop_timeout_ms, and uses no delivery", async (t) => {
+    const queue = await newQueue([1], { max_deliveries: 1 });
+    const spy = new Spy(t);
+    let signal;
+    function hang(message) {
+      signal = message.signal;
+      spy.client.stop();
+      return never();
+    }
+    await spy.client.work(queue, hang, { stop_timeout_ms: 100 });
+    assert.ok(signal.aborted);
+    assert.equal(spy.logged(/\[0\]@0: .*stop_timeout_ms/).length, 1);
+    const deliveries = [];
+    await workAll(new Spy(t), queue, (message) => deliveries.push(message.delivery_count));
+    assert.deepEqual(deliveries, [1]);
+  });
+
+  test("a handler is told when its message has expired", async (t) => {
+    const queue = await newQueue([1]);
+    const spy = new Spy(t);
+    spy.intercept = async ({ kind, body }) => {
+      if (kind === "extend")
+        await api("POST", `/api/queues/${queue}/release`, { receipts: body.receipts, delay_ms: 0 });
+    };
+    let reason;
+    async function handle({ signal }) {
+      await once(signal, "abort");
+      reason = signal.reason;
+      spy.client.stop();
+    }
+    await spy.client.work(queue, handle, { visibility_ms: 8_000 });
+    assert.match(reason.message, /expired/);
+    assert.deepEqual(spy.bodies("ack"), []);
+  });
+
+  test("a handler is told when no renewal gets through", async (t) => {
+    const queue = await newQueue([1]);
+    const spy = new Spy(t);
+    spy.intercept = ({ kind }) => (kind === "extend" ? new Response("", { status: 502 }) : undefined);
+    async function handle({ signal }) {
+      await once(signal, "abort");
+      spy.client.stop();
+    }
+    await spy.client.work(queue, handle, { visibility_ms: 2_000 });
+    assert.equal(spy.logged(/no renewal was confirmed/).length, 1);
+    assert.deepEqual(spy.bodies("ack"), []);
+  });
+
+  test("a token function that throws loses neither the worker nor an acknowledgement", async (t) => {
+    const queue = await newQueue([1]);
+    let failures = 1;
+    function token() {
+      if (failures-- > 0) throw new Error("the issuer is down");
+      return "secret";
+    }
+    const spy = new Spy(t, { token });
+    let runs = 0;
+    await workAll(spy, queue, () => {
+      runs++;
+      failures = 2;
+    });
+    assert.equal(runs, 1);
+    assert.ok(spy.logged(/the token function has failed: Error: the issuer is down/).length >= 2);
+  });
+
+  test("a worker continues when the topics of its queue change, and creates a deleted queue again", async (t) => {
+    const queue = await newTopic(["first"]);
+    const other = await newTopic(["other"]);
+    const { client } = new Spy(t);
+    const handled = [];
+    const working = client.work(queue, ({ value }) => handled.push(value), { topics: queue });
+    const untilHandled = (value) =>
+      Promise.race([working, until(`${value} is handled`, () => handled.includes(value))]);
+    await untilHandled("first");
+    await api("PUT", `/api/queues/${queue}`, { topics: [other] });
+    await untilHandled("other");
+    await api("DELETE", `/api/queues/${queue}`);
+    await client.produce(queue, { value: "last" });
+    await untilHandled("last");
+    client.stop();
+    await working;
+  });
+
+  test("a worker sends its name", async (t) => {
+    const queue = await newQueue([1, 2]);
+    for (const worker of [undefined, "mailer"]) {
+      const spy = new Spy(t);
+      await spy.client.work(queue, () => spy.client.stop(), { worker });
+      assert.equal(spy.bodies("receive")[0].worker, worker ?? `${hostname().split(".")[0]}:${process.pid}`);
+    }
+  });
+
+  test("SIGTERM lets jobs finish in a program with signal-exit", (t) => checkSigterm(t, [process.execPath]));
+});
+
+// Alone, because it blocks the other tests too.
+test("a blocked event loop is named as the cause of missed renewals", async (t) => {
+  const queue = await newQueue([1]);
+  const spy = new Spy(t);
+  function block() {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_100);
+    spy.client.stop();
+  }
+  await spy.client.work(queue, block, { visibility_ms: 2_000 });
+  await until("it has warned", () => spy.logged(/the event loop was blocked/).length);
+});

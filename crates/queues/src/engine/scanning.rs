@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
+use std::iter::Peekable;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,23 +170,7 @@ impl Engine {
                 continue;
             };
             let mut records = records.into_iter().peekable();
-            let epoch = self.state.sources[&source].leader_epoch;
-            let epoch = epoch.or(records.peek().and_then(|it| it.leader_epoch));
-            let same_epoch = std::iter::from_fn(|| {
-                records.next_if(|it| epoch.is_none() || it.leader_epoch == epoch)
-            });
-            self.take_scanned(source, same_epoch, demand, wall);
-            if let Some((previous, other)) = epoch.zip(records.peek()) {
-                let scanned = SourceRange {
-                    source,
-                    at,
-                    offsets: self.views[&source].first..self.state.sources[&source].next,
-                };
-                let change = EpochChange {
-                    scanned,
-                    previous,
-                    next: other.leader_epoch,
-                };
+            if let Some(change) = self.take_scanned(source, &mut records, demand, wall) {
                 changes.insert(source, change);
                 followed.records.extend(records);
             }
@@ -212,37 +197,49 @@ impl Engine {
         });
     }
 
-    /// Takes in the next records of a source. `wall` is a time that has passed.
+    /// Takes in the next records of a source, up to one with another leader epoch. `wall` is a time that
+    /// has passed.
     pub(crate) fn take_scanned(
         &mut self,
-        source: SourceId,
-        records: impl Iterator<Item = Record>,
+        id: SourceId,
+        records: &mut Peekable<impl Iterator<Item = Record>>,
         demand: Demand,
         wall: Timestamp,
-    ) {
-        if self.state.sources[&source].replaced_from.is_some() {
-            return;
+    ) -> Option<EpochChange> {
+        let source = &self.state.sources[&id];
+        if source.replaced_from.is_some() {
+            return None;
         }
-        let mut last = None;
+        let leader_epoch = source.leader_epoch.or(records.peek()?.leader_epoch);
+        let has_epoch =
+            |record: &Record| leader_epoch.is_none() || record.leader_epoch == leader_epoch;
+        let mut next = source.next;
         let mut count = 0;
         let mut bytes = 0;
-        for record in records {
+        while let Some(record) = records.next_if(has_epoch) {
             let offset = record.offset.get();
-            if self.state.sources[&source].is_unread(offset) {
-                last = Some(Change::Scanned {
-                    source,
-                    next: offset + 1,
-                    leader_epoch: record.leader_epoch,
-                });
-                count += 1;
-                bytes += record.size();
-                self.admit(Id { source, offset }, record, demand, wall);
+            next = offset + 1;
+            count += 1;
+            bytes += record.size();
+            if self.state.sources[&id].is_unread(offset) {
+                self.admit(Id { source: id, offset }, record, demand, wall);
             }
         }
-        if let Some(change) = last {
-            self.view_mut(source).record_bytes = bytes / count;
-            self.note_scanned(source, change);
+        if let Some(average) = bytes.checked_div(count) {
+            self.view_mut(id).record_bytes = average;
         }
+        self.advance_source(id, next, leader_epoch);
+
+        let source = &self.state.sources[&id];
+        Some(EpochChange {
+            next: records.peek()?.leader_epoch,
+            previous: source.leader_epoch?,
+            scanned: SourceRange {
+                source: id,
+                at: source.at.clone(),
+                offsets: self.views[&id].first..source.next,
+            },
+        })
     }
 
     /// Records that a source has no more records before `next`.
@@ -257,19 +254,14 @@ impl Engine {
     }
 
     fn advance_source(&mut self, source: SourceId, next: i64, leader_epoch: Option<i32>) {
-        if next > self.state.sources[&source].next {
-            let change = Change::Scanned {
-                source,
-                next,
-                leader_epoch,
-            };
-            self.note_scanned(source, change);
+        if next <= self.state.sources[&source].next {
+            return;
         }
-    }
-
-    fn note_scanned(&mut self, source: SourceId, change: Change) {
-        self.change(change);
-        let next = self.state.sources[&source].next;
+        self.change(Change::Scanned {
+            source,
+            next,
+            leader_epoch,
+        });
         let view = self.view_mut(source);
         view.end = view.end.max(next);
         view.stalled_since = None;

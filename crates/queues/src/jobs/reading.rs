@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{ERROR_PAUSE, JobResult};
 use crate::Error;
 use crate::dead_letters::from_copy;
-use crate::engine::{Gaps, Gathered, Load, LoadedRecord, SourceRange};
+use crate::engine::{EpochChange, Gaps, Gathered, Load, LoadedRecord, SourceRange};
 use crate::log::{decode, key_of, value_of};
 use crate::shared::{IDLE_TIME, Inner};
 use crate::state::{Id, PageEntries, Stored};
@@ -133,31 +133,39 @@ impl Inner {
             if !self.has_same_topics().await {
                 return self.refresh_metadata().await;
             }
-            if !self.take_merged(&mut partitions) {
+            if let Some(change) = self.take_merged(&mut partitions) {
+                return self.check_epoch_change(&change).await;
+            }
+            let shared = self.lock();
+            let may_scan = shared.engine.plan_scan(shared.demand(IDLE_TIME)).is_some();
+            if !may_scan || !partitions.iter().any(MergedPartition::needs_fetch) {
                 return Ok(());
             }
         }
     }
 
-    /// Takes in records until a partition needs more. Returns whether the merge should go on.
-    fn take_merged(&self, partitions: &mut [MergedPartition]) -> bool {
+    /// Takes in records until a partition needs more, or has had a new leader.
+    fn take_merged(&self, partitions: &mut [MergedPartition]) -> Option<EpochChange> {
         let wall = self.parts.clock.earliest();
         let mut shared = self.lock();
         let demand = shared.demand(IDLE_TIME);
         let engine = &mut shared.engine;
+        self.wake.notify_one();
         while !partitions.iter().any(MergedPartition::needs_fetch) {
             let with_records = partitions.iter_mut().filter(|it| !it.records.is_empty());
             let Some(oldest) = with_records.min_by_key(|it| it.records[0].timestamp) else {
                 break;
             };
-            let record = oldest.records.pop_front();
-            engine.take_scanned(oldest.range.source, record.into_iter(), demand, wall);
+            let mut record = oldest.records.pop_front().into_iter().peekable();
+            let change = engine.take_scanned(oldest.range.source, &mut record, demand, wall);
+            if change.is_some() {
+                return change;
+            }
         }
         for partition in partitions.iter().filter(|it| it.records.is_empty()) {
             engine.scanned_up_to(partition.range.source, partition.range.offsets.start);
         }
-        self.wake.notify_one();
-        partitions.iter().any(MergedPartition::needs_fetch) && engine.plan_scan(demand).is_some()
+        None
     }
 
     async fn fetch(&self, load: &Load) -> Result<Loaded, Error> {

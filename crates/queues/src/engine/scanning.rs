@@ -134,16 +134,17 @@ impl Engine {
             .collect()
     }
 
-    /// Returns the partitions to follow, each with the identifier of its next message.
+    /// Returns the partitions to follow, each with the identifier of the next record to read.
     pub(crate) fn scan_positions(&self) -> PartitionMap<Id> {
         let held_back =
             BTreeSet::from_iter(self.sources_with_barrier().map(|it| &it.source.at.topic));
         self.topic_sources()
             .filter(|it| it.view.exists && !held_back.contains(&it.source.at.topic))
             .map(|it| {
+                let can_reread = it.source.leader_epoch.is_some() && it.source.next > it.view.first;
                 let next = Id {
                     source: it.id,
-                    offset: it.source.next,
+                    offset: it.source.next - i64::from(can_reread && it.view.rereads_last),
                 };
                 (it.source.at.clone(), next)
             })
@@ -179,6 +180,9 @@ impl Engine {
             let source = sources.get(&at).map(|it| it.source);
             if let Some(source) = source.filter(|it| !changes.contains_key(it)) {
                 self.scanned_up_to(source, position.get());
+                if position.get() >= self.state.sources[&source].next {
+                    self.view_mut(source).rereads_last = false;
+                }
                 if followed.ended.contains(&at) {
                     self.view_mut(source).ended_at = Some(position.get());
                 }
@@ -265,6 +269,14 @@ impl Engine {
         let view = self.view_mut(source);
         view.end = view.end.max(next);
         view.stalled_since = None;
+    }
+
+    /// Lets the scan begin with the last record that it has read. A partition that has lost its end may
+    /// have grown back to the same length.
+    pub(crate) fn reread_last_records(&mut self) {
+        for view in self.views.values_mut() {
+            view.rereads_last = true;
+        }
     }
 
     pub(crate) fn forget_ends(&mut self) {

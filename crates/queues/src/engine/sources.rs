@@ -31,6 +31,8 @@ pub(super) struct View {
     pub end: i64,
     /// The position at which Kafka last had no more records.
     pub ended_at: Option<i64>,
+    /// Whether the scan must read its last record again, to see that it is still the same.
+    pub rereads_last: bool,
     pub stalled_since: Option<QueueTime>,
     /// The beginning of the last stall that was reported.
     pub reported_stall: Option<QueueTime>,
@@ -50,6 +52,7 @@ impl View {
             first: 0,
             end: source.next,
             ended_at: None,
+            rereads_last: false,
             stalled_since: None,
             reported_stall: None,
             redrive_end: 0,

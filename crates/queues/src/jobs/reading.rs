@@ -39,7 +39,9 @@ impl Inner {
     /// A topic may have been replaced, or have grown, while nobody read it.
     pub(super) async fn begin_following(&self) -> JobResult {
         let _ = self.refresh_metadata().await;
-        self.lock().is_following = true;
+        let mut shared = self.lock();
+        shared.engine.reread_last_records();
+        shared.is_following = true;
         Ok(())
     }
 
@@ -79,6 +81,7 @@ impl Inner {
             self.take_followed(&from, &mut followed).await?;
         }
         if followed.is_outdated {
+            self.lock().engine.reread_last_records();
             let _ = self.refresh_metadata().await;
             sleep(ERROR_PAUSE).await;
         }

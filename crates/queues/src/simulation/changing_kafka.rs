@@ -48,8 +48,8 @@ fn later_reminders_do_not_come_in_place_of_those_whose_copies_are_lost() {
 
 #[test]
 fn a_queue_continues_where_a_partition_has_lost_its_end() {
-    // With three new records, the partition is longer than before when the queue next looks.
-    for new_records in [0, 1, 3] {
+    // When the queue next looks, the partition is shorter than before, as long, or longer.
+    for new_records in 0..4 {
         run(3, async {
             let world = World::start(spec(QueueOrder::None), 1 << 20).await;
             world.produce(delayed(secs(86_400)));
@@ -60,14 +60,14 @@ fn a_queue_continues_where_a_partition_has_lost_its_end() {
             world.broker.lose_tail(&partition(TOPIC, 0), 2);
             world.produce_many(new_records, JOB);
             world.start_owner();
-            let mut delivered = world.drain(secs(15)).await;
-            world.produce(JOB);
-            delivered.extend(world.drain(secs(15)).await);
 
+            let delivered = world.drain(secs(15)).await;
             assert_eq!(
                 numbers(&delivered),
-                Vec::from_iter(51..52 + new_records as u32)
+                Vec::from_iter(51..51 + new_records as u32)
             );
+            world.produce(JOB);
+            assert_eq!(world.drain(secs(15)).await.len(), 1);
             assert_eq!(world.cancel(0).await, Cancelled::Cancelled);
         });
     }

@@ -295,6 +295,8 @@ pub(super) struct Connection {
     broker: Arc<Broker>,
     number: usize,
     cut_until: Mutex<Instant>,
+    /// The leader epochs that the follower has seen.
+    epochs: Mutex<BTreeMap<TopicPartition, i32>>,
 }
 
 impl Connection {
@@ -304,6 +306,7 @@ impl Connection {
             broker: Arc::clone(broker),
             number,
             cut_until: Mutex::new(Instant::now()),
+            epochs: Mutex::default(),
         })
     }
 
@@ -446,7 +449,7 @@ impl Storage for Connection {
         Ok(fetched)
     }
 
-    /// Like a Kafka consumer, it continues at its offsets whatever has happened to a partition.
+    /// Like a Kafka consumer, it notices an unclean election, but not a topic that was created again.
     async fn follow(
         &self,
         positions: Offsets,
@@ -480,6 +483,8 @@ impl Storage for Connection {
             } else {
                 followed.is_outdated = true;
             }
+            let previous_epoch = self.epochs.lock().insert(at.clone(), log.leader_epoch);
+            followed.is_outdated |= previous_epoch.is_some_and(|it| it < log.leader_epoch);
             if position.get() == log.offsets.end {
                 followed.ended.insert(at.clone());
             }

@@ -191,11 +191,6 @@ async fn simulate() -> Result<(), String> {
         }
     }
     world.broker.set_faults(false);
-    // If a partition has grown back to the same length, only its next record shows that it was truncated.
-    for partition in 0..world.broker.partition_count(TOPIC) {
-        world.produce(Job { partition, ..JOB });
-        run.model.lock().produced(None, Duration::ZERO);
-    }
     wait_for_end(&run).await
 }
 

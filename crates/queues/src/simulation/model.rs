@@ -1,8 +1,6 @@
 //! Judges what the clients of a queue see, by its promises. A request takes effect at some time after
 //! it has begun, or possibly never if its outcome is not known.
 
-use std::time::Duration;
-
 use sluice_kafka::Record;
 use sluice_types::QueueOrder;
 use tokio::time::Instant;
@@ -20,6 +18,7 @@ struct Reserved {
 
 #[derive(Debug)]
 struct Job {
+    partition: i32,
     key: Option<u32>,
     was_delayed: bool,
     reserved: Reserved,
@@ -52,6 +51,9 @@ pub(super) struct Model {
     order: QueueOrder,
     /// By their numbers.
     jobs: Vec<Job>,
+    /// Whether a topic was created again or truncated. The queue may then not know which records were
+    /// written before the topic gained a partition.
+    has_lost_records: bool,
     violation: Option<String>,
 }
 
@@ -60,6 +62,7 @@ impl Model {
         Self {
             order,
             jobs: Vec::new(),
+            has_lost_records: false,
             violation: None,
         }
     }
@@ -76,14 +79,15 @@ impl Model {
     }
 
     /// Notes the next job. Returns its number.
-    pub(super) fn produced(&mut self, key: Option<u32>, delay: Duration) -> u32 {
+    pub(super) fn produced(&mut self, job: &super::Job) -> u32 {
         let now = Instant::now();
         self.jobs.push(Job {
-            key,
-            was_delayed: !delay.is_zero(),
+            partition: job.partition,
+            key: job.key,
+            was_delayed: !job.delay.is_zero(),
             reserved: Reserved {
                 since: now - secs(3_600),
-                until: now + delay,
+                until: now + job.delay,
             },
             last: None,
             deliveries: 0,
@@ -98,6 +102,7 @@ impl Model {
     }
 
     pub(super) fn kafka_has_lost(&mut self, records: &[Record]) {
+        self.has_lost_records = true;
         for record in records {
             self.job(number_of(record)).may_be_lost = true;
         }
@@ -130,11 +135,13 @@ impl Model {
     }
 
     fn check_order(&mut self, number: u32, began: Instant) {
-        let key = self.job(number).key;
+        let Job { key, partition, .. } = *self.job(number);
+        let is_ordered_across_partitions = !self.has_lost_records;
         for other in (0..self.jobs.len() as u32).filter(|it| *it != number) {
             let job = self.job(other);
             if job.key == key && job.is_certainly_open() {
-                let is_earlier = other < number && !job.was_delayed;
+                let is_comparable = job.partition == partition || is_ordered_across_partitions;
+                let is_earlier = other < number && !job.was_delayed && is_comparable;
                 let has_begun = job.last.is_some() && job.reserved.since < began;
                 self.require(!is_earlier, number, &format!("overtakes job {other}"));
                 self.require(!has_begun, number, &format!("comes beside job {other}"));

@@ -177,7 +177,7 @@ async fn simulate() -> Result<(), String> {
     for _ in 0..25 {
         let job = random_job(&world.broker);
         let offset = world.produce(job);
-        let number = run.model.lock().produced(job.key, job.delay);
+        let number = run.model.lock().produced(&job);
         sleep(ms(fastrand::u64(1..600))).await;
         if is_kafka_changing && chance(8) {
             change_kafka(&run).await;

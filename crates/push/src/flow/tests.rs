@@ -81,7 +81,7 @@ struct Results {
 
 impl Results {
     fn rate_in(&self, ms: Range<u64>) -> f64 {
-        let count = self.successes.iter().filter(|it| ms.contains(it)).count();
+        let count = self.successes.iter().filter(|it| ms.contains(*it)).count();
         count as f64 * 1_000.0 / (ms.end - ms.start) as f64
     }
 }

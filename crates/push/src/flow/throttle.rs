@@ -18,7 +18,7 @@ const ASSUMED_RESPONSE_TIME: f64 = 0.25;
 const REFUSED_INTERVAL: f64 = 0.15;
 /// How much the rate exceeds what the lowered concurrency needs, so that requests whose response
 /// times vary can keep all places busy.
-const PACING_GAIN: f64 = 1.08;
+const PACING_GAIN: f64 = 1.2;
 /// A lowered concurrency applies for at least this long after a request was sent.
 const MIN_PATIENCE: Duration = Duration::from_millis(100);
 /// A timer can be this late, so the requests of this time can be sent together.

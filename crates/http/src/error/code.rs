@@ -320,7 +320,7 @@ codes! {
             action: "Use the position in the dead-letter topic, not the one in the record's headers.",
         }
         QueueExists = "queue_exists", 409, "The queue has other topics or another order", Client, Refused {
-            cause: "The queue has other `topics` than the receive request names, or another `order` than the request.",
+            cause: "The queue lacks one of the `topics` that the receive request names, or has another `order` than the request.",
             action: "Omit these fields, or choose another name. `PUT` can change the topics, but not the order.",
         }
         ConsumerGroupExists = "consumer_group_exists", 409, "A consumer group has this name", Client, Refused {

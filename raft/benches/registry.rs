@@ -80,6 +80,7 @@ fn registry(sessions: usize, scenario: Scenario) -> Result<Registry, BoxError> {
             protocol_version: ProtocolVersion::FIRST,
             release: "0.1.0".to_owned(),
             capacity: 50_000,
+            is_excluded: false,
             at: Timestamp::from_millis(0),
         }));
         assert_eq!(registered, CommandOutcome::ClusterChanged);

@@ -174,6 +174,13 @@ pub enum Command {
         /// When the exclusion began or ended.
         at: Timestamp,
     },
+    /// Records that a node has stopped in order, so that its end does not count as abrupt.
+    StopNode {
+        node: NodeId,
+        /// How many abrupt ends of nodes were so long ago that their commits can no longer arrive.
+        /// The node's next process could not tell that without a wall clock.
+        settled_ends: u64,
+    },
     /// Stands for a command that a later release adds.
     #[cfg(test)]
     #[serde(serialize_with = "sluice_types::Since::<2>::unit")]
@@ -240,6 +247,8 @@ pub struct NodeRegistration {
     pub release: String,
     /// How many sessions it accepts.
     pub capacity: u32,
+    /// Whether it begins as [excluded](crate::Node::is_excluded).
+    pub is_excluded: bool,
     /// When it registered.
     pub at: Timestamp,
 }

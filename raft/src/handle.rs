@@ -9,8 +9,8 @@ use sluice_types::{ConsumerId, GroupId, NodeId, NodeName, PrincipalName, QueueSp
 use crate::consensus::RegistryClient;
 use crate::replica::Replica;
 use crate::{
-    Command, CommandOutcome, Consensus, Error, LostRights, Node, NodeRegistration, QueueEntry,
-    QueueStatus, RegistryWatch, SessionView, SessionWatch, placement,
+    ClusterId, Command, CommandOutcome, Consensus, Error, LostRights, Node, NodeRegistration,
+    QueueEntry, QueueStatus, RegistryWatch, SessionView, SessionWatch, placement,
 };
 
 /// A handle that reads and changes the session registry. Clones use the same registry.
@@ -187,11 +187,37 @@ impl RegistryHandle {
         self.inner.replica.read().nodes().cloned().collect()
     }
 
-    /// Returns whether a node may have stopped, failed or restarted within this time. The time counts
-    /// from when this node learned of it, so it depends on no wall clock.
+    /// Returns whether a node may have ended within this time, without stopping in order. The time
+    /// counts from when this node learned of it, so it depends on no wall clock.
     pub fn has_node_ended_within(&self, time: Duration) -> bool {
         let ended_at = *self.inner.replica.node_ended_at.lock();
         ended_at.is_some_and(|at| at.elapsed() < time)
+    }
+
+    /// Records that a node has stopped in order. Commits can arrive up to `late_commit_window` after
+    /// an abrupt end.
+    ///
+    /// # Errors
+    /// Those of [`propose`](Self::propose).
+    pub async fn record_stop(
+        &self,
+        node: NodeId,
+        late_commit_window: Duration,
+    ) -> Result<(), Error> {
+        let ends = self.inner.replica.read().abrupt_ends();
+        let settled_ends = if self.has_node_ended_within(late_commit_window) {
+            ends.settled
+        } else {
+            ends.count
+        };
+        let command = Command::StopNode { node, settled_ends };
+        self.propose(command).await.map(drop)
+    }
+
+    /// Returns the random id of the cluster. It changes with a recovery and with an import. `None` if
+    /// the registry exists only in this process, or the node has not joined yet.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.inner.client.as_ref()?.cluster_id()
     }
 
     /// Chooses the node for a new session: `preferred`, which received the client's request, unless

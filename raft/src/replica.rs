@@ -5,10 +5,9 @@ use sluice_types::{ConsumerId, NodeName};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::registry::AbruptEnds;
 use crate::watch::Watchers;
-use crate::{
-    Command, CommandOutcome, NodeState, Registry, RegistryWatch, SessionView, SessionWatch,
-};
+use crate::{Command, CommandOutcome, Registry, RegistryWatch, SessionView, SessionWatch};
 
 /// This node's copy of the registry. Commands are applied to it in the order of the log.
 #[derive(Debug)]
@@ -17,7 +16,7 @@ pub(crate) struct Replica {
     watchers: Watchers,
     /// How many log entries have been applied, which is also the index of the next one.
     applied: watch::Sender<u64>,
-    /// When this replica last learned that an incarnation of a node may have ended.
+    /// When this replica learned of the last abrupt end of a node; `None` if all are settled.
     pub(crate) node_ended_at: Mutex<Option<Instant>>,
 }
 
@@ -38,18 +37,9 @@ impl Replica {
         let mut registry = self.write();
         let is_removal = matches!(command, Command::Remove { .. });
         let node = affected_node(&command);
-        let living = |registry: &Registry| {
-            let node = registry.node(node.as_ref()?)?;
-            (node.state != NodeState::Dead).then_some(node.id.incarnation)
-        };
-        let (before, ends_all) = (
-            living(&registry),
-            matches!(command, Command::Recover { .. }),
-        );
+        let ends_before = registry.abrupt_ends();
         let outcome = registry.apply(command);
-        if ends_all || (before.is_some() && living(&registry) != before) {
-            *self.node_ended_at.lock() = Some(Instant::now());
-        }
+        self.note_ends(ends_before, registry.abrupt_ends());
         // The watches are notified under the lock, so that they see changes in the right order.
         match outcome {
             // Sessions may have lost their owner, although they are unchanged themselves. Their
@@ -68,12 +58,19 @@ impl Replica {
 
     pub(crate) fn replace(&self, registry: Registry) {
         let mut held = self.write();
+        self.note_ends(held.abrupt_ends(), registry.abrupt_ends());
         *held = registry;
-        // Any node may have ended in the meantime.
-        *self.node_ended_at.lock() = Some(Instant::now());
         self.watchers
             .publish_all(|id| held.session(id).cloned(), |_| true);
         self.watchers.publish_queues();
+    }
+
+    fn note_ends(&self, before: AbruptEnds, now: AbruptEnds) {
+        if now != before && now.settled == now.count {
+            *self.node_ended_at.lock() = None;
+        } else if now.count != before.count {
+            *self.node_ended_at.lock() = Some(Instant::now());
+        }
     }
 
     /// Records that all log entries before `next_index` have been applied.
@@ -130,6 +127,7 @@ fn affected_node(command: &Command) -> Option<NodeName> {
         Command::RegisterNode(registration) => Some(registration.id.name.clone()),
         Command::ChangeNode { node, .. }
         | Command::ExcludeNode { node, .. }
+        | Command::StopNode { node, .. }
         | Command::RemoveNode { node, .. } => Some(node.name.clone()),
         Command::Create(_)
         | Command::Reopen { .. }
@@ -168,5 +166,41 @@ fn changed_sessions(
         | CommandOutcome::SessionLimitReached
         | CommandOutcome::QueueChanged(_)
         | CommandOutcome::QueueLimitReached => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::NodeState;
+    use crate::registry::tests::{change_node, node_id, register};
+
+    #[test]
+    fn only_an_abrupt_end_is_noted_and_only_until_it_is_settled() {
+        let stop = |incarnation, settled_ends| Command::StopNode {
+            node: node_id("a", incarnation),
+            settled_ends,
+        };
+        let replica = Replica::new();
+        for (command, is_noted) in [
+            (register("a", 1), false),
+            (stop(1, 0), false),
+            (change_node(node_id("a", 1), 0, NodeState::Dead), false),
+            (register("a", 2), false),
+            (register("a", 3), true),
+            (stop(3, 0), true),
+            (register("a", 4), true),
+            (stop(4, 1), false),
+            (register("a", 5), false),
+            (change_node(node_id("a", 5), 0, NodeState::Dead), true),
+            (stop(5, 2), true),
+        ] {
+            replica.apply(command.clone());
+            let restarted = Replica::new();
+            restarted.replace(replica.read().clone());
+            for copy in [&replica, &restarted] {
+                assert_eq!(copy.node_ended_at.lock().is_some(), is_noted, "{command:?}");
+            }
+        }
     }
 }

@@ -365,6 +365,7 @@ mod tests {
             protocol_version: known.protocol_version,
             release: known.release,
             capacity: 1,
+            is_excluded: false,
             at: known.state_since,
         };
         let death = Command::ChangeNode {

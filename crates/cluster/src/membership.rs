@@ -57,6 +57,7 @@ impl NodeInfo {
             protocol_version: ProtocolVersion::LATEST,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             capacity: self.capacity,
+            is_excluded: false,
             at: clock.now(),
         }
     }

@@ -18,7 +18,7 @@ section! {
         /// Whether records can be read, written and skipped on this port while no access rules are
         /// enforced. On a loopback address, they always can.
         pub anyone_uses_records: bool = boolean().default(false),
-        /// How long moves of groups are `unknown` after a node has stopped, because its commits could
+        /// How long moves of groups are `unknown` after a node has ended abruptly, because its commits could
         /// still arrive. Without a volume, this counts from the node's start.
         pub late_commit_window: Duration = duration("0s"..="2min").default("2min"),
     }

@@ -45,6 +45,17 @@ impl LostCommits {
         offsets
     }
 
+    /// Returns whether no commit to any group can still arrive.
+    pub fn is_empty(&self) -> bool {
+        // A commit is added to the lost ones before it stops being in flight.
+        let is_in_flight = self
+            .in_flight
+            .lock()
+            .iter()
+            .any(|it| it.1.strong_count() > 0);
+        !is_in_flight && !self.lost.lock().iter().any(LostCommit::may_arrive)
+    }
+
     /// Returns the offsets of each commit to this group that may still arrive: those that are lost,
     /// and those that have awaited their response for at least `min_age`.
     pub fn of_group(&self, group: &str, min_age: Duration) -> Vec<Offsets> {
@@ -81,7 +92,9 @@ mod tests {
         assert_eq!((count("a"), count("b")), (1, 0));
         tokio::time::advance(LostCommits::MAX_DELAY).await;
         assert_eq!((count("a"), count("b")), (0, 1));
+        assert!(!lost.is_empty());
         drop(in_flight);
+        assert!(lost.is_empty());
         assert_eq!(count("b"), 0);
     }
 }

@@ -11,7 +11,7 @@ use sluice_raft::agent::{NodeAgent, NodeChangeError};
 use sluice_runtime::Deadline;
 use sluice_types::NodeName;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 /// The share of the drain timeout that is reserved for ending sessions that could not be handed
 /// over.
@@ -34,6 +34,9 @@ const DRAIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The time that is reserved for closing connections after the sessions have ended.
 const CONNECTION_CLOSE_TIME: Duration = Duration::from_secs(2);
+
+/// How long a node tries to record its stop. There may be no majority any more.
+const RECORD_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Access to a running node. If it is dropped without [`shutdown`](Self::shutdown), the node
 /// continues to run.
@@ -100,17 +103,17 @@ impl RunningNode {
         let session_time = deadline.remaining().saturating_sub(CONNECTION_CLOSE_TIME);
         let sessions_end = Deadline::after(session_time.max(deadline.remaining() / 2));
         let ended = state.ownership.shutdown(sessions_end);
-        if timeout_at(sessions_end.instant(), ended).await.is_err() {
+        let have_sessions_ended = timeout_at(sessions_end.instant(), ended).await.is_ok();
+        if !have_sessions_ended {
             tracing::warn!("not all sessions ended before the drain timeout");
+        }
+        close_ports(&self.servers, deadline).await;
+        if has_joined && have_sessions_ended {
+            self.record_stop(deadline).await;
         }
         // The internal port closes last, because clients may still wait for responses from other
         // nodes.
-        for servers in [&self.servers[..], self.peer_server.as_slice()] {
-            let closed = futures::future::join_all(servers.iter().map(|server| server.stop(true)));
-            if timeout_at(deadline.instant(), closed).await.is_err() {
-                tracing::warn!("not all connections closed before the drain timeout");
-            }
-        }
+        close_ports(self.peer_server.as_slice(), deadline).await;
         // If an owner gets no delivery acknowledgement, the records are delivered again.
         if timeout_at(deadline.instant(), state.peers.flushed())
             .await
@@ -130,6 +133,25 @@ impl RunningNode {
         state.tasks.stop();
         state.member.shutdown().await;
         tracing::info!("stopped");
+    }
+
+    /// Tells the cluster if no commit of this node can still arrive. Otherwise the outcome of moving a
+    /// group is unknown for a while.
+    async fn record_stop(&self, deadline: Deadline) {
+        let state = &self.state;
+        let Some(RaftMembership { agent, .. }) = state.member.membership() else {
+            return;
+        };
+        if !state.kafka.lost_commits.is_empty() || !state.sessions.claims().is_empty() {
+            return;
+        }
+        let registry = state.member.registry();
+        let window = state.config.admin.late_commit_window;
+        let recording = registry.record_stop(agent.status().node, window);
+        let time = deadline.remaining().min(RECORD_STOP_TIMEOUT);
+        if timeout(time, recording).await != Ok(Ok(())) {
+            tracing::debug!("the stop is not recorded in the registry");
+        }
     }
 
     /// Hands all sessions over to other nodes, then gives up the vote. If the handover takes long,
@@ -165,6 +187,13 @@ impl RunningNode {
             tracing::info!(retired = ?result, "demotion finished");
         };
         futures::join!(handover, demotion);
+    }
+}
+
+async fn close_ports(servers: &[ServerHandle], deadline: Deadline) {
+    let closed = futures::future::join_all(servers.iter().map(|server| server.stop(true)));
+    if timeout_at(deadline.instant(), closed).await.is_err() {
+        tracing::warn!("not all connections closed before the drain timeout");
     }
 }
 

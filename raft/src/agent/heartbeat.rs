@@ -38,9 +38,6 @@ impl NodeAgent {
             match self.register(&node, is_new).await {
                 RegistrationResult::Registered => {
                     tracing::info!(%node, "registered");
-                    // A node that starts without Kafka must not be ready even for a moment, or a
-                    // rolling upgrade would continue with the next one.
-                    self.decide_exclusion(&node).await;
                     self.set_phase(NodePhase::Registered);
                     is_new = false;
                     tokio::select! {

@@ -171,6 +171,10 @@ impl NodeAgent {
         if is_new && self.waits_to_be_reached(unreached).await {
             return Ok(None);
         }
+        // Otherwise a node without Kafka would get work for a moment. It would also be ready, and a
+        // rolling upgrade would continue with the next one.
+        self.decide_exclusion(node).await;
+        let is_excluded = *self.is_excluded.borrow();
         let registration = NodeRegistration {
             id: node.clone(),
             replaces: known.map(|known| known.id.incarnation),
@@ -179,6 +183,7 @@ impl NodeAgent {
             protocol_version: self.options.version,
             release: self.options.release.clone(),
             capacity: self.options.capacity,
+            is_excluded,
             at: self.options.wall_clock.now(),
         };
         let command = Command::RegisterNode(registration);

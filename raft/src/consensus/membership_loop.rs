@@ -246,8 +246,10 @@ impl Consensus {
         // correct that.
         let own = self.member.clone();
         self.leader_handle.add_member(self.raft_id(), own).await;
+        // The observation says nothing about a node that registers while it is made.
+        let nodes: Vec<Node> = self.replica.read().nodes().cloned().collect();
         let view = self.observe_members(observations, is_silent, clock).await;
-        self.exclude_unreachable(observations, is_silent, clock)
+        self.exclude_unreachable(nodes, observations, is_silent, clock)
             .await;
         let Some(change) = membership::next_change(&view) else {
             return;
@@ -267,11 +269,11 @@ impl Consensus {
     /// it. It ends the exclusion itself, as soon as it gets the log again.
     async fn exclude_unreachable(
         &self,
+        nodes: Vec<Node>,
         observations: &MemberObservations,
         is_silent: &impl Fn(&NodeId) -> bool,
         clock: &dyn Clock,
     ) {
-        let nodes: Vec<Node> = self.replica.read().nodes().cloned().collect();
         for node in nodes.into_iter().filter(Node::accepts_work) {
             let since = observations.unreachable_since.get(&node.raft_id);
             if since.is_some_and(|it| it.elapsed() >= EXCLUDE_UNREACHABLE_AFTER)

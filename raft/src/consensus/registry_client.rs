@@ -65,6 +65,10 @@ impl RegistryClient {
         }
     }
 
+    pub(crate) fn cluster_id(&self) -> Option<crate::ClusterId> {
+        self.raft_client.cluster_id()
+    }
+
     /// Proposes a command to the Raft leader. Afterwards this member's replica has applied it too,
     /// if it keeps up.
     ///

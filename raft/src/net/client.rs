@@ -17,10 +17,10 @@ use tokio::time::{Instant, timeout};
 
 use super::frame::{Refusal, Request, RequestBody, Response};
 use super::{Transport, TransportError};
-use crate::RaftId;
 use crate::store::RaftIdentity;
 use crate::store::codec::{CodecError, decode, encode};
 use crate::types::{LogId, RaftMember, TypeConfig};
+use crate::{ClusterId, RaftId};
 
 /// How long openraft waits after it could not reach a member. It is short, because a restarted node
 /// should hear from its leader before it starts an election.
@@ -72,6 +72,10 @@ impl RaftClient {
             transport,
             identity,
         }
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.identity.cluster_id()
     }
 
     /// Sends a request to the member at this address. If `to` is known, only the member with this

@@ -39,6 +39,7 @@ use sluice_types::{Claim, ConsumerId, GroupId, NodeId, NodeName, PrincipalName, 
 
 use crate::{Command, NodeState, ProtocolVersion};
 pub use node::Node;
+pub(crate) use nodes::AbruptEnds;
 use nodes::{NodeOutcome, NodeTable};
 pub use partition_counts::PartitionCounts;
 pub use queues::{ExportedQueue, QueueEntry, QueueStatus};
@@ -125,6 +126,7 @@ impl Registry {
         queues: impl IntoIterator<Item = ExportedQueue>,
     ) -> Self {
         let mut registry = Self::default();
+        registry.nodes.count_abrupt_end();
         for mut session in sessions {
             session.end_ownership();
             registry.sessions.insert(Arc::new(session));
@@ -187,6 +189,7 @@ impl Registry {
                 let change = |node: &mut Node| node.set_excluded(revision, is_excluded, at);
                 self.nodes.change(&node, change).into()
             }
+            Command::StopNode { node, settled_ends } => self.nodes.stop(&node, settled_ends).into(),
             Command::RemoveNode { node, at } => self.nodes.remove(&node, at).into(),
             Command::RaiseVersion { to } => self.nodes.raise_version(to).into(),
             Command::Recover { generation, at } => self.recover(generation, at),
@@ -264,6 +267,10 @@ impl Registry {
     pub fn dead_owners(&self) -> impl Iterator<Item = &NodeId> {
         self.owners()
             .filter(|owner| self.nodes.state(owner) == NodeState::Dead)
+    }
+
+    pub(crate) fn abrupt_ends(&self) -> AbruptEnds {
+        self.nodes.abrupt_ends()
     }
 
     /// Returns the entry for a queue name, even if no such queue exists.

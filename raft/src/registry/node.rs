@@ -24,6 +24,8 @@ pub struct Node {
     pub state_since: Timestamp,
     /// Whether it is dead, and was draining when it was declared dead.
     pub died_while_draining: bool,
+    /// Whether it has stopped in order: none of its commits can still arrive at Kafka.
+    pub has_stopped: bool,
     /// The highest version of commands and formats that it supports.
     pub protocol_version: ProtocolVersion,
     /// The release that it runs, for display only.
@@ -39,10 +41,11 @@ impl Node {
             address: registration.address,
             raft_id: registration.raft_id,
             state: NodeState::Alive,
-            is_excluded: false,
+            is_excluded: registration.is_excluded,
             revision: 0,
             state_since: registration.at,
             died_while_draining: false,
+            has_stopped: false,
             protocol_version: registration.protocol_version,
             release: registration.release,
             capacity: registration.capacity,
@@ -52,6 +55,11 @@ impl Node {
     /// Returns whether sessions, writers and other work may be placed on the node.
     pub fn accepts_work(&self) -> bool {
         self.state == NodeState::Alive && !self.is_excluded
+    }
+
+    /// Returns whether the node may have commits that await their response, or may send some.
+    pub fn may_commit(&self) -> bool {
+        self.state != NodeState::Dead && !self.has_stopped
     }
 
     /// Returns how long the node has been dead at this time, if it is dead.

@@ -25,12 +25,21 @@ pub(super) enum NodeOutcome {
     UnsupportedVersion,
 }
 
+/// The incarnations that have ended without [stopping in order](Node::has_stopped).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AbruptEnds {
+    pub count: u64,
+    /// How many of them are known to be so long ago that their commits can no longer arrive.
+    pub settled: u64,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct NodeTable {
     by_name: BTreeMap<NodeName, Node>,
     /// Incarnations that were replaced or removed. They can never register again.
     ended_incarnations: BTreeMap<Incarnation, Timestamp>,
     active_version: ProtocolVersion,
+    abrupt_ends: AbruptEnds,
 }
 
 impl NodeTable {
@@ -54,6 +63,9 @@ impl NodeTable {
         if registration.protocol_version < self.active_version {
             return NodeOutcome::UnsupportedVersion;
         }
+        if known.is_some_and(Node::may_commit) {
+            self.abrupt_ends.count += 1;
+        }
         if let Some(replaced) = replaces {
             self.ended_incarnations.insert(*replaced, registration.at);
         }
@@ -69,11 +81,33 @@ impl NodeTable {
         change: impl FnOnce(&mut Node) -> bool,
     ) -> NodeOutcome {
         let node = self.by_name.get_mut(&id.name);
-        let node = node.filter(|node| node.id == *id);
-        match node.is_some_and(change) {
-            true => NodeOutcome::Changed,
-            false => NodeOutcome::Stale,
+        let Some(node) = node.filter(|node| node.id == *id) else {
+            return NodeOutcome::Stale;
+        };
+        let could_commit = node.may_commit();
+        if !change(node) {
+            return NodeOutcome::Stale;
         }
+        if could_commit && node.state == NodeState::Dead {
+            self.abrupt_ends.count += 1;
+        }
+        NodeOutcome::Changed
+    }
+
+    /// Records that an incarnation has stopped in order, unless it is dead.
+    pub(super) fn stop(&mut self, id: &NodeId, settled_ends: u64) -> NodeOutcome {
+        let outcome = self.change(id, |node| {
+            node.has_stopped |= node.state != NodeState::Dead;
+            node.has_stopped
+        });
+        if outcome == NodeOutcome::Changed {
+            self.abrupt_ends.settled = self.abrupt_ends.settled.max(settled_ends);
+        }
+        outcome
+    }
+
+    pub(super) fn abrupt_ends(&self) -> AbruptEnds {
+        self.abrupt_ends
     }
 
     /// Removes a node if this incarnation is its latest and is dead.
@@ -90,8 +124,14 @@ impl NodeTable {
         }
     }
 
+    /// Counts the end of an earlier cluster, about whose nodes nothing is known.
+    pub(super) fn count_abrupt_end(&mut self) {
+        self.abrupt_ends.count += 1;
+    }
+
     /// Removes every node, whatever its state.
     pub(super) fn clear(&mut self, at: Timestamp) {
+        self.count_abrupt_end();
         let nodes = std::mem::take(&mut self.by_name).into_values();
         self.ended_incarnations
             .extend(nodes.map(|node| (node.id.incarnation, at)));

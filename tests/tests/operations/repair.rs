@@ -187,9 +187,19 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
     let cluster = TestCluster::builder(&proxy.bootstrap());
     let window = "SLUICE_ADMIN__LATE_COMMIT_WINDOW";
     let cluster = cluster.env(window, "2min").start().await;
-    let client = cluster.client(0);
-
     let mut group = Group::new().await;
+
+    // A node that stops in order leaves no commit behind.
+    cluster.terminate(0);
+    assert_eq!(cluster.wait_for_exit(0, DEADLINE).await, Some(0));
+    cluster.restart(0).await;
+    group.admin = cluster.node(0).admin();
+    let create = json!({"offsets": group.at(0), "create": true});
+    group.seek(create).await.expect(200);
+    assert_eq!(group.move_to(None, 1).await, "moved");
+
+    let client = cluster.client(0);
+    group.id = unique("g");
     let id = group.subscribe(&client, json!({})).await;
     let assignment = json!({"topics": {&group.topic: [0]}});
     client.assign(&id, &assignment).await.expect(200);

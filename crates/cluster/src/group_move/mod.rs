@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sluice_kafka::admin::{Admin, MetadataScope};
 use sluice_kafka::client::{LogBounds, require_all};
 use sluice_kafka::{Error, Kafka, LostCommits};
-use sluice_raft::RegistryHandle;
+use sluice_raft::{Node, RegistryHandle};
 use sluice_types::{
     ConsumerId, GroupId, Offset, Offsets, PartitionMap, Partitions, TopicName, TopicPartition,
 };
@@ -205,11 +205,13 @@ impl<P: Peers> GroupMover<'_, P> {
         }
     }
 
-    /// Returns the commits that may still arrive, and whether those are all. A node that has ended or
-    /// does not respond may have sent others.
+    /// Returns the commits that may still arrive, and whether those are all. A node that has ended
+    /// abruptly or does not respond may have sent others.
     async fn late_commits(&self, sent_before: Instant) -> (Vec<Offsets>, bool) {
         let (group, min_age) = (self.group.clone(), sent_before.elapsed());
-        let (nodes, query) = (self.registry.nodes(), LostCommitsQuery { group, min_age });
+        let query = LostCommitsQuery { group, min_age };
+        let mut nodes = self.registry.nodes();
+        nodes.retain(Node::may_commit);
         let (peers, own) = (self.operations.peers, || query.respond(self.admin.kafka));
         let until = self.call.times.step_deadline(RequestStep::AskNodes);
         let all =
@@ -244,7 +246,7 @@ impl<P: Peers> GroupMove<'_, P> {
             let commit = if commits.iter().any(differs) {
                 "an earlier commit that has got no response"
             } else if !is_complete {
-                "a late commit of a node that has just stopped, has restarted or does not respond"
+                "a late commit of a node that has just ended abruptly or does not respond"
             } else {
                 continue;
             };

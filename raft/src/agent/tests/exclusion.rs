@@ -70,3 +70,26 @@ async fn a_node_is_excluded_only_while_another_one_can_do_its_work() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_returns_without_kafka_is_excluded_from_its_registration_on() {
+    let nodes = TestNodes::of(3).await;
+    let leader = nodes.leader().await;
+    let silent = (leader + 1) % 3;
+    assert_excluded(&nodes, &[(leader, Stable, false)]).await;
+    let before = nodes.process(silent).node();
+    nodes.cut_off(&[silent]);
+    *nodes.process(silent).heartbeat_source.kafka_contact.lock() = Lost;
+    nodes.wait_until_dead(leader, &before).await;
+
+    nodes.network.heal();
+
+    let returned = eventually("the node is registered again", || async {
+        nodes.agent(silent).renew_incarnation();
+        let known = nodes.registry(leader).node(&before.name);
+        known.filter(|known| known.id != before)
+    })
+    .await;
+    assert!(returned.is_excluded);
+    assert_eq!(returned.revision, 0);
+}

@@ -70,6 +70,7 @@ pub(crate) fn registration(id: NodeId, replaces: Option<u64>) -> NodeRegistratio
         protocol_version: ProtocolVersion::FIRST,
         release: "0.1.0".to_owned(),
         capacity: 100,
+        is_excluded: false,
         at: time(0),
         id,
     }

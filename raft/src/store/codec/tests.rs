@@ -131,6 +131,10 @@ fn commands() -> Vec<Command> {
             is_excluded: true,
             at: Timestamp::from_millis(7),
         },
+        Command::StopNode {
+            node: node("a"),
+            settled_ends: 1,
+        },
         Command::RemoveNode {
             node: node("a"),
             at: Timestamp::from_millis(7),
@@ -177,6 +181,7 @@ fn golden_name(command: &Command) -> &'static str {
         Command::RegisterNode(_) => "register-node",
         Command::ChangeNode { .. } => "change-node",
         Command::ExcludeNode { .. } => "exclude-node",
+        Command::StopNode { .. } => "stop-node",
         Command::RemoveNode { .. } => "remove-node",
         Command::RaiseVersion { .. } => "raise-version",
         Command::Recover { .. } => "recover",

@@ -29,6 +29,7 @@ fn session() -> SessionView {
         protocol_version: ProtocolVersion::FIRST,
         release: String::new(),
         capacity: 1,
+        is_excluded: false,
         at: created_at,
     }));
     let creation = NewSession {

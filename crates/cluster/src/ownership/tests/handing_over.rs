@@ -41,6 +41,7 @@ impl NodeFixture {
             protocol_version: ProtocolVersion::LATEST,
             release: String::new(),
             capacity: 10,
+            is_excluded: false,
             at: Timestamp::from_millis(1_000),
         };
         let registered = Command::RegisterNode(registration);

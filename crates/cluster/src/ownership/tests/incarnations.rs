@@ -28,6 +28,7 @@ impl NodeFixture {
             protocol_version: ProtocolVersion::LATEST,
             release: String::new(),
             capacity: 10,
+            is_excluded: false,
             at: Timestamp::from_millis(1_000),
         });
         futures::FutureExt::now_or_never(self.registry.propose(registration))

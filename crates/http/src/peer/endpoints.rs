@@ -11,6 +11,7 @@ use actix_web::http::{ConnectionType, Method};
 
 use crate::connection::{has_outdated_certificate, take_connection_data};
 use crate::input::body::read_body;
+use crate::peer::resolver::RELAYED_IPS;
 use crate::peer::{ACKS, ACKS_PATH, AckUpdate, PeerCredentials, PeerRejection, RAFT_PATH};
 use crate::reply::Reply;
 use crate::state::AppState;
@@ -69,7 +70,13 @@ async fn handle_frame(state: &AppState, mut http: Request) -> HttpResponse<BoxBo
     };
     let mut payload = http.take_payload();
     match read_body(&mut payload, http.headers(), MAX_FRAME_BYTES).await {
-        Ok(frame) => HttpResponse::Ok().body(membership.server.handle_frame(&frame).await),
+        Ok(frame) => {
+            let response = membership.server.handle_frame(&frame).await;
+            let reports = state.peers.connector.resolver.reports_to_relay();
+            HttpResponse::Ok()
+                .insert_header((RELAYED_IPS, reports))
+                .body(response)
+        }
         Err(_) => HttpResponse::BadRequest().finish(),
     }
 }

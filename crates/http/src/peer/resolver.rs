@@ -1,7 +1,9 @@
 //! Finds other nodes at the IP addresses that they report in their requests.
 //!
 //! A replaced pod has a new IP address, and DNS caches keep the old one, or the absence of any, for
-//! half a minute. A node that starts sends a request to all members, so they know it at once.
+//! half a minute. A node that starts sends a request to all members, so they know it at once. Two nodes
+//! that start together cannot reach each other for that. But both reach the leader, so responses to
+//! Raft messages pass on the reports that their sender has just received.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,33 +20,92 @@ use tokio::time::Instant;
 /// The header with the sender's advertised host name and its IP address: `HOST=IP`.
 pub(super) const REPORTED_IP: HeaderName = HeaderName::from_static("sluice-ip");
 
+/// The response header with reports of other nodes, separated by commas.
+pub(super) const RELAYED_IPS: &str = "sluice-ips";
+
+/// How long a node's own report is passed on, and preferred to those that are passed on.
+const RELAY_TTL: Duration = Duration::from_secs(1);
+
 /// How long a report is used. By then, DNS has the address too.
 const REPORT_TTL: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    /// The node itself.
+    Direct,
+    /// Another node. Such a report is not passed on again, or it would never expire.
+    Relayed,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    ip: IpAddr,
+    source: Source,
+    received_at: Instant,
+}
+
+impl Report {
+    fn is_current(&self) -> bool {
+        self.source == Source::Direct && self.received_at.elapsed() < RELAY_TTL
+    }
+}
 
 /// A resolver for the host names of nodes, which uses their reports, and otherwise DNS. Clones
 /// share the reports.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PeerResolver(Arc<Mutex<HashMap<String, (IpAddr, Instant)>>>);
+pub(crate) struct PeerResolver(Arc<Mutex<HashMap<String, Report>>>);
 
 impl PeerResolver {
     /// Notes the report in the headers of a request. Its sender must be authenticated.
     pub(crate) fn note_report(&self, headers: &HeaderMap) {
-        let report = headers.get(REPORTED_IP).and_then(|it| it.to_str().ok());
-        if let Some((host, ip)) = report.and_then(|it| it.split_once('='))
-            && let Ok(ip) = ip.parse()
-        {
-            let report = (ip, Instant::now());
-            let before = self.0.lock().insert(host.to_ascii_lowercase(), report);
-            if before.is_none_or(|(known, _)| known != ip) {
-                tracing::info!(host, %ip, "a node reports its ip address");
-            }
+        if let Some(report) = headers.get(REPORTED_IP).and_then(|it| it.to_str().ok()) {
+            self.note(report, Source::Direct);
         }
+    }
+
+    /// Notes the reports in a value of [`RELAYED_IPS`].
+    pub(super) fn note_relayed(&self, reports: &str) {
+        for report in reports.split(',') {
+            self.note(report, Source::Relayed);
+        }
+    }
+
+    /// Returns the value of [`RELAYED_IPS`].
+    pub(super) fn reports_to_relay(&self) -> String {
+        let reports = self.0.lock();
+        let current = reports.iter().filter(|(_, report)| report.is_current());
+        let texts = current.map(|(host, report)| format!("{host}={}", report.ip));
+        Vec::from_iter(texts).join(",")
+    }
+
+    fn note(&self, text: &str, source: Source) {
+        let Some((host, ip)) = text.split_once('=') else {
+            return;
+        };
+        let Ok(ip) = ip.parse() else {
+            return;
+        };
+        let host = host.to_ascii_lowercase();
+        let mut reports = self.0.lock();
+        let known = reports.get(&host);
+        if source == Source::Relayed && known.is_some_and(Report::is_current) {
+            return;
+        }
+        if known.is_none_or(|known| known.ip != ip) {
+            tracing::info!(host, %ip, "a node reports its ip address");
+        }
+        let report = Report {
+            ip,
+            source,
+            received_at: Instant::now(),
+        };
+        reports.insert(host, report);
     }
 
     pub(crate) async fn lookup(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         let report = self.0.lock().get(&host.to_ascii_lowercase()).copied();
-        match report.filter(|(_, at)| at.elapsed() < REPORT_TTL) {
-            Some((ip, _)) => Ok(vec![(ip, port).into()]),
+        match report.filter(|it| it.received_at.elapsed() < REPORT_TTL) {
+            Some(report) => Ok(vec![(report.ip, port).into()]),
             None => Ok(lookup_host((host, port)).await?.collect()),
         }
     }

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use sluice_raft::{Transport, TransportError};
 use tokio::time::{Instant, timeout_at};
 
+use super::resolver::RELAYED_IPS;
 use super::shared_client::{new_http_client, peer_error, with_headers};
 use super::{PeerCredentials, PeerError};
 use crate::tls::PeerConnector;
@@ -52,10 +53,15 @@ impl Transport for HttpTransport {
     ) -> Result<Vec<u8>, TransportError> {
         let builder = self.http.post(self.connector.url(address, RAFT_PATH));
         let builder = with_headers(builder, &self.credentials.headers(address));
-        let request = async {
+        let resolver = self.connector.resolver.clone();
+        let request = async move {
             let response = builder.body(frame).send().await.map_err(peer_error)?;
             if !response.status().is_success() {
                 return Err(PeerError::Rejected);
+            }
+            let relayed = response.headers().get(RELAYED_IPS);
+            if let Some(reports) = relayed.and_then(|it| it.to_str().ok()) {
+                resolver.note_relayed(reports);
             }
             response.bytes().await.map_err(peer_error)
         };

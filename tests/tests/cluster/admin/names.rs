@@ -121,11 +121,27 @@ async fn a_node_that_dns_does_not_know_is_found_at_the_ip_address_that_it_report
     hidden.kill();
 
     let reporting = builder().env("SLUICE_CLUSTER__ADVERTISE_IP", "127.0.0.1");
-    let _reporting = reporting.start().await;
+    let reporting = reporting.start().await;
     for node in cluster.nodes() {
         // Only the node itself can tell its access rules.
         wait_for_status(&node.admin(), "each node reaches it", |cluster| {
             node_status(cluster, 3)["access_rules"] == "none"
+        })
+        .await;
+    }
+
+    // A second such node and the first one can learn of each other only through the others.
+    let port = ReservedPort::reserve().unwrap();
+    let volume = tempfile::tempdir().unwrap();
+    let address = format!("second.invalid:{}", port.number());
+    let second = extra_node(&cluster, &node_name(4), volume.path())
+        .env("SLUICE_CLUSTER__BIND", port.address())
+        .env("SLUICE_CLUSTER__ADVERTISE", &address)
+        .env("SLUICE_CLUSTER__ADVERTISE_IP", "127.0.0.1");
+    let second = second.start().await;
+    for (node, other) in [(&reporting, 4), (&second, 3)] {
+        wait_for_status(&node.admin(), "they reach each other", |cluster| {
+            node_status(cluster, other)["access_rules"] == "none"
         })
         .await;
     }

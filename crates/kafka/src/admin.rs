@@ -324,12 +324,12 @@ impl Admin<'_> {
         &self,
         group: GroupId,
         offsets: Offsets,
-        metadata: &'static str,
+        metadata: String,
     ) -> Result<(), Error> {
         self.run(move |cluster, deadline| {
             let (list, wait) = (offset_list(&offsets)?, deadline.remaining());
             for mut element in list.elements() {
-                element.set_metadata(metadata);
+                element.set_metadata(&metadata);
             }
             let all = ffi::alter_group_offsets(cluster.native(), group.as_str(), &list, wait);
             let error = all.map_or_else(Some, |all| all.iter().find_map(|it| it.error));

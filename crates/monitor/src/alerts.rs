@@ -198,7 +198,9 @@ impl Monitor {
             found.extend(measured);
         }
         // The alert with Kafka explains these.
-        found.retain(|it| self.reaches_kafka() || it.kind != "backlog_unknown");
+        if !self.reaches_kafka() {
+            found.retain(|it| it.kind != "backlog_unknown" && it.kind != "queue_stalled");
+        }
         merge(found)
     }
 

@@ -54,7 +54,12 @@ impl CheckedQueue {
         let status = &self.status;
         let Some(depth) = status.depth else {
             let detail = "Kafka does not report the depth of this queue.";
-            return vec![warning("backlog_unknown", detail)];
+            let mut found = vec![warning("backlog_unknown", detail)];
+            if let Some(error) = &status.kafka_error {
+                let detail = format!("Workers may miss messages, because {error}.");
+                found.push(warning("queue_stalled", detail));
+            }
+            return found;
         };
         let (messages, mut found) = (counted(depth, "message"), Vec::new());
         let is_idle = spec.push.is_none() && status.idle_ms >= round_ms;

@@ -1,6 +1,6 @@
 //! Defines the errors of queues.
 
-use sluice_types::{GroupId, TopicName};
+use sluice_types::{GroupId, QueueOrder, TopicName};
 
 /// Why a queue did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -10,9 +10,14 @@ pub enum Error {
     /// This node has stopped serving the queue. A change may have been stored.
     #[error("another node may own the queue")]
     Closed,
-    /// The delivery log has a record of an unknown version, or lacks its start. The text says which.
+    /// The delivery log is damaged, or its topic is not as it must be. The text says how.
     #[error("the delivery log cannot be used: {0}")]
     UnusableLog(String),
+    #[error(transparent)]
+    NeedsRecovery(#[from] RecoveryCause),
+    /// The delivery log is that of a queue with this order, and a request names another one.
+    #[error("the delivery log is that of a queue with another order")]
+    LogHasOrder(QueueOrder),
     /// Kafka has a consumer group with the name under which the queue would publish its progress.
     #[error("kafka has a consumer group with the name {0}")]
     ConsumerGroupExists(GroupId),
@@ -31,4 +36,40 @@ pub enum Error {
     /// The queue's topics have no such position. The text says which ones they have.
     #[error("{0}")]
     MessageNotFound(String),
+}
+
+/// Why a queue does not run until an operator recovers it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RecoveryCause {
+    #[error(
+        "the delivery log of the queue is missing, so it is not known which messages are finished"
+    )]
+    MissingLog,
+    /// The queue has no delivery log, and its group was copied from another Kafka cluster.
+    #[error(
+        "the queue has run in another kafka cluster, so it is not known which messages are finished"
+    )]
+    OtherKafka,
+    /// The delivery log names this `cluster.id`.
+    #[error("the delivery log of the queue belongs to the Sluice cluster {0}")]
+    OtherCluster(String),
+    /// The volumes were lost, or a second cluster has the same name.
+    #[error(
+        "the delivery log of the queue belongs to a Sluice cluster with the same cluster.id, but other volumes"
+    )]
+    OtherVolumes,
+}
+
+impl RecoveryCause {
+    /// Returns what an operator can do, as a part of a sentence.
+    pub fn advice(&self) -> &'static str {
+        match self {
+            Self::MissingLog | Self::OtherKafka => {
+                "PUT the queue with \"recover\": true and the start from which it continues"
+            }
+            Self::OtherCluster(_) | Self::OtherVolumes => {
+                "if that cluster is gone for good, PUT the queue with its settings and \"recover\": true; otherwise choose another name or kafka.internal_topic_prefix"
+            }
+        }
+    }
 }

@@ -1,4 +1,14 @@
-//! Connects queues to Kafka, and creates and deletes their topics.
+//! Connects queues to Kafka.
+//!
+//! ```text
+//!   topics.rs     checks that Kafka can have a queue, and creates and deletes its topics
+//!   log_topic.rs  the partitions and settings of a delivery log
+//!   identity.rs   whose log it is
+//! ```
+
+mod identity;
+mod log_topic;
+mod topics;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -6,45 +16,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use sluice_kafka::admin::{Admin, TopicSettings};
+use sluice_kafka::admin::{Admin, MetadataScope};
 use sluice_kafka::{
     Error as KafkaError, Fetched, Followed, Kafka, NewRecord, ProducerConfig, ReadPattern,
     RecordWriter,
 };
 use sluice_runtime::Deadline;
 use sluice_types::{
-    GroupId, IsolationLevel, KafkaIdentity, Offsets, Partition, PartitionMap, Partitions,
-    QueueSpec, TopicName, TopicPartition,
+    GroupId, IsolationLevel, KafkaIdentity, Offsets, Partition, PartitionMap, QueueSpec, TopicName,
+    TopicPartition,
 };
+use tokio::sync::OnceCell;
 
 use crate::readers::Readers;
 use crate::storage::{PartitionMetadata, Storage, TopicShape};
-use crate::{Error, log};
+pub use identity::ClusterIdentity;
+pub use log_topic::{LOG_SETTINGS, log_topic};
+pub use topics::QueueChange;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_BATCH_BYTES: &str = "max.message.bytes";
-/// The metadata of the offsets that a queue commits, which tells its group from one of consumers.
-const OFFSET_METADATA: &str = "sluice-queue";
-
-/// The settings of the topic of a delivery log. Only its owner deletes records.
-pub const LOG_SETTINGS: [(&str, &str); 3] = [
-    (CLEANUP_POLICY, "compact,delete"),
-    ("retention.ms", "-1"),
-    ("retention.bytes", "-1"),
-];
-
-/// Returns the topic of a queue's delivery log. It ends with a checksum, because Kafka refuses two
-/// names that differ only in `.` and `_`.
-pub fn log_topic(queue: &GroupId) -> TopicName {
-    let (prefix, checksum) = (
-        TopicName::reserved_prefix(),
-        crc32fast::hash(queue.as_str().as_bytes()),
-    );
-    let name = format!("{prefix}deliveries-{queue}-{checksum:08x}");
-    name.parse()
-        .expect("the name of a queue is a short topic name")
-}
+/// The metadata of the offsets that a queue commits, which tells its group from one of consumers. The
+/// id of the Kafka cluster follows, because a mirror copies the group, but not the delivery log.
+const OFFSET_METADATA: &str = "sluice-queue:";
 
 /// The Kafka clients that all queues of a node share. They belong to the node's own user.
 pub struct QueueClients {
@@ -70,6 +65,7 @@ pub struct KafkaStorage {
     clients: Arc<QueueClients>,
     queue: GroupId,
     topic: TopicName,
+    kafka_id: OnceCell<String>,
     readers: Readers,
 }
 
@@ -79,6 +75,7 @@ impl KafkaStorage {
             clients: Arc::clone(clients),
             queue: queue.clone(),
             topic: log_topic(queue),
+            kafka_id: OnceCell::new(),
             readers: Readers::new(&clients.kafka),
         }
     }
@@ -96,167 +93,13 @@ impl KafkaStorage {
         self.clients.kafka.config.has_embedded_broker
     }
 
-    async fn partition_counts(
-        &self,
-        topics: &[TopicName],
-    ) -> Result<BTreeMap<TopicName, i32>, KafkaError> {
-        let Admin {
-            kafka,
-            identity,
-            deadline,
-        } = self.admin();
-        kafka.describe_topics(topics, &identity, deadline).await
-    }
-
-    async fn exists(&self, topic: &TopicName) -> Result<bool, KafkaError> {
-        Ok(!self
-            .partition_counts(std::slice::from_ref(topic))
-            .await?
-            .is_empty())
-    }
-
-    async fn max_batch_bytes(&self, topic: &TopicName) -> Option<u64> {
-        let configs = self.admin().topic_configs(topic.clone()).await.ok()?;
-        configs.get(MAX_BATCH_BYTES)?.parse().ok()
-    }
-
-    /// Creates a topic for copies of the queue's records. If the cluster allows it, they can be twice
-    /// as large as in the queue's topics: a copy has more headers, and may be compressed less well.
-    async fn create_topic(
-        &self,
-        spec: &QueueSpec,
-        topic: &TopicName,
-        (partitions, configs): (Option<i32>, &[(&str, &str)]),
-    ) -> Result<(), KafkaError> {
-        let mut settings = TopicSettings {
-            partitions,
-            ..TopicSettings::default()
+    /// Returns the id of the Kafka cluster. It is empty if the brokers report none.
+    async fn kafka_id(&self) -> Result<&str, KafkaError> {
+        let ask = || async {
+            let metadata = self.admin().metadata(MetadataScope::NoTopics).await;
+            metadata.map(|it| it.cluster_id)
         };
-        let mut largest = None;
-        if !self.is_embedded() {
-            settings.configs.extend(
-                configs
-                    .iter()
-                    .map(|(name, value)| ((*name).into(), (*value).into())),
-            );
-            for source in &spec.topics {
-                largest = largest.max(self.max_batch_bytes(source).await);
-            }
-        }
-        let mut larger = settings.clone();
-        let limit = largest.map(|bytes| (2 * bytes).clamp(2 << 20, i32::MAX as u64).to_string());
-        larger
-            .configs
-            .extend(limit.map(|it| (MAX_BATCH_BYTES.to_owned(), it)));
-        let created = match self.admin().create_topic(topic, larger).await {
-            Err(KafkaError::TopicRefused(_)) => self.admin().create_topic(topic, settings).await,
-            created => created,
-        };
-        match created {
-            Ok(_) | Err(KafkaError::TopicExists(_)) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Checks that Kafka can have a new or changed queue, and creates its topics. Those come last, so
-    /// that a refused request leaves none behind.
-    ///
-    /// # Errors
-    /// [`Error::ConsumerGroupExists`], [`Error::CompactedTopic`], [`Error::InvalidDeadLetterTopic`], and
-    /// those of Kafka.
-    pub async fn prepare(&self, spec: &QueueSpec, is_new: bool) -> Result<(), Error> {
-        let (topics, dead_letter_topic) = (
-            Vec::from_iter(spec.topics.iter().cloned()),
-            &spec.dead_letter_topic,
-        );
-        let counts = self.partition_counts(&topics).await?;
-        let missing = Vec::from_iter(topics.into_iter().filter(|it| !counts.contains_key(it)));
-        if !missing.is_empty() {
-            return Err(KafkaError::TopicNotFound(missing).into());
-        }
-        if is_new && self.is_consumer_group(Partitions::all_of(&counts)).await? {
-            return Err(Error::ConsumerGroupExists(self.queue.clone()));
-        }
-        let configs = match self.exists(dead_letter_topic).await? {
-            true => self
-                .admin()
-                .topic_configs(dead_letter_topic.clone())
-                .await
-                .unwrap_or_default(),
-            false => BTreeMap::new(),
-        };
-        if configs
-            .get(CLEANUP_POLICY)
-            .is_some_and(|it| it.contains("compact"))
-        {
-            return Err(Error::CompactedTopic(dead_letter_topic.clone()));
-        }
-        match self.prepare_dead_letters(spec, 0).await {
-            Err(KafkaError::TopicRefused(reason)) => Err(Error::InvalidDeadLetterTopic {
-                topic: dead_letter_topic.clone(),
-                reason,
-            }),
-            Err(error) => Err(error.into()),
-            Ok(()) if self.exists(&self.topic).await? => Ok(()),
-            Ok(()) => Ok(self
-                .create_topic(spec, &self.topic, (Some(2), &LOG_SETTINGS))
-                .await?),
-        }
-    }
-
-    async fn is_consumer_group(&self, partitions: Partitions) -> Result<bool, KafkaError> {
-        if !self.is_embedded() {
-            let groups = self
-                .admin()
-                .describe_groups(vec![self.queue.clone()])
-                .await?;
-            match groups.first() {
-                Some(group) if group.is_simple => {}
-                other => return Ok(other.is_some()),
-            }
-        }
-        let partitions = Some(partitions).filter(|_| self.is_embedded());
-        let committed = self
-            .admin()
-            .committed(self.queue.clone(), partitions)
-            .await?;
-        Ok(committed
-            .iter()
-            .any(|(_, (_, metadata))| metadata != OFFSET_METADATA))
-    }
-
-    /// Deletes the delivery log and the group of a queue. `is_deleted` is asked in between whether the
-    /// name still belongs to the deleted queue, so that the log of a new one is safe.
-    ///
-    /// # Errors
-    /// Those of Kafka.
-    pub async fn delete(
-        &self,
-        is_deleted: impl Future<Output = Result<bool, KafkaError>>,
-    ) -> Result<(), KafkaError> {
-        let topics = vec![self.topic.clone()];
-        let id = self
-            .clients
-            .kafka
-            .topic_ids(topics, &KafkaIdentity::NODE)
-            .await?
-            .remove(&self.topic);
-        if !is_deleted.await? {
-            return Ok(());
-        }
-        if self.is_embedded() {
-            return log::reset(self).await;
-        }
-        if let Err(error) = self.admin().delete_group(self.queue.clone()).await {
-            tracing::debug!(%error, queue = %self.queue, "the group of a deleted queue remains");
-        }
-        match id {
-            Some(id) => self.admin().delete_topic_with_id(id).await,
-            None => match self.admin().delete_topic(self.topic.clone()).await {
-                Err(KafkaError::TopicNotFound(_)) => Ok(()),
-                deleted => deleted,
-            },
-        }
+        Ok(self.kafka_id.get_or_try_init(ask).await?)
     }
 }
 
@@ -272,9 +115,7 @@ impl Storage for KafkaStorage {
     async fn prepare_dead_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), KafkaError> {
         let topic = &spec.dead_letter_topic;
         if !self.exists(topic).await? {
-            return self
-                .create_topic(spec, topic, (None, &[(CLEANUP_POLICY, "delete")]))
-                .await;
+            return self.create_dead_letter_topic(spec).await;
         }
         // A topic that a client has chosen belongs to somebody else.
         let is_own = QueueSpec::default_dead_letter_topic(&self.queue).as_ref() == Ok(topic);
@@ -326,13 +167,21 @@ impl Storage for KafkaStorage {
     }
 
     async fn write(&self, records: &[NewRecord]) -> Vec<Result<i64, KafkaError>> {
+        let [progress, copies] = self.own_partitions();
         match records.first() {
-            None => Vec::new(),
-            Some(first) if first.to == self.own_partitions()[0] => {
-                self.clients.log.write(records).await
-            }
-            Some(_) => self.clients.records.write(records).await,
+            None => return Vec::new(),
+            Some(first) if first.to == progress => return self.clients.log.write(records).await,
+            Some(_) => {}
         }
+        let mut results = self.clients.records.write(records).await;
+        for (record, result) in records.iter().zip(&mut results) {
+            if let Err(KafkaError::RequestTooLarge { limit, .. }) = *result
+                && record.to == copies
+            {
+                *result = self.write_large_copy(record, limit).await;
+            }
+        }
+        results
     }
 
     async fn fetch(
@@ -371,8 +220,9 @@ impl Storage for KafkaStorage {
     }
 
     async fn publish(&self, offsets: Offsets) -> Result<(), KafkaError> {
+        let metadata = format!("{OFFSET_METADATA}{}", self.kafka_id().await?);
         self.admin()
-            .publish_offsets(self.queue.clone(), offsets, OFFSET_METADATA)
+            .publish_offsets(self.queue.clone(), offsets, metadata)
             .await
     }
 }

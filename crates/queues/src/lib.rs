@@ -37,8 +37,10 @@ mod storage;
 mod time;
 
 pub use dead_letters::{DeadLetterAction, LastDeadLetters, Redriven};
-pub use error::Error;
-pub use kafka::{KafkaStorage, LOG_SETTINGS, QueueClients, log_topic};
+pub use error::{Error, RecoveryCause};
+pub use kafka::{
+    ClusterIdentity, KafkaStorage, LOG_SETTINGS, QueueChange, QueueClients, log_topic,
+};
 pub use memory::Memory;
 pub use message::{
     Action, Cancelled, MAX_DELAY, MAX_HOLD, Message, Outcome, Receipt, add_delay_header,

@@ -8,7 +8,9 @@ use kacrab_protocol::generated::describe_configs_request::{
     DescribeConfigsRequestData, DescribeConfigsResource,
 };
 use rdkafka::TopicPartitionList;
-use rdkafka::admin::{AdminOptions, NewPartitions, NewTopic, TopicReplication};
+use rdkafka::admin::{
+    AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier, TopicReplication,
+};
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::metadata::MetadataTopic;
@@ -68,6 +70,43 @@ impl TestKafka {
             .await;
         check_results(&what, responses)?;
         self.wait_for_partitions(topic, total).await
+    }
+
+    /// Returns the value of a topic's setting.
+    ///
+    /// # Panics
+    /// If Kafka does not show it.
+    pub async fn topic_setting(&self, topic: &str, name: &str) -> String {
+        let topic = ResourceSpecifier::Topic(topic);
+        let described = self
+            .admin()
+            .describe_configs([&topic], &admin_options())
+            .await;
+        let described = described.expect("kafka responds").remove(0);
+        let settings = described.expect("the topic exists");
+        let value = settings.get(name).and_then(|it| it.value.clone());
+        value.expect("the setting has a value")
+    }
+
+    /// Gives a topic these settings, and the brokers' defaults for all others.
+    ///
+    /// # Panics
+    /// If Kafka refuses.
+    pub async fn replace_topic_settings(&self, topic: &str, settings: &[(&str, &str)]) {
+        let mut change = AlterConfig::new(ResourceSpecifier::Topic(topic));
+        for (name, value) in settings {
+            change = change.set(name, value);
+        }
+        let changed = self
+            .admin()
+            .alter_configs([&change], &admin_options())
+            .await;
+        let changed = changed.expect("kafka responds").remove(0);
+        changed.expect("the settings are valid");
+        for (name, value) in settings {
+            let is_applied = async || self.topic_setting(topic, name).await == *value;
+            wait::eventually(REQUEST_TIMEOUT, "the setting is applied", is_applied).await;
+        }
     }
 
     /// Deletes a topic and waits until it no longer exists.

@@ -288,7 +288,7 @@ async fn the_group_of_a_queue_has_its_first_unfinished_offset() {
 async fn a_delivery_log_of_a_later_version_stops_its_queue() {
     let (topic, queue) = new_queue(1).await;
     let (kafka, log) = (topic.kafka(), log_topic(queue.name()));
-    kafka.create_topic(&log, 2).await.unwrap();
+    kafka.create_topic(&log, 3).await.unwrap();
     let record = TestRecord::value([2, 0]).partition(0);
     kafka.produce(&log, [record]).await.unwrap();
 

@@ -13,6 +13,7 @@
 //! purge.rs             queues are emptied
 //! push.rs              the nodes deliver messages to a URL
 //! configuration.rs     queues are created, changed and deleted
+//! delivery_log.rs      logs that are missing, have wrong settings or belong to another cluster
 //! nodes.rs             several nodes, which are killed, frozen, cut off and stopped
 //! invalid_requests.rs  invalid requests
 //! broker_faults.rs     brokers that respond with errors or without records
@@ -26,6 +27,7 @@ mod broker_faults;
 mod configuration;
 mod dead_letters;
 mod delivery_counts;
+mod delivery_log;
 mod failures;
 mod invalid_requests;
 mod nodes;

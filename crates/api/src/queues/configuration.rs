@@ -2,15 +2,18 @@
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
+use std::time::Duration;
 
 use sluice_cluster::operations::Start;
-use sluice_cluster::queues::{self, QueueAccess, default_dead_letter_topic};
+use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, default_dead_letter_topic};
 use sluice_types::{MaxDeliveries, QueueOrder, QueueSpec, QueueStart, RetryPolicy};
 
 use super::description::{QueueDescription, describe_queue};
 use super::push::{self, ApiPush, PushConfiguration};
 use super::{ApiQueueName, CHANGE_ERRORS, ManagedQueue, RequestedQueue};
 use crate::prelude::*;
+
+const START_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 operation! {
     /// Creates the queue, or changes its configuration.
@@ -20,7 +23,7 @@ operation! {
     CONFIGURE: PUT "/api/queues/{queue}" => serve_here(configure),
     effect: Write,
     audit: ConfigureQueue,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS, &[QueueExists, SchemaRegistryNotConfigured]],
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS, &[QueueExists, RecoveryRequired, SchemaRegistryNotConfigured]],
     openapi: {
         operation_id = "configureQueue",
         params(("queue" = ApiQueueName, Path, description = "The queue")),
@@ -68,6 +71,10 @@ struct QueueConfiguration {
     /// Where the nodes send the messages. By default, workers receive them.
     #[schema(value_type = Option<PushConfiguration>)]
     push: Option<ApiPush>,
+    /// Whether to take over the delivery log of another cluster that is gone, or to replace a missing
+    /// log by an empty one, with which the queue begins at `start`. It applies only to this request.
+    #[expect(dead_code, reason = "it is not a part of the configuration")]
+    recover: Option<bool>,
 }
 
 type BackoffMs = Integer<1, 43_200_000>;
@@ -212,17 +219,22 @@ pub(super) fn looks_internal(topic: &TopicName) -> bool {
 struct ConfigureQueue {
     queue: RequestedQueue,
     spec: QueueSpec,
+    mode: PutMode,
 }
 
 impl Input for ConfigureQueue {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
         let body = request.read_required_json().await?;
+        let mode = match &body {
+            Some(body) if body["recover"] == true => PutMode::Recover,
+            _ => PutMode::Refuse,
+        };
         let spec = parse(body, &queue.name, request.query_errors())?;
         if let Some(push) = &spec.push {
             request.note_push(push);
         }
-        Ok(Self { spec, queue })
+        Ok(Self { queue, spec, mode })
     }
 
     fn required_rights(&self) -> RequiredRights<'_> {
@@ -243,16 +255,34 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
         push::complete(request, push).await?;
     }
     let (queues, spec) = (&request.state().queues, Arc::new(spec));
-    let known = queues.put(name, &spec, request.caller(), deadline).await?;
+    let known = queues
+        .put(name, &spec, input.mode, request.caller(), deadline)
+        .await?;
     // Records that are written after the response must not be skipped.
-    if spec.start == QueueStart::Latest {
-        let operations = request.state().operations();
-        let started = operations
-            .at_owner(request.call(), (name, &known), Start)
-            .await;
-        started.map_err(|_| queues::Error::OutcomeUnknown)?;
+    if spec.start == QueueStart::Latest || input.mode == PutMode::Recover {
+        wait_until_started(request, name, &known).await?;
     }
     describe_queue(request, name, &known).await
+}
+
+async fn wait_until_started(
+    request: &RequestContext,
+    name: &GroupId,
+    known: &KnownQueue,
+) -> Result<(), Problem> {
+    let operations = request.state().operations();
+    // After a recovery, the owner fails until its next attempt to open the queue.
+    while operations
+        .at_owner(request.call(), (name, known), Start)
+        .await
+        .is_err()
+    {
+        if request.times().work_deadline.remaining() <= START_RETRY_DELAY {
+            return Err(queues::Error::OutcomeUnknown.into());
+        }
+        tokio::time::sleep(START_RETRY_DELAY).await;
+    }
+    Ok(())
 }
 
 operation! {

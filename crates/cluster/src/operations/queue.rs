@@ -18,10 +18,11 @@ use super::{
     RoutedOperation, route,
 };
 use crate::ownership::{Error, RoutedRequest, SessionLeft};
-use crate::queues::{self, ClusterQueues, KnownQueue};
+use crate::queues::{self, ClusterQueues, KnownQueue, StatusQuery};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Something that only the owner of a queue can do.
 pub trait QueueCommand: Serialize + DeserializeOwned + Sync {
@@ -280,8 +281,29 @@ impl<P: Peers> Operations<'_, P> {
         call: Call<'_>,
         queue: (&GroupId, &KnownQueue),
     ) -> Option<QueueStatus> {
-        let status = self.at_owner(call, queue, Describe).await.ok()?;
-        Some(self.queues.without_short_stall(status))
+        match self.at_owner(call, queue, Describe).await {
+            Ok(status) => Some(self.queues.without_short_stall(status)),
+            Err(_) => self.status_with_error(queue.0).await,
+        }
+    }
+
+    /// Returns the status of a queue whose owner knows why it does not work.
+    async fn status_with_error(&self, name: &GroupId) -> Option<QueueStatus> {
+        let query = StatusQuery(Some(name.clone()));
+        let owner = self.queues.owner(name)?;
+        let mut statuses = if self.queues.owns(name, std::slice::from_ref(&owner)) {
+            self.queues.statuses(&query)
+        } else {
+            let deadline = Deadline::after(STATUS_TIMEOUT).instant();
+            self.peers.ask(&owner, &query, deadline).await?
+        };
+        let status = statuses
+            .remove(name)
+            .filter(|it| it.kafka_error.is_some())?;
+        Some(QueueStatus {
+            depth: None,
+            ..status
+        })
     }
 }
 

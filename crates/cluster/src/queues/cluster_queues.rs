@@ -9,7 +9,8 @@ use sluice_access_rules::{AccessDenied, Caller, IdentifiedSender, Rules};
 use sluice_config::Config;
 use sluice_kafka::{Error as KafkaError, Kafka};
 use sluice_queues::{
-    Memory, Metrics, Queue, QueueClients, QueueStatus, Received, ResponseLimit, WorkerRights,
+    ClusterIdentity, Memory, Metrics, Queue, QueueClients, QueueStatus, Received, ResponseLimit,
+    WorkerRights,
 };
 use sluice_raft::{Node, QueueRevision, RegistryHandle};
 use sluice_runtime::{Budget, Count, Deadline, HeldBytes, ResponseBudget, register_scraped};
@@ -37,6 +38,7 @@ pub struct ClusterQueues(pub(super) Arc<Inner>);
 pub(super) struct Inner {
     pub registry: RegistryHandle,
     pub identity: NodeIdentity,
+    cluster_name: String,
     pub kafka: Arc<Kafka>,
     pub clients: Arc<QueueClients>,
     pub owned: Arc<Owned>,
@@ -89,6 +91,7 @@ impl ClusterQueues {
         Ok(Self(Arc::new(Inner {
             registry,
             identity,
+            cluster_name: config.cluster.id.clone(),
             kafka: Arc::clone(kafka),
             clients: QueueClients::new(kafka, &config.producer_config()),
             owned,
@@ -104,6 +107,14 @@ impl ClusterQueues {
 
     pub fn nodes(&self) -> Vec<Node> {
         self.0.registry.nodes()
+    }
+
+    /// Returns this cluster as delivery logs name it. The node must have joined it.
+    pub(super) fn cluster(&self) -> ClusterIdentity {
+        ClusterIdentity {
+            name: self.0.cluster_name.clone(),
+            registry: self.0.registry.cluster_id().map(|id| id.to_string()),
+        }
     }
 
     pub fn metrics(&self) -> &Metrics {
@@ -256,6 +267,7 @@ impl ClusterQueues {
             match failure {
                 Some(
                     error @ (sluice_queues::Error::UnusableLog(_)
+                    | sluice_queues::Error::NeedsRecovery(_)
                     | sluice_queues::Error::Kafka(KafkaError::AccessDenied(_))),
                 ) => {
                     return Ok(Err(error.into()));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sluice_access_rules::Caller;
 use sluice_kafka::Error as KafkaError;
-use sluice_queues::KafkaStorage;
+use sluice_queues::{KafkaStorage, QueueChange};
 use sluice_raft::{Command, CommandOutcome, QueueEntry, QueueRevision, QueueStatus};
 use sluice_runtime::Deadline;
 use sluice_types::{GroupId, QueueOrder, QueueSpec, TopicName};
@@ -33,6 +33,14 @@ pub fn parse_queue_name(text: &str) -> Result<GroupId, String> {
             "must have 1 to {MAX_QUEUE_NAME_LENGTH} characters of A-Z a-z 0-9 . _ -, and not be \".\" or \"..\""
         )
     })
+}
+
+/// What a change of a queue does if its delivery log is missing or belongs to another cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PutMode {
+    Refuse,
+    /// It creates an empty log, or takes over the one that exists.
+    Recover,
 }
 
 /// What a worker expects of its queue. With `topics`, it creates one that does not exist.
@@ -69,7 +77,7 @@ pub(super) type RunningDeletions = HashMap<(GroupId, QueueRevision), JoinHandle<
 
 impl ClusterQueues {
     /// Checks that a queue fits the template, and that the caller may work on it. If it does not
-    /// exist, creates it with the defaults.
+    /// exist, creates it with the configuration in its delivery log, or else with the defaults.
     ///
     /// # Errors
     /// [`Error::NotFound`] only if there are no `topics`. [`Error::Differs`]. Both only after a
@@ -106,22 +114,50 @@ impl ClusterQueues {
             self.authorize_configuration(name, &spec, caller, deadline)
                 .await?;
             let entry = self.0.registry.queue(name);
-            if !matches!(entry.status, QueueStatus::Active(_)) {
-                self.try_put(name, entry, &spec, caller, deadline).await?;
-            }
+            let spec = match entry.status {
+                QueueStatus::Active(_) => continue,
+                QueueStatus::Deleting(_) => spec,
+                QueueStatus::Missing => self
+                    .stored_spec(name, caller, deadline)
+                    .await?
+                    .unwrap_or(spec),
+            };
+            self.try_put(name, entry, &spec, PutMode::Refuse, caller, deadline)
+                .await?;
         }
     }
 
-    /// Creates a queue, or changes its configuration. In any case, it creates those of the queue's own
-    /// topics that are missing. A paused queue stays paused.
+    /// Returns the configuration in the delivery log of a queue that is not in the registry, and checks
+    /// that the caller may create the queue with it.
+    async fn stored_spec(
+        &self,
+        name: &GroupId,
+        caller: &Caller,
+        deadline: Deadline,
+    ) -> Result<Option<Arc<QueueSpec>>, Error> {
+        let storage = KafkaStorage::new(&self.0.clients, name);
+        let cluster = self.cluster();
+        let stored = self
+            .with_retries(deadline, || storage.stored_spec(&cluster))
+            .await?;
+        if let Some(spec) = &stored {
+            self.authorize_configuration(name, spec, caller, deadline)
+                .await?;
+        }
+        Ok(stored.map(Arc::new))
+    }
+
+    /// Creates a queue, or changes its configuration. In any case, it creates the topic for dead
+    /// letters if that is missing. A paused queue stays paused.
     ///
     /// # Errors
-    /// [`Error::OtherOrder`], [`Error::AccessDenied`], [`Error::TooManyQueues`], [`Error::NoQuorum`],
-    /// [`Error::OutcomeUnknown`], and the errors of Kafka.
+    /// [`Error::NeedsRecovery`], [`Error::OtherOrder`], [`Error::AccessDenied`],
+    /// [`Error::TooManyQueues`], [`Error::NoQuorum`], [`Error::OutcomeUnknown`], and the errors of Kafka.
     pub async fn put(
         &self,
         name: &GroupId,
         spec: &Arc<QueueSpec>,
+        mode: PutMode,
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<KnownQueue, Error> {
@@ -139,7 +175,17 @@ impl ClusterQueues {
                 }
                 Arc::make_mut(&mut spec).is_paused = current.is_paused;
             }
-            if let Some(revision) = self.try_put(name, entry, &spec, caller, deadline).await? {
+            let revision = match self
+                .try_put(name, entry, &spec, mode, caller, deadline)
+                .await
+            {
+                // A worker waits for the recovery, but this caller can carry it out.
+                Err(Error::Queue(sluice_queues::Error::NeedsRecovery(cause))) => {
+                    return Err(Error::NeedsRecovery(cause));
+                }
+                revision => revision?,
+            };
+            if let Some(revision) = revision {
                 return Ok(KnownQueue { revision, spec });
             }
         }
@@ -152,6 +198,7 @@ impl ClusterQueues {
         name: &GroupId,
         entry: QueueEntry,
         spec: &Arc<QueueSpec>,
+        mode: PutMode,
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<Option<QueueRevision>, Error> {
@@ -169,34 +216,52 @@ impl ClusterQueues {
             }
             QueueStatus::Missing | QueueStatus::Active(_) => {}
         }
-        let (storage, is_new) = (
-            KafkaStorage::new(&self.0.clients, name),
-            entry.status == QueueStatus::Missing,
-        );
-        self.with_retries(deadline, || storage.prepare(spec, is_new))
+        let storage = KafkaStorage::new(&self.0.clients, name);
+        let cluster = self.cluster();
+        let change = QueueChange {
+            spec,
+            cluster: &cluster,
+            is_new: entry.status == QueueStatus::Missing,
+            is_recovery: mode == PutMode::Recover,
+        };
+        self.with_retries(deadline, || storage.prepare(&change))
             .await?;
+        let set_up_log = || storage.set_up_log(spec, &cluster);
+        // So a queue in the registry that has no log must have lost it.
+        if change.is_new {
+            self.with_retries(deadline, set_up_log).await?;
+        }
         let command = Command::PutQueue {
             name: name.clone(),
             revision: entry.revision,
             spec: Arc::clone(spec),
             principal: principal.cloned(),
         };
-        match registry.propose(command).await? {
-            CommandOutcome::QueueChanged(entry) => Ok(Some(entry.revision)),
-            CommandOutcome::Stale => Ok(None),
-            CommandOutcome::QueueLimitReached => Err(Error::TooManyQueues),
-            other => Err(internal(format!("a queue was not changed: {other:?}"))),
+        let revision = match registry.propose(command).await? {
+            CommandOutcome::QueueChanged(entry) => entry.revision,
+            CommandOutcome::Stale => return Ok(None),
+            CommandOutcome::QueueLimitReached => return Err(Error::TooManyQueues),
+            other => return Err(internal(format!("a queue was not changed: {other:?}"))),
+        };
+        // Only now, or the owner could fill an empty log from the previous start.
+        if change.is_recovery
+            && !change.is_new
+            && let Err(error) = self.with_retries(deadline, set_up_log).await
+        {
+            tracing::warn!(%error, queue = %name, "a queue is changed, but not recovered");
+            return Err(Error::OutcomeUnknown);
         }
+        Ok(Some(revision))
     }
 
     /// Repeats an idempotent operation while Kafka is slow, for example because a coordinator loads.
-    async fn with_retries<F>(
+    async fn with_retries<T, F>(
         &self,
         deadline: Deadline,
         operation: impl Fn() -> F,
-    ) -> Result<(), Error>
+    ) -> Result<T, Error>
     where
-        F: Future<Output = Result<(), sluice_queues::Error>>,
+        F: Future<Output = Result<T, sluice_queues::Error>>,
     {
         use KafkaError::{KafkaTimeout, KafkaUnavailable, OutcomeUnknown};
         loop {
@@ -311,7 +376,7 @@ impl ClusterQueues {
             Ok(entry.revision == revision && matches!(entry.status, QueueStatus::Deleting(_)))
         };
         self.with_retries(deadline, || async {
-            Ok(storage.delete(is_deleted()).await?)
+            Ok(storage.delete(&self.cluster(), is_deleted()).await?)
         })
         .await?;
         registry

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use sluice_access_rules::AccessDenied;
+use sluice_queues::RecoveryCause;
 use sluice_types::{QueueOrder, QueueSpec};
 
 /// The reason why a queue could not be used, changed or deleted.
@@ -22,6 +23,9 @@ pub enum Error {
     /// The queue has this order, which cannot be changed.
     #[error("the order of a queue cannot be changed")]
     OtherOrder(QueueOrder),
+    /// The request would have to be a recovery to configure the queue. Nothing has changed.
+    #[error(transparent)]
+    NeedsRecovery(RecoveryCause),
     /// Access rules were put in force while the request of an unidentified caller has waited.
     #[error("the caller is not known")]
     UnknownCaller,

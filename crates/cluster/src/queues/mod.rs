@@ -18,7 +18,7 @@ mod owning;
 mod rights;
 
 pub use cluster_queues::{ClusterQueues, KnownQueue, QueueResponse, Receive};
-pub use definition::{QueueTemplate, default_dead_letter_topic, parse_queue_name};
+pub use definition::{PutMode, QueueTemplate, default_dead_letter_topic, parse_queue_name};
 pub use error::Error;
 pub use owning::{QueueStatuses, StatusQuery};
 pub use rights::{QueueAccess, configure_rights, push_rights};

@@ -9,13 +9,13 @@ use parking_lot::Mutex;
 use prometheus::{Gauge, IntGauge};
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
-use sluice_queues::{Error, KafkaStorage, Memory, Queue, QueueParts, QueueStatus};
+use sluice_queues::{Error, KafkaStorage, Memory, Queue, QueueParts, QueueStatus, RecoveryCause};
 use sluice_raft::{Node, NodeState};
 use sluice_runtime::Backoff;
-use sluice_types::GroupId;
+use sluice_types::{GroupId, QueueSpec};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument;
 
 use super::ClusterQueues;
@@ -31,10 +31,16 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 const OPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 /// How many queues are opened at the same time. Each needs a Kafka client for that.
 const PARALLEL_OPENS: usize = 8;
+/// After this time, a queue that is being opened no longer counts, so that a delivery log that hangs
+/// does not delay the others.
+const SLOW_OPEN: Duration = Duration::from_secs(2);
+/// How many attempts to open a queue must fail before its log counts as missing. Brokers learn of a
+/// new topic one after the other.
+const MISSING_LOG_ATTEMPTS: u32 = 5;
 
 pub type QueueStatuses = BTreeMap<GroupId, QueueStatus>;
 
-/// A query to a node about this queue if it runs there, or about all that do.
+/// A query to a node about this queue if it owns it, or about all that it owns.
 #[derive(Serialize, Deserialize)]
 pub struct StatusQuery(pub Option<GroupId>);
 
@@ -80,15 +86,24 @@ impl Owned {
         self.changes.send_replace(());
     }
 
-    fn running(&self, only: Option<&GroupId>) -> Vec<(GroupId, Queue)> {
+    /// Returns the queues that run, or why they could not be opened.
+    fn queues(&self, only: Option<&GroupId>) -> Vec<(GroupId, Result<Queue, Error>)> {
         let slots = self.slots.lock();
         let asked = slots
             .iter()
             .filter(|(name, _)| only.is_none_or(|it| it == *name));
         asked
-            .filter_map(|(name, slot)| Some((name.clone(), slot.queue.clone()?.ok()?)))
+            .filter_map(|(name, slot)| Some((name.clone(), slot.queue.clone()?)))
             .collect()
     }
+}
+
+/// A queue that has just been opened.
+struct Opened {
+    queue: Queue,
+    storage: Arc<KafkaStorage>,
+    /// The configuration that its delivery log has.
+    stored_spec: Arc<QueueSpec>,
 }
 
 /// Chooses the owner of a queue. A node that drains is chosen only if all do.
@@ -132,14 +147,27 @@ impl ClusterQueues {
         choose_node(name, nodes).is_some_and(|node| self.0.identity.is(&node.id))
     }
 
-    /// Responds to a [`StatusQuery`]. A query for all queues also has them measured again.
+    /// Responds to a [`StatusQuery`]. A query for all queues also has them measured again. The status
+    /// of a queue that cannot be opened has only the error.
     pub fn statuses(&self, StatusQuery(only): &StatusQuery) -> QueueStatuses {
-        let running = self.0.owned.running(only.as_ref()).into_iter();
-        let statuses = running.map(|(name, queue)| {
-            only.is_none().then(|| queue.refresh());
-            (name, self.without_short_stall(queue.status()))
-        });
-        statuses.collect()
+        let mut statuses = QueueStatuses::new();
+        for (name, queue) in self.0.owned.queues(only.as_ref()) {
+            let status = match queue {
+                Ok(queue) => {
+                    if only.is_none() {
+                        queue.refresh();
+                    }
+                    self.without_short_stall(queue.status())
+                }
+                Err(Error::Closed) => continue,
+                Err(error) => QueueStatus {
+                    kafka_error: Some(error.to_string()),
+                    ..QueueStatus::default()
+                },
+            };
+            statuses.insert(name, status);
+        }
+        statuses
     }
 
     /// Asks all nodes about this queue, or about all. Those of a silent node are left out.
@@ -221,9 +249,10 @@ impl ClusterQueues {
                 opened = opening => opened,
             };
             failures += 1;
-            owned.set(&name, Some(opened.clone()));
             match opened {
-                Ok(queue) => {
+                Ok(opened) => {
+                    let queue = &opened.queue;
+                    owned.set(&name, Some(Ok(queue.clone())));
                     tracing::info!("this node owns the queue");
                     let stopping = async {
                         let _ = (&mut stopped).await;
@@ -231,6 +260,7 @@ impl ClusterQueues {
                     };
                     let error = tokio::select! {
                         error = queue.run() => Some(error),
+                        error = self.maintain_log(&name, &opened) => Some(error),
                         () = stopping => None,
                     };
                     owned.set(&name, None);
@@ -245,35 +275,66 @@ impl ClusterQueues {
                     }
                     failures = 1;
                 }
-                Err(error) if failures.is_power_of_two() && error != Error::Closed => {
-                    tracing::warn!(%error, failures, "cannot open a queue");
+                Err(Error::NeedsRecovery(RecoveryCause::MissingLog))
+                    if failures < MISSING_LOG_ATTEMPTS => {}
+                Err(error) => {
+                    if failures.is_power_of_two() && error != Error::Closed {
+                        tracing::warn!(%error, failures, "cannot open a queue");
+                    }
+                    owned.set(&name, Some(Err(error)));
                 }
-                Err(_) => {}
             }
         }
     }
 
-    async fn open(&self, name: &GroupId, peers: &impl Peers) -> Result<Queue, Error> {
-        let (this, query) = (&*self.0, StatusQuery(Some(name.clone())));
-        let handover = async {
-            while !self
-                .ask_owners(&query, peers, Instant::now() + PEER_TIMEOUT)
-                .await
-                .is_empty()
-            {
-                sleep(HANDOVER_CHECK_INTERVAL).await;
-            }
-        };
+    async fn open(&self, name: &GroupId, peers: &impl Peers) -> Result<Opened, Error> {
+        let this = &*self.0;
         let measuring = ClusterClock::measure(&this.registry, &this.identity, peers);
-        let _ = tokio::join!(timeout(HANDOVER_TIME, handover), measuring);
-        let _permit = this.owned.opening.acquire().await;
-        // Otherwise a node that is cut off would take the queue back again and again.
+        let handover = timeout(HANDOVER_TIME, self.wait_for_handover(name, peers));
+        let _ = tokio::join!(handover, measuring);
+        let permit = this.owned.opening.acquire().await;
+        let mut claiming = pin!(self.claim(name));
+        if let Ok(claimed) = timeout(SLOW_OPEN, &mut claiming).await {
+            return claimed;
+        }
+        drop(permit);
+        claiming.await
+    }
+
+    /// Waits until no other node runs the queue.
+    async fn wait_for_handover(&self, name: &GroupId, peers: &impl Peers) {
+        let query = StatusQuery(Some(name.clone()));
+        loop {
+            let nodes = self.nodes();
+            let deadline = Instant::now() + PEER_TIMEOUT;
+            let identity = &self.0.identity;
+            let responses =
+                ask_living_nodes(peers, identity, &nodes, &query, BTreeMap::new, deadline).await;
+            let mut statuses = responses.into_iter().filter_map(|(_, statuses)| statuses);
+            if statuses.all(|it| it.is_empty()) {
+                return;
+            }
+            sleep(HANDOVER_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Checks the delivery log of a queue, and fences its previous owner.
+    async fn claim(&self, name: &GroupId) -> Result<Opened, Error> {
+        let this = &*self.0;
+        let storage = Arc::new(KafkaStorage::new(&this.clients, name));
+        let stored_spec = storage.check_log(&self.cluster()).await?;
+        // Otherwise a node that is cut off would take the queue back again and again. It follows the
+        // check, because a recovery sets the start before it creates the log.
         this.registry.catch_up().await.map_err(|_| Error::Closed)?;
         let known = self.lookup(name).filter(|_| self.owns(name, &self.nodes()));
+        let spec = known.ok_or(Error::Closed)?.spec;
+        if stored_spec.as_ref() != Some(&*spec) {
+            storage.store_spec(&spec).await?;
+        }
         let opening = Queue::open(QueueParts {
             name: name.clone(),
-            spec: known.ok_or(Error::Closed)?.spec,
-            storage: Arc::new(KafkaStorage::new(&this.clients, name)),
+            spec: Arc::clone(&spec),
+            storage: storage.clone(),
             clock: Arc::new(ClusterClock),
             memory: this
                 .owned
@@ -282,7 +343,35 @@ impl ClusterQueues {
             metrics: this.metrics.clone(),
             refresh_interval: this.lag_interval,
         });
-        opening.await
+        Ok(Opened {
+            queue: opening.await?,
+            storage,
+            stored_spec: spec,
+        })
+    }
+
+    /// Stores each new configuration of a running queue in its delivery log, and checks the log at
+    /// regular intervals. Returns when the log cannot be used any more.
+    async fn maintain_log(&self, name: &GroupId, opened: &Opened) -> Error {
+        let mut stored_spec = Arc::clone(&opened.stored_spec);
+        let mut changes = self.0.registry.watch_queues();
+        let mut check_at = Instant::now() + self.0.lag_interval;
+        loop {
+            if let Some(known) = self.lookup(name).filter(|it| it.spec != stored_spec) {
+                match opened.storage.store_spec(&known.spec).await {
+                    Ok(()) => stored_spec = known.spec,
+                    Err(error) => tracing::debug!(%error, "the configuration is not stored yet"),
+                }
+            }
+            if timeout_at(check_at, changes.changed()).await.is_ok() {
+                continue;
+            }
+            match opened.storage.recheck_log().await {
+                // The queue reports it if Kafka fails.
+                Ok(()) | Err(Error::Kafka(_)) => check_at = Instant::now() + self.0.lag_interval,
+                Err(error) => return error,
+            }
+        }
     }
 }
 
@@ -311,7 +400,11 @@ pub(super) struct QueueGauges {
 
 impl QueueGauges {
     pub(super) fn set(&self, owned: &Owned) {
-        let all = Vec::from_iter(owned.running(None).iter().map(|it| it.1.status()));
+        let running = owned
+            .queues(None)
+            .into_iter()
+            .filter_map(|(_, queue)| queue.ok());
+        let all = Vec::from_iter(running.map(|queue| queue.status()));
         let sum = |of: fn(&QueueStatus) -> u64| all.iter().map(of).sum::<u64>().cast_signed();
         self.owned.set(sum(|_| 1));
         self.in_flight.set(sum(|it| it.in_flight));

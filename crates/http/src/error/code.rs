@@ -328,8 +328,12 @@ codes! {
             action: "Choose another name.",
         }
         DeliveryLogUnusable = "delivery_log_unusable", 503, "The queue cannot be opened", Node, No, retry_after 5 {
-            cause: "The queue's [delivery log](../operate/monitor.md#queues) has a record that its owner does not know, or somebody has deleted records of it.",
-            action: "Run the same version on all nodes. If the log is damaged, delete the queue and create it again.",
+            cause: "The queue's [delivery log](../operate/monitor.md#queues) is missing or damaged, belongs to another cluster, or has a setting that Sluice cannot correct. `detail` says which.",
+            action: "Workers wait and retry. An operator corrects the setting, or [recovers the queue](../operate/repair.md#recover-a-queue). If the log has an unknown record, run the same version on all nodes.",
+        }
+        RecoveryRequired = "recovery_required", 409, "The queue must be recovered", Client, Refused {
+            cause: "The queue has run before, but its [delivery log](../operate/monitor.md#queues) is missing or belongs to another cluster.",
+            action: "[Recover the queue](../operate/repair.md#recover-a-queue), or choose another name.",
         }
     }
 

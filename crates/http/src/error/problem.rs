@@ -554,6 +554,7 @@ impl From<queues::Error> for Problem {
                 format!("The queue has the order {}, which cannot be changed, because messages may be in flight: send that order, or create another queue.", json!(order)),
             )
             .with("order", json!(order)),
+            Error::NeedsRecovery(cause) => needs_recovery(Code::RecoveryRequired, &cause),
             Error::TooManyQueues => Limit::Queues.into(),
             Error::NoQuorum => ownership::Error::NoQuorum.into(),
             Error::UpgradeInProgress => SessionError::UpgradeInProgress.into(),
@@ -565,6 +566,10 @@ impl From<queues::Error> for Problem {
     }
 }
 
+fn needs_recovery(code: Code, cause: &sluice_queues::RecoveryCause) -> Problem {
+    Problem::new(code, to_sentence(&format!("{cause}: {}", cause.advice())))
+}
+
 impl From<sluice_queues::Error> for Problem {
     fn from(error: sluice_queues::Error) -> Self {
         use sluice_queues::Error;
@@ -574,6 +579,8 @@ impl From<sluice_queues::Error> for Problem {
             Error::UnusableLog(_) => {
                 Self::new(Code::DeliveryLogUnusable, to_sentence(&error.to_string()))
             }
+            Error::NeedsRecovery(cause) => needs_recovery(Code::DeliveryLogUnusable, &cause),
+            Error::LogHasOrder(order) => queues::Error::OtherOrder(order).into(),
             Error::MessageNotFound(reason) => invalid_field(
                 "offset",
                 format!("must be that of a message of the queue, but {reason}"),

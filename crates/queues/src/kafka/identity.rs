@@ -1,0 +1,227 @@
+//! Stores whose delivery log a topic is, and the configuration of its queue, as JSON in the topic's
+//! last partition. The registry can be lost, and several clusters can use one Kafka.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sluice_kafka::{Error as KafkaError, NewRecord};
+use sluice_types::{Offsets, Partition, QueueSpec, RecordHeaders, TopicPartition};
+
+use super::KafkaStorage;
+use super::log_topic::LogTopic;
+use crate::storage::Storage;
+use crate::{Error, RecoveryCause};
+
+pub(super) const IDENTITY_PARTITION: i32 = 2;
+const OWNER_KEY: &[u8] = b"owner";
+const CONFIGURATION_KEY: &[u8] = b"configuration";
+const FETCH_BYTES: u64 = 1 << 20;
+
+/// A Sluice cluster, as a delivery log names it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterIdentity {
+    /// Its `cluster.id`. Two clusters can have the same.
+    pub name: String,
+    /// The random id of its registry; `None` for a node without a volume.
+    pub registry: Option<String>,
+}
+
+impl ClusterIdentity {
+    /// Returns whether the other one can be this cluster after a change of its name, or after a
+    /// recovery or an import, which give the registry a new id.
+    fn may_be(&self, other: &Self) -> bool {
+        self.name == other.name || (self.registry.is_some() && self.registry == other.registry)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Owner {
+    cluster: ClusterIdentity,
+    /// The id of the Kafka cluster. In a mirror of it, the offsets in the log would be wrong.
+    kafka: String,
+}
+
+/// What a delivery log says about itself.
+pub(super) struct LogIdentity {
+    owner: Owner,
+    /// `None` until the queue has run.
+    pub spec: Option<QueueSpec>,
+}
+
+impl LogIdentity {
+    fn cluster(&self) -> &ClusterIdentity {
+        &self.owner.cluster
+    }
+
+    /// Checks that a cluster may use the log for a queue that is in its registry.
+    pub(super) fn check_for_existing_queue(&self, cluster: &ClusterIdentity) -> Result<(), Error> {
+        if cluster.may_be(self.cluster()) {
+            return Ok(());
+        }
+        Err(RecoveryCause::OtherCluster(self.cluster().name.clone()).into())
+    }
+
+    /// Checks that a cluster may use the log for a queue that is not in its registry. Lost volumes
+    /// cannot be told from a second cluster with the same name, so an operator must decide.
+    pub(super) fn check_for_new_queue(&self, cluster: &ClusterIdentity) -> Result<(), Error> {
+        self.check_for_existing_queue(cluster)?;
+        if cluster.registry == self.cluster().registry {
+            return Ok(());
+        }
+        Err(RecoveryCause::OtherVolumes.into())
+    }
+
+    pub(super) fn check_kafka(&self, log: &LogTopic) -> Result<(), Error> {
+        if is_other_kafka(&self.owner.kafka, &log.kafka_id) {
+            return Err(Error::UnusableLog(format!(
+                "{} is a copy from another kafka cluster, whose offsets differ: delete that topic, and recover the queue",
+                log.name
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Compares the ids of two Kafka clusters. Brokers that report none have an empty one.
+pub(super) fn is_other_kafka(one: &str, other: &str) -> bool {
+    !one.is_empty() && !other.is_empty() && one != other
+}
+
+impl KafkaStorage {
+    /// Checks that the delivery log exists, belongs to this cluster and can be written. Corrects its
+    /// settings, and returns the configuration that it has stored. A queue must not be opened before
+    /// this has succeeded.
+    ///
+    /// # Errors
+    /// [`Error::NeedsRecovery`], [`Error::UnusableLog`], and those of Kafka.
+    pub async fn check_log(&self, cluster: &ClusterIdentity) -> Result<Option<QueueSpec>, Error> {
+        let log = self.require_log().await?;
+        let identity = self.read_identity(&log).await?;
+        let identity = identity.ok_or(RecoveryCause::MissingLog)?;
+        identity.check_for_existing_queue(cluster)?;
+        identity.check_kafka(&log)?;
+        self.check_settings(&log).await?;
+        if identity.cluster() != cluster {
+            self.store_owner(cluster).await?;
+        }
+        Ok(identity.spec)
+    }
+
+    /// Returns the configuration of a queue that is not in the registry, but has run before in this
+    /// cluster. That is so when a node without a volume has restarted.
+    ///
+    /// # Errors
+    /// As [`check_log`](Self::check_log).
+    pub async fn stored_spec(&self, cluster: &ClusterIdentity) -> Result<Option<QueueSpec>, Error> {
+        let Some(identity) = self.find_identity().await? else {
+            return Ok(None);
+        };
+        identity.check_for_new_queue(cluster)?;
+        Ok(identity.spec)
+    }
+
+    /// Stores the configuration with which the queue runs.
+    ///
+    /// # Errors
+    /// Those of Kafka.
+    pub async fn store_spec(&self, spec: &QueueSpec) -> Result<(), KafkaError> {
+        self.write_identity(CONFIGURATION_KEY, Some(to_json(spec)))
+            .await
+    }
+
+    pub(super) async fn store_owner(&self, cluster: &ClusterIdentity) -> Result<(), KafkaError> {
+        let owner = Owner {
+            cluster: cluster.clone(),
+            kafka: self.kafka_id().await?.to_owned(),
+        };
+        self.write_identity(OWNER_KEY, Some(to_json(&owner))).await
+    }
+
+    pub(super) async fn erase_identity(&self) -> Result<(), KafkaError> {
+        self.write_identity(CONFIGURATION_KEY, None).await?;
+        self.write_identity(OWNER_KEY, None).await
+    }
+
+    /// Returns `None` if there is no log, or it has no owner.
+    pub(super) async fn find_identity(&self) -> Result<Option<LogIdentity>, Error> {
+        match self.describe_log().await? {
+            Some(log) => self.read_identity(&log).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Returns `None` if the log has no owner.
+    pub(super) async fn read_identity(&self, log: &LogTopic) -> Result<Option<LogIdentity>, Error> {
+        log.check_partitions()?;
+        let at = self.identity_partition();
+        let topics = vec![self.topic.clone()];
+        let ranges = self.admin().log_ranges(topics, Offsets::new()).await?;
+        let bounds = ranges.get(&at).copied().flatten();
+        let bounds = bounds.ok_or_else(|| log.unavailable(at.partition, "cannot be read"))?;
+        let mut owner = None;
+        let mut spec = None;
+        let mut unread = bounds.first.get()..bounds.end.get();
+        while !unread.is_empty() {
+            let fetched = self
+                .fetch_range(at.clone(), unread.clone(), FETCH_BYTES)
+                .await?;
+            for record in fetched.records {
+                match record.key.as_deref() {
+                    Some(OWNER_KEY) => owner = record.value,
+                    Some(CONFIGURATION_KEY) => spec = record.value,
+                    _ => {}
+                }
+            }
+            unread.start = fetched.end;
+        }
+        let Some(owner) = owner else {
+            return Ok(None);
+        };
+        Ok(Some(LogIdentity {
+            owner: from_json(&owner)?,
+            spec: spec.as_deref().map(from_json).transpose()?,
+        }))
+    }
+
+    async fn write_identity(
+        &self,
+        key: &'static [u8],
+        value: Option<Bytes>,
+    ) -> Result<(), KafkaError> {
+        let record = NewRecord {
+            to: self.identity_partition(),
+            key: Some(Bytes::from_static(key)),
+            value,
+            headers: RecordHeaders::default(),
+        };
+        match self.clients.log.write(&[record]).await.swap_remove(0) {
+            Ok(_) => Ok(()),
+            Err(KafkaError::TopicNotFound(_)) => Err(KafkaError::KafkaUnavailable(format!(
+                "a broker does not know the delivery log {}",
+                self.topic
+            ))),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn identity_partition(&self) -> TopicPartition {
+        TopicPartition {
+            topic: self.topic.clone(),
+            partition: Partition::new(IDENTITY_PARTITION).expect("it is not negative"),
+        }
+    }
+}
+
+fn to_json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value)
+        .expect("these types can be encoded")
+        .into()
+}
+
+fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(bytes).map_err(|error| {
+        Error::UnusableLog(format!(
+            "its partition {IDENTITY_PARTITION} has a record that this version of Sluice does not know: {error}"
+        ))
+    })
+}

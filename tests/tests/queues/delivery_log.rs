@@ -1,0 +1,208 @@
+//! Tests delivery logs that are missing, have wrong settings or belong to another cluster.
+
+use reqwest::Method;
+use serde_json::json;
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{SeededRng, TestCluster, TestKafka, TestNode, TestQueue, TestTopic, eventually};
+use sluice_types::{Clock, SystemClock};
+
+use super::{DEADLINE, log_topic, new_queue, offsets, wait_for_description, wait_until_copied};
+
+/// Checks that neither a worker nor a plain `PUT` can use a queue, and that both learn why.
+async fn assert_needs_recovery(queue: &TestQueue, cause: &str) {
+    let refused = queue.post("receive", queue.receive_body(&json!({}))).await;
+    let refused = refused.expect_problem(503, "delivery_log_unusable");
+    assert!(refused.text.contains(cause), "{}", refused.text);
+    let refused = queue.configure(json!({})).await;
+    let refused = refused.expect_problem(409, "recovery_required");
+    assert!(refused.text.contains(cause), "{}", refused.text);
+}
+
+async fn wait_for_alert(node: &TestNode, cause: &str) {
+    eventually(DEADLINE, "an alert names the cause", async || {
+        let alerts = node.admin().call(Method::GET, "/api/alerts", ()).await;
+        alerts.expect(200).text.contains(cause)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_log_belongs_to_its_cluster_until_an_operator_recovers_the_queue() {
+    let kafka = TestKafka::shared().await;
+    let topic = TestTopic::create(1).await;
+    let first = TestNode::builder().kafka(kafka).start().await;
+    let queue = TestQueue::new(&first.client(), &[topic.name()]);
+    let settings = json!({"order": "key", "max_deliveries": 7});
+    queue.configure(settings).await.expect(200);
+    topic.write(0, 1).await;
+    queue.ack(&queue.receive_count(1, json!({})).await).await;
+
+    // The node has no volume. Meanwhile somebody resets the offsets of the queue's group.
+    first.kill();
+    kafka
+        .commit(queue.name(), topic.name(), [(0, 0)])
+        .await
+        .unwrap();
+    first.restart().await.unwrap();
+    let queue = queue.through(&first.client());
+    topic.write(0, 1).await;
+    let messages = queue.receive_count(1, json!({})).await;
+    assert_eq!(offsets(&messages), [1]);
+    queue.ack(&messages).await;
+    let shown = queue.describe().await.expect(200);
+    assert_eq!(shown["order"], "key");
+    assert_eq!(shown["max_deliveries"], 7);
+
+    let staging = TestNode::builder().kafka(kafka);
+    let staging = staging.env("SLUICE_CLUSTER__ID", "staging").start().await;
+    let of_staging = queue.through(&staging.client());
+    assert_needs_recovery(&of_staging, "belongs to the Sluice cluster").await;
+
+    let second = TestCluster::builder(kafka.bootstrap()).nodes(1);
+    let second = second.env("SLUICE_CLUSTER__ID", "sluice").start().await;
+    let recovered = queue.through(&second.client(0));
+    assert_needs_recovery(&recovered, "other volumes").await;
+    let refused = recovered.configure(json!({"recover": true})).await;
+    assert_eq!(refused.expect_problem(409, "queue_exists")["order"], "key");
+    let recovery = json!({"order": "key", "recover": true});
+
+    // The cluster that has lost the log cannot delete it.
+    of_staging.configure(recovery.clone()).await.expect(200);
+    queue.delete().await.expect(204);
+    assert_needs_recovery(&queue, "staging").await;
+    staging.kill();
+
+    recovered.configure(recovery).await.expect(200);
+    topic.write(0, 1).await;
+    assert_eq!(offsets(&recovered.receive_count(1, json!({})).await), [2]);
+}
+
+#[tokio::test]
+async fn a_queue_that_has_lost_its_log_waits_until_an_operator_chooses_a_start() {
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.env("SLUICE_METRICS__LAG_INTERVAL", "1s").start().await;
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let queue = TestQueue::new(topic.client(), &[topic.name()]);
+    queue
+        .configure(json!({"start": "latest"}))
+        .await
+        .expect(200);
+    topic.write(0, 2).await;
+
+    let log = log_topic(queue.name());
+    topic.kafka().delete_topic(&log).await.unwrap();
+
+    let cause = "delivery log of the queue is missing";
+    wait_for_alert(&node, cause).await;
+    let shown = queue.describe().await.expect(200);
+    assert!(shown.str_field("kafka_error").contains(cause));
+    assert_needs_recovery(&queue, cause).await;
+    let recovery = json!({"start": "earliest", "recover": true});
+    queue.configure(recovery).await.expect(200);
+    assert_eq!(offsets(&queue.receive_count(2, json!({})).await), [0, 1]);
+}
+
+#[tokio::test]
+async fn a_queue_whose_group_was_mirrored_from_another_kafka_needs_a_recovery() {
+    let (topic, queue) = new_queue(1).await;
+    let metadata = "sluice-queue:another-kafka";
+    let committed =
+        topic
+            .kafka()
+            .commit_with_metadata(queue.name(), topic.name(), [(0, 0)], metadata);
+    committed.await.unwrap();
+
+    assert_needs_recovery(&queue, "another kafka cluster").await;
+    queue.configure(json!({"recover": true})).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_log_with_wrong_settings_is_corrected_or_refused() {
+    let (topic, queue) = new_queue(1).await;
+    let kafka = topic.kafka();
+    let log = log_topic(queue.name());
+    let wrong = [
+        ("cleanup.policy", "compact"),
+        ("retention.ms", "60000"),
+        ("max.message.bytes", "10000"),
+    ];
+    kafka.create_topic_with(&log, 1, &wrong).await.unwrap();
+    let refused = queue.configure(json!({})).await;
+    let refused = refused.expect_problem(503, "delivery_log_unusable");
+    assert!(
+        refused.text.contains("needs 3 partitions"),
+        "{}",
+        refused.text
+    );
+
+    kafka.add_partitions(&log, 3).await.unwrap();
+    queue.configure(json!({})).await.expect(200);
+
+    for (name, value) in [
+        ("cleanup.policy", "compact,delete"),
+        ("retention.ms", "-1"),
+        ("max.message.bytes", "1000000"),
+        ("max.compaction.lag.ms", "3600000"),
+    ] {
+        let is_corrected = async || kafka.topic_setting(&log, name).await == value;
+        eventually(DEADLINE, name, is_corrected).await;
+    }
+    let raised = [("max.message.bytes", "4000000")];
+    kafka.replace_topic_settings(topic.name(), &raised).await;
+    let mut rng = SeededRng::from_env();
+    let incompressible = Vec::from_iter((0..3 << 20).map(|_| rng.below(256) as u8));
+    let in_an_hour = SystemClock.now().as_millis() + 3_600_000;
+    let record =
+        TestRecord::value(incompressible).header("sluice-deliver-at", in_an_hour.to_string());
+    topic.produce([record]).await;
+    wait_until_copied(&topic, &queue).await;
+}
+
+#[tokio::test]
+#[ignore = "starts two brokers: make soak"]
+async fn a_log_has_the_replicas_of_its_topic_and_one_without_a_leader_stops_only_its_queue() {
+    let kafka = TestKafka::builder().brokers(2).single_controller();
+    let kafka = kafka.property("default.replication.factor", 1);
+    let kafka = kafka.property("min.insync.replicas", 1).start().await;
+    let cluster = TestCluster::builder(kafka.bootstrap()).nodes(1);
+    let cluster = cluster.env("SLUICE_ACCESS__ANYONE_MANAGES_TOPICS", true);
+    let cluster = cluster.start().await;
+    let client = cluster.client(0);
+    let create_queues = async |topic: &str, replicas: i32| {
+        let body = json!({"topic": topic, "partitions": 1, "replication_factor": replicas});
+        client
+            .call(Method::POST, "/api/topics", body)
+            .await
+            .expect(201);
+        let queues = [(); 10].map(|()| TestQueue::new(&client, &[topic]));
+        for queue in &queues {
+            queue.configure(json!({})).await.expect(200);
+        }
+        kafka
+            .produce(topic, [TestRecord::value("job")])
+            .await
+            .unwrap();
+        queues
+    };
+    let unreplicated = create_queues("unreplicated", 1).await;
+    let replicated = create_queues("replicated", 2).await;
+
+    kafka.brokers()[1].stop().await.unwrap();
+    cluster.kill(0).await;
+    cluster.restart(0).await;
+
+    for queue in &replicated {
+        let messages = queue.receive_count(1, json!({})).await;
+        queue.finish("reject", &messages, json!({})).await;
+        wait_for_description(queue, "dead_letters", 1).await;
+    }
+    // Each broker has some of the three partitions of a log.
+    let refused = unreplicated[0].post("receive", json!({})).await;
+    let refused = refused.expect_problem(503, "kafka_unavailable");
+    assert!(refused.text.contains("has no leader"), "{}", refused.text);
+    wait_for_alert(cluster.node(0), "has no leader").await;
+
+    kafka.brokers()[1].restart().await.unwrap();
+    unreplicated[0].owner().await;
+    unreplicated[0].receive_count(1, json!({})).await;
+}

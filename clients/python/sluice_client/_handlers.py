@@ -68,7 +68,7 @@ async def warn_of_blocked_loop(lifetime_ms: int) -> None:
         if blocked > tolerance:
             log.warning(
                 "the event loop was blocked for %.1f s and could send no renewals, so work may be repeated. "
-                "For handlers that block, use Client on threads instead of AsyncClient or gevent",
+                "The usual cause is a handler that blocks under AsyncClient or gevent: use Client with threads for it",
                 blocked,
             )
 

@@ -292,7 +292,8 @@ async fn a_delivery_log_of_a_later_version_stops_its_queue() {
     let record = TestRecord::value([2, 0]).partition(0);
     kafka.produce(&log, [record]).await.unwrap();
 
-    let refused = queue.post("receive", queue.receive_body(&json!({}))).await;
+    let body = queue.receive_body(&json!({"timeout_ms": 60_000}));
+    let refused = queue.post("receive", body).await;
 
     let refused = refused.expect_problem(503, "delivery_log_unusable");
     assert!(refused.str_field("detail").contains("version 2"));

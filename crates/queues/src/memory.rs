@@ -73,30 +73,6 @@ struct Held {
     of_creator: Reservation,
 }
 
-/// How much of a [`SharedBudget`] a queue may hold.
-struct Allowance {
-    fair: u64,
-    /// What it may hold for reading ahead. That leaves a quarter of each share free for deliveries.
-    read_ahead: u64,
-}
-
-impl Allowance {
-    /// Returns `None` for a budget without shares.
-    fn in_share(reservation: &Reservation, used: u64) -> Option<Self> {
-        let budget = reservation.budget();
-        let in_share = budget.used_in_share()?;
-        let share = fair_share(in_share, budget.free());
-        let by_others = in_share.saturating_sub(used);
-        let outside_reserve = (used + budget.free()).saturating_sub(budget.limit() / 4);
-        Some(Self {
-            fair: share.saturating_sub(by_others),
-            read_ahead: (share / 4 * 3)
-                .saturating_sub(by_others)
-                .min(outside_reserve),
-        })
-    }
-}
-
 impl Held {
     fn new(budget: &SharedBudget) -> Self {
         Self {
@@ -105,15 +81,62 @@ impl Held {
         }
     }
 
-    fn set(&mut self, used: u64) -> Allowance {
+    fn set(&mut self, used: u64) {
         self.of_queue.force_set(used);
         self.of_creator.force_set(used);
-        let reservations = [&self.of_queue, &self.of_creator];
-        let allowances = reservations.map(|it| Allowance::in_share(it, used));
-        let allowances = allowances.iter().flatten();
-        Allowance {
-            fair: allowances.clone().map(|it| it.fair).min().unwrap_or(0),
-            read_ahead: allowances.map(|it| it.read_ahead).min().unwrap_or(0),
+    }
+
+    /// Returns the lower of the queue's limits in its two shares.
+    fn limit(&self, limit_in: impl Fn(Share) -> u64) -> u64 {
+        let shares = [&self.of_queue, &self.of_creator].map(Share::of);
+        shares
+            .into_iter()
+            .flatten()
+            .map(limit_in)
+            .min()
+            .unwrap_or(0)
+    }
+}
+
+/// The bytes in and around one share of a budget.
+#[derive(Clone, Copy)]
+struct Share {
+    /// What this queue holds.
+    own: u64,
+    /// What other queues hold in the same share.
+    others: u64,
+    free: u64,
+    total: u64,
+}
+
+impl Share {
+    /// Returns `None` for a budget without shares.
+    fn of(reservation: &Reservation) -> Option<Self> {
+        let budget = reservation.budget();
+        Some(Self {
+            own: reservation.amount(),
+            others: budget.used_in_share()?.saturating_sub(reservation.amount()),
+            free: budget.free(),
+            total: budget.limit(),
+        })
+    }
+
+    fn fair_limit(self) -> u64 {
+        fair_share(self.own + self.others, self.free).saturating_sub(self.others)
+    }
+
+    /// Reading ahead leaves a quarter of the share free, and a quarter of the whole budget.
+    fn read_ahead_limit(self) -> u64 {
+        let share = fair_share(self.own + self.others, self.free);
+        let in_share = (share / 4 * 3).saturating_sub(self.others);
+        let in_budget = (self.own + self.free).saturating_sub(self.total / 4);
+        in_share.min(in_budget)
+    }
+
+    fn without(self, bytes: u64) -> Self {
+        Self {
+            own: self.own.saturating_sub(bytes),
+            ..self
         }
     }
 }
@@ -134,12 +157,15 @@ impl Account {
 
     /// Counts what the queue uses, and returns what it may use.
     pub(crate) fn update(&mut self, usage: Usage) -> Limits {
-        let records = self.records.set(usage.records);
-        let state = self.state.set(usage.state);
+        self.records.set(usage.records);
+        self.state.set(usage.state);
         Limits {
-            records: records.fair,
-            state: state.fair,
-            read_ahead: state.read_ahead,
+            records: self.records.limit(Share::fair_limit),
+            state: self.state.limit(Share::fair_limit),
+            read_ahead: self.state.limit(Share::read_ahead_limit),
+            entries: self
+                .state
+                .limit(|it| it.without(usage.backlogs).fair_limit()),
         }
     }
 }

@@ -339,7 +339,7 @@ impl Engine {
             return self.discard_copy(Some(stored));
         };
         page.next = next;
-        self.indexes.state_bytes += page.size();
+        self.indexes.entry_bytes += page.size();
         self.indexes.pages.insert(PageDue { next, page: stored });
         self.change(Change::AddPage(stored, page));
     }
@@ -452,7 +452,7 @@ impl Engine {
 
     fn remove_page(&mut self, stored: Stored) {
         let page = &self.state.pages[&stored];
-        self.indexes.state_bytes -= page.size();
+        self.indexes.entry_bytes -= page.size();
         self.indexes.pages.remove(&PageDue {
             next: page.next,
             page: stored,

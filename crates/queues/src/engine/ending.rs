@@ -93,7 +93,7 @@ impl Engine {
         if !self.is_unread(id) {
             return Ok(false);
         }
-        if self.usage().state >= self.limits.state {
+        if self.free_entry_bytes() == 0 {
             return Err(sluice_kafka::Error::LimitReached(Limit::QueueStateBytes).into());
         }
         self.change(Change::Skip(id));

@@ -44,7 +44,7 @@ pub(super) struct Indexes {
     pub unloaded: BTreeSet<Unloaded>,
     pub starved: BTreeSet<Starved>,
     /// The keys with a message in a lane or in an entry. Their backlogs are blocked.
-    pub taken_keys: Set<KeyHash>,
+    pub taken_keys: BTreeSet<KeyHash>,
     /// Those of them that are not expected to advance soon.
     pub slow_keys: Set<KeyHash>,
     /// When the stages end, other than [`Stage::Delayed`].
@@ -57,8 +57,9 @@ pub(super) struct Indexes {
     pub pages: BTreeSet<PageDue>,
     /// The ready messages that were delayed.
     pub due_count: u64,
-    /// The memory of backlogs, entries, pages and skipped offsets.
-    pub state_bytes: u64,
+    pub backlog_bytes: u64,
+    /// The memory of entries and pages.
+    pub entry_bytes: u64,
     pub record_bytes: u64,
     /// The part of `record_bytes` for entries that are not ready.
     pub spare_record_bytes: u64,
@@ -194,7 +195,7 @@ impl Engine {
         replace(&mut indexes.unloaded, before.unloaded, after.unloaded);
         replace(&mut indexes.starved, before.starved, after.starved);
         adjust(
-            &mut indexes.state_bytes,
+            &mut indexes.backlog_bytes,
             before.state_bytes,
             after.state_bytes,
         );
@@ -318,7 +319,7 @@ impl Engine {
         );
         adjust(&mut indexes.due_count, before.due_count, after.due_count);
         adjust(
-            &mut indexes.state_bytes,
+            &mut indexes.entry_bytes,
             before.state_bytes,
             after.state_bytes,
         );
@@ -375,7 +376,7 @@ impl Engine {
             self.relist_entry(id, EntryListing::default());
         }
         for (stored, page) in &self.state.pages {
-            self.indexes.state_bytes += page.size();
+            self.indexes.entry_bytes += page.size();
             self.indexes.pages.insert(PageDue {
                 next: page.next,
                 page: *stored,

@@ -6,8 +6,9 @@
 //! tenant would fill the memory, and the others would wait for it.
 //!
 //! So the queue loads out of order and evicts, as long as it has *credit*. It earns [`CREDIT_FACTOR`]
-//! bytes for each byte that it delivers, and [`IDLE_CREDIT_PER_MS`] while workers wait. It pays for each
-//! byte that it loads. Without credit, it loads in order, and only into free memory.
+//! bytes for each byte that it delivers, and [`STARVED_CREDIT_PER_MS`] while a flow has no turn for lack of
+//! records. It pays for each byte that it loads. Without credit, it loads in order, and only into free
+//! memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};
@@ -17,17 +18,18 @@ use std::time::Duration;
 use sluice_kafka::Record;
 use sluice_types::TopicPartition;
 
+use super::Engine;
 use super::indexes::{Starved, Unloaded};
 use super::schedule::Holder;
-use super::{Demand, Engine};
 use crate::state::{
     BacklogId, Change, Cursor, Entry, Fingerprint, Id, Map, SourceId, SourceKind, Stage, Storing,
-    Summary,
+    Summary, TenantId,
 };
 use crate::time::{QueueTime, millis};
 
 const CREDIT_FACTOR: i64 = 2;
-const IDLE_CREDIT_PER_MS: i64 = 8_000;
+const STARVED_CREDIT_PER_MS: i64 = 8_000;
+const MAX_CREDITED_TIME: Duration = Duration::from_secs(1);
 /// What a load reads beyond its range: Kafka sends whole batches, and fills its last response.
 const LOAD_OVERHEAD: i64 = 256 << 10;
 /// The most bytes of one load.
@@ -192,7 +194,7 @@ impl Loader {
 
 /// A holder that sorts before all others.
 const LOWEST_HOLDER: Holder = Holder::Backlog(BacklogId::Lane {
-    tenant: crate::state::TenantId::UNNAMED,
+    tenant: TenantId::UNNAMED,
     source: SourceId(0),
 });
 
@@ -375,14 +377,7 @@ impl Engine {
     }
 
     /// Returns the records that a reader should load now, and makes room for them.
-    pub(crate) fn plan_load(&mut self, reader: Reader, demand: Demand) -> Option<Load> {
-        let waited = millis(self.now - self.loader.credited_at);
-        self.loader.credited_at = self.now;
-        if demand == Demand::Waiting && !self.spec.is_paused {
-            self.loader.earn(waited.saturating_mul(IDLE_CREDIT_PER_MS));
-        }
-        // It can save up enough to replace the records in memory once.
-        self.loader.credit = self.loader.credit.min(self.limits.records.cast_signed());
+    pub(crate) fn plan_load(&mut self, reader: Reader) -> Option<Load> {
         // A place that has failed comes after all others: a load from it may take seconds.
         let mut after_failure = None;
         let mut first = None;
@@ -433,6 +428,7 @@ impl Engine {
         if is_lane && turns >= ENOUGH_TURNS {
             return None;
         }
+        self.update_credit(turns == 0);
         let max_bytes = (self.limits.records / 8).min(MAX_LOAD_BYTES);
         if !self.make_room(max_bytes, turns == 0) {
             return None;
@@ -445,7 +441,8 @@ impl Engine {
         };
         let earliest = match place {
             Place::Copies => offset,
-            Place::Source(_) if self.loader.credit > 0 => offset - window / 2,
+            // A record that is too large to keep for later is loaded only when it is needed.
+            Place::Source(_) if self.loader.credit > 0 || window == 1 => offset - window / 2,
             Place::Source(_) => 0,
         };
         let earliest = earliest.max(self.readable(place).start);
@@ -460,6 +457,17 @@ impl Engine {
             .map(|it| self.reach(it));
         let end = reaches.max().unwrap_or(limit).min(limit);
         Some(self.load_of(place, std::iter::once(start..end).collect(), max_bytes))
+    }
+
+    /// The queue can save up enough credit to replace its records in memory once.
+    fn update_credit(&mut self, is_flow_empty: bool) {
+        let loader = &mut self.loader;
+        if is_flow_empty {
+            let waited = (self.now - loader.credited_at).min(MAX_CREDITED_TIME);
+            loader.earn(millis(waited) * STARVED_CREDIT_PER_MS);
+            loader.credited_at = self.now;
+        }
+        loader.credit = loader.credit.min(self.limits.records.cast_signed());
     }
 
     fn is_slow(&self, holder: Holder) -> bool {

@@ -42,7 +42,9 @@ use sluice_kafka::Record;
 use sluice_types::{QueueOrder, QueueSpec, Timestamp, TopicName};
 
 use crate::log::{ClockReading, Frame, encode};
-use crate::state::{BacklogId, Change, Entry, Id, KeyHash, Map, SourceId, Stage, State, Summary};
+use crate::state::{
+    BacklogId, Change, ENTRY_BYTES, Entry, Id, KeyHash, Map, SourceId, Stage, State, Summary,
+};
 use crate::time::QueueTime;
 
 use copying::Paging;
@@ -68,8 +70,8 @@ const MAX_UNWRITTEN_CHANGES: usize = 5_000;
 /// A queue can always use this much for its state, and deliver this many messages at a time.
 const MIN_STATE_BYTES: u64 = 16 << 10;
 const MIN_OPEN_ENTRIES: usize = 16;
-/// The memory for an item in a hash set, and in a B-tree.
-const KEY_BYTES: u64 = 10;
+/// The memory for a key, and for a range of offsets or keys, in a B-tree.
+const KEY_BYTES: u64 = 15;
 const RANGE_BYTES: u64 = 50;
 
 /// The bytes that the engine uses.
@@ -77,6 +79,8 @@ const RANGE_BYTES: u64 = 50;
 pub(crate) struct Usage {
     pub records: u64,
     pub state: u64,
+    /// The part of `state` for messages that wait for their first delivery.
+    pub backlogs: u64,
 }
 
 /// The bytes that the engine may use.
@@ -86,6 +90,9 @@ pub(crate) struct Limits {
     pub state: u64,
     /// The part of `state` up to which it scans messages that no worker waits for.
     pub read_ahead: u64,
+    /// For the state without its backlogs. Those must not keep the queue from working them off when
+    /// neighbours make its share smaller.
+    pub entries: u64,
 }
 
 /// What has happened since this owner began.
@@ -213,12 +220,13 @@ impl Engine {
         let sources = self.state.sources.values();
         let skipped: usize = sources.map(|it| it.skipped.len()).sum();
         let ranges = skipped + self.state.garbage.len();
+        let backlogs =
+            self.indexes.backlog_bytes + KEY_BYTES * self.indexes.taken_keys.len() as u64;
+        let others = self.indexes.entry_bytes + RANGE_BYTES * ranges as u64 + self.recent.size();
         Usage {
             records: self.indexes.record_bytes,
-            state: self.indexes.state_bytes
-                + KEY_BYTES * self.indexes.taken_keys.capacity() as u64
-                + RANGE_BYTES * ranges as u64
-                + self.recent.size(),
+            state: backlogs + others,
+            backlogs,
         }
     }
 
@@ -231,14 +239,21 @@ impl Engine {
             records: limits.records,
             state: limits.state.max(MIN_STATE_BYTES),
             read_ahead: limits.read_ahead.max(MIN_STATE_BYTES / 2),
+            entries: limits.entries.max(MIN_STATE_BYTES),
         };
+    }
+
+    fn free_entry_bytes(&self) -> u64 {
+        let usage = self.usage();
+        self.limits
+            .entries
+            .saturating_sub(usage.state - usage.backlogs)
     }
 
     /// Returns how many more messages can have an entry.
     fn free_entries(&self) -> usize {
-        let free_bytes = self.limits.state.saturating_sub(self.usage().state);
         let open = self.state.entries.len() - self.indexes.delayed.len();
-        let free = (free_bytes / crate::state::ENTRY_BYTES) as usize;
+        let free = (self.free_entry_bytes() / ENTRY_BYTES) as usize;
         free.max(MIN_OPEN_ENTRIES.saturating_sub(open))
     }
 
@@ -251,8 +266,6 @@ impl Engine {
         shrink(&mut self.state.entries);
         shrink(&mut self.prefixes);
         shrink(&mut self.records);
-        let keys = &mut self.indexes.taken_keys;
-        keys.shrink_to(2 * keys.len());
     }
 
     pub(crate) fn has_changes(&self) -> bool {

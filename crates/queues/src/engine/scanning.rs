@@ -80,7 +80,12 @@ impl Engine {
     }
 
     fn has_nothing_to_deliver(&self) -> bool {
-        self.indexes.schedule.is_empty() && self.indexes.starved.is_empty()
+        let indexes = &self.indexes;
+        let has_due_page = indexes
+            .pages
+            .first()
+            .is_some_and(|it| it.next.at <= self.now);
+        indexes.schedule.is_empty() && indexes.starved.is_empty() && !has_due_page
     }
 
     /// Returns whether the memory keeps the queue from delivering messages that it has not delivered.

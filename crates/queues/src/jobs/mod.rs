@@ -209,12 +209,13 @@ impl Planner<'_> {
         for reader in [Reader::Copies, Reader::Topics] {
             if may_load
                 && self.jobs.is_idle(Kind::Load(reader))
-                && let Some(load) = shared.engine.plan_load(reader, demand)
+                && let Some(load) = shared.engine.plan_load(reader)
             {
                 self.jobs.start(Kind::Load(reader), this.load_records(load));
             }
         }
-        if self.jobs.is_idle(Kind::LoadPage)
+        if demand > Demand::NoWorkers
+            && self.jobs.is_idle(Kind::LoadPage)
             && let Some(page) = shared.engine.due_page()
         {
             self.jobs.start(Kind::LoadPage, this.load_page(page));

@@ -298,7 +298,7 @@ impl Inner {
         stored.map(|it| decode(value_of(it))).transpose()
     }
 
-    /// Brings the next entries of a page back, with their records if there are workers.
+    /// Brings the next entries of a page back, with their records.
     pub(super) async fn load_page(&self, page: Stored) -> JobResult {
         let entries = match self.read_page(page).await {
             Ok(Some(entries)) => entries,
@@ -312,12 +312,10 @@ impl Inner {
             }
         };
         let ids = self.change(|engine| engine.unpage_due(page, &entries));
-        if self.lock().has_workers(IDLE_TIME) {
-            let max_bytes = self.lock().engine.limits().records / 16;
-            // After an error, they are loaded when they are due.
-            if let Ok(gathered) = self.gather(&ids, max_bytes).await {
-                self.change(|engine| engine.keep_records(gathered));
-            }
+        let max_bytes = self.lock().engine.limits().records / 16;
+        // After an error, they are loaded when they are due.
+        if let Ok(gathered) = self.gather(&ids, max_bytes).await {
+            self.change(|engine| engine.keep_records(gathered));
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ async fn overtaken_by(world: &World, job: Job) -> usize {
 }
 
 #[test]
-fn other_keys_and_tenants_flow_behind_a_million_messages_of_a_stuck_key() {
+fn other_keys_flow_behind_a_million_messages_of_a_stuck_key() {
     run(1, async {
         let world = World::start(spec(QueueOrder::Key), SMALL_NODE).await;
         world.produce_many(1_000_001, keyed(1));
@@ -223,6 +223,32 @@ fn idle_queues_with_backlogs_leave_memory_for_a_busy_one() {
         world.produce_many(500, JOB);
 
         assert_eq!(world.drain(secs(1)).await.len(), 500);
+    });
+}
+
+#[test]
+fn a_queue_that_has_read_far_ahead_delivers_at_full_speed_when_neighbours_come() {
+    run(8, async {
+        let memory = Memory::new(400_000);
+        let mut worlds = Vec::new();
+        for number in 0..4 {
+            let world = World::new(
+                &format!("queue-{number}"),
+                spec(QueueOrder::Key),
+                memory.clone(),
+            );
+            for key in 0..6_000 {
+                world.produce(keyed(key));
+            }
+            world.start_owner();
+            world.scan().await;
+            worlds.push(world);
+        }
+        let mut in_flight = 0;
+        for _ in 0..100 {
+            in_flight += worlds[0].receive_many(1, ms(10)).await.len();
+        }
+        assert_eq!(in_flight, 100);
     });
 }
 

@@ -24,7 +24,7 @@ async fn outlast_outage(messages: u32, outage: Duration, memory: u64) {
             .finish_many(&received, &fail("the mail server is down"))
             .await;
         let used = world.queue().await.0.lock().engine.usage().state;
-        assert!(used < memory / 10 * 6, "{used} bytes");
+        assert!(used < memory / 4 * 3, "{used} bytes");
         sleep(secs(1)).await;
     }
     let delivered = world.drain(secs(400)).await;

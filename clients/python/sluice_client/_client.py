@@ -33,6 +33,8 @@ from ._types import (
 from ._worker import Worker
 
 T = TypeVar("T")
+# Seconds. Any thread can receive a signal, but Python runs its handler only when the main thread wakes up.
+SIGNAL_INTERVAL = 0.2
 
 
 class Client:
@@ -229,6 +231,9 @@ class Client:
 
         future = asyncio.run_coroutine_threadsafe(tracked(), self._thread().loop)
         try:
+            while not future.done():
+                with contextlib.suppress(TimeoutError):
+                    future.exception(SIGNAL_INTERVAL)
             return future.result()
         finally:
             future.cancel()  # after KeyboardInterrupt

@@ -3,12 +3,13 @@
 import asyncio
 import inspect
 import os
+import re
 import subprocess
 from pathlib import Path
 
 import httpx
 import pytest
-from support import DEADLINE, Node, free_address, wait_until
+from support import DEADLINE, Node, wait_until
 
 TOPICS = [f"test-{number}" for number in range(45)]
 
@@ -16,21 +17,21 @@ TOPICS = [f"test-{number}" for number in range(45)]
 @pytest.fixture(scope="session")
 def node(tmp_path_factory):
     folder = tmp_path_factory.mktemp("node")
-    address = free_address()
-    command = [Path(os.environ["SLUICE"]).resolve(), "dev", "--http", address, "--admin", free_address()]
+    command = [Path(os.environ["SLUICE"]).resolve(), "dev", "--http", "127.0.0.1:0", "--admin", "127.0.0.1:0"]
     command += [f"--topic={topic}:1" for topic in TOPICS]
     log = folder / "node.log"
     with log.open("w") as output:
         process = subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
 
-    def is_running():
+    def announcement():
         assert process.poll() is None, log.read_text()
-        return "Sluice is running" in log.read_text()
+        return re.search(r"API +(http\S+)\n", log.read_text())
 
     try:
-        wait_until(is_running)
-        with httpx.Client(base_url=f"http://{address}", timeout=DEADLINE, trust_env=False) as http:
-            yield Node(f"http://{address}", http, iter(TOPICS))
+        wait_until(announcement)
+        url = announcement()[1]
+        with httpx.Client(base_url=url, timeout=DEADLINE, trust_env=False) as http:
+            yield Node(url, http, iter(TOPICS))
     finally:
         process.kill()
         process.wait()

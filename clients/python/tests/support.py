@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import socket
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -74,11 +73,6 @@ class Network(httpx.AsyncHTTPTransport):
 
 def kind_of(request):
     return request.url.path.rpartition("/")[2]
-
-
-def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return f"127.0.0.1:{server.getsockname()[1]}"
 
 
 def wait_until(condition):

@@ -60,9 +60,7 @@ def test_one_client_serves_django_under_gunicorn(node, topic, options):
 
 def test_sigterm_ends_a_worker_whose_handler_hangs(node, queue):
     node.write(queue, [0])
-    with running(node, queue, "hanging_worker.py", stdout=subprocess.PIPE, stderr=subprocess.PIPE) as program:
-        assert program.stdout.readline() == "working\n"
-        program.terminate()
+    with running(node, queue, "hanging_worker.py", stderr=subprocess.PIPE) as program:
         _, log = program.communicate(timeout=DEADLINE)
     assert program.returncode == 0
     assert f"aborting {queue}[0]@0: the job has not ended within stop_timeout_ms" in log

@@ -1,13 +1,14 @@
-"""A worker whose handler never returns."""
+"""A worker whose handler never returns. SIGTERM arrives on the handler's thread, as it can in any program."""
 
 import os
+import signal
 import threading
 
 from sluice_client import Client
 
 
 def hang(message):
-    print("working", flush=True)
+    signal.raise_signal(signal.SIGTERM)
     threading.Event().wait()
 
 

@@ -1,5 +1,7 @@
 //! Tests queues that are created, changed and deleted.
 
+use std::collections::BTreeSet;
+
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::kafka::TestRecord;
@@ -161,6 +163,60 @@ async fn the_start_latest_skips_nothing_of_a_topic_that_is_created_again() {
             is_complete
                 .then_some(())
                 .ok_or(format!("{missing:?}, {delivered} delivered, {lost} lost"))
+        },
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn each_record_of_a_topic_that_is_created_again_comes_once_and_the_old_ones_count_as_lost() {
+    const OLD: usize = 8_000;
+    const NEW: usize = 9_000;
+    let (topic, queue) = new_queue(1).await;
+    let records = |generation: &'static str, count: usize| {
+        (0..count).map(move |number| {
+            let value = format!("{generation} {number:2000}");
+            TestRecord::value(value).key((number % 1_000).to_string())
+        })
+    };
+    topic.produce(records("old", OLD)).await;
+    queue
+        .ack(&queue.receive_count(10, json!({"order": "key"})).await)
+        .await;
+
+    topic.recreate(1).await;
+    topic.produce(records("new", NEW)).await;
+
+    // Old messages that the queue still has in memory are delivered.
+    let mut old = 10;
+    let mut new = BTreeSet::new();
+    eventually(
+        3 * DEADLINE,
+        "each message is delivered or counted",
+        async || {
+            let messages = queue
+                .receive(json!({"max_records": 1_000, "timeout_ms": 200}))
+                .await;
+            for message in &messages {
+                if message.value.as_ref().unwrap().starts_with("old") {
+                    old += 1;
+                    continue;
+                }
+                let offset = message.offset;
+                assert!(
+                    offset < 1_000 || new.contains(&(offset - 1_000)),
+                    "{offset} is early"
+                );
+                assert!(new.insert(offset), "{offset} came again");
+            }
+            if !messages.is_empty() {
+                queue.ack(&messages).await;
+            }
+            let lost = queue.describe().await.expect(200)["lost"].clone();
+            let is_complete = new.len() == NEW && lost == OLD - old;
+            is_complete
+                .then_some(())
+                .ok_or(format!("{old} old, {} new, {lost} lost", new.len()))
         },
     )
     .await;

@@ -1,6 +1,7 @@
 //! Tests queues that keep each key in order. `random_faults.rs` does so while nodes fail.
 
 use serde_json::json;
+use sluice_tests::TestKafka;
 use sluice_tests::kafka::TestRecord;
 
 use super::{new_queue, offsets, wait_for_description};
@@ -55,4 +56,28 @@ async fn the_order_of_a_queue_cannot_be_changed() {
     }
 
     assert_eq!(queue.describe().await.expect(200)["order"], "none");
+}
+
+#[tokio::test]
+async fn a_key_keeps_its_order_when_it_moves_to_an_added_partition() {
+    let (topic, queue) = new_queue(1).await;
+    let record = |key: &str, partition| TestRecord::value("").key(key).partition(partition);
+    topic.produce([record("a", 0), record("a", 0)]).await;
+    let next = async || queue.receive_count(1, json!({"order": "key"})).await;
+    let mut in_flight = next().await;
+
+    topic.kafka().add_partitions(topic.name(), 2).await.unwrap();
+    // This needs a producer that does not remember the topic with one partition.
+    let producer = TestKafka::connect(topic.kafka().bootstrap()).await.unwrap();
+    let written = producer.produce(topic.name(), [record("a", 1), record("b", 1)]);
+    written.await.unwrap();
+
+    wait_for_description(&queue, "depth", 4).await;
+    assert_eq!(next().await[0].key.as_deref(), Some("b"));
+    for position in [(0, 1), (1, 0)] {
+        assert_eq!(queue.receive(json!({"timeout_ms": 0})).await, []);
+        queue.ack(&in_flight).await;
+        in_flight = next().await;
+        assert_eq!((in_flight[0].partition, in_flight[0].offset), position);
+    }
 }

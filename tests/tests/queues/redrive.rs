@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use sluice_tests::kafka::{StoredRecord, TestRecord};
-use sluice_tests::{TestQueue, unique};
+use sluice_tests::{TestQueue, TestTopic, unique};
 
 use super::{
     delivery_counts, letter_topic, new_queue, offsets, reject_next, wait_for_description,
@@ -159,4 +159,32 @@ async fn one_dead_letter_is_redriven_or_discarded_once() {
     assert_eq!(offsets(&queue.receive_count(1, json!({})).await), [2]);
     assert_eq!(redrive(&queue).await, 1);
     assert_eq!(offsets(&queue.receive_count(1, json!({})).await), [1]);
+}
+
+#[tokio::test]
+async fn a_redriven_message_is_not_delivered_after_its_topic_is_removed() {
+    let kept = TestTopic::create(1).await;
+    let removed = TestTopic::create(1).await;
+    let queue = TestQueue::new(kept.client(), &[kept.name(), removed.name()]);
+    queue.configure(json!({"order": "key"})).await.expect(200);
+    removed
+        .produce([(); 2].map(|()| TestRecord::value("").key("secret")))
+        .await;
+    reject_next(&queue, 1).await;
+    reject_next(&queue, 1).await;
+    wait_for_description(&queue, "dead_letters", 2).await;
+    assert_eq!(redrive(&queue).await, 2);
+    wait_for_description(&queue, "depth", 2).await;
+
+    let queue = TestQueue::named(kept.client(), queue.name(), &[kept.name()]);
+    queue.configure(json!({"order": "key"})).await.expect(200);
+
+    kept.write(0, 1).await;
+    let messages = queue.receive_count(1, json!({})).await;
+    assert_eq!(messages[0].topic, kept.name());
+    queue.ack(&messages).await;
+    assert_eq!(queue.receive(json!({"timeout_ms": 0})).await, []);
+    let shown = wait_for_description(&queue, "depth", 0).await;
+    assert_eq!(shown["blocked_keys"], json!([]));
+    assert_eq!(shown["lost"], 2);
 }

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use sluice_tests::TestQueue;
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::queue::ReceiptOutcome::Confirmed;
 use sluice_tests::raw_http::RawConnection;
+use sluice_tests::{TestKafka, TestNode, TestQueue, TestTopic};
+use sluice_types::{Clock, SystemClock};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -238,4 +239,31 @@ async fn a_late_acknowledgement_of_the_last_delivery_prevents_the_dead_letter() 
     queue.ack(&late[..1]).await;
     let letters = wait_for_letters(&topic, &letter_topic(&queue), 1).await;
     assert_eq!(letters[0].text(), "value 1");
+}
+
+#[tokio::test]
+async fn the_backlogs_of_queues_without_workers_do_not_stop_another_queue() {
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.env("SLUICE_LIMITS__QUEUE_BYTES", "2MiB").start().await;
+    let backlog = TestTopic::create_for_node(&node, 1, &[]).await;
+    backlog.write(0, 3_000).await;
+    for _ in 0..8 {
+        let idle = TestQueue::new(backlog.client(), &[backlog.name()]);
+        idle.configure(json!({})).await.expect(200);
+        wait_for_description(&idle, "depth", 3_000).await;
+    }
+
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let healthy = TestQueue::new(topic.client(), &[topic.name()]);
+    let in_an_hour = SystemClock.now().as_millis() + 3_600_000;
+    let reminder = TestRecord::value("").header("sluice-deliver-at", in_an_hour.to_string());
+    topic.produce(std::iter::repeat_n(reminder, 30)).await;
+    for offset in 30..33 {
+        topic.write(0, 1).await;
+        let messages = healthy.receive_count(1, json!({})).await;
+        assert_eq!(offsets(&messages), [offset]);
+        healthy.ack(&messages).await;
+        assert_eq!(healthy.receive(json!({"timeout_ms": 0})).await, []);
+    }
+    wait_for_description(&healthy, "delayed", 30).await;
 }

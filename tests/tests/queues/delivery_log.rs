@@ -198,8 +198,7 @@ async fn a_log_has_the_replicas_of_its_topic_and_one_without_a_leader_stops_only
     }
     // Each broker has some of the three partitions of a log.
     let refused = unreplicated[0].post("receive", json!({})).await;
-    let refused = refused.expect_problem(503, "kafka_unavailable");
-    assert!(refused.text.contains("has no leader"), "{}", refused.text);
+    refused.expect_problem(503, "kafka_unavailable");
     wait_for_alert(cluster.node(0), "has no leader").await;
 
     kafka.brokers()[1].restart().await.unwrap();

@@ -162,7 +162,7 @@ async fn one_dead_letter_is_redriven_or_discarded_once() {
 }
 
 #[tokio::test]
-async fn a_redriven_message_is_not_delivered_after_its_topic_is_removed() {
+async fn a_redriven_message_is_not_delivered_while_its_topic_is_removed() {
     let kept = TestTopic::create(1).await;
     let removed = TestTopic::create(1).await;
     let queue = TestQueue::new(kept.client(), &[kept.name(), removed.name()]);
@@ -186,5 +186,9 @@ async fn a_redriven_message_is_not_delivered_after_its_topic_is_removed() {
     assert_eq!(queue.receive(json!({"timeout_ms": 0})).await, []);
     let shown = wait_for_description(&queue, "depth", 0).await;
     assert_eq!(shown["blocked_keys"], json!([]));
-    assert_eq!(shown["lost"], 2);
+
+    let both = json!({"order": "key", "topics": [kept.name(), removed.name()]});
+    queue.configure(both).await.expect(200);
+    let messages = queue.receive_count(1, json!({})).await;
+    assert_eq!(messages[0].topic, removed.name());
 }

@@ -59,6 +59,12 @@ impl TestQueue {
         self.client.call(Method::POST, &path, body).await
     }
 
+    /// Sends a GET request, for example for `messages?key=k`.
+    pub async fn get(&self, request: &str) -> ApiResult {
+        let path = format!("{}/{request}", self.path());
+        self.client.call(Method::GET, &path, ()).await
+    }
+
     /// Returns the body of a receive request with the topics of the queue and these fields.
     ///
     /// # Panics

@@ -41,7 +41,11 @@ const BINARY: &str = "application/octet-stream";
 pub(crate) fn message_id(queue: &GroupId, message: &Message) -> Uuid {
     let (topic, partition) = (&message.topic, message.partition.get());
     let (offset, timestamp) = (message.offset.get(), message.timestamp);
-    let name = format!("{queue}/{topic}/{partition}/{offset}/{timestamp}");
+    let mut name = format!("{queue}/{topic}/{partition}/{offset}/{timestamp}");
+    // A receiver that drops duplicates must not drop a replay.
+    if let Some(replay) = &message.replay {
+        name = format!("{name}/{replay}");
+    }
     Uuid::new_v5(&Uuid::NAMESPACE_URL, name.as_bytes())
 }
 
@@ -196,6 +200,9 @@ impl Event {
         self.set("ce-kafkapartition", message.partition.get());
         self.set("ce-kafkaoffset", message.offset.get());
         self.set("ce-deliverycount", message.delivery_count);
+        if let Some(replay) = &message.replay {
+            self.set("ce-kafkareplay", replay);
+        }
         if message.value.is_none() {
             self.set("ce-kafkatombstone", true);
         }

@@ -16,9 +16,9 @@ use sluice_types::{
     GroupId, HeaderRef, Offset, Partition, RecordHeaders, TopicName, TopicPartition,
 };
 
-use crate::Error;
 use crate::log::{decode, encode, value_of};
-use crate::state::{DeadLetterCause, Entry};
+use crate::state::{DeadLetterCause, Entry, label};
+use crate::{DeadLetter, Error, Position};
 
 /// The first header that a dead letter has after those of its message.
 const QUEUE: &str = "sluice-queue";
@@ -40,24 +40,6 @@ pub enum DeadLetterAction {
     Redrive,
     /// It is no longer counted, and no redrive takes it.
     Discard,
-}
-
-/// What a redrive has done.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Redriven {
-    /// How many dead letters the queue delivers again.
-    pub messages: u64,
-    /// False if dead letters are left, because the time was over or the queue has no memory for more.
-    pub is_complete: bool,
-}
-
-/// The last dead letters of a queue.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct LastDeadLetters {
-    /// Their positions in the topic for dead letters, in each partition the newest first.
-    pub positions: Vec<(Partition, Offset)>,
-    /// False if the queue may have more.
-    pub is_complete: bool,
 }
 
 /// The writer and reader of the dead letters of one queue.
@@ -124,7 +106,7 @@ impl DeadLetters {
         }
     }
 
-    pub(crate) fn has_signed(&self, dead_letter: &Record) -> bool {
+    fn has_signed(&self, dead_letter: &Record) -> bool {
         let last = dead_letter
             .headers
             .iter()
@@ -159,35 +141,72 @@ impl DeadLetters {
         context.finish()
     }
 
-    /// Returns the message of a dead letter that this queue has written, unless it lacks its record.
-    /// The message can be an older dead letter itself, so only the last group of headers is removed.
-    pub(crate) fn message(&self, dead_letter: Record) -> Option<Record> {
-        fn get<T: FromStr>(headers: &RecordHeaders, from: usize, name: &str) -> Option<T> {
-            let found = headers
-                .iter()
-                .skip(from)
-                .find(|it| it.name == name.as_bytes())?;
-            str::from_utf8(found.value?).ok()?.parse().ok()
-        }
-        let headers = Some(&dead_letter.headers).filter(|_| self.has_signed(&dead_letter))?;
-        let starts = headers
+    /// Returns the headers that this queue has added to a dead letter; `None` if it has not written it.
+    /// The message can be an older dead letter itself, so only the last group of headers counts.
+    fn own_headers<'a>(&self, dead_letter: &'a Record) -> Option<OwnHeaders<'a>> {
+        let all = Some(&dead_letter.headers).filter(|_| self.has_signed(dead_letter))?;
+        let starts = all
             .iter()
             .enumerate()
             .filter(|(_, it)| it.name == QUEUE.as_bytes());
-        let (own, _) = starts.last()?;
+        let (first, _) = starts.last()?;
+        Some(OwnHeaders { all, first })
+    }
+
+    /// Returns the message of a dead letter that this queue has written, unless it lacks its record.
+    pub(crate) fn message(&self, dead_letter: Record) -> Option<Record> {
+        let own = self.own_headers(&dead_letter)?;
+        let origin = own.origin()?;
+        let original = own.all.iter().take(own.first);
         Some(Record {
-            topic: get(headers, own, TOPIC)?,
-            partition: Partition::new(get(headers, own, PARTITION)?).ok()?,
-            offset: Offset::new(get(headers, own, OFFSET)?).ok()?,
-            timestamp: get(headers, own, TIMESTAMP)?,
+            topic: origin.at.topic,
+            partition: origin.at.partition,
+            offset: origin.offset,
+            timestamp: own.get(TIMESTAMP)?,
             leader_epoch: None,
-            headers: headers
-                .iter()
-                .take(own)
-                .map(|it| (it.name, it.value))
-                .collect(),
+            headers: original.map(|it| (it.name, it.value)).collect(),
             key: dead_letter.key,
             value: dead_letter.value,
+        })
+    }
+
+    /// Describes a dead letter, if this queue has written it.
+    pub(crate) fn describe(&self, dead_letter: &Record) -> Option<DeadLetter> {
+        let own = self.own_headers(dead_letter)?;
+        let cause: String = own.get(REASON)?;
+        Some(DeadLetter {
+            position: Position::of(dead_letter),
+            origin: own.origin()?,
+            dead_at: dead_letter.timestamp,
+            reason: own.get(DETAIL).unwrap_or_else(|| cause.clone()),
+            cause,
+            key: dead_letter.key.as_deref().map(|key| label(key).into()),
+            timestamp: own.get(TIMESTAMP).filter(|it: &i64| *it >= 0),
+            delivery_count: own.get(DELIVERIES)?,
+        })
+    }
+}
+
+/// The headers of a dead letter, of which the queue has added those from `first` on.
+struct OwnHeaders<'a> {
+    all: &'a RecordHeaders,
+    first: usize,
+}
+
+impl OwnHeaders<'_> {
+    fn get<T: FromStr>(&self, name: &str) -> Option<T> {
+        let mut own = self.all.iter().skip(self.first);
+        let found = own.find(|it| it.name == name.as_bytes())?;
+        str::from_utf8(found.value?).ok()?.parse().ok()
+    }
+
+    fn origin(&self) -> Option<Position> {
+        Some(Position {
+            at: TopicPartition {
+                topic: self.get(TOPIC)?,
+                partition: Partition::new(self.get(PARTITION)?).ok()?,
+            },
+            offset: Offset::new(self.get(OFFSET)?).ok()?,
         })
     }
 }

@@ -2,6 +2,8 @@
 
 use sluice_types::{GroupId, QueueOrder, TopicName};
 
+use crate::ReplayId;
+
 /// Why a queue did not do what was requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -36,6 +38,17 @@ pub enum Error {
     /// The queue's topics have no such position. The text says which ones they have.
     #[error("{0}")]
     MessageNotFound(String),
+    /// The cursor is from another kind of search, or from a topic that has been replaced.
+    #[error("the cursor does not fit the search")]
+    InvalidCursor,
+    #[error("the queue remembers no replay with the id {0}")]
+    ReplayNotFound(ReplayId),
+    /// This earlier replay has unfinished messages.
+    #[error("the replay {0} is running")]
+    ReplayRunning(ReplayId),
+    /// An earlier replay has this id, and another selection.
+    #[error("the replay {0} has other records")]
+    ReplayDiffers(ReplayId),
 }
 
 /// Why a queue does not run until an operator recovers it.

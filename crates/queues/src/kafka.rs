@@ -17,18 +17,20 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use sluice_kafka::admin::{Admin, MetadataScope};
+use sluice_kafka::client::require_all;
 use sluice_kafka::{
     Error as KafkaError, Fetched, Followed, Kafka, NewRecord, ProducerConfig, ReadPattern,
     RecordWriter,
 };
 use sluice_runtime::Deadline;
 use sluice_types::{
-    GroupId, IsolationLevel, KafkaIdentity, Offsets, Partition, PartitionMap, QueueSpec, TopicName,
-    TopicPartition,
+    GroupId, IsolationLevel, KafkaIdentity, Offsets, Partition, PartitionMap, Partitions,
+    QueueSpec, Timestamp, TopicName, TopicPartition,
 };
 use tokio::sync::OnceCell;
 
 use crate::readers::Readers;
+use crate::search::FETCH_BYTES;
 use crate::storage::{PartitionMetadata, Storage, TopicShape};
 pub use identity::ClusterIdentity;
 pub use log_topic::{LOG_SETTINGS, log_topic};
@@ -164,6 +166,34 @@ impl Storage for KafkaStorage {
             (topic, shape)
         });
         Ok(shapes.collect())
+    }
+
+    async fn offsets_at(
+        &self,
+        partitions: Partitions,
+        time: Timestamp,
+    ) -> Result<Offsets, KafkaError> {
+        if !self.is_embedded() {
+            let found = self.admin().offsets_at(partitions.clone(), time).await?;
+            return require_all(found, &partitions);
+        }
+        // The embedded broker cannot look up a time, but its logs are short.
+        let logs = require_all(self.admin().bounds(partitions.clone()).await?, &partitions)?;
+        let mut offsets = Offsets::new();
+        for (at, log) in logs.iter() {
+            let mut left = log.first.get()..log.end.get();
+            let mut found = None;
+            while found.is_none() && !left.is_empty() {
+                let fetched = self
+                    .fetch_range(at.clone(), left.clone(), FETCH_BYTES)
+                    .await?;
+                left.start = fetched.end;
+                let mut records = fetched.records.into_iter();
+                found = records.find(|it| it.timestamp >= time.as_millis());
+            }
+            offsets.insert(&at, found.map_or(log.end, |it| it.offset));
+        }
+        Ok(offsets)
     }
 
     async fn write(&self, records: &[NewRecord]) -> Vec<Result<i64, KafkaError>> {

@@ -1,7 +1,8 @@
 //! Runs a queue on the node that owns it. It does not know HTTP, Raft or other nodes.
 //!
 //! ```text
-//!   queue.rs, redrive.rs   the requests. Each gets its response after the next write to the delivery log
+//!   queue.rs               the requests. Each gets its response after the next write to the delivery log
+//!     ├─ lookup.rs, repair.rs, replay.rs, redrive.rs   those of operators, which read through search.rs
 //!     ├─ received.rs         messages on their way to a worker
 //!     ├─ shared.rs           what requests and jobs share, behind one lock
 //!     ├─ jobs/               all I/O: the log, the scan, loads, copies, dead letters
@@ -18,9 +19,11 @@
 mod dead_letters;
 mod engine;
 mod error;
+mod inspection;
 mod jobs;
 mod kafka;
 mod log;
+mod lookup;
 mod memory;
 mod message;
 mod metrics;
@@ -28,6 +31,9 @@ mod queue;
 mod readers;
 mod received;
 mod redrive;
+mod repair;
+mod replay;
+mod search;
 mod shared;
 #[cfg(test)]
 mod simulation;
@@ -36,8 +42,13 @@ mod status;
 mod storage;
 mod time;
 
-pub use dead_letters::{DeadLetterAction, LastDeadLetters, Redriven};
+pub use dead_letters::DeadLetterAction;
 pub use error::{Error, RecoveryCause};
+pub use inspection::{
+    CancelledByKey, CommittedOffsets, DeadLetter, DeadLetterFilter, InspectedMessage, Intervened,
+    Intervention, MessageQuery, MessageState, PageRequest, Position, ReasonCount, ReasonCounts,
+    ResultPage, Searched, TakenDeadLetters,
+};
 pub use kafka::{
     ClusterIdentity, KafkaStorage, LOG_SETTINGS, QueueChange, QueueClients, log_topic,
 };
@@ -49,5 +60,7 @@ pub use message::{
 pub use metrics::Metrics;
 pub use queue::{Queue, QueueParts, Receive, ResponseLimit, WorkerRights};
 pub use received::Received;
+pub use replay::{ReplayId, ReplaySelection, ReplayState, ReplayStatus, ReplayedPartition};
+pub use search::SearchCursor;
 pub use status::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
 pub use storage::{SharedClock, Storage};

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use sluice_kafka::Record;
 use sluice_types::{GroupId, RecordHeaders, Timestamp};
 
-use crate::SharedClock;
 use crate::state::{Id, SourceId, Token};
 use crate::time::millis;
+use crate::{ReplayId, SharedClock};
 
 /// The longest time for which a worker can have a message.
 pub const MAX_HOLD: Duration = Duration::from_secs(12 * 3_600);
@@ -65,6 +65,8 @@ pub(crate) fn deliver_at(record: &Record) -> Option<i64> {
 pub struct Message {
     pub record: Arc<Record>,
     pub receipt: Receipt,
+    /// Set if a replay delivers it.
+    pub replay: Option<ReplayId>,
     /// How often workers have received the message, including this delivery. At least 1.
     pub delivery_count: u16,
     /// How often it has failed before, including [failures that use no delivery](Action::Unavailable).

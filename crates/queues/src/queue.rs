@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ring::rand::{SystemRandom, generate};
 use sluice_kafka::Error as KafkaError;
-use sluice_types::{GroupId, Limit, Offset, QueueSpec, TopicPartition};
+use sluice_types::{GroupId, Limit, QueueSpec};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -20,8 +20,7 @@ use crate::shared::{IDLE_TIME, Inner, Phase, Shared, Waiter};
 use crate::state::{Id, Secrets, State};
 use crate::time::QueueTime;
 use crate::{
-    Action, Cancelled, Error, Memory, Metrics, Outcome, QueueStatus, Receipt, Received,
-    SharedClock, Storage,
+    Action, Error, Memory, Metrics, Outcome, QueueStatus, Receipt, Received, SharedClock, Storage,
 };
 
 /// How much longer than requested a receive waits for records that Kafka is known to have.
@@ -247,24 +246,6 @@ impl Queue {
         let count = self.0.change(Engine::retry_now);
         self.0.flush().await?;
         Ok(count)
-    }
-
-    /// Ends the message at a position, unless it is in flight.
-    ///
-    /// # Errors
-    /// [`Error::MessageNotFound`], [`Error::Closed`], and those of Kafka.
-    pub async fn cancel(&self, at: &TopicPartition, offset: Offset) -> Result<Cancelled, Error> {
-        let this = &*self.0;
-        let identify = || this.lock().engine.identify(at, offset.get());
-        if identify().is_err() {
-            this.refresh_metadata().await?;
-        }
-        let id = identify()?;
-        let cancelled = self
-            .change_unpaged(id, |engine| engine.cancel(id))
-            .await??;
-        this.flush().await?;
-        Ok(cancelled)
     }
 
     /// Changes the engine at a moment when a message is not in a page.

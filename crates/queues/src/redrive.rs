@@ -1,19 +1,27 @@
 //! Serves the requests about the dead letters of a queue.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
-use sluice_kafka::Record;
-use sluice_types::{Offset, QueueSpec, TopicPartition};
+use sluice_kafka::{Error as KafkaError, Record};
+use sluice_types::{IsolationLevel, Limit, Offset, QueueSpec, TopicPartition};
 use tokio::time::Instant;
 
 use crate::engine::SourceRange;
+use crate::search::{BackwardScan, SearchBudget, SearchPart, resume};
 use crate::state::Id;
-use crate::{DeadLetterAction, Error, LastDeadLetters, Queue, Redriven};
+use crate::{
+    DeadLetter, DeadLetterAction, DeadLetterFilter, Error, PageRequest, Queue, ReasonCount,
+    ReasonCounts, ResultPage, SearchCursor, TakenDeadLetters,
+};
 
+const PART: SearchPart = SearchPart::DeadLetters;
 /// A redrive begins no further step if less than this time is left.
 const STEP_TIME: Duration = Duration::from_secs(2);
-/// The most offsets of a partition in which a list looks for dead letters. Others can write there too.
-const MAX_SEARCHED: i64 = 10_000;
+/// The most reasons that one request counts. It ends at the first dead letter with another one.
+const MAX_REASONS: usize = 10_000;
 const FETCH_BYTES: u64 = 512 << 10;
 
 impl Queue {
@@ -23,53 +31,205 @@ impl Queue {
         spec.topics.contains(&message.topic).then_some(message)
     }
 
-    /// Lets the queue deliver the dead letters again that exist when the redrive begins. One that is
-    /// not complete continues with the next call.
-    ///
-    /// # Errors
-    /// [`Error::Closed`], and those of Kafka. Some dead letters may have been redriven then.
-    pub async fn redrive(&self, deadline: Instant) -> Result<Redriven, Error> {
-        let this = &*self.0;
-        let _alone = this.redriving.lock().await;
-        this.refresh_metadata().await?;
-        let ranges = this.lock().engine.redrive_ranges();
-        let mut redriven = Redriven::default();
-        for mut range in ranges {
-            while !range.offsets.is_empty() {
-                let is_late = redriven.messages > 0 && deadline < Instant::now() + STEP_TIME;
-                if is_late || !this.lock().engine.has_memory_for_backlogs() {
-                    return Ok(redriven);
-                }
-                redriven.messages += self.redrive_first_of(&mut range).await?;
-            }
-        }
-        redriven.is_complete = true;
-        Ok(redriven)
+    /// Returns the dead letter in a record, if the queue has written it and it matches a filter.
+    fn matching(&self, filter: &DeadLetterFilter, record: &Record) -> Option<DeadLetter> {
+        let record = Some(record).filter(|it| filter.may_match(it))?;
+        let dead_letter = self.0.dead_letters.describe(record)?;
+        let has_reason = filter
+            .reason
+            .as_ref()
+            .is_none_or(|it| *it == dead_letter.reason);
+        has_reason.then_some(dead_letter)
     }
 
-    /// Redrives the dead letters of one fetch, and removes them from the range. Returns their number.
-    async fn redrive_first_of(&self, range: &mut SourceRange) -> Result<u64, Error> {
+    /// Returns the offsets of the dead-letter topic that may be open, from a cursor on.
+    async fn open_ranges(
+        &self,
+        after: Option<&SearchCursor>,
+    ) -> Result<VecDeque<SourceRange>, Error> {
+        self.0.refresh_metadata().await?;
+        let ranges = self.0.lock().engine.dead_letter_ranges();
+        resume(ranges, PART, after)
+    }
+
+    /// Calls `visit` with the open dead letters that match, the newest first in each partition, until it
+    /// returns `Break` or the request has read enough. The page has no items.
+    async fn visit_dead_letters<T>(
+        &self,
+        filter: &DeadLetterFilter,
+        after: Option<&SearchCursor>,
+        deadline: Instant,
+        mut visit: impl FnMut(DeadLetter) -> ControlFlow<()>,
+    ) -> Result<ResultPage<T>, Error> {
+        let ranges = self.open_ranges(after).await?;
+        let mut scan = BackwardScan::new(&self.0, IsolationLevel::ReadUncommitted, ranges);
+        let mut budget = SearchBudget::new(deadline);
+        'batches: while let Some(batch) = scan.next(&mut budget).await? {
+            for record in &batch.records {
+                let id = Id {
+                    source: batch.source,
+                    offset: record.offset.get(),
+                };
+                let is_open = self.0.lock().engine.is_unread(id);
+                if is_open
+                    && let Some(dead_letter) = self.matching(filter, record)
+                    && visit(dead_letter).is_break()
+                {
+                    scan.go_back_to(record);
+                    break 'batches;
+                }
+            }
+        }
+        Ok(ResultPage {
+            items: Vec::new(),
+            next: scan.cursor(PART),
+            searched: budget.searched,
+        })
+    }
+
+    /// Returns a page of the open dead letters that match, the newest first in each partition.
+    ///
+    /// # Errors
+    /// [`Error::InvalidCursor`], and those of Kafka.
+    pub async fn list_dead_letters(
+        &self,
+        filter: &DeadLetterFilter,
+        page: &PageRequest,
+        deadline: Instant,
+    ) -> Result<ResultPage<DeadLetter>, Error> {
+        let mut items = Vec::new();
+        let add = |dead_letter| {
+            if items.len() == page.limit {
+                return ControlFlow::Break(());
+            }
+            items.push(dead_letter);
+            ControlFlow::Continue(())
+        };
+        let visiting = self.visit_dead_letters(filter, page.after.as_ref(), deadline, add);
+        let page = visiting.await?;
+        Ok(ResultPage { items, ..page })
+    }
+
+    /// Counts the open dead letters that match by their reasons, as far as one request can read.
+    ///
+    /// # Errors
+    /// [`Error::InvalidCursor`], and those of Kafka.
+    pub async fn count_dead_letters(
+        &self,
+        filter: &DeadLetterFilter,
+        page: &PageRequest,
+        deadline: Instant,
+    ) -> Result<ReasonCounts, Error> {
+        let mut counts = BTreeMap::new();
+        let count = |DeadLetter {
+                         reason, dead_at, ..
+                     }| {
+            if counts.len() >= MAX_REASONS && !counts.contains_key(&reason) {
+                return ControlFlow::Break(());
+            }
+            let counted = counts.entry(reason.clone()).or_insert(ReasonCount {
+                reason,
+                count: 0,
+                first_at: dead_at,
+                last_at: dead_at,
+            });
+            counted.count += 1;
+            counted.first_at = counted.first_at.min(dead_at);
+            counted.last_at = counted.last_at.max(dead_at);
+            ControlFlow::Continue(())
+        };
+        let visiting = self.visit_dead_letters(filter, page.after.as_ref(), deadline, count);
+        let mut reasons = visiting.await?;
+        reasons.items.extend(counts.into_values());
+        reasons
+            .items
+            .sort_by_key(|it: &ReasonCount| Reverse(it.count));
+        let other = reasons
+            .items
+            .iter()
+            .skip(page.limit)
+            .map(|it| it.count)
+            .sum();
+        reasons.items.truncate(page.limit);
+        Ok(ReasonCounts { reasons, other })
+    }
+
+    /// Redrives or discards the open dead letters that match, the oldest first. In each partition it ends
+    /// where the dead letters end when it gets there, so it ends even if they fail again at once.
+    ///
+    /// # Errors
+    /// [`Error::InvalidCursor`], [`Error::Closed`], and those of Kafka. Some dead letters may have been
+    /// taken then.
+    pub async fn take_dead_letters(
+        &self,
+        filter: &DeadLetterFilter,
+        action: DeadLetterAction,
+        after: Option<&SearchCursor>,
+        deadline: Instant,
+    ) -> Result<TakenDeadLetters, Error> {
+        let this = &*self.0;
+        let _alone = this.redriving.lock().await;
+        let mut taken = TakenDeadLetters::default();
+        let mut has_advanced = false;
+        let takes_all = *filter == DeadLetterFilter::default();
+        let needs_memory = action == DeadLetterAction::Redrive || !takes_all;
+        for mut range in self.open_ranges(after).await? {
+            while !range.offsets.is_empty() {
+                let is_late = deadline < Instant::now() + STEP_TIME;
+                let is_full = needs_memory && !this.lock().engine.has_memory_for_backlogs();
+                if has_advanced && (is_late || is_full) {
+                    taken.next = Some(SearchCursor::of_range(PART, &range));
+                    return Ok(taken);
+                }
+                if is_full {
+                    return Err(KafkaError::LimitReached(Limit::QueueStateBytes).into());
+                }
+                taken.count += self.take_first_of(&mut range, filter, action).await?;
+                has_advanced = true;
+            }
+        }
+        Ok(taken)
+    }
+
+    /// Takes the matching dead letters of one fetch, and shortens the range. Returns their number.
+    async fn take_first_of(
+        &self,
+        range: &mut SourceRange,
+        filter: &DeadLetterFilter,
+        action: DeadLetterAction,
+    ) -> Result<u64, Error> {
         let this = &*self.0;
         let storage = &this.parts.storage;
         let fetching = storage.fetch_range(range.at.clone(), range.offsets.clone(), FETCH_BYTES);
         let fetched = fetching.await?;
-        range.offsets.start = fetched.end.min(range.offsets.end);
+        let covered = range.offsets.start..fetched.end.min(range.offsets.end);
+        range.offsets.start = covered.end;
+        let mut records = fetched.records;
+        records.retain(|it| self.matching(filter, it).is_some());
         let wall = this.parts.clock.earliest();
         let mut count = 0;
         this.change(|engine| {
-            for dead_letter in fetched.records {
+            for dead_letter in records {
                 let id = Id {
                     source: range.source,
                     offset: dead_letter.offset.get(),
                 };
-                if engine.is_unread(id)
-                    && let Some(message) = self.redrivable(engine.spec(), dead_letter)
-                {
-                    engine.redrive(id, message, wall);
-                    count += 1;
+                if !engine.is_unread(id) {
+                    continue;
                 }
+                if action == DeadLetterAction::Redrive {
+                    let Some(message) = self.redrivable(engine.spec(), dead_letter) else {
+                        continue;
+                    };
+                    engine.redrive(id, message, wall);
+                }
+                engine.close_dead_letters(id.source, id.offset..id.offset + 1);
+                count += 1;
             }
-            engine.scanned_up_to(range.source, range.offsets.start);
+            // Otherwise records that are not the queue's would be counted for good.
+            if *filter == DeadLetterFilter::default() {
+                engine.close_dead_letters(range.source, covered);
+            }
         });
         this.flush().await?;
         Ok(count)
@@ -123,63 +283,5 @@ impl Queue {
         };
         this.flush().await?;
         Ok(is_taken)
-    }
-
-    /// Returns the last `max` dead letters in each partition that are not redriven or discarded.
-    ///
-    /// # Errors
-    /// Those of Kafka.
-    pub async fn last_dead_letters(&self, max: usize) -> Result<LastDeadLetters, Error> {
-        self.0.refresh_metadata().await?;
-        let ranges = self.0.lock().engine.dead_letter_ranges();
-        let mut last = LastDeadLetters {
-            positions: Vec::new(),
-            is_complete: true,
-        };
-        for range in ranges {
-            let all = range.offsets.clone();
-            let lowest = all.start.max(all.end - MAX_SEARCHED);
-            let mut found = Vec::new();
-            let mut start = all.end;
-            // It reads ever larger parts, from the end backwards.
-            while found.len() < max && start > lowest {
-                let length = (3 * (all.end - start)).max(max as i64);
-                let part = SourceRange {
-                    offsets: (start - length).max(lowest)..start,
-                    ..range.clone()
-                };
-                start = part.offsets.start;
-                found.extend(self.open_dead_letters(part).await?);
-            }
-            last.is_complete &= start <= all.start && found.len() <= max;
-            found.sort_unstable();
-            let newest = found.into_iter().rev().take(max);
-            last.positions
-                .extend(newest.map(|it| (range.at.partition, it)));
-        }
-        Ok(last)
-    }
-
-    /// Returns the offsets of the queue's dead letters in a range that are not redriven or discarded.
-    async fn open_dead_letters(&self, mut range: SourceRange) -> Result<Vec<Offset>, Error> {
-        let this = &*self.0;
-        let storage = &this.parts.storage;
-        let mut found = Vec::new();
-        while !range.offsets.is_empty() {
-            let fetching =
-                storage.fetch_range(range.at.clone(), range.offsets.clone(), FETCH_BYTES);
-            let fetched = fetching.await?;
-            range.offsets.start = fetched.end;
-            for record in fetched.records {
-                let id = Id {
-                    source: range.source,
-                    offset: record.offset.get(),
-                };
-                if this.dead_letters.has_signed(&record) && this.lock().engine.is_unread(id) {
-                    found.push(record.offset);
-                }
-            }
-        }
-        Ok(found)
     }
 }

@@ -6,7 +6,8 @@ use std::ops::Range;
 use async_trait::async_trait;
 use sluice_kafka::{Error, Fetched, Followed, NewRecord, ReadPattern};
 use sluice_types::{
-    IsolationLevel, Offsets, PartitionMap, QueueSpec, Timestamp, TopicId, TopicName, TopicPartition,
+    IsolationLevel, Offsets, PartitionMap, Partitions, QueueSpec, Timestamp, TopicId, TopicName,
+    TopicPartition,
 };
 
 /// A wall clock on which all nodes agree, as an interval that contains its time.
@@ -56,6 +57,9 @@ pub trait Storage: Send + Sync + 'static {
         &self,
         topics: Vec<TopicName>,
     ) -> Result<BTreeMap<TopicName, TopicShape>, Error>;
+
+    /// Returns for each of these partitions the offset of its first record at or after a time, or its end.
+    async fn offsets_at(&self, partitions: Partitions, time: Timestamp) -> Result<Offsets, Error>;
 
     /// See [`RecordWriter::write`](sluice_kafka::RecordWriter::write).
     async fn write(&self, records: &[NewRecord]) -> Vec<Result<i64, Error>>;

@@ -41,7 +41,7 @@ pub use offset::{InvalidOffset, Offset};
 pub use partition_map::{Offsets, PartitionMap, Partitions};
 pub use principal::{IssuerName, Principal, PrincipalName, RoleName};
 pub use push::{PushSpec, SecretName};
-pub use queue::{MaxDeliveries, QueueOrder, QueueSpec, QueueStart, RetryPolicy};
+pub use queue::{MaxDeliveries, QueueOrder, QueueSpec, QueueStart, RetryPolicy, StartPoint};
 pub use record::{HeaderRef, OwnedRecord, RecordHeaders, RecordRef};
 pub use right::{AdminRight, Right};
 pub use since::{Since, in_lowest_version, in_version};

@@ -6,16 +6,30 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{GroupId, InvalidTopic, IsolationLevel, PushSpec, TopicName};
+use crate::{GroupId, InvalidTopic, IsolationLevel, Offsets, PushSpec, Timestamp, TopicName};
 
 /// Where a new queue starts in topics that already have records.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum QueueStart {
     /// At the oldest record.
     Earliest,
     /// After the newest record.
     Latest,
+    /// At the offsets that were found for a point. Other partitions start at their oldest record.
+    At { point: StartPoint, offsets: Offsets },
+}
+
+/// The origin of the offsets at which a queue starts.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StartPoint {
+    /// The commits of a consumer group.
+    Group(GroupId),
+    /// The first records at or after a time.
+    Time(Timestamp),
+    /// The client has given them.
+    Offsets,
 }
 
 /// The order in which a queue delivers its messages.
@@ -95,6 +109,8 @@ pub struct QueueSpec {
     pub order: QueueOrder,
     /// Where the queue starts in topics that already have records.
     pub start: QueueStart,
+    /// Whether the Kafka group with the queue's name was that of consumers. It outlives the queue then.
+    pub has_taken_over_group: bool,
     /// Which records of transactions the queue delivers.
     pub isolation_level: IsolationLevel,
     pub retry: RetryPolicy,
@@ -119,6 +135,7 @@ impl QueueSpec {
             topics,
             order: QueueOrder::None,
             start: QueueStart::Earliest,
+            has_taken_over_group: false,
             isolation_level: IsolationLevel::ReadCommitted,
             retry: RetryPolicy::DEFAULT,
             alert_after_ms: Self::DEFAULT_ALERT_AFTER_MS,

@@ -30,6 +30,9 @@ SESSION = {
 
 NUMBERS = itertools.count()
 
+# The ends of the paths that take the position of a message, or a key.
+MESSAGE_PATHS = ("/cancel", "{queue}/messages", "/messages/run", "/messages/take-back", "/messages/reject")
+
 # Refusals of requests that the description allows, with their reasons.
 REFUSALS = {
     "schema_registry_not_configured": "these nodes have no schema registry",
@@ -56,6 +59,12 @@ REFUSED_FIELDS = {
     "push.url": "the operator lists the allowed URLs",
     "queue": "only a queue with push can be paused",
     "from": "a time cannot be described by a pattern, and partitions must be in offsets",
+    "until": "a time cannot be described by a pattern, and it must be after from",
+    "after": "a cursor cannot be invented",
+    "start": "it must name offsets that exist, for topics that are new to the queue",
+    "start.timestamp": "a time cannot be described by a pattern",
+    "start.group": "it must be a consumer group",
+    "id": "an earlier replay may have it",
     "to": "a time cannot be described by a pattern, and it excludes offset",
     "failed_topic": "it needs the other two parameters, and must be the name of a topic",
     "failed_partition": "it needs the other two parameters",
@@ -112,10 +121,17 @@ def before_call(context, case, kwargs):
         case.path_parameters = {"queue": "pushed"}
     if phase == "examples" and case.path.endswith(("/redrive", "/discard")):
         case.path_parameters, case.body = {"queue": "rejecting"}, dead_letter(base, "rejecting")
-    if phase == "examples" and case.path.endswith("/cancel"):
+    if phase == "examples" and case.path.endswith((*MESSAGE_PATHS, "/replay", "/replays", "{queue}/commit")):
         requests.put(f"{base}/api/queues/cancelling", json={"topics": ["orders"]}, timeout=40).raise_for_status()
         case.path_parameters = {"queue": "cancelling"}
-    if phase == "examples" and case.path.endswith("/dead-letters"):
+    if phase == "examples" and case.path.endswith("{queue}/messages"):
+        case.query = {"key": "4711"}
+    if phase == "examples" and case.path.endswith("/replays/{replay}"):
+        queue, replay = f"{base}/api/queues/replaying", {"from": "earliest", "until": "latest", "id": "stopped"}
+        requests.put(queue, json={"topics": ["orders"]}, timeout=40).raise_for_status()
+        requests.post(f"{queue}/replay", json=replay, timeout=40).raise_for_status()
+        case.path_parameters = {"queue": "replaying", "replay": "stopped"}
+    if phase == "examples" and case.path.endswith(("/dead-letters", "/dead-letters/reasons")):
         dead_letter(base, "rejecting")
         case.path_parameters = {"queue": "rejecting"}
     if phase == "examples" and case.path == "/api/groups/{group}/seek":
@@ -235,10 +251,9 @@ def excuse(failure, case, response):
             return f"{code}: other members say which headers are base64"
         if fields == {"body"} and case.path.endswith("/ingest"):
             return f"{code}: split=array needs an array"
-        if fields and fields <= {"partition", "offset"} and case.path.endswith(("/redrive", "/discard")):
-            return f"{code}: a dead letter needs both its partition and its offset"
-        if fields == {"offset"} and case.path.endswith("/cancel"):
-            return f"{code}: the queue must have the message"
+        selectors = {"topic", "partition", "offset", "key", "state", "reason", "from", "until", "after"}
+        if fields and fields <= selectors and case.path.endswith((*MESSAGE_PATHS, "/redrive", "/discard")):
+            return f"{code}: it takes a whole position that the queue has, or else a filter"
         if fields and fields <= REFUSED_FIELDS.keys():
             return f"{code}: {', '.join(sorted(REFUSED_FIELDS[field] for field in fields))}"
     return None

@@ -470,21 +470,21 @@ async fn a_queue_shows_its_workers_and_the_dead_letters_that_are_left() {
     })
     .await;
     for (action, letter) in [("discard", &letters[0]), ("redrive", &letters[2])] {
-        let taken = queue.through(&admin).post(action, letter.clone()).await;
+        let position = json!({"partition": letter["partition"], "offset": letter["offset"]});
+        let taken = queue.through(&admin).post(action, position).await;
         taken.expect(200);
     }
-    // Newer records of others hide no letter, until the search ends and says so.
+    // Newer records of others hide no letter.
     let kafka = TestKafka::shared().await;
     let letter_topic = format!("{}.dead-letters", queue.name());
-    let (left, none) = (json!([letters[1]]), json!([]));
-    for (count, listed, complete) in [(0, &left, true), (100, &left, true), (10_000, &none, false)]
-    {
-        let foreign = || TestRecord::value("x").header("sluice-queue", queue.name());
-        let records = (0..count).map(|_| foreign().partition(0));
-        kafka.produce(&letter_topic, records).await.unwrap();
-        let expected = json!({"dead_letters": listed, "complete": complete});
-        assert_eq!(get("dead-letters").await.json, expected);
+    let foreign = || TestRecord::value("x").header("sluice-queue", queue.name());
+    let records = (0..2_000).map(|_| foreign().partition(0));
+    kafka.produce(&letter_topic, records).await.unwrap();
+    let mut page = get("dead-letters").await;
+    while page["dead_letters"] == json!([]) {
+        page = get(&format!("dead-letters?after={}", page.str_field("next"))).await;
     }
+    assert_eq!(page["dead_letters"], json!([letters[1]]));
 }
 
 #[tokio::test]

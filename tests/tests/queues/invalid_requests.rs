@@ -60,11 +60,18 @@ async fn all_errors_are_reported_at_once() {
             json!({"offset": 1}),
             &["partition"],
         ),
+        (Method::POST, "q/discard", json!({}), &["reason"]),
         (
             Method::POST,
-            "q/discard",
-            json!({}),
-            &["offset", "partition"],
+            "q/replay",
+            json!({"from": 2_000, "until": 1_000, "id": ".."}),
+            &["id", "until"],
+        ),
+        (
+            Method::POST,
+            "q/cancel",
+            json!({"key": "k", "offset": 1}),
+            &["offset"],
         ),
         (
             Method::POST,

@@ -10,6 +10,8 @@
 //! delivery_counts.rs   what does not count as a delivery
 //! dead_letters.rs      messages that are rejected or delivered too often
 //! redrive.rs           dead letters become messages again
+//! repair.rs            operators look up messages, act on them, and replay them
+//! moving.rs            a queue takes over from a consumer group, and hands back
 //! purge.rs             queues are emptied
 //! push.rs              the nodes deliver messages to a URL
 //! configuration.rs     queues are created, changed and deleted
@@ -30,6 +32,7 @@ mod delivery_counts;
 mod delivery_log;
 mod failures;
 mod invalid_requests;
+mod moving;
 mod nodes;
 mod order;
 mod purge;
@@ -37,6 +40,7 @@ mod push;
 mod random_faults;
 mod receiving;
 mod redrive;
+mod repair;
 mod rolling_restart;
 mod slow_workers;
 mod waiting_messages;

@@ -277,6 +277,13 @@ async fn messages_arrive_as_signed_cloud_events_and_cannot_set_other_headers() {
     );
     wait_for_description(&setup.queue, "depth", 0).await;
 
+    let replay = json!({"from": "earliest", "until": "latest", "key": "é 1", "id": "again"});
+    setup.queue.post("replay", replay).await.expect(200);
+    let replayed = setup.wait_for_requests(200, requests.len() + 1).await;
+    let replayed = replayed.last().unwrap();
+    assert_eq!(replayed.header("ce-kafkareplay"), Some("again"));
+    assert_ne!(replayed.header("webhook-id"), plain.header("webhook-id"));
+
     setup.write_secret(&[1, 2]);
     eventually(DEADLINE, "both keys sign", async || {
         setup.write("more", 1).await;

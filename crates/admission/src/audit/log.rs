@@ -246,6 +246,7 @@ mod tests {
             session: None,
             target: None,
             dead_letter: None,
+            selection: None,
             push: None,
             moves: None,
         }

@@ -157,6 +157,9 @@ pub struct AuditedRequest<'a> {
     /// The position of the one dead letter that was redriven or discarded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<(Partition, Offset)>,
+    /// Which messages of a queue the request is about. It has no keys and no reasons.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selection: Option<serde_json::Value>,
     /// The partitions in which a group was moved, each with its offsets and its result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moves: Option<serde_json::Value>,
@@ -195,6 +198,19 @@ pub enum AuditedAction {
     /// Gives the client more time for messages of a queue.
     Extend,
     CancelMessage,
+    /// Looks up messages or dead letters of a queue.
+    InspectQueue,
+    /// Makes a delayed or retrying message due.
+    RunMessage,
+    /// Takes a message back from its worker.
+    TakeBackMessage,
+    /// Makes a message a dead letter, without a receipt.
+    RejectMessage,
+    /// Starts or previews a replay.
+    ReplayQueue,
+    StopReplay,
+    /// Commits the offsets of a queue to its Kafka group.
+    CommitQueue,
     /// Creates a queue, or changes its configuration.
     ConfigureQueue,
     /// Gives the dead letters of a queue back to it.
@@ -248,6 +264,12 @@ impl AuditedAction {
             | Self::Delete
             | Self::EndSession
             | Self::ConfigureQueue
+            | Self::RunMessage
+            | Self::TakeBackMessage
+            | Self::RejectMessage
+            | Self::ReplayQueue
+            | Self::StopReplay
+            | Self::CommitQueue
             | Self::RedriveQueue
             | Self::DiscardDeadLetter
             | Self::RetryQueue
@@ -266,6 +288,7 @@ impl AuditedAction {
             | Self::Reject
             | Self::Extend
             | Self::CancelMessage
+            | Self::InspectQueue
             | Self::CreateTicket
             | Self::Produce
             | Self::Stream

@@ -10,6 +10,7 @@ use sluice_types::{MaxDeliveries, QueueOrder, QueueSpec, QueueStart, RetryPolicy
 
 use super::description::{QueueDescription, describe_queue};
 use super::push::{self, ApiPush, PushConfiguration};
+use super::start::{self, ApiQueueStart};
 use super::{ApiQueueName, CHANGE_ERRORS, ManagedQueue, RequestedQueue};
 use crate::prelude::*;
 
@@ -23,7 +24,10 @@ operation! {
     CONFIGURE: PUT "/api/queues/{queue}" => serve_here(configure),
     effect: Write,
     audit: ConfigureQueue,
-    errors: &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS, &[QueueExists, RecoveryRequired, SchemaRegistryNotConfigured]],
+    errors: &[BODY_ERRORS, KAFKA_ERRORS, CHANGE_ERRORS, &[
+        QueueExists, RecoveryRequired, SchemaRegistryNotConfigured, GroupNotFound, GroupHasMembers,
+        PartitionNotFound, PartitionUnavailable, UnsupportedByDevBroker,
+    ]],
     openapi: {
         operation_id = "configureQueue",
         params(("queue" = ApiQueueName, Path, description = "The queue")),
@@ -42,7 +46,9 @@ struct QueueConfiguration {
     /// The order of the messages, by default `{default}`.
     #[schema(default = "none")]
     order: ApiQueueOrder,
-    /// Where the queue starts in a topic that it has not read before, by default `{default}`.
+    /// Where the queue starts in a topic that it has not read before: `earliest` (the default), `latest`,
+    /// `{"group": NAME}` for the offsets of a stopped consumer group, `{"timestamp": TIME}`, or
+    /// `{"offsets": {TOPIC: {PARTITION: OFFSET}}}`. The group can have the name of the queue.
     #[schema(default = "earliest")]
     start: ApiQueueStart,
     /// By default `{default}`.
@@ -137,14 +143,6 @@ choice! {
     }
 }
 
-choice! {
-    /// Selects where a queue starts to read a topic. `earliest`: at the oldest message; `latest`: after
-    /// the newest one.
-    pub(super) ApiQueueStart(QueueStart) as "QueueStart" {
-        Earliest = "earliest", Latest = "latest",
-    }
-}
-
 pub(super) fn parse(
     body: Option<Value>,
     queue: &GroupId,
@@ -183,6 +181,7 @@ pub(super) fn parse(
         topics: body.topics.0.into_iter().collect(),
         order: body.order.0,
         start: body.start.0,
+        has_taken_over_group: false,
         isolation_level: body.isolation_level.0,
         retry: RetryPolicy {
             max_deliveries: body
@@ -254,6 +253,7 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
     if let Some(push) = &mut spec.push {
         push::complete(request, push).await?;
     }
+    start::resolve(request, name, &mut spec, input.mode).await?;
     let (queues, spec) = (&request.state().queues, Arc::new(spec));
     let known = queues
         .put(name, &spec, input.mode, request.caller(), deadline)
@@ -286,7 +286,8 @@ async fn wait_until_started(
 }
 
 operation! {
-    /// Deletes the queue and its delivery log. The topics keep all their messages.
+    /// Deletes the queue and its delivery log. The topics keep all their messages. Its Kafka group is deleted
+    /// too, unless the queue has taken that over from consumers.
     ///
     /// Waiting requests return without messages, and messages that clients have are `expired`. If the
     /// queue is already deleted, the response is 404 `queue_not_found`.

@@ -1,70 +1,314 @@
-//! Lists the dead letters of a queue, redrives them, or discards one.
+//! Lists and counts the dead letters of a queue, and redrives or discards them.
 
-use sluice_cluster::operations::{self as commands, ListDeadLetters, TakeDeadLetter};
-use sluice_cluster::queues::{self, QueueAccess};
-use sluice_queues::{DeadLetterAction, Redriven};
+use sluice_cluster::operations::{
+    CountDeadLetters, ListDeadLetters, TakeDeadLetter, TakeDeadLetters,
+};
+use sluice_cluster::queues::QueueAccess;
+use sluice_queues::{Action, DeadLetterAction, DeadLetterFilter, PageRequest, TakenDeadLetters};
 
-use super::{AnyQueue, ApiQueueName, MANAGE_ERRORS, RequestedQueue};
+use super::search::{After, Key, RecordPosition, Searched};
+use super::time::{FromTime, UntilTime, check_range};
+use super::{ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
-const MAX_LISTED: usize = 20;
+type Reason = Text<{ Action::MAX_REASON_LENGTH }>;
 
-operation! {
-    /// Lists the last 20 dead letters in each partition, without those that are redriven or discarded.
-    ///
-    /// It returns their positions. Their records are in the topic for dead letters. Records that others
-    /// have written there are left out. At most the last 10,000 offsets of a partition are searched.
-    LIST: GET "/api/queues/{queue}/dead-letters" => serve_here(list),
-    access: Admin(Read),
-    errors: &[KAFKA_ERRORS, &[QueueNotFound, DeliveryLogUnusable, OwnerUnavailable, NoQuorum]],
-    openapi: {
-        operation_id = "listDeadLetters",
-        params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
-        responses((status = 200, description = "The positions", body = DeadLetterList)),
+const FILTER_FIELDS: [&str; 4] = ["reason", "key", "from", "until"];
+
+fn filter(
+    reason: Option<Reason>,
+    key: Option<Key>,
+    from: Option<FromTime>,
+    until: Option<UntilTime>,
+) -> DeadLetterFilter {
+    DeadLetterFilter {
+        reason: reason.map(|reason| reason.0),
+        key: key.map(|key| key.0),
+        from: from.and_then(|from| from.0),
+        until: until.and_then(|until| until.0),
     }
 }
 
-/// The last dead letters of a queue.
-#[derive(Serialize, ToSchema)]
-#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 17}], "complete": true}))]
-struct DeadLetterList {
-    dead_letters: Vec<ListedDeadLetter>,
-    /// False if the queue may have more dead letters than these, even if the list is empty.
-    complete: bool,
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+struct DeadLetterQuery {
+    /// Only dead letters with exactly this reason
+    reason: Option<Reason>,
+    /// Only those with this key
+    key: Option<Key>,
+    /// Only those written at or after this time, such as `2026-01-31T12:00:00Z` or milliseconds since
+    /// 1970-01-01 UTC
+    from: Option<FromTime>,
+    /// Only those written before this time
+    until: Option<UntilTime>,
+    /// The most entries in the response: {min} to {max}, by default {default}
+    #[schema(default = 50)]
+    limit: Limit<100>,
+    /// The `next` of the previous response
+    after: Option<After>,
 }
 
-/// The position of a dead letter in the topic for dead letters.
+struct Search {
+    queue: RequestedQueue,
+    filter: DeadLetterFilter,
+    page: PageRequest,
+}
+
+impl Input for Search {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let queue = RequestedQueue::for_worker_or_manager(request)?;
+        let (query, errors) = request.query();
+        let mut fields = Fields::<DeadLetterQuery>::from_query(query, errors);
+        check_range(&mut fields);
+        let query = fields.parse()?;
+        Ok(Self {
+            queue,
+            filter: filter(query.reason, query.key, query.from, query.until),
+            page: PageRequest {
+                limit: query.limit.0.get(),
+                after: query.after.map(|after| after.0),
+            },
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        self.queue.rights_with([])
+    }
+}
+
+operation! {
+    /// Lists the dead letters that are not redriven or discarded, in each partition the newest first.
+    ///
+    /// Each request searches a limited part of the topic for dead letters, so a page can be empty although
+    /// `next` is not `null`. Records that others have written there are left out.
+    LIST: GET "/api/queues/{queue}/dead-letters" => serve_here(list),
+    effect: Read,
+    audit: InspectQueue,
+    errors: &[KAFKA_ERRORS, INSPECT_ERRORS],
+    query: DeadLetterQuery,
+    openapi: {
+        operation_id = "listDeadLetters",
+        params(("queue" = ApiQueueName, Path, description = "The queue")),
+        responses((status = 200, description = "A page of dead letters", body = DeadLetterPage)),
+    }
+}
+
+/// A page of dead letters.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"dead_letters": [{"partition": 0, "offset": 5, "dead_at": 1769860900000i64, "reason": "card declined", "cause": "rejected", "key": "4711", "delivery_count": 1, "origin": {"topic": "orders", "partition": 0, "offset": 17}}], "next": null, "searched": {"records": 500, "back_to": 1769000000000i64}}))]
+struct DeadLetterPage {
+    dead_letters: Vec<ListedDeadLetter>,
+    /// Send it as `after` to continue; `null` if the search is complete.
+    #[schema(required)]
+    next: Option<String>,
+    searched: Searched,
+}
+
+/// A dead letter, with its position in the topic for dead letters.
 #[derive(Serialize, ToSchema)]
 struct ListedDeadLetter {
     partition: ApiPartition,
     offset: ApiOffset,
+    /// When it was written, in milliseconds since 1970-01-01 UTC.
+    dead_at: i64,
+    /// The last reason that was given for the message, or else `cause`.
+    reason: String,
+    /// `rejected` or `max_deliveries`.
+    cause: String,
+    /// The key as text, shortened to 100 characters; `null` if it has none.
+    #[schema(required)]
+    key: Option<String>,
+    delivery_count: u16,
+    origin: RecordPosition,
 }
 
-async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Reply, Problem> {
-    let (state, operations) = (request.state(), request.state().operations());
-    let known = state
-        .queues
-        .lookup_latest(&name)
-        .await?
-        .ok_or(queues::Error::NotFound)?;
-    let last = operations
-        .at_owner(request.call(), (&name, &known), ListDeadLetters(MAX_LISTED))
-        .await?;
-    let dead_letters = last
-        .positions
-        .into_iter()
-        .map(|(partition, offset)| ListedDeadLetter {
-            partition: ApiPartition(partition),
-            offset: ApiOffset(offset),
-        });
-    Reply::json(&DeadLetterList {
+async fn list(
+    request: &RequestContext,
+    Search {
+        queue,
+        filter,
+        page,
+    }: Search,
+) -> Result<Reply, Problem> {
+    let command = ListDeadLetters { filter, page };
+    let page = queue.at_owner(request, |_| command).await?;
+    let dead_letters = page.items.into_iter().map(|it| ListedDeadLetter {
+        partition: ApiPartition(it.position.at.partition),
+        offset: ApiOffset(it.position.offset),
+        dead_at: it.dead_at,
+        reason: it.reason,
+        cause: it.cause,
+        key: it.key,
+        delivery_count: it.delivery_count,
+        origin: it.origin.into(),
+    });
+    Reply::json(&DeadLetterPage {
         dead_letters: dead_letters.collect(),
-        complete: last.is_complete,
+        next: page.next.map(|cursor| cursor.to_string()),
+        searched: page.searched.into(),
     })
 }
 
 operation! {
-    /// Delivers the dead letters of the queue again, or one of them.
+    /// Counts the dead letters that are not redriven or discarded, by reason.
+    ///
+    /// Each request searches a limited part of the topic for dead letters. While `next` is not `null`,
+    /// continue there, and add up the counts.
+    REASONS: GET "/api/queues/{queue}/dead-letters/reasons" => serve_here(count),
+    effect: Read,
+    audit: InspectQueue,
+    errors: &[KAFKA_ERRORS, INSPECT_ERRORS],
+    query: DeadLetterQuery,
+    openapi: {
+        operation_id = "countDeadLetters",
+        params(("queue" = ApiQueueName, Path, description = "The queue")),
+        responses((status = 200, description = "The counts", body = DeadLetterReasons)),
+    }
+}
+
+/// The number of dead letters with each reason.
+#[derive(Serialize, ToSchema)]
+#[schema(example = json!({"reasons": [{"reason": "card declined", "count": 300, "first_at": 1769860800000i64, "last_at": 1769860900000i64}], "other": 0, "next": null, "searched": {"records": 300, "back_to": 1769860800000i64}}))]
+struct DeadLetterReasons {
+    /// The most frequent first.
+    reasons: Vec<ReasonCount>,
+    /// How many dead letters have reasons beyond `limit`.
+    other: u64,
+    /// Send it as `after` to continue; `null` if the search is complete.
+    #[schema(required)]
+    next: Option<String>,
+    searched: Searched,
+}
+
+/// The dead letters with one reason. Times are milliseconds since 1970-01-01 UTC.
+#[derive(Serialize, ToSchema)]
+struct ReasonCount {
+    reason: String,
+    count: u64,
+    /// When the oldest was written.
+    first_at: i64,
+    /// When the newest was written.
+    last_at: i64,
+}
+
+async fn count(
+    request: &RequestContext,
+    Search {
+        queue,
+        filter,
+        page,
+    }: Search,
+) -> Result<Reply, Problem> {
+    let command = CountDeadLetters { filter, page };
+    let counts = queue.at_owner(request, |_| command).await?;
+    let reasons = counts.reasons.items.into_iter().map(|it| ReasonCount {
+        reason: it.reason,
+        count: it.count,
+        first_at: it.first_at,
+        last_at: it.last_at,
+    });
+    Reply::json(&DeadLetterReasons {
+        reasons: reasons.collect(),
+        other: counts.other,
+        next: counts.reasons.next.map(|cursor| cursor.to_string()),
+        searched: counts.reasons.searched.into(),
+    })
+}
+
+/// One dead letter by its position, or those that match all of the other fields.
+#[derive(Deserr, ToSchema)]
+#[deserr(error = FieldErrors)]
+#[schema(example = json!({"reason": "card declined"}))]
+struct DeadLetterSelection {
+    /// The partition of one dead letter in the topic for dead letters. Needs `offset`.
+    partition: Option<ApiPartition>,
+    /// Its offset in the topic for dead letters. Needs `partition`.
+    offset: Option<ApiOffset>,
+    /// Only dead letters with exactly this reason.
+    reason: Option<Reason>,
+    /// Only those with this key.
+    key: Option<Key>,
+    /// Only those written at or after this time: `earliest`, or a time such as `2026-01-31T12:00:00Z` or
+    /// milliseconds since 1970-01-01 UTC.
+    from: Option<FromTime>,
+    /// Only those written before this time.
+    until: Option<UntilTime>,
+    /// The `next` of the previous response.
+    after: Option<After>,
+}
+
+struct Selected {
+    queue: RequestedQueue,
+    selection: DeadLetterSelection,
+    /// Whether the request has a position or a filter.
+    is_explicit: bool,
+}
+
+impl Input for Selected {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
+        let body = request.read_json().await?;
+        let mut fields = Fields::<DeadLetterSelection>::from_body(body, request.query_errors());
+        fields.require_together("partition", "offset");
+        check_range(&mut fields);
+        let has_position = fields.has("offset");
+        for name in FILTER_FIELDS.into_iter().chain(["after"]) {
+            if has_position && fields.has(name) {
+                fields.add_error(name, "cannot be used together with a position");
+            }
+        }
+        Ok(Self {
+            queue,
+            is_explicit: has_position || FILTER_FIELDS.iter().any(|name| fields.has(name)),
+            selection: fields.parse()?,
+        })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        self.queue.rights_with([])
+    }
+}
+
+async fn take(
+    request: &RequestContext,
+    Selected {
+        queue, selection, ..
+    }: Selected,
+    action: DeadLetterAction,
+) -> Result<TakenDeadLetters, Problem> {
+    if let Some((ApiPartition(partition), ApiOffset(offset))) =
+        selection.partition.zip(selection.offset)
+    {
+        request.note_dead_letter((partition, offset));
+        let taking = queue.at_owner(request, |spec| {
+            let topic = spec.dead_letter_topic.clone();
+            TakeDeadLetter(TopicPartition { topic, partition }, offset, action)
+        });
+        let count = taking.await?.into();
+        return Ok(TakenDeadLetters { count, next: None });
+    }
+    let filter = filter(
+        selection.reason,
+        selection.key,
+        selection.from,
+        selection.until,
+    );
+    request.note_selection(|| {
+        json!({
+            "from": filter.from, "until": filter.until,
+            "by_key": filter.key.is_some(), "by_reason": filter.reason.is_some(),
+        })
+    });
+    let command = TakeDeadLetters {
+        filter,
+        action,
+        after: selection.after.map(|after| after.0),
+    };
+    queue.at_owner(request, |_| command).await
+}
+
+operation! {
+    /// Delivers dead letters again: all, one, or those with a reason, a key or a time.
     ///
     /// It takes the dead letters of this queue that exist now and were not redriven or discarded before. Only
     /// this queue delivers them: nothing is written to its topics. Their `delivery_count` begins at 1 again.
@@ -74,136 +318,75 @@ operation! {
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[DeadLetterNotFound, TooManyUnacknowledged]],
     openapi: {
         operation_id = "redriveQueue",
-        params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
-        request_body = Option<RedriveRequest>,
-        responses((status = 200, description = "What the request has done", body = RedriveResponse)),
+        params(("queue" = ApiQueueName, Path, description = "The queue")),
+        request_body = Option<DeadLetterSelection>,
+        responses((status = 200, description = "What the request has done", body = RedriveResult)),
     }
-}
-
-/// The dead letter to deliver again. Without both fields, all of them.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"partition": 0, "offset": 17}))]
-struct RedriveRequest {
-    /// Its partition in the topic for dead letters. Needs `offset`.
-    partition: Option<ApiPartition>,
-    /// Its offset in the topic for dead letters. Needs `partition`.
-    offset: Option<ApiOffset>,
 }
 
 /// What a redrive has done.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"redriven": 12, "complete": true}))]
-#[schema(as = RedriveResult)]
-struct RedriveResponse {
+#[schema(example = json!({"redriven": 12, "complete": true, "next": null}))]
+struct RedriveResult {
     /// How many dead letters this request has given back to the queue.
     redriven: u64,
-    /// False if dead letters are left. Then send the request again.
+    /// False if dead letters are left. Then send the request again, with `next` as `after`.
     complete: bool,
+    /// `null` if it is complete.
+    #[schema(required)]
+    next: Option<String>,
 }
 
-struct Redrive(RequestedQueue, Option<(Partition, Offset)>);
-
-impl Input for Redrive {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
-        let body = request.read_json().await?;
-        let mut fields = Fields::<RedriveRequest>::from_body(body, request.query_errors());
-        fields.require_together("partition", "offset");
-        let RedriveRequest { partition, offset } = fields.parse()?;
-        let dead_letter = partition.map(|it| it.0).zip(offset.map(|it| it.0));
-        Ok(Self(queue, dead_letter))
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.0.rights_with([])
-    }
-}
-
-async fn redrive(request: &RequestContext, input: Redrive) -> Result<Reply, Problem> {
-    let Redrive(queue, dead_letter) = input;
-    let redriven = match dead_letter {
-        None => queue.at_owner(request, |_| commands::Redrive).await?,
-        Some(dead_letter) => Redriven {
-            messages: take_dead_letter(request, &queue, dead_letter, DeadLetterAction::Redrive)
-                .await?,
-            is_complete: true,
-        },
-    };
-    Reply::json(&RedriveResponse {
-        redriven: redriven.messages,
-        complete: redriven.is_complete,
+async fn redrive(request: &RequestContext, input: Selected) -> Result<Reply, Problem> {
+    let taken = take(request, input, DeadLetterAction::Redrive).await?;
+    Reply::json(&RedriveResult {
+        redriven: taken.count,
+        complete: taken.next.is_none(),
+        next: taken.next.map(|cursor| cursor.to_string()),
     })
 }
 
 operation! {
-    /// Discards one dead letter.
+    /// Discards dead letters: one, or those with a reason, a key or a time.
     ///
-    /// It is no longer counted, and no redrive takes it. Its record stays in the topic for dead letters.
+    /// They are no longer counted, and no redrive takes them. Their records stay in the topic for dead
+    /// letters. To discard all of them, send `{"from": "earliest"}`.
     DISCARD: POST "/api/queues/{queue}/discard" => serve_here(discard),
     effect: WriteOnce,
     audit: DiscardDeadLetter,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, MANAGE_ERRORS, &[DeadLetterNotFound, TooManyUnacknowledged]],
     openapi: {
         operation_id = "discardDeadLetter",
-        params(("queue" = inline(ApiQueueName), Path, description = "The queue")),
-        request_body = DiscardRequest,
-        responses((status = 200, description = "What the request has done", body = DiscardResponse)),
+        params(("queue" = ApiQueueName, Path, description = "The queue")),
+        request_body = DeadLetterSelection,
+        responses((status = 200, description = "What the request has done", body = DiscardResult)),
     }
-}
-
-/// The position of a dead letter in the topic for dead letters.
-#[derive(Deserr, ToSchema)]
-#[deserr(error = FieldErrors)]
-#[schema(example = json!({"partition": 0, "offset": 17}))]
-struct DiscardRequest {
-    /// Its partition in the topic for dead letters.
-    partition: ApiPartition,
-    /// Its offset in the topic for dead letters.
-    offset: ApiOffset,
 }
 
 /// What a discard has done.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"discarded": 1}))]
-#[schema(as = DiscardResult)]
-struct DiscardResponse {
-    /// 1, or 0 if the dead letter was redriven or discarded before.
+#[schema(example = json!({"discarded": 1, "complete": true, "next": null}))]
+struct DiscardResult {
+    /// How many dead letters this request has discarded.
     discarded: u64,
+    /// False if dead letters are left. Then send the request again, with `next` as `after`.
+    complete: bool,
+    /// `null` if it is complete.
+    #[schema(required)]
+    next: Option<String>,
 }
 
-struct Discard(RequestedQueue, (Partition, Offset));
-
-impl Input for Discard {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
-        let body = request.read_required_json().await?;
-        let dead_letter =
-            Fields::<DiscardRequest>::from_body(body, request.query_errors()).parse()?;
-        Ok(Self(queue, (dead_letter.partition.0, dead_letter.offset.0)))
+async fn discard(request: &RequestContext, input: Selected) -> Result<Reply, Problem> {
+    if !input.is_explicit {
+        return Err(invalid_field(
+            "reason",
+            "is required, or else key, from, until, or partition with offset: from can be earliest, to discard all dead letters",
+        ));
     }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.0.rights_with([])
-    }
-}
-
-async fn discard(request: &RequestContext, input: Discard) -> Result<Reply, Problem> {
-    let discarded = take_dead_letter(request, &input.0, input.1, DeadLetterAction::Discard).await?;
-    Reply::json(&DiscardResponse { discarded })
-}
-
-/// Returns 1, or 0 if the dead letter was redriven or discarded before.
-async fn take_dead_letter(
-    request: &RequestContext,
-    queue: &RequestedQueue,
-    dead_letter: (Partition, Offset),
-    action: DeadLetterAction,
-) -> Result<u64, Problem> {
-    request.note_dead_letter(dead_letter);
-    let taking = queue.at_owner(request, |spec| {
-        let (topic, (partition, offset)) = (spec.dead_letter_topic.clone(), dead_letter);
-        TakeDeadLetter(TopicPartition { topic, partition }, offset, action)
-    });
-    Ok(taking.await?.into())
+    let taken = take(request, input, DeadLetterAction::Discard).await?;
+    Reply::json(&DiscardResult {
+        discarded: taken.count,
+        complete: taken.next.is_none(),
+        next: taken.next.map(|cursor| cursor.to_string()),
+    })
 }

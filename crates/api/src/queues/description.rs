@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use sluice_cluster::queues::{KnownQueue, QueueAccess};
 use sluice_types::QueueSpec;
 
-use super::configuration::{ApiMaxDeliveries, ApiQueueOrder, ApiQueueStart};
+use super::configuration::{ApiMaxDeliveries, ApiQueueOrder};
 use super::push::{PushDescription, ask_pushers};
+use super::start::ApiQueueStart;
 use super::{ApiQueueName, RequestedQueue};
 use crate::prelude::*;
 
@@ -328,7 +329,7 @@ pub(super) async fn describe_queue(
         retry_window_ms: retry_window_ms(spec),
         retrying: status.retrying,
         stalled_ms: status.stalled_ms,
-        start: ApiQueueStart(spec.start),
+        start: ApiQueueStart(spec.start.clone()),
         stuck: StuckMessage::all(status.stuck, may_read),
         stuck_count: status.stuck_count,
         tenant_header: spec.tenant_header.clone(),

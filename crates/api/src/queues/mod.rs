@@ -3,13 +3,16 @@
 //! ```text
 //! receive.rs           waits for messages
 //! finish.rs            acknowledges, releases, rejects and extends them
-//! cancel.rs            cancels one that no worker has
+//! cancel.rs            cancels one that no worker has, or the delayed ones of a key
+//! messages.rs          looks them up, and lets an operator act on one
+//! replay.rs            delivers finished ones again
+//! start.rs             takes over the offsets of a consumer group, and hands them back
 //! configuration.rs     creates, changes and deletes a queue
 //! description.rs       describes it
 //! pause.rs             pauses and resumes it
 //! retry.rs             retries its failed messages now
 //! purge.rs             empties it
-//! dead_letters.rs      lists its dead letters, redrives them, or discards one
+//! dead_letters.rs      lists, counts, redrives and discards its dead letters
 //! workers.rs           notes who works on it, and lists them
 //! push.rs              configures and describes its push
 //! list.rs              lists all queues
@@ -21,13 +24,18 @@ mod dead_letters;
 pub(crate) mod description;
 mod finish;
 mod list;
+mod messages;
 mod pause;
 mod purge;
 pub(crate) mod push;
 mod receive;
+mod replay;
 mod retry;
+mod search;
+mod start;
 #[cfg(test)]
 mod tests;
+mod time;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -59,6 +67,16 @@ pub(crate) static API: ApiDefinition = ApiDefinition {
         &description::DESCRIBE,
         &retry::RETRY,
         &purge::PURGE,
+        &messages::LIST,
+        &messages::RUN,
+        &messages::TAKE_BACK,
+        &messages::REJECT,
+        &replay::REPLAY,
+        &replay::LIST,
+        &replay::STOP,
+        &start::COMMIT,
+        &dead_letters::LIST,
+        &dead_letters::REASONS,
         &dead_letters::REDRIVE,
         &dead_letters::DISCARD,
         &pause::PAUSE,
@@ -75,7 +93,16 @@ pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
         &queue_route::<commands::Describe>(),
         &queue_route::<commands::RetryNow>(),
         &queue_route::<commands::Purge>(),
-        &queue_route::<commands::Redrive>(),
+        &queue_route::<commands::CancelByKey>(),
+        &queue_route::<commands::FindMessages>(),
+        &queue_route::<commands::Intervene>(),
+        &queue_route::<commands::PreviewReplay>(),
+        &queue_route::<commands::StartReplay>(),
+        &queue_route::<commands::ListReplays>(),
+        &queue_route::<commands::StopReplay>(),
+        &queue_route::<commands::CommitOffsets>(),
+        &queue_route::<commands::CountDeadLetters>(),
+        &queue_route::<commands::TakeDeadLetters>(),
         &queue_route::<commands::TakeDeadLetter>(),
         &queue_route::<commands::ListDeadLetters>(),
         query_route!(StatusQuery, |state, query| state.queues.statuses(query)),
@@ -95,7 +122,18 @@ pub(crate) static ADMIN_API: ApiDefinition = ApiDefinition {
         &retry::RETRY,
         &purge::PURGE,
         &workers::LIST,
+        &configuration::DELETE,
+        &cancel::CANCEL,
+        &messages::LIST,
+        &messages::RUN,
+        &messages::TAKE_BACK,
+        &messages::REJECT,
+        &replay::REPLAY,
+        &replay::LIST,
+        &replay::STOP,
+        &start::COMMIT,
         &dead_letters::LIST,
+        &dead_letters::REASONS,
         &dead_letters::REDRIVE,
         &dead_letters::DISCARD,
         &pause::PAUSE,
@@ -124,6 +162,14 @@ const MANAGE_ERRORS: &[Code] = &[
     Code::OwnerUnavailable,
     Code::NoQuorum,
     Code::OutcomeUnknown,
+];
+
+/// The errors of requests that only ask the owner of a queue.
+const INSPECT_ERRORS: &[Code] = &[
+    Code::QueueNotFound,
+    Code::DeliveryLogUnusable,
+    Code::OwnerUnavailable,
+    Code::NoQuorum,
 ];
 
 /// The name of a queue: 1 to 200 characters of `A-Z a-z 0-9 . _ -`, but not `.` or `..`. It is also the
@@ -169,6 +215,17 @@ impl RequestedQueue {
     /// Returns the queue of a request that works on its messages.
     fn of(request: &RequestContext) -> Result<Self, Problem> {
         Self::with_access(request, QueueAccess::Work)
+    }
+
+    /// Returns the queue of a request that its workers and its managers may both send.
+    fn for_worker_or_manager(request: &RequestContext) -> Result<Self, Problem> {
+        let name = queue_in_path(request)?;
+        let managing = QueueAccess::Manage.rights(&name, []);
+        if request.caller().has_rights(&managing) {
+            Self::with_access(request, QueueAccess::Manage)
+        } else {
+            Self::of(request)
+        }
     }
 
     /// Reads the name of the queue from the path, and looks it up.

@@ -118,6 +118,9 @@ struct QueueMessage {
     /// none, and a delivery just before its node is killed may not count, so 1 does not prove a first delivery.
     #[schema(minimum = 1)]
     delivery_count: i32,
+    /// The id of the replay that delivers it. Absent for other messages.
+    #[schema(required = false)]
+    replay: String,
     #[serde(flatten)]
     record: Record,
 }
@@ -425,6 +428,9 @@ async fn write_reply(
                 body.truncate(start);
                 break;
             }
+        }
+        if let Some(replay) = &message.replay {
+            let _ = write!(body, ",\"replay\":\"{replay}\"");
         }
         let _ = write!(body, ",\"delivery_count\":{}}}", message.delivery_count);
         if body.len() as u64 > held.bytes() + MAX_UNCOUNTED_BYTES {

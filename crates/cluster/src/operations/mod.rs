@@ -18,6 +18,7 @@ mod call;
 mod peers;
 mod poll;
 mod queue;
+mod queue_repair;
 mod routing;
 mod seek;
 mod times;
@@ -27,9 +28,10 @@ pub use peers::{
     Attempt, PeerCall, PeerError, PeerResponse, PeerResult, Peers, Returned, ask_living_nodes,
 };
 pub use poll::{Poll, PollAck, PollOptions, PollSummary, Polled};
-pub use queue::{
-    AtOwner, Cancel, Describe, Finish, ListDeadLetters, Purge, QueueCommand, Redrive, RetryNow,
-    Start, TakeDeadLetter,
+pub use queue::{AtOwner, Describe, Finish, Purge, QueueCommand, RetryNow, Start};
+pub use queue_repair::{
+    Cancel, CancelByKey, CommitOffsets, CountDeadLetters, FindMessages, Intervene, ListDeadLetters,
+    ListReplays, PreviewReplay, StartReplay, StopReplay, TakeDeadLetter, TakeDeadLetters,
 };
 pub use routing::{Applied, Effect, RoutedOperation, route};
 pub use seek::OperatorSeek;

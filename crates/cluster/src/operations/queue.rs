@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sluice_queues::{
-    Action, Cancelled, DeadLetterAction, Error as QueueError, LastDeadLetters, Outcome, Queue,
-    QueueStatus, Receipt, Redriven,
-};
+use sluice_queues::{Action, Error as QueueError, Outcome, Queue, QueueStatus, Receipt};
 use sluice_raft::QueueRevision;
 use sluice_runtime::Deadline;
-use sluice_types::{GroupId, Offset, TopicPartition};
+use sluice_types::GroupId;
 use tokio::time::{sleep, timeout_at};
 
 use super::{
@@ -72,20 +69,6 @@ impl QueueCommand for Finish {
 
     async fn run(&self, queue: &Queue, _: Deadline) -> Result<Vec<Outcome>, QueueError> {
         queue.finish(&self.0, &self.1).await
-    }
-}
-
-/// The command to end the message at a position.
-#[derive(Serialize, Deserialize)]
-pub struct Cancel(pub TopicPartition, pub Offset);
-
-impl QueueCommand for Cancel {
-    const PATH: &'static str = "/calls/queue/cancel";
-
-    type Output = Cancelled;
-
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<Cancelled, QueueError> {
-        queue.cancel(&self.0, self.1).await
     }
 }
 
@@ -156,52 +139,6 @@ impl QueueCommand for RetryNow {
 
     async fn run(&self, queue: &Queue, _: Deadline) -> Result<u64, QueueError> {
         queue.retry_now().await
-    }
-}
-
-/// The command to redrive all dead letters.
-#[derive(Serialize, Deserialize)]
-pub struct Redrive;
-
-impl QueueCommand for Redrive {
-    const PATH: &'static str = "/calls/queue/redrive";
-
-    type Output = Redriven;
-
-    async fn run(&self, queue: &Queue, deadline: Deadline) -> Result<Redriven, QueueError> {
-        queue.redrive(deadline.instant()).await
-    }
-}
-
-/// The command to redrive or discard the dead letter at a position.
-#[derive(Serialize, Deserialize)]
-pub struct TakeDeadLetter(pub TopicPartition, pub Offset, pub DeadLetterAction);
-
-impl QueueCommand for TakeDeadLetter {
-    const PATH: &'static str = "/calls/queue/take-dead-letter";
-
-    type Output = bool;
-
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<bool, QueueError> {
-        queue.take_dead_letter(&self.0, self.1, self.2).await
-    }
-}
-
-/// The command to list so many dead letters of each partition.
-#[derive(Serialize, Deserialize)]
-pub struct ListDeadLetters(pub usize);
-
-impl QueueCommand for ListDeadLetters {
-    const PATH: &'static str = "/calls/queue/dead-letters";
-
-    type Output = LastDeadLetters;
-
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-
-    async fn run(&self, queue: &Queue, _: Deadline) -> Result<LastDeadLetters, QueueError> {
-        queue.last_dead_letters(self.0).await
     }
 }
 

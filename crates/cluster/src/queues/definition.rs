@@ -173,7 +173,9 @@ impl ClusterQueues {
                 if current.order != spec.order {
                     return Err(Error::OtherOrder(current.order));
                 }
-                Arc::make_mut(&mut spec).is_paused = current.is_paused;
+                let spec = Arc::make_mut(&mut spec);
+                spec.is_paused = current.is_paused;
+                spec.has_taken_over_group = current.has_taken_over_group;
             }
             let revision = match self
                 .try_put(name, entry, &spec, mode, caller, deadline)
@@ -369,6 +371,10 @@ impl ClusterQueues {
         deadline: Deadline,
     ) -> Result<(), Error> {
         let (registry, storage) = (&self.0.registry, KafkaStorage::new(&self.0.clients, name));
+        let (QueueStatus::Active(spec) | QueueStatus::Deleting(spec)) = registry.queue(name).status
+        else {
+            return Ok(());
+        };
         let is_deleted = || async {
             let caught_up = registry.catch_up().await;
             let entry = caught_up.map(|()| registry.queue(name));
@@ -376,7 +382,7 @@ impl ClusterQueues {
             Ok(entry.revision == revision && matches!(entry.status, QueueStatus::Deleting(_)))
         };
         self.with_retries(deadline, || async {
-            Ok(storage.delete(&self.cluster(), is_deleted()).await?)
+            Ok(storage.delete(&spec, &self.cluster(), is_deleted()).await?)
         })
         .await?;
         registry

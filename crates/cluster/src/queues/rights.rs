@@ -24,8 +24,8 @@ pub enum QueueAccess {
     Work,
     /// It reads the configuration and the numbers, but no messages.
     View,
-    /// It creates, changes, pauses, purges or deletes the queue, retries its failed messages, or
-    /// redrives or discards its dead letters.
+    /// It creates, changes, pauses, replays, purges or deletes the queue, or acts on its messages and
+    /// dead letters.
     Manage,
 }
 

@@ -319,13 +319,21 @@ codes! {
             cause: "The queue has no dead letter at this `partition` and `offset`.",
             action: "Use the position in the dead-letter topic, not the one in the record's headers.",
         }
+        ReplayNotFound = "replay_not_found", 404, "No such replay", Client, Refused {
+            cause: "None of the queue's last 10 replays has this id.",
+            action: "Use an id from `GET /api/queues/{queue}/replays`.",
+        }
+        ReplayRunning = "replay_running", 409, "Another replay is running", Client, Refused {
+            cause: "A queue has one replay at a time, and the one in `detail` has unfinished messages.",
+            action: "Wait until it has finished, or stop it.",
+        }
         QueueExists = "queue_exists", 409, "The queue has other topics or another order", Client, Refused {
             cause: "The queue lacks one of the `topics` that the receive request names, or has another `order` than the request.",
             action: "Omit these fields, or choose another name. `PUT` can change the topics, but not the order.",
         }
         ConsumerGroupExists = "consumer_group_exists", 409, "A consumer group has this name", Client, Refused {
             cause: "Kafka has a consumer group with the name of the new queue.",
-            action: "Choose another name.",
+            action: "To [take the group over](../guides/move-to-a-queue.md), stop its consumers and name it in `start`. Otherwise choose another name.",
         }
         DeliveryLogUnusable = "delivery_log_unusable", 503, "The queue cannot be opened", Node, No, retry_after 5 {
             cause: "The queue's [delivery log](../operate/monitor.md#queues) is missing or damaged, belongs to another cluster, or has a setting that Sluice cannot correct. `detail` says which.",
@@ -339,11 +347,11 @@ codes! {
 
     "The consumer group" {
         GroupNotFound = "group_not_found", 404, "No such group", Client, Refused {
-            cause: "The group to move does not exist, or has not read the topic.",
-            action: "Correct the name, or set `create`.",
+            cause: "The group to move, or the one in a queue's `start`, does not exist or has not read the topic.",
+            action: "Correct the name. To move a new group, set `create`.",
         }
         GroupHasMembers = "group_has_members", 409, "The group has members", Client, Refused {
-            cause: "Kafka refuses the commits of a manually assigned session while its group has members. Or members prevent an operator from moving the group.",
+            cause: "Kafka refuses the commits of a manually assigned session while its group has members. Or members prevent an operator from moving the group, or a queue from taking it over.",
             action: "Use a separate group. Before a move, stop the members that `detail` names.",
         }
         InconsistentGroupProtocol = "inconsistent_group_protocol", 409, "The group uses another protocol", Client, Refused {

@@ -588,7 +588,7 @@ impl From<sluice_queues::Error> for Problem {
             Error::ConsumerGroupExists(group) => Self::new(
                 Code::ConsumerGroupExists,
                 format!(
-                    "Kafka already has a consumer group with the name {group}, and a queue needs a name of its own: choose another one, or delete that group."
+                    "Kafka already has a consumer group with the name {group}. To continue at its offsets, stop its consumers and create the queue with \"start\": {{\"group\": \"{group}\"}}. Otherwise choose another name."
                 ),
             ),
             Error::CompactedTopic(topic) => invalid_field(
@@ -602,6 +602,23 @@ impl From<sluice_queues::Error> for Problem {
                 format!(
                     "is {topic}, which Kafka refuses to create, so choose another topic: {reason}"
                 ),
+            ),
+            Error::InvalidCursor => invalid_field(
+                "after",
+                "must be the next of an earlier response to the same request",
+            ),
+            Error::ReplayNotFound(_) => {
+                Self::new(Code::ReplayNotFound, to_sentence(&error.to_string()))
+            }
+            Error::ReplayRunning(id) => Self::new(
+                Code::ReplayRunning,
+                format!(
+                    "The replay {id} has unfinished messages, and a queue has one replay at a time: wait for it, or stop it."
+                ),
+            ),
+            Error::ReplayDiffers(id) => invalid_field(
+                "id",
+                format!("is {id}, which an earlier replay of other records has: choose a new id"),
             ),
             Error::DeadLetterNotFound(reason) => {
                 Self::new(Code::DeadLetterNotFound, to_sentence(&reason))

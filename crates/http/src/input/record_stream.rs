@@ -112,6 +112,7 @@ impl RecordStream {
             session: None,
             target: None,
             dead_letter: None,
+            selection: None,
             moves: None,
             push: None,
         };

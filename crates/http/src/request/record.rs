@@ -62,6 +62,7 @@ pub(crate) struct KnownDetails {
     pub session: Option<ConsumerId>,
     pub target: Option<NodeName>,
     pub dead_letter: Option<(Partition, Offset)>,
+    pub selection: Option<serde_json::Value>,
     pub moves: Option<serde_json::Value>,
     pub push: Option<serde_json::Value>,
     /// The size of the request's body.
@@ -114,6 +115,12 @@ impl RequestContext {
     pub fn note_dead_letter(&self, letter: (Partition, Offset)) {
         self.details
             .add(|details| details.dead_letter = Some(letter));
+    }
+
+    /// Notes for the audit log which messages of a queue the request is about.
+    pub fn note_selection(&self, selection: impl FnOnce() -> serde_json::Value) {
+        self.details
+            .add(|details| details.selection = Some(selection()));
     }
 
     /// Notes for the audit log where a queue is to push, and with which secret.
@@ -287,6 +294,7 @@ impl<'a> RequestRecord<'a> {
             session: details.session,
             target: details.target,
             dead_letter: details.dead_letter,
+            selection: details.selection,
             moves: details.moves,
             push: details.push,
         };

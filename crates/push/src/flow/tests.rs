@@ -128,6 +128,7 @@ impl Simulation {
         let number = ended.number + 1;
         if !number.is_multiple_of(self.backlog.per_key) {
             self.ready.push_back(Message {
+                replay: None,
                 number,
                 ..Message::default()
             });

@@ -96,6 +96,9 @@ impl Engine {
                 Holder::Entry(id) => self.lease_again(id, wanted),
             });
         }
+        for message in &mut messages {
+            message.replay = self.replay_of(message.receipt.id.source).cloned();
+        }
         self.loader.note_delivered(bytes);
         messages
     }
@@ -340,6 +343,9 @@ impl Engine {
             self.ready(ReadyCause::Retry)
         } else if self.order_key(&self.state.entries[&id].message).is_some() {
             Stage::Postponed { until }
+        } else if self.is_replayed(id.source) {
+            // In a page, its replay could not find it.
+            Stage::Postponed { until }
         } else {
             Stage::Delayed { until }
         };
@@ -475,6 +481,7 @@ fn message_of(entry: &Entry, record: &Arc<Record>) -> Option<Message> {
             id: entry.message.id,
             token: entry.lease.as_ref()?.token,
         },
+        replay: None,
         delivery_count: entry.delivery_count(),
         failures: entry.failures,
     })

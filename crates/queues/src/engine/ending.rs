@@ -1,5 +1,7 @@
 //! Ends messages at an operator's request, and brings dead letters back.
 
+use std::ops::Range;
+
 use sluice_kafka::Record;
 use sluice_types::{Limit, Timestamp, TopicPartition};
 
@@ -36,7 +38,8 @@ impl Engine {
     }
 
     pub(crate) fn is_unread(&self, id: Id) -> bool {
-        self.state.sources[&id.source].is_unread(id.offset)
+        let source = self.state.sources.get(&id.source);
+        source.is_some_and(|it| it.is_unread(id.offset))
     }
 
     /// Ends a message that is not in flight and not in a page.
@@ -102,6 +105,7 @@ impl Engine {
 
     /// Ends all messages up to the known ends of the topics. Dead letters are still written.
     pub(crate) fn purge(&mut self) {
+        self.stop_replay_scan();
         for id in Vec::from_iter(self.topic_sources().map(|it| it.id)) {
             self.skip_to(id, self.views[&id].end);
         }
@@ -129,21 +133,17 @@ impl Engine {
             .collect()
     }
 
-    /// Returns what is left of the current redrive, or begins one. It ends where the dead letters end
-    /// now, so it ends even if they fail again at once.
-    pub(crate) fn redrive_ranges(&mut self) -> Vec<SourceRange> {
-        let is_over = self
-            .dead_letter_sources()
-            .all(|it| it.source.next >= it.view.redrive_end);
-        let mut ranges = self.dead_letter_ranges();
-        for range in &mut ranges {
-            let view = self.view_mut(range.source);
-            if is_over {
-                view.redrive_end = view.end;
-            }
-            range.offsets.end = view.redrive_end;
+    /// Marks dead letters as redriven or discarded.
+    pub(crate) fn close_dead_letters(&mut self, source: SourceId, offsets: Range<i64>) {
+        if offsets.start <= self.state.sources[&source].next {
+            return self.skip_to(source, offsets.end);
         }
-        ranges
+        for offset in offsets {
+            let id = Id { source, offset };
+            if self.is_unread(id) {
+                self.change(Change::Skip(id));
+            }
+        }
     }
 
     /// Returns the identifier of a record that the dead-letter topic has.

@@ -13,6 +13,9 @@
 //!   schedule.rs    whose turn it is
 //!   delivering.rs  leases, the actions of workers, and timers
 //!   ending.rs      cancel, purge and redrive
+//!   lookup.rs      finds unfinished messages for operators
+//!   repair.rs      their actions on single messages
+//!   replay.rs      delivers finished messages again
 //!   copying.rs     copies, pages, their tombstones, and dead letters
 //!   reporting.rs   the status
 //!   indexes.rs     what follows from the state
@@ -26,6 +29,9 @@ mod delivering;
 mod ending;
 mod indexes;
 mod loading;
+mod lookup;
+mod repair;
+mod replay;
 mod reporting;
 mod scanning;
 mod schedule;
@@ -54,6 +60,8 @@ pub(crate) use delivering::Wanted;
 use indexes::Indexes;
 pub(crate) use loading::{Gaps, Load, LoadedRecord, Place, Reader};
 use loading::{Loader, Prefix};
+pub(crate) use lookup::{Sought, Unfinished};
+pub(crate) use replay::{ReplayPlan, ReplayTimes};
 pub(crate) use scanning::{Demand, EpochChange, SourceRange};
 pub(crate) use sources::Shortened;
 use sources::View;

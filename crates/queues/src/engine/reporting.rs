@@ -89,6 +89,7 @@ impl Engine {
             ..QueueStatus::default()
         };
         let mut depth: u64 = topics.map(|it| it.source.unread_before(it.view.end)).sum();
+        depth += self.unread_of_replay();
         for entry in self.active_entries() {
             match entry.stage {
                 Stage::Delayed { until } | Stage::Postponed { until } if until > self.now => {
@@ -141,7 +142,7 @@ impl Engine {
         }
     }
 
-    fn key_label(&self, entry: &Entry) -> Option<Box<str>> {
+    pub(super) fn key_label(&self, entry: &Entry) -> Option<Box<str>> {
         let record = self.records.get(&entry.message.id);
         let key = record.and_then(|it| it.key.as_deref());
         key.map(label).or_else(|| entry.key_label.clone())

@@ -114,7 +114,9 @@ impl Engine {
 
     /// Returns whether a request would get no message even if it waited for Kafka.
     pub(crate) fn is_drained(&self) -> bool {
-        let is_exhausted = self.has_nothing_to_deliver() && !self.is_behind();
+        let is_exhausted = self.has_nothing_to_deliver()
+            && !self.is_behind()
+            && self.plan_replay_scan().is_empty();
         self.spec.is_paused || self.is_full() || is_exhausted
     }
 
@@ -220,6 +222,8 @@ impl Engine {
             return None;
         }
         let leader_epoch = source.leader_epoch.or(records.peek()?.leader_epoch);
+        // A replay ends with the source that it is derived from, which watches the epochs.
+        let leader_epoch = leader_epoch.filter(|_| !self.is_replayed(id));
         let has_epoch =
             |record: &Record| leader_epoch.is_none() || record.leader_epoch == leader_epoch;
         let mut next = source.next;
@@ -230,7 +234,7 @@ impl Engine {
             next = offset + 1;
             count += 1;
             bytes += record.size();
-            if self.state.sources[&id].is_unread(offset) {
+            if self.state.sources[&id].is_unread(offset) && self.takes(id, &record) {
                 self.admit(Id { source: id, offset }, record, demand, wall);
             }
         }
@@ -290,18 +294,23 @@ impl Engine {
         }
     }
 
+    pub(super) fn summarize(&self, id: Id, record: &Record) -> Summary {
+        let has_hash = self.has_key_order() || deliver_at(record).is_some();
+        let key = record.key.as_deref().filter(|_| has_hash);
+        Summary {
+            id,
+            fingerprint: Fingerprint::of(record),
+            key: key.map(|key| self.key_hash(&record.topic, key)),
+            tenant: self.tenant_id(record),
+            copy: None,
+        }
+    }
+
     /// Makes a record a message of the queue. `wall` is a time that has passed.
     pub(super) fn admit(&mut self, id: Id, record: Record, demand: Demand, wall: Timestamp) {
-        let due = deliver_at(&record).map(|time| self.queue_time(time, wall));
-        let has_hash = self.has_key_order() || due.is_some();
-        let key = record.key.as_deref().filter(|_| has_hash);
-        let message = Summary {
-            id,
-            fingerprint: Fingerprint::of(&record),
-            key: key.map(|key| self.key_hash(&record.topic, key)),
-            tenant: self.tenant_id(&record),
-            copy: None,
-        };
+        let message = self.summarize(id, &record);
+        let due = deliver_at(&record).filter(|_| !self.is_replayed(id.source));
+        let due = due.map(|time| self.queue_time(time, wall));
         if let Some(until) = due {
             self.end_delays();
             if until > self.now || self.has_earlier_reminder(until) {

@@ -16,6 +16,7 @@ pub(super) enum Class {
     /// New messages of the topic whose name has this checksum.
     Topic(u32),
     Redriven,
+    Replayed,
     Due,
     Retry,
 }
@@ -49,6 +50,11 @@ pub(super) struct Schedule {
 impl Schedule {
     pub(super) fn is_empty(&self) -> bool {
         self.tenants.is_empty()
+    }
+
+    /// Returns whether any tenant has a turn of this class.
+    pub(super) fn has_class(&self, class: Class) -> bool {
+        self.flows.values().flatten().any(|it| it.class == class)
     }
 
     /// Returns how many turns a flow has.

@@ -36,8 +36,6 @@ pub(super) struct View {
     pub stalled_since: Option<QueueTime>,
     /// The beginning of the last stall that was reported.
     pub reported_stall: Option<QueueTime>,
-    /// Where the current redrive ends.
-    pub redrive_end: i64,
     /// The average size of the records that were read last.
     pub record_bytes: u64,
 }
@@ -55,12 +53,18 @@ impl View {
             rereads_last: false,
             stalled_since: None,
             reported_stall: None,
-            redrive_end: 0,
             record_bytes: ASSUMED_RECORD_BYTES,
         };
-        if let SourceKind::Redriven { from, .. } = source.kind {
-            view.partition = from;
-            view.class = Class::Redriven;
+        match source.kind {
+            SourceKind::Redriven { from, .. } => {
+                view.partition = from;
+                view.class = Class::Redriven;
+            }
+            SourceKind::Replayed { from, .. } => {
+                view.partition = from;
+                view.class = Class::Replayed;
+            }
+            SourceKind::Topic | SourceKind::DeadLetters => {}
         }
         view
     }
@@ -133,6 +137,11 @@ impl Engine {
         self.state.sources.insert(id, source);
         self.unwritten.needs_snapshot = true;
         id
+    }
+
+    /// Only the sources of a replay are ever removed.
+    pub(crate) fn has_source(&self, source: SourceId) -> bool {
+        self.views.contains_key(&source)
     }
 
     /// Returns whether the queue delivers the messages of a source.
@@ -387,7 +396,7 @@ impl Engine {
                 partition: *partition,
             };
             let next = if is_start {
-                self.start_offset(offsets)
+                self.start_offset(&at, offsets)
             } else {
                 offsets.start
             };
@@ -399,11 +408,13 @@ impl Engine {
         }
     }
 
-    /// Returns where a new queue starts in a partition that has these offsets.
-    fn start_offset(&self, offsets: &Range<i64>) -> i64 {
-        match self.spec.start {
-            QueueStart::Earliest => offsets.start,
-            QueueStart::Latest => offsets.end,
+    /// Returns where a new queue starts in a partition whose log has these offsets.
+    fn start_offset(&self, at: &TopicPartition, log: &Range<i64>) -> i64 {
+        match &self.spec.start {
+            QueueStart::Earliest => log.start,
+            QueueStart::Latest => log.end,
+            // If Kafka has deleted records since, the next refresh counts them as lost.
+            QueueStart::At { offsets, .. } => offsets.get(at).map_or(log.start, |it| it.get()),
         }
     }
 

@@ -47,6 +47,7 @@ enum Kind {
     Publish,
     Refresh,
     Scan,
+    ScanReplay,
     Load(Reader),
     LoadPage,
     /// Only this job adds to the partition for copies, so what the log does not know yet comes after all
@@ -204,6 +205,12 @@ impl Planner<'_> {
         }
         if self.jobs.is_idle(Kind::Scan) {
             self.plan_scan(shared, demand);
+        }
+        if self.jobs.is_idle(Kind::ScanReplay) {
+            let ranges = shared.engine.plan_replay_scan();
+            if !ranges.is_empty() {
+                self.jobs.start(Kind::ScanReplay, this.scan_replay(ranges));
+            }
         }
         let may_load = shared.is_following && demand > Demand::NoWorkers;
         for reader in [Reader::Copies, Reader::Topics] {

@@ -10,17 +10,20 @@ use tokio::time::sleep;
 use super::{ERROR_PAUSE, JobResult};
 use crate::Error;
 use crate::dead_letters::from_copy;
-use crate::engine::{EpochChange, Gaps, Gathered, Load, LoadedRecord, SourceRange};
+use crate::engine::{Demand, Engine, EpochChange, Gaps, Gathered, Load, LoadedRecord, SourceRange};
 use crate::log::{decode, key_of, value_of};
 use crate::shared::{IDLE_TIME, Inner};
 use crate::state::{Id, PageEntries, Stored};
 
 /// The records of a [`Load`].
-struct Loaded {
-    records: Vec<LoadedRecord>,
+pub(crate) struct Loaded {
+    pub records: Vec<LoadedRecord>,
     /// Wanted offsets before this one that are not in `records` have no record.
-    end: i64,
+    pub end: i64,
 }
+
+/// The condition on which a merge goes on.
+type TakesMore = fn(&Engine, Demand) -> bool;
 
 /// What is left of a partition that is merged with others.
 struct MergedPartition {
@@ -50,11 +53,29 @@ impl Inner {
         let result = if before_barrier.is_empty() {
             self.follow(max_bytes).await
         } else {
-            self.merge(before_barrier, max_bytes).await
+            self.merge(before_barrier, max_bytes, |engine, demand| {
+                engine.plan_scan(demand).is_some()
+            })
+            .await
         };
         match result {
             Ok(()) => Ok(()),
             Err(error) => self.pause_after(error).await,
+        }
+    }
+
+    pub(super) async fn scan_replay(&self, ranges: Vec<SourceRange>) -> JobResult {
+        let max_bytes = self.lock().engine.replay_step_bytes();
+        let merging = self.merge(ranges, max_bytes, |engine, _| {
+            engine.has_memory_for_replay()
+        });
+        match merging.await {
+            Ok(()) => Ok(()),
+            Err(error) => {
+                // The partition may have become shorter.
+                self.lock().wants_refresh = true;
+                self.pause_after(error).await
+            }
         }
     }
 
@@ -112,7 +133,12 @@ impl Inner {
 
     /// Takes in the records of these ranges in the order of their timestamps, as long as the queue can
     /// take more.
-    async fn merge(&self, ranges: Vec<SourceRange>, max_bytes: u64) -> Result<(), Error> {
+    async fn merge(
+        &self,
+        ranges: Vec<SourceRange>,
+        max_bytes: u64,
+        takes_more: TakesMore,
+    ) -> Result<(), Error> {
         let pattern = ReadPattern::Ranges(self.isolation_level());
         let bytes_each = max_bytes / ranges.len() as u64;
         let mut partitions = Vec::from_iter(ranges.into_iter().map(|range| MergedPartition {
@@ -140,7 +166,7 @@ impl Inner {
                 return self.check_epoch_change(&change).await;
             }
             let shared = self.lock();
-            let may_scan = shared.engine.plan_scan(shared.demand(IDLE_TIME)).is_some();
+            let may_scan = takes_more(&shared.engine, shared.demand(IDLE_TIME));
             if !may_scan || !partitions.iter().any(MergedPartition::needs_fetch) {
                 return Ok(());
             }
@@ -148,12 +174,14 @@ impl Inner {
     }
 
     /// Takes in records until a partition needs more, or has had a new leader.
-    fn take_merged(&self, partitions: &mut [MergedPartition]) -> Option<EpochChange> {
+    fn take_merged(&self, partitions: &mut Vec<MergedPartition>) -> Option<EpochChange> {
         let wall = self.parts.clock.earliest();
         let mut shared = self.lock();
         let demand = shared.demand(IDLE_TIME);
         let engine = &mut shared.engine;
         self.wake.notify_one();
+        // A later replay removes the sources of one that was stopped.
+        partitions.retain(|it| engine.has_source(it.range.source));
         while !partitions.iter().any(MergedPartition::needs_fetch) {
             let with_records = partitions.iter_mut().filter(|it| !it.records.is_empty());
             let Some(oldest) = with_records.min_by_key(|it| it.records[0].timestamp) else {
@@ -171,7 +199,7 @@ impl Inner {
         None
     }
 
-    async fn fetch(&self, load: &Load) -> Result<Loaded, Error> {
+    pub(crate) async fn fetch(&self, load: &Load) -> Result<Loaded, Error> {
         let Some(wanted_end) = load.wanted.last().map(|it| it.end) else {
             return Ok(Loaded {
                 records: Vec::new(),

@@ -100,6 +100,9 @@ impl KafkaStorage {
         change: &QueueChange<'_>,
         partitions: Partitions,
     ) -> Result<(), Error> {
+        if change.spec.has_taken_over_group {
+            return Ok(());
+        }
         let of_consumers = || Error::ConsumerGroupExists(self.queue.clone());
         if !self.is_embedded() {
             let groups = self
@@ -234,7 +237,9 @@ impl KafkaStorage {
         Ok(i32::try_from(most).ok().filter(|most| *most > default))
     }
 
-    /// Deletes the delivery log and the group of a queue, unless they belong to another cluster.
+    /// Deletes the delivery log and the group of a queue, unless they belong to another cluster. A group
+    /// that the queue has taken over stays.
+    ///
     /// `is_deleted` is asked in between whether the name still belongs to the deleted queue, so that
     /// the log of a new one is safe.
     ///
@@ -242,6 +247,7 @@ impl KafkaStorage {
     /// Those of Kafka.
     pub async fn delete(
         &self,
+        spec: &QueueSpec,
         cluster: &ClusterIdentity,
         is_deleted: impl Future<Output = Result<bool, KafkaError>>,
     ) -> Result<(), KafkaError> {
@@ -262,7 +268,9 @@ impl KafkaStorage {
             log::reset(self).await?;
             return self.erase_identity().await;
         }
-        if let Err(error) = self.admin().delete_group(self.queue.clone()).await {
+        if !spec.has_taken_over_group
+            && let Err(error) = self.admin().delete_group(self.queue.clone()).await
+        {
             tracing::debug!(%error, queue = %self.queue, "the group of a deleted queue remains");
         }
         let Some(id) = id else {

@@ -155,8 +155,7 @@ fn redriven_messages_of_a_removed_topic_are_hidden_until_it_comes_back() {
             world.finish(&message, &Action::Reject(None)).await;
         }
         sleep(secs(1)).await;
-        let redriven = world.queue().await.redrive(Instant::now() + secs(10)).await;
-        assert_eq!(redriven.unwrap().messages, 2);
+        assert_eq!(world.redrive().await, 2);
 
         world.set_spec(spec(QueueOrder::Key)).await;
         world.produce(JOB);

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_kafka::{Error, Fetched, Followed, NewRecord, ReadPattern, Record};
 use sluice_types::{
-    IsolationLevel, Offset, Offsets, Partition, PartitionMap, QueueSpec, Timestamp, TopicId,
-    TopicName, TopicPartition,
+    IsolationLevel, Offset, Offsets, Partition, PartitionMap, Partitions, QueueSpec, Timestamp,
+    TopicId, TopicName, TopicPartition,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -379,6 +379,20 @@ impl Storage for Connection {
             id: self.broker.logs.lock()[&partition(topic.as_str(), 0)].topic_id(),
         };
         Ok(topics.iter().map(|it| (it.clone(), shape(it))).collect())
+    }
+
+    async fn offsets_at(&self, partitions: Partitions, time: Timestamp) -> Result<Offsets, Error> {
+        self.travel().await?;
+        let logs = self.broker.logs.lock();
+        let offset_in = |at: TopicPartition| {
+            let log = &logs[&at];
+            let first = log
+                .read(0..i64::MAX)
+                .find(|it| it.timestamp >= time.as_millis());
+            let end = Offset::new(log.offsets.end).unwrap();
+            (at, first.map_or(end, |it| it.offset))
+        };
+        Ok(partitions.iter().map(offset_in).collect())
     }
 
     async fn write(&self, records: &[NewRecord]) -> Vec<Result<i64, Error>> {

@@ -12,9 +12,11 @@ mod changing_kafka;
 mod delays;
 mod fairness;
 mod kafka;
+mod lookups;
 mod model;
 mod random;
 mod reading;
+mod replays;
 mod requests;
 mod retries;
 
@@ -32,8 +34,8 @@ use tokio::time::{Instant, sleep};
 
 use self::kafka::{Broker, Connection, DEAD_LETTERS, OwnerClock, TOPIC, partition};
 use crate::{
-    Action, Cancelled, Error, Memory, Message, Metrics, Outcome, Queue, QueueParts, QueueStatus,
-    Receive, add_delay_header,
+    Action, Cancelled, DeadLetterAction, DeadLetterFilter, Error, Memory, Message, Metrics,
+    Outcome, Position, Queue, QueueParts, QueueStatus, Receive, add_delay_header,
 };
 
 const VISIBILITY: Duration = Duration::from_secs(2);
@@ -340,13 +342,28 @@ impl World {
 
     /// Cancels the message at an offset of the first partition.
     async fn cancel(&self, offset: i64) -> Cancelled {
-        let queue = self.queue().await;
-        let at = partition(TOPIC, 0);
-        queue
-            .cancel(&at, Offset::new(offset).unwrap())
-            .await
-            .unwrap()
+        self.queue().await.cancel(&position(offset)).await.unwrap()
     }
+
+    /// Redrives all dead letters. Returns their number.
+    async fn redrive(&self) -> u64 {
+        let queue = self.queue().await;
+        let all = DeadLetterFilter::default();
+        let taking = queue.take_dead_letters(&all, DeadLetterAction::Redrive, None, far_deadline());
+        taking.await.unwrap().count
+    }
+}
+
+/// Returns a position in the first partition.
+fn position(offset: i64) -> Position {
+    Position {
+        at: partition(TOPIC, 0),
+        offset: Offset::new(offset).unwrap(),
+    }
+}
+
+fn far_deadline() -> Instant {
+    Instant::now() + secs(30)
 }
 
 /// Returns the numbers of these messages, sorted.

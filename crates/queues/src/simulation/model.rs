@@ -6,7 +6,7 @@ use sluice_types::QueueOrder;
 use tokio::time::Instant;
 
 use super::{MAX_DELIVERIES, VISIBILITY, key_of, number_of, secs};
-use crate::{Action, Message, Outcome, Receipt};
+use crate::{Action, Intervention, Message, Outcome, Receipt};
 
 /// A time in which a message is not for other workers.
 #[derive(Debug)]
@@ -29,6 +29,8 @@ struct Job {
     may_be_acknowledged: bool,
     may_be_cancelled: bool,
     may_be_rejected: bool,
+    /// Whether an operator may have ended its delay, its backoff or a delivery.
+    may_be_hurried: bool,
     /// Whether Kafka has lost its record.
     may_be_lost: bool,
     /// When its end was reported.
@@ -94,6 +96,7 @@ impl Model {
             may_be_acknowledged: false,
             may_be_cancelled: false,
             may_be_rejected: false,
+            may_be_hurried: false,
             may_be_lost: false,
             done_at: None,
             acknowledged_by: None,
@@ -115,7 +118,8 @@ impl Model {
         let job = self.job(number);
         let is_unchanged = key_of(message) == job.key;
         let is_over = job.done_at.is_some_and(|it| it < began);
-        let is_early = job.reserved.since < began && now < job.reserved.until;
+        let is_reserved = job.reserved.since < began && now < job.reserved.until;
+        let is_early = is_reserved && !job.may_be_hurried;
         self.require(is_unchanged, number, "has changed");
         self.require(!is_over, number, "comes after its end");
         self.require(!is_early, number, "comes early");
@@ -184,7 +188,10 @@ impl Model {
             Outcome::Confirmed => self.confirmed(message, action, began),
             Outcome::Finished => job.done_at = job.done_at.or(Some(now)),
             Outcome::Expired => {
-                let is_early = is_latest && now < job.reserved.until && !job.may_be_acknowledged;
+                let is_early = is_latest
+                    && now < job.reserved.until
+                    && !job.may_be_acknowledged
+                    && !job.may_be_hurried;
                 self.require(!is_early, number, "has expired early");
             }
             Outcome::NotConfirmed => {}
@@ -220,6 +227,19 @@ impl Model {
                     job.reserved.until = began + *time;
                 }
             }
+        }
+    }
+
+    pub(super) fn intervening(&mut self, number: u32, intervention: &Intervention) {
+        let job = self.job(number);
+        job.may_be_hurried = true;
+        job.may_be_rejected |= matches!(intervention, Intervention::Reject(_));
+    }
+
+    /// Notes an intervention that was applied.
+    pub(super) fn intervened(&mut self, number: u32, intervention: &Intervention) {
+        if let Intervention::Reject(_) = intervention {
+            self.job(number).done_at.get_or_insert_with(Instant::now);
         }
     }
 

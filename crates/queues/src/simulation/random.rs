@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use super::kafka::copies;
 use super::model::Model;
 use super::*;
+use crate::Intervention;
 
 struct Run {
     world: Arc<World>,
@@ -93,14 +94,29 @@ async fn finish(run: &Run, message: &Message, action: &Action) {
     run.model.lock().finished(message, action, began, outcome);
 }
 
-async fn cancel(run: Arc<Run>, number: u32, job: Job, offset: i64) {
+async fn cancel(run: Arc<Run>, number: u32, position: Position) {
     sleep(ms(fastrand::u64(..2_000))).await;
     let queue = run.world.queue().await;
     run.model.lock().cancelling(number);
-    let at = partition(job.topic, job.partition);
-    if let Ok(result) = queue.cancel(&at, Offset::new(offset).unwrap()).await {
+    if let Ok(result) = queue.cancel(&position).await {
         let is_cancelled = result == Cancelled::Cancelled;
         run.model.lock().cancelled(number, is_cancelled);
+    }
+}
+
+async fn intervene(run: Arc<Run>, number: u32, position: Position) {
+    sleep(ms(fastrand::u64(..2_000))).await;
+    let queue = run.world.queue().await;
+    let all = [
+        Intervention::RunNow,
+        Intervention::TakeBack,
+        Intervention::Reject(None),
+    ];
+    let intervention = fastrand::choice(&all).unwrap();
+    run.model.lock().intervening(number, intervention);
+    let result = queue.intervene(&position, intervention).await;
+    if result.is_ok_and(|it| it.is_applied) {
+        run.model.lock().intervened(number, intervention);
     }
 }
 
@@ -183,8 +199,14 @@ async fn simulate() -> Result<(), String> {
             change_kafka(&run).await;
         }
         // A position names one job only as long as Kafka does not change.
+        let position = Position {
+            at: partition(job.topic, job.partition),
+            offset: Offset::new(offset).unwrap(),
+        };
         if !is_kafka_changing && chance(10) {
-            tasks.spawn(cancel(Arc::clone(&run), number, job, offset));
+            tasks.spawn(cancel(Arc::clone(&run), number, position));
+        } else if !is_kafka_changing && chance(5) {
+            tasks.spawn(intervene(Arc::clone(&run), number, position));
         }
         if chance(8) {
             replace_owner(&world);

@@ -19,9 +19,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use foldhash::fast::FixedState;
 use rangemap::RangeSet;
 use serde::{Deserialize, Serialize};
-use sluice_types::{TopicId, TopicName, TopicPartition};
+use sluice_types::{Timestamp, TopicId, TopicName, TopicPartition};
 
 use crate::time::QueueTime;
+use crate::{ReplayId, ReplaySelection, ReplayedPartition};
 pub(crate) use backlog::{Backlog, BacklogId, Cursor, Labels};
 pub(crate) use entry::{
     DeadLetterCause, ENTRY_BYTES, Entry, Lease, ReadyCause, Stage, Storing, Token,
@@ -43,6 +44,8 @@ pub(crate) enum SourceKind {
     DeadLetters,
     /// The redriven messages of one topic, at the offsets of their dead letters in the source `from`.
     Redriven { from: SourceId, topic: TopicName },
+    /// The records before `end` that the newest replay delivers, from the partition of the source `from`.
+    Replayed { from: SourceId, end: i64 },
 }
 
 /// A sequence of offsets in which each names one record for good. A partition gets a new source when its
@@ -88,7 +91,9 @@ impl Source {
     pub(crate) fn topic(&self) -> &TopicName {
         match &self.kind {
             SourceKind::Redriven { topic, .. } => topic,
-            SourceKind::Topic | SourceKind::DeadLetters => &self.at.topic,
+            SourceKind::Topic | SourceKind::DeadLetters | SourceKind::Replayed { .. } => {
+                &self.at.topic
+            }
         }
     }
 
@@ -103,6 +108,19 @@ impl Source {
         let skipped: i64 = skipped.map(|it| it.end.min(end) - it.start).sum();
         (end - self.next - skipped).max(0).cast_unsigned()
     }
+}
+
+/// A replay that has started. Its progress is in its sources.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Replay {
+    pub id: ReplayId,
+    pub selection: ReplaySelection,
+    pub started_at: Timestamp,
+    /// How many offsets it reads, and how many it leaves out because their messages were unfinished.
+    pub records: u64,
+    pub left_out: u64,
+    pub is_stopped: bool,
+    pub partitions: Vec<ReplayedPartition>,
 }
 
 /// The messages that have ended because Kafka no longer had their records.
@@ -152,6 +170,8 @@ pub(crate) struct State {
     /// and closes one only when a record arrives.
     pub roll_at: Option<QueueTime>,
     pub losses: Losses,
+    /// The last few, the oldest first.
+    pub replays: Vec<Replay>,
 }
 
 /// A frequent change of the [`State`]. After other changes, a snapshot is written.
@@ -209,6 +229,7 @@ impl State {
             garbage: BTreeSet::new(),
             roll_at: None,
             losses: Losses::default(),
+            replays: Vec::new(),
         }
     }
 
@@ -270,6 +291,21 @@ impl State {
             Change::RollAt(time) => self.roll_at = time,
             Change::Losses(losses) => self.losses = losses,
         }
+    }
+
+    /// Removes all other messages from the backlogs. Only a snapshot stores this.
+    pub(crate) fn retain_in_backlogs(&mut self, keeps: impl Fn(&Summary) -> bool) {
+        self.backlogs.retain(|_, backlog| {
+            let Some(first) = backlog.iter().find(&keeps) else {
+                return false;
+            };
+            let mut kept = Backlog::new(&first, backlog.labels.clone());
+            for message in backlog.iter().filter(&keeps) {
+                kept.push(&message);
+            }
+            **backlog = kept;
+            true
+        });
     }
 
     fn shorten(&mut self, id: BacklogId, shorten: impl FnOnce(&mut Backlog)) {

@@ -72,6 +72,8 @@ pub(crate) struct Page {
     /// The lowest and the highest offset of its messages, in any source.
     pub lowest_offset: i64,
     pub highest_offset: i64,
+    /// Whether it has messages that a worker has postponed. Their records do not show their delay.
+    pub has_postponed: bool,
     earliest: QueueTime,
     latest: QueueTime,
     slots: Box<[Slot]>,
@@ -99,6 +101,7 @@ impl Page {
             first_needed: copies.map(|it| it.offset).fold(stored.offset, i64::min),
             lowest_offset: offsets.clone().min()?,
             highest_offset: offsets.max()?,
+            has_postponed: entries.iter().any(|it| it.lease.is_some()),
             earliest: first.at,
             latest: last.at,
             slots: entries.iter().map(slot).collect::<Option<_>>()?,

@@ -277,6 +277,7 @@ pub(crate) fn queue_spec(max_deliveries: u16) -> QueueSpec {
         topics: ["orders".parse().unwrap()].into(),
         order: sluice_types::QueueOrder::Key,
         start: QueueStart::Earliest,
+        has_taken_over_group: false,
         isolation_level: IsolationLevel::ReadCommitted,
         retry: RetryPolicy {
             max_deliveries: MaxDeliveries::Limited(max_deliveries.try_into().unwrap()),

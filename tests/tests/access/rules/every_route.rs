@@ -105,7 +105,27 @@ async fn call_of(
         ("POST", "/api/queues/{queue}/discard") => {
             (WithRights, 404, json!({"partition": 0, "offset": 0}))
         }
-        ("POST", "/api/queues/{queue}/cancel") => (
+        (
+            "GET",
+            "/api/queues/{queue}/messages"
+            | "/api/queues/{queue}/replays"
+            | "/api/queues/{queue}/dead-letters"
+            | "/api/queues/{queue}/dead-letters/reasons",
+        )
+        | ("POST", "/api/queues/{queue}/commit") => (WithRights, 200, json!(null)),
+        ("POST", "/api/queues/{queue}/replay") => {
+            let range = json!({"from": "earliest", "until": "latest"});
+            (WithRights, 200, range)
+        }
+        // The queue has no replay.
+        ("DELETE", "/api/queues/{queue}/replays/{replay}") => (WithRights, 404, json!(null)),
+        (
+            "POST",
+            "/api/queues/{queue}/cancel"
+            | "/api/queues/{queue}/messages/run"
+            | "/api/queues/{queue}/messages/take-back"
+            | "/api/queues/{queue}/messages/reject",
+        ) => (
             WithRights,
             200,
             json!({"topic": topic, "partition": 0, "offset": 0}),
@@ -139,7 +159,6 @@ async fn call_of(
             | "/api/events/stream"
             | "/api/streams"
             | "/api/queues/{queue}/workers"
-            | "/api/queues/{queue}/dead-letters"
             | "/api/alerts"
             | "/api/backlog"
             | "/api/rates",
@@ -161,7 +180,11 @@ async fn call_of(
         .replace("{topic}", topic)
         .replace("{name}", NODE_NAME)
         .replace("{group}", &unique("billing-group"))
+        .replace("{replay}", "r")
         .replace("{writer}", "w");
+    if path.ends_with("{queue}/messages") {
+        path.push_str("?state=waiting");
+    }
     if path.starts_with("/api/topics/") && path.ends_with("/stream") {
         path.push_str("?from=earliest");
     }

@@ -93,13 +93,29 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters(
     for queue in [&worker, &scaler] {
         assert_eq!(missing(queue.configure(json!({})).await), json!([manage]));
         assert_eq!(missing(queue.delete().await), json!([manage]));
-        for action in ["retry", "pause", "purge", "redrive", "discard"] {
+        for action in [
+            "retry",
+            "pause",
+            "purge",
+            "redrive",
+            "discard",
+            "replay",
+            "commit",
+            "messages/run",
+        ] {
             assert_eq!(
                 missing(queue.post(action, json!({})).await),
                 json!([manage])
             );
         }
     }
+    for queue in [&owner, &worker] {
+        queue.get("messages?key=k").await.expect(200);
+    }
+    let refused = scaler.get("dead-letters").await;
+    assert_eq!(missing(refused), json!([{"groups": name}]));
+    let replay = json!({"from": "earliest", "until": "latest", "key": "secret-key"});
+    owner.post("replay", replay).await.expect(200);
     let letter = json!({"partition": 0, "offset": 0});
     owner.post("discard", letter).await.expect(200);
     owner.post("retry", json!({})).await.expect(200);
@@ -133,6 +149,8 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters(
                 && names_it("configure_queue")
                 && has("action", json!("retry_queue"))
                 && has("action", json!("purge_queue"))
+                && has("action", json!("replay_queue"))
+                && !log.contains("secret-key")
                 && has("dead_letter", json!([0, 0])))
             .then_some(())
             .ok_or(log)

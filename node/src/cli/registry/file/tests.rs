@@ -117,6 +117,7 @@ fn queue() -> ExportedQueue {
             topics: ["jobs".parse().unwrap()].into(),
             order: sluice_types::QueueOrder::Key,
             start: QueueStart::Latest,
+            has_taken_over_group: false,
             isolation_level: IsolationLevel::ReadCommitted,
             retry: RetryPolicy {
                 max_deliveries: MaxDeliveries::Limited(3.try_into().unwrap()),

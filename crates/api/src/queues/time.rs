@@ -1,0 +1,68 @@
+//! Parses the times in requests to queues.
+
+use crate::prelude::*;
+
+const EXPECTED: &str = "a time in UTC such as 2026-01-31T12:00:00Z, or milliseconds since 1970";
+
+/// A time, as text or as a number.
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
+pub(super) struct ApiTime(pub(super) Timestamp);
+
+impl ApiTime {
+    fn parse(value: &Value) -> Result<Self, String> {
+        let time = parse_time(value).map(Self);
+        time.ok_or_else(|| must_be(EXPECTED, value))
+    }
+}
+
+/// The first time of a range; `None` for `earliest`.
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
+pub(super) struct FromTime(pub(super) Option<Timestamp>);
+
+inline_schema!(FromTime = json!({"type": ["string", "integer"], "examples": ["earliest"]}));
+
+impl FromTime {
+    fn parse(value: &Value) -> Result<Self, String> {
+        parse_bound(value, "earliest").map(Self)
+    }
+}
+
+/// The first time after a range; `None` for `latest`.
+#[derive(Deserr)]
+#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
+pub(super) struct UntilTime(pub(super) Option<Timestamp>);
+
+inline_schema!(UntilTime = json!({"type": ["string", "integer"], "examples": ["latest"]}));
+
+impl UntilTime {
+    fn parse(value: &Value) -> Result<Self, String> {
+        parse_bound(value, "latest").map(Self)
+    }
+}
+
+/// Adds an error if the field `until` is not after the field `from`.
+pub(super) fn check_range<T: RequestType>(fields: &mut Fields<T>) {
+    let from = fields.value("from").and_then(parse_time);
+    let until = fields.value("until").and_then(parse_time);
+    if from.zip(until).is_some_and(|(from, until)| until <= from) {
+        fields.add_error("until", "must be after from");
+    }
+}
+
+fn parse_bound(value: &Value, unbounded: &str) -> Result<Option<Timestamp>, String> {
+    if value == unbounded {
+        return Ok(None);
+    }
+    let time = parse_time(value).map(Some);
+    time.ok_or_else(|| must_be(format!("{unbounded}, {EXPECTED}"), value))
+}
+
+fn parse_time(value: &Value) -> Option<Timestamp> {
+    let millis = value.as_i64().or_else(|| value.as_str()?.parse().ok());
+    match millis {
+        Some(millis) => (millis >= 0).then(|| Timestamp::from_millis(millis)),
+        None => Timestamp::parse_rfc3339(value.as_str()?),
+    }
+}

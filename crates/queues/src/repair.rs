@@ -1,0 +1,154 @@
+//! Serves the requests with which operators act on messages, and hand a queue's offsets over.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::lookup::CATCH_UP_TIME;
+use crate::search::{BackwardScan, SearchBudget, SearchPart};
+use crate::state::Id;
+use crate::{
+    Cancelled, CancelledByKey, CommittedOffsets, Error, Intervened, Intervention, MessageState,
+    Position, Queue,
+};
+
+/// How long a cancel by key waits until the queue has scanned the newest records.
+const CANCEL_CATCH_UP_TIME: Duration = Duration::from_secs(3);
+
+impl Queue {
+    async fn ids_at(&self, position: &Position) -> Result<Vec<Id>, Error> {
+        let this = &*self.0;
+        if this.lock().engine.ids_at(position).is_err() {
+            this.refresh_metadata().await?;
+        }
+        this.lock().engine.ids_at(position)
+    }
+
+    /// Ends the message at a position, unless it is in flight.
+    ///
+    /// # Errors
+    /// [`Error::MessageNotFound`], [`Error::Closed`], and those of Kafka.
+    pub async fn cancel(&self, position: &Position) -> Result<Cancelled, Error> {
+        let mut cancelled = Cancelled::Finished;
+        for id in self.ids_at(position).await? {
+            cancelled = self
+                .change_unpaged(id, |engine| engine.cancel(id))
+                .await??;
+            if cancelled != Cancelled::Finished {
+                break;
+            }
+        }
+        self.0.flush().await?;
+        Ok(cancelled)
+    }
+
+    /// Applies an operator's action to the message at a position.
+    ///
+    /// # Errors
+    /// [`Error::MessageNotFound`], [`Error::Closed`], and those of Kafka.
+    pub async fn intervene(
+        &self,
+        position: &Position,
+        intervention: &Intervention,
+    ) -> Result<Intervened, Error> {
+        let this = &*self.0;
+        let mut result = Intervened {
+            is_applied: false,
+            state: MessageState::Finished,
+        };
+        for id in self.ids_at(position).await? {
+            let mut record = None;
+            if this.lock().engine.is_unread(id) {
+                record = this.record_at(position).await?;
+            }
+            let wall = this.parts.clock.earliest();
+            let changing = self.change_unpaged(id, |engine| {
+                engine.intervene(id, intervention, record, wall)
+            });
+            result = changing.await??;
+            if result.state != MessageState::Finished {
+                break;
+            }
+        }
+        this.flush().await?;
+        Ok(result)
+    }
+
+    /// Ends the messages with a key that were produced with a delay, and still wait for it.
+    ///
+    /// # Errors
+    /// [`Error::Closed`], and those of Kafka. Some messages may have been cancelled then.
+    pub async fn cancel_by_key(
+        &self,
+        key: &str,
+        deadline: Instant,
+    ) -> Result<CancelledByKey, Error> {
+        let this = &*self.0;
+        let catching_up = this.catch_up(deadline.min(Instant::now() + CANCEL_CATCH_UP_TIME));
+        let mut result = CancelledByKey {
+            is_complete: catching_up.await?,
+            count: 0,
+        };
+        let budget = SearchBudget::new(deadline);
+        let hashes = this.lock().engine.key_hashes(key);
+        let sought = this.lock().engine.sought_key(key);
+        let mut searched = BTreeSet::new();
+        loop {
+            // Under one lock, so that no entry can move to a new page in between.
+            let mut pages = this.change(|engine| {
+                result.count += engine.cancel_reminders(&hashes);
+                engine.pages_for(&sought)
+            });
+            pages.retain(|page| !searched.contains(page));
+            if pages.is_empty() || budget.is_spent() {
+                result.is_complete &= pages.is_empty();
+                break;
+            }
+            for page in pages {
+                let entries = this.read_page(page).await?.unwrap_or_default();
+                result.count += this.change(|engine| engine.cancel_paged(page, &entries, &hashes));
+                searched.insert(page);
+                if budget.is_spent() {
+                    break;
+                }
+            }
+        }
+        this.flush().await?;
+        Ok(result)
+    }
+
+    /// Commits the queue's progress to its Kafka group now.
+    ///
+    /// # Errors
+    /// [`Error::Closed`], and those of Kafka.
+    pub async fn commit_offsets(&self, deadline: Instant) -> Result<CommittedOffsets, Error> {
+        let this = &*self.0;
+        this.catch_up(Instant::now() + CATCH_UP_TIME).await?;
+        let handover = this.lock().engine.plan_handover();
+        let mut committed = handover.committed;
+        this.flush().await?;
+        this.parts
+            .storage
+            .publish(committed.offsets.clone())
+            .await?;
+        if committed.repeated == 0 {
+            return Ok(committed);
+        }
+        // Transaction markers and compacted records have offsets, but no consumer reads them.
+        let offsets: i64 = handover
+            .scanned
+            .iter()
+            .map(|it| it.offsets.end - it.offsets.start)
+            .sum();
+        let isolation = this.lock().engine.spec().isolation_level;
+        let mut scan = BackwardScan::new(this, isolation, handover.scanned.into());
+        let mut budget = SearchBudget::new(deadline);
+        while scan.next(&mut budget).await?.is_some() {}
+        if scan.cursor(SearchPart::Topics).is_none() {
+            let without_record = offsets.cast_unsigned() - budget.searched.records;
+            committed.repeated = committed.repeated.saturating_sub(without_record);
+        }
+        Ok(committed)
+    }
+}

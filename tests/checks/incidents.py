@@ -19,8 +19,8 @@ TRANSACTION = "at offset 0 of transfers[0], and holds back 301 records."
 HANG = "has neither polled nor committed for"
 # The kind of the alert, its view and name there, and a part of its sentence.
 EXPECTED = [
-    ("no_workers", "queues", "renders", "It has 5,000 messages and no worker."),
-    ("dead_letters", "queues", "mails", "It has 18 dead letters."),
+    ("no_workers", "queues", "renders", "It has messages, but no worker."),
+    ("dead_letters", "queues", "mails", "It has open dead letters."),
     ("hanging", "groups", "hangs", HANG),
     ("open_transaction", "groups", "audit", TRANSACTION),
     ("crash_loop", "groups", "importer", FAILURE),
@@ -149,7 +149,7 @@ class Incidents:
         spec = {"group_id": "full", "topics": ["notices"]}
         if (refusal := self.request("POST", "consumers/subscribe", spec)[1]).get("code") != "group_join_refused":
             raise Failure(f"a full group has not refused a session: {refusal}")
-        page.open("overview", "group_join_refused")
+        page.open("overview", "group_join_refused", "renders\tNo workers\t5,000\t")
         page.look("alerts")
         page.use(".alerts button", "more")
         page.sees("Kafka has refused to admit sessions", within=".alerts")
@@ -194,5 +194,5 @@ class Incidents:
             return [it for it in sessions + self.admin("api/groups")["groups"] if it.get("lag_records") is not None]
 
         live.wait("no lag is known", lambda: not known_lags(), 60)
-        gauges = ("sluice_group_lag_records{", "sluice_queue_depth_messages{")
+        gauges = ("sluice_group_lag_records{", "sluice_queue_depth_messages{", "sluice_queue_oldest_waiting_seconds{")
         live.wait("no backlog has a metric", lambda: not any(it in self.admin("metrics") for it in gauges), 60)

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use prometheus::{IntGaugeVec, Registry};
+use prometheus::IntGaugeVec;
 use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
@@ -164,22 +164,32 @@ impl Monitor {
     /// Responds to a [`AlertsQuery`]; `None` if the rules have not been applied recently.
     pub fn latest_alerts(&self) -> Option<Vec<Alert>> {
         self.alerts.refresh();
+        self.queue_check_wanted.notify_one();
         let found = self.alerts.latest()?;
         found.is_within(MAX_AGE_MS, self.now()).then(|| {
-            found
-                .value
-                .iter()
-                .cloned()
-                .chain(self.not_measured())
-                .collect()
+            let current = found.value.iter().filter(|it| !self.is_over(it));
+            current.cloned().chain(self.not_measured()).collect()
         })
     }
 
-    pub(crate) async fn find_alerts(&self, metrics: &Registry) -> Vec<Alert> {
+    /// Checks again the alerts that the list of nodes, which is always current, could contradict.
+    fn is_over(&self, alert: &Alert) -> bool {
+        let is_back = |name: &NodeName| {
+            let node = self.registry().node(name);
+            node.is_none_or(|it| it.state != NodeState::Dead)
+        };
+        match alert.kind.as_str() {
+            "no_quorum" => !Metrics(self.metrics.gather()).lacks_quorum(),
+            "node_dead" => alert.nodes.iter().all(is_back),
+            _ => false,
+        }
+    }
+
+    pub(crate) async fn find_alerts(&self) -> Vec<Alert> {
         let of_volume = self.alert_of_volume().await;
         // This updates the metrics of the Kafka consumers that wait to be closed.
         self.parts.sessions.closer_backlog();
-        let (metrics, nodes) = (Metrics(metrics.gather()), self.registry().nodes());
+        let (metrics, nodes) = (Metrics(self.metrics.gather()), self.registry().nodes());
         let (name, now) = (self.parts.identity.name(), self.now());
         let mut rules = self.node_rules.lock();
         let mut found = rules.apply(&metrics, &name, &nodes, Instant::now(), now);

@@ -37,11 +37,22 @@ pub enum EventKind {
     NodeExcluded,
     NodeLeft,
     NodeDead,
+    QueueCreated,
+    QueueChanged,
+    QueuePaused,
+    QueueResumed,
+    QueueMoved,
+    QueuePurged,
+    QueueDeleted,
+    DeadLettersRedriven,
+    DeadLettersDiscarded,
+    ReplayStarted,
+    ReplayStopped,
     #[serde(other)]
     Other,
 }
 
-/// Something that has happened to a session or a node.
+/// Something that has happened to a session, a queue or a node.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Event {
     /// The id of the event. It is the same on all nodes.
@@ -53,15 +64,18 @@ pub struct Event {
     pub reason: String,
     /// A text for people. It can change at any time.
     pub detail: String,
-    /// The node that it is about, or that ran the session.
+    /// The node that it is about, or that ran the session or the queue, or served the request.
     #[schema(value_type = String)]
     pub node: NodeName,
-    /// The session; `null` if the event is about a node.
+    /// The session; `null` if the event is about a queue or a node.
     #[schema(value_type = Option<String>, required)]
     pub consumer_id: Option<ConsumerId>,
     #[schema(value_type = Option<String>, required)]
     pub group_id: Option<GroupId>,
-    /// Who has created the session; `null` without access control.
+    #[schema(value_type = Option<String>, required)]
+    pub queue: Option<GroupId>,
+    /// Who has created the session, or acted on the messages of the queue; `null` without access
+    /// control.
     #[schema(value_type = Option<String>, required)]
     pub principal: Option<PrincipalName>,
     /// What the session has read. Only if it has ended.
@@ -105,19 +119,38 @@ impl Event {
     pub fn is_end(&self) -> bool {
         matches!(self.kind, EventKind::Expired | EventKind::Ended)
     }
+
+    fn subject(&self) -> Subject {
+        if self.is_end() {
+            Subject::EndOfSession
+        } else if self.consumer_id.is_some() {
+            Subject::Session
+        } else if self.queue.is_some() {
+            Subject::Queue
+        } else {
+            Subject::Node
+        }
+    }
 }
 
 /// Events in the order in which this node has learnt of them. If it is full, the principal
-/// with the most events loses its oldest. Ends of sessions and events of nodes count separately, so
-/// that no flood of rebalances displaces them.
+/// with the most events loses its oldest. Each subject counts separately, so that no flood of
+/// rebalances displaces the ends of sessions, or the events of nodes.
 pub struct EventLog {
     inner: Mutex<Inner>,
     /// The number of the last event.
     added: watch::Sender<u64>,
 }
 
-/// The principal, and whether the events are ends and whether they are about nodes.
-type Share = (Option<PrincipalName>, bool, bool);
+type Share = (Option<PrincipalName>, Subject);
+
+#[derive(PartialEq, Eq, Hash)]
+enum Subject {
+    Session,
+    EndOfSession,
+    Queue,
+    Node,
+}
 
 #[derive(Default)]
 struct Inner {
@@ -156,8 +189,7 @@ impl EventLog {
             inner.latest.insert(id.clone(), event.clone());
         }
         self.added.send_modify(|number| *number += 1);
-        let is_of_node = event.consumer_id.is_none();
-        let share = (event.principal.clone(), event.is_end(), is_of_node);
+        let share = (event.principal.clone(), event.subject());
         inner.shares.entry(share).or_default().push_back(Entry {
             number: *self.added.borrow(),
             is_own,
@@ -237,6 +269,7 @@ mod tests {
                 node: "n".parse().unwrap(),
                 consumer_id: format!("c{number}").parse().ok(),
                 group_id: None,
+                queue: None,
                 principal: principal.parse().ok(),
                 reading: None,
                 uncommitted: None,

@@ -16,6 +16,8 @@
 //!   exchange.rs     copies the events and rates of other nodes, so that they outlive these
 //!   groups.rs       the lag of consumer groups, also as a metric
 //!   queues.rs       the depths and alerts of queues
+//!   queue_rates.rs  how many of their messages finish and fail
+//!   queue_events.rs what has happened to queues
 //!   findings.rs     keeps their alerts while a measurement fails or the first node changes
 //!   backlogs.rs     lags and depths over time
 //!   log_ends.rs     since when records have been in a log
@@ -37,6 +39,8 @@ mod log_ends;
 mod measured;
 mod monitor;
 mod node_rules;
+mod queue_events;
+mod queue_rates;
 mod queues;
 mod rates;
 mod recorder;
@@ -53,9 +57,10 @@ pub use findings::{Findings, FindingsQuery};
 pub use groups::{GroupLag, GroupPartition, GroupReading};
 pub use measured::Measurement;
 pub use monitor::{Monitor, MonitorParts};
+pub use queue_rates::{QueueRate, QueueRatesQuery};
 pub use rates::RateSample;
 pub use sessions::{LiveSession, SessionDetail, SessionPartition};
-pub use workers::{QueueWorkers, Worker, WorkerCounts, WorkerId};
+pub use workers::{QueueWorkers, Worker, WorkerId};
 
 /// The label of groups and queues that have no series of their own.
 const OTHER: &str = "other";

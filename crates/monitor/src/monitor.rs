@@ -16,6 +16,7 @@ use sluice_config::MetricsSettings;
 use sluice_kafka::Kafka;
 use sluice_raft::{Consensus, RegistryHandle};
 use sluice_types::{Clock, ConsumerId, Epoch, Timestamp};
+use tokio::sync::Notify;
 
 use crate::alerts::{self, AlertMetric};
 use crate::backlogs::Backlogs;
@@ -64,6 +65,9 @@ pub struct Monitor {
     pub(crate) own_log_ends: Measured<()>,
     pub(crate) group_lags: Arc<Measured<GroupLags>>,
     pub(crate) checked_queues: Arc<Mutex<CheckedQueues>>,
+    /// Notified when an operator asks for what the checks of queues find.
+    pub(crate) queue_check_wanted: Notify,
+    pub(crate) metrics: Registry,
     pub(crate) backlogs: Mutex<Backlogs>,
     pub(crate) findings: Mutex<Findings>,
     /// Whether this node has been the first one for as many rounds as the rules need.
@@ -132,6 +136,8 @@ impl Monitor {
             own_log_ends: Measured::default(),
             group_lags,
             checked_queues,
+            queue_check_wanted: Notify::new(),
+            metrics: metrics.clone(),
             backlogs: Mutex::default(),
             findings: Mutex::default(),
             has_all_rounds: AtomicBool::new(false),
@@ -149,17 +155,18 @@ impl Monitor {
     }
 
     /// Runs the tasks of the monitor until the future is dropped.
-    pub async fn run(self: Arc<Self>, peers: impl Peers, metrics: Registry) {
+    pub async fn run(self: Arc<Self>, peers: impl Peers) {
         let interval = self.parts.settings.lag_interval;
         let is_first = || self.is_first();
-        let find_alerts = || self.dated(self.find_alerts(&metrics));
+        let find_alerts = || self.dated(self.find_alerts());
         self.alerts.refresh();
         let (ends, groups) = (&self.own_log_ends, &self.group_lags);
         tokio::join!(
             self.track_sessions(),
-            self.sample_rates(&metrics),
+            self.sample_rates(),
             self.exchange(&peers),
             self.check_queues(&peers),
+            self.watch_queues(),
             self.alerts.run(alerts::INTERVAL, || true, find_alerts),
             ends.run(
                 interval,

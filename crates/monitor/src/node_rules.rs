@@ -62,6 +62,11 @@ impl Metrics {
         self.series(name).iter().any(|it| value(it) == 0.0)
     }
 
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        self.is_zero("sluice_raft_has_leader")
+            || self.is_zero("sluice_cluster_lease_remaining_seconds")
+    }
+
     /// Returns these labels of the series that are above 0.
     fn raised(&self, name: &str, key: &'static str) -> Vec<&str> {
         let raised = self.series(name).iter().filter(|it| value(it) > 0.0);
@@ -252,7 +257,7 @@ fn of_state(metrics: &Metrics, time: Timestamp) -> Vec<Alert> {
     #[rustfmt::skip]
     let rules = [
         (critical("no_quorum", "No contact with a majority of the nodes. Subscribe, seek and delete requests are refused."),
-            metrics.is_zero("sluice_raft_has_leader") || metrics.is_zero("sluice_cluster_lease_remaining_seconds")),
+            metrics.lacks_quorum()),
         (critical("kafka_unreachable", "Kafka is unreachable. Lag and the depth of queues are not known."),
             metrics.is_zero("sluice_kafka_reachable")),
         (warning("dead_letters_not_written", "Dead letters cannot be written to their topic."),

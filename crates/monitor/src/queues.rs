@@ -12,16 +12,20 @@ use sluice_cluster::operations::Peers;
 use sluice_cluster::queues::StatusQuery;
 use sluice_queues::{QueueStatus, StuckMessage};
 use sluice_types::{GroupId, QueueSpec};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::alerts::{self, Alert, Severity, info, warning};
 use crate::backlogs::SHRINK_TIME;
 use crate::diagnosis::rounded;
 use crate::exchange::TIMEOUT;
+use crate::queue_rates::RecentTotals;
 use crate::{Backlog, Monitor, OTHER, counted, millis};
 
 /// After how many rounds a node has seen enough to find all alerts of queues.
 const WARM_UP_ROUNDS: u32 = 2;
+
+/// The shortest time between a check and one that an operator has caused.
+const ON_DEMAND_PAUSE: Duration = Duration::from_secs(3);
 
 /// For how many milliseconds lost records and new dead letters are an alert. Some programs read dead
 /// letters from their topic, and then nobody redrives or discards them.
@@ -34,6 +38,7 @@ pub(crate) struct DeadLetters(u64, i64);
 pub(crate) struct CheckedQueue {
     status: QueueStatus,
     dead_letters: DeadLetters,
+    pub(crate) totals: RecentTotals,
 }
 
 pub(crate) type CheckedQueues = BTreeMap<GroupId, CheckedQueue>;
@@ -46,10 +51,12 @@ impl CheckedQueue {
         Self {
             status,
             dead_letters,
+            totals: RecentTotals::default(),
         }
     }
 
-    /// `is_large` says whether its depth has not fallen for long.
+    /// `is_large` says whether its depth has not fallen for long. The texts do not repeat figures that
+    /// are shown beside them, because those are newer.
     fn alerts(&self, spec: &QueueSpec, is_large: bool, round_ms: u64, now: i64) -> Vec<Alert> {
         let status = &self.status;
         let Some(depth) = status.depth else {
@@ -61,7 +68,7 @@ impl CheckedQueue {
             }
             return found;
         };
-        let (messages, mut found) = (counted(depth, "message"), Vec::new());
+        let mut found = Vec::new();
         let is_idle = spec.push.is_none() && status.idle_ms >= round_ms;
         if status
             .lost_ms
@@ -86,15 +93,19 @@ impl CheckedQueue {
             let detail = "A partition has messages, but waiting workers get none of them.";
             found.push(warning("queue_stalled", detail));
         } else if spec.is_paused {
-            let detail = format!("It is paused, and has {messages}.");
+            let detail = "It is paused, and delivers nothing.";
             found.push(info("queue_paused", detail));
         } else if depth > 0 && status.in_flight == 0 && is_idle {
-            let detail = format!("It has {messages} and no worker.");
+            let detail = "It has messages, but no worker.";
             found.push(warning("no_workers", detail));
         } else if is_large {
             let time = rounded(SHRINK_TIME);
-            let detail = format!("It has {messages}, and their number has not fallen in {time}.");
+            let detail = format!("Its depth is large, and has not fallen in {time}.");
             found.push(warning("queue_growing", detail));
+        } else if status.oldest_waiting_ms > Some(spec.alert_after_ms.into()) {
+            let time = rounded(Duration::from_millis(spec.alert_after_ms.into()));
+            let detail = format!("Its oldest waiting message has waited for more than {time}.");
+            found.push(warning("queue_behind", detail));
         }
         if let Some(oldest) = status.stuck.first()
             && !spec.is_paused
@@ -103,8 +114,7 @@ impl CheckedQueue {
         }
         let DeadLetters(dead_letters, risen_at) = self.dead_letters;
         if dead_letters > 0 {
-            let dead_letters = counted(dead_letters, "dead letter");
-            let alert = warning("dead_letters", format!("It has {dead_letters}."));
+            let alert = warning("dead_letters", "It has open dead letters.");
             found.push(match now - risen_at < NEW_DEAD_LETTER_MS {
                 true => alert,
                 false => alert.with_severity(Severity::Info),
@@ -156,20 +166,7 @@ impl Monitor {
             if !is_first || rounds == 0 {
                 self.copy_findings(is_first, peers).await;
             }
-            let (mut checks, queues) = (Vec::new(), self.registry().queues());
-            if is_first && !queues.is_empty() {
-                let mut found = self
-                    .parts
-                    .queues
-                    .ask_owners(&StatusQuery(None), peers, Instant::now() + TIMEOUT)
-                    .await;
-                checks.extend(
-                    queues
-                        .into_iter()
-                        .map(|(name, _)| (name.clone(), found.remove(&name).unwrap_or_default())),
-                );
-            }
-            self.note_checks(checks, is_first);
+            self.check_once(is_first, peers).await;
             rounds = match is_first {
                 false => 0,
                 // There is nothing that another node could have seen earlier.
@@ -178,10 +175,39 @@ impl Monitor {
             };
             self.has_all_rounds
                 .store(rounds > WARM_UP_ROUNDS, Ordering::Relaxed);
-            // A node that becomes the first one begins soon.
-            let standby = interval.min(alerts::INTERVAL);
-            sleep(if is_first { interval } else { standby }).await;
+            if is_first {
+                self.check_on_demand(Instant::now() + interval, peers).await;
+            } else {
+                // A node that becomes the first one begins soon.
+                sleep(interval.min(alerts::INTERVAL)).await;
+            }
         }
+    }
+
+    /// Until the next round, keeps alerts and rates current for operators who are looking at them.
+    async fn check_on_demand(&self, next_round: Instant, peers: &impl Peers) {
+        let wanted = || async {
+            sleep(ON_DEMAND_PAUSE).await;
+            self.queue_check_wanted.notified().await;
+        };
+        while timeout_at(next_round, wanted()).await.is_ok() && self.is_first() {
+            self.check_once(true, peers).await;
+        }
+    }
+
+    async fn check_once(&self, is_first: bool, peers: &impl Peers) {
+        let queues = self.registry().queues();
+        let mut checks = Vec::new();
+        if is_first && !queues.is_empty() {
+            let deadline = Instant::now() + TIMEOUT;
+            let owners = &self.parts.queues;
+            let mut found = owners.ask_owners(&StatusQuery(None), peers, deadline).await;
+            for (name, _) in queues {
+                let status = found.remove(&name).unwrap_or_default();
+                checks.push((name, status));
+            }
+        }
+        self.note_checks(checks, is_first);
     }
 
     fn note_checks(&self, checks: Vec<(GroupId, QueueStatus)>, is_first: bool) {
@@ -198,7 +224,12 @@ impl Monitor {
             (findings.at, findings.dead_letters) = (now, dead_letters.collect());
         }
         drop(findings);
-        *self.checked_queues.lock() = all;
+        let mut checked = self.checked_queues.lock();
+        for (name, queue) in &mut all {
+            queue.totals = checked.remove(name).map(|it| it.totals).unwrap_or_default();
+            queue.totals.add(&queue.status, now);
+        }
+        *checked = all;
     }
 
     pub(crate) fn alerts_of_queues(&self) -> Vec<Alert> {
@@ -225,12 +256,16 @@ pub(crate) struct QueueMetrics {
     /// Messages of a queue that workers have or can get, reported by one node of the cluster
     #[metric(name = "sluice_queue_depth_messages", labels("queue"))]
     depths: IntGaugeVec,
+    /// Age of a queue's oldest message that is due and not in flight, reported by one node of the cluster
+    #[metric(name = "sluice_queue_oldest_waiting_seconds", labels("queue"))]
+    oldest_waiting: IntGaugeVec,
 }
 
 impl QueueMetrics {
     /// Replaces all series. A depth that is not known has none.
     pub(crate) fn set(&self, queues: &CheckedQueues, max_queues: usize) {
         self.depths.reset();
+        self.oldest_waiting.reset();
         for (index, (name, queue)) in queues.iter().enumerate() {
             let label = if index < max_queues {
                 name.as_str()
@@ -241,6 +276,9 @@ impl QueueMetrics {
                 self.depths
                     .with_label_values(&[label])
                     .add(depth.cast_signed());
+                let seconds = queue.status.oldest_waiting_ms.unwrap_or(0) / 1_000;
+                let oldest = self.oldest_waiting.with_label_values(&[label]);
+                oldest.set(oldest.get().max(seconds.cast_signed()));
             }
         }
     }
@@ -249,6 +287,24 @@ impl QueueMetrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_message_that_waits_for_too_long_is_an_alert_unless_the_queue_is_paused() {
+        let mut spec = QueueSpec::new(["jobs".parse().unwrap()].into(), "letters".parse().unwrap());
+        let kinds = |spec: &QueueSpec, oldest_waiting_ms| {
+            let status = QueueStatus {
+                depth: Some(1),
+                oldest_waiting_ms,
+                ..QueueStatus::default()
+            };
+            let found = CheckedQueue::new(status, None, 0).alerts(spec, false, 30_000, 0);
+            Vec::from_iter(found.into_iter().map(|it| it.kind))
+        };
+        assert!(kinds(&spec, Some(300_000)).is_empty());
+        assert_eq!(kinds(&spec, Some(300_001)), ["queue_behind"]);
+        spec.is_paused = true;
+        assert_eq!(kinds(&spec, Some(300_001)), ["queue_paused"]);
+    }
 
     #[test]
     fn a_queue_gets_the_alert_that_explains_its_backlog_and_new_dead_letters_are_a_warning() {

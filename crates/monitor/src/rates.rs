@@ -102,14 +102,14 @@ impl Monitor {
     }
 
     /// Takes a sample at each multiple of the step, so that those of all nodes have the same times.
-    pub(crate) async fn sample_rates(&self, metrics: &Registry) {
+    pub(crate) async fn sample_rates(&self) {
         let (mut before, mut since) = (RateSample::default(), Instant::now());
         loop {
             let now = self.now().as_millis();
             // A timer may end a little early by the wall clock.
             let at = ((now + 100) / STEP_MS + 1) * STEP_MS;
             sleep(Duration::from_millis(at.abs_diff(now))).await;
-            let totals = RateSample::totals(metrics);
+            let totals = RateSample::totals(&self.metrics);
             let mut counts = totals.clone();
             counts.add(&before, -1.0);
             let mut sample = RateSample {

@@ -1,4 +1,4 @@
-//! Counts what the workers of each queue have done through this node.
+//! Counts what the workers of each queue have received from this node.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -13,44 +13,43 @@ const RETENTION_MS: i64 = 15 * 60_000;
 /// Idle workers are forgotten each time that this many have been added.
 const MAX_IDLE: usize = 5_000;
 
-/// A principal and an address. Workers have no ids, so those that have both in common count as one.
-pub type WorkerId = (Option<PrincipalName>, Option<IpAddr>);
-
-/// The numbers of messages that a worker has received and finished.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct WorkerCounts {
-    pub received: usize,
-    pub acknowledged: usize,
-    pub released: usize,
-    pub rejected: usize,
-}
-
-/// The workers of a queue that have the same principal and address.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct Worker {
+/// What tells workers apart. Those without a name that have the rest in common count as one.
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema,
+)]
+pub struct WorkerId {
+    /// The `worker` of its requests; `null` if they have none.
+    #[schema(required)]
+    pub name: Option<String>,
     /// `null` without access control.
     #[schema(value_type = Option<String>, required)]
     pub principal: Option<PrincipalName>,
     /// The client's IP address. Behind a load balancer, set `http.trusted_proxies`.
     #[schema(value_type = Option<String>, required)]
     pub address: Option<IpAddr>,
+}
+
+/// A worker of a queue, and its requests for messages.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Worker {
+    #[serde(flatten)]
+    #[schema(inline)]
+    pub id: WorkerId,
     /// How many of its requests wait for messages now.
     pub waiting: usize,
     /// When its last request ended, in milliseconds since 1970-01-01 UTC.
     pub last_at: i64,
-    pub messages: WorkerCounts,
+    /// How many messages it has received.
+    pub received: usize,
 }
 
 impl Worker {
-    /// Adds what the same worker has done through another node.
+    /// Adds what the same worker has done at another node.
     pub fn add(&mut self, other: Self) {
+        self.id = other.id;
         self.waiting += other.waiting;
         self.last_at = self.last_at.max(other.last_at);
-        self.messages.received += other.messages.received;
-        self.messages.acknowledged += other.messages.acknowledged;
-        self.messages.released += other.messages.released;
-        self.messages.rejected += other.messages.rejected;
-        (self.principal, self.address) = (other.principal, other.address);
+        self.received += other.received;
     }
 
     fn is_recent(&self, now: Timestamp) -> bool {
@@ -87,8 +86,7 @@ impl QueueWorkers {
             *kept = workers.len();
         }
         let new = || Worker {
-            principal: id.0.clone(),
-            address: id.1,
+            id: id.clone(),
             ..Worker::default()
         };
         let key = (queue.clone(), id.clone());
@@ -114,10 +112,13 @@ mod tests {
     fn a_flood_of_addresses_needs_bounded_memory_and_displaces_no_waiting_worker() {
         let (workers, queue) = (QueueWorkers::default(), "jobs".parse().unwrap());
         let now = Timestamp::from_millis(RETENTION_MS);
-        workers.note(&queue, &(None, None), now, |it| it.waiting += 1);
+        workers.note(&queue, &WorkerId::default(), now, |it| it.waiting += 1);
         for number in 0..5 * MAX_IDLE as u32 {
-            let address = IpAddr::from(number.to_be_bytes());
-            workers.note(&queue, &(None, Some(address)), now, |_| {});
+            let id = WorkerId {
+                address: Some(IpAddr::from(number.to_be_bytes())),
+                ..WorkerId::default()
+            };
+            workers.note(&queue, &id, now, |_| {});
         }
         assert!(workers.of(&queue, now).len() <= 2 * MAX_IDLE);
         let later = workers.of(&queue, Timestamp::from_millis(2 * RETENTION_MS));

@@ -81,11 +81,9 @@ impl Services {
         tasks.spawn("queues", self.queues.clone().run(peers.clone()));
         tasks.spawn("push", self.pushers.clone().run(peers.clone()));
 
-        let (monitor, others, metrics) =
-            (self.monitor.clone(), peers.clone(), self.metrics.clone());
-        tasks.spawn_restarting("monitor", move || {
-            monitor.clone().run(others.clone(), metrics.clone())
-        });
+        let monitor = self.monitor.clone();
+        let others = peers.clone();
+        tasks.spawn_restarting("monitor", move || monitor.clone().run(others.clone()));
     }
 
     /// Waits until the process must exit because of an error. It cannot shut down gracefully then.

@@ -1,28 +1,45 @@
 //! `sluice follow` prints the records of a topic as they arrive.
 
+use std::future::pending;
 use std::io::{ErrorKind, Write, stdout};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
-use reqwest::Response;
 use reqwest::header::ACCEPT;
+use reqwest::{RequestBuilder, Response};
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 use sluice_types::TopicName;
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
 use tokio::time::sleep;
 
 use super::admin_port::{AdminPort, Client, Failure, parameters};
 use super::exit_status::{EXIT_SUCCESS, EXIT_UNAVAILABLE, EXIT_VOLUME};
 use super::terminal::{print_stderr, printable};
+use super::time::{LogTime, now_millis};
 
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+With --json, keys and values are text, or base64 if they are not UTF-8, and headers are a list. This \
+copies records exactly:
+
+  sluice follow orders --until latest --json | sluice produce copy --json")]
 pub(crate) struct Args {
     topic: TopicName,
-    /// earliest, latest, or a time in UTC or in milliseconds [default: latest]
+    /// earliest, latest, a time ago such as 1h, or a time in UTC or in milliseconds [default: latest,
+    /// or earliest with --until]
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
+    from: Option<LogTime>,
+    /// Exits at the end of the log: latest, or a past time from which on records are left out
+    #[arg(long, value_name = "TIME", value_parser = parse_end)]
+    until: Option<LogTime>,
+    /// Only records with this key. It can be given several times
     #[arg(long)]
-    from: Option<String>,
+    key: Vec<String>,
     /// Begins with so many of the newest records
     #[arg(long, value_name = "NUMBER", conflicts_with_all = ["from", "partition"])]
     last: Option<u16>,
@@ -32,14 +49,60 @@ pub(crate) struct Args {
     /// Begins at this offset of the partition
     #[arg(long, requires = "partition", conflicts_with = "from")]
     offset: Option<u64>,
-    /// Exits at the end of the log
-    #[arg(long)]
-    until_end: bool,
-    /// Such as avro or binary [default: JSON or text]
+    /// Such as json or avro [default: JSON or text]
     #[arg(long, value_name = "FORMAT")]
     value_format: Option<String>,
     #[command(flatten)]
     pub(super) port: AdminPort,
+}
+
+fn parse_end(text: &str) -> Result<LogTime, String> {
+    match LogTime::parse(text)? {
+        LogTime::Latest => Ok(LogTime::Latest),
+        LogTime::At(millis) if millis <= now_millis() => Ok(LogTime::At(millis)),
+        LogTime::At(_) | LogTime::Earliest => Err("must be latest or a past time".to_owned()),
+    }
+}
+
+impl Args {
+    fn request(&self, client: &Client) -> RequestBuilder {
+        let reads_all = self.until.is_some() && self.last.is_none();
+        let offsets = self.partition.zip(self.offset);
+        let mut query = json!({
+            "from": self.from.or(reads_all.then_some(LogTime::Earliest)),
+            "until": self.until.map(|_| "end"),
+            "last": self.last,
+            "partitions": self.partition,
+            "offsets": offsets.map(|(partition, offset)| format!("{partition}:{offset}")),
+            "value_format": self.value_format,
+        });
+        if client.prints_json {
+            query["value_format"] = json!(self.value_format.as_deref().unwrap_or("string"));
+            query["headers_format"] = json!("list");
+        }
+        let keys = Vec::from_iter(self.key.iter().map(|key| ("key", key)));
+        client
+            .get(&["api", "topics", self.topic.as_str(), "stream"])
+            .query(&parameters(query))
+            .query(&keys)
+            .header(ACCEPT, "application/x-ndjson")
+    }
+
+    /// Timestamps need not rise with the offsets, so such a record does not end the stream.
+    fn is_too_late(&self, record: &Line<'_>) -> bool {
+        let Some(LogTime::At(end)) = self.until else {
+            return false;
+        };
+        record.timestamp >= Some(end.cast_signed())
+    }
+
+    /// Names a format that the user has chosen, so that `produce` does not take its output for the bytes.
+    fn json_line(&self, record: &str) -> String {
+        match self.value_format.as_ref().zip(record.strip_suffix('}')) {
+            Some((format, members)) => format!("{members},\"value_format\":{}}}", json!(format)),
+            None => record.to_owned(),
+        }
+    }
 }
 
 /// A line of the stream: a record, or with `event` something else. Keys and values stay as they are
@@ -50,6 +113,7 @@ struct Line<'a> {
     cursor: Option<String>,
     partition: Option<i32>,
     offset: Option<i64>,
+    timestamp: Option<i64>,
     #[serde(borrow)]
     key: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -59,20 +123,34 @@ struct Line<'a> {
     headers: Option<&'a RawValue>,
 }
 
-/// Once the stream has begun, it continues after its last line whenever a node or Kafka is unavailable.
 pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
-    let offsets = args.partition.zip(args.offset);
-    let query = parameters(json!({
-        "from": args.from, "last": args.last, "partitions": args.partition,
-        "offsets": offsets.map(|(partition, offset)| format!("{partition}:{offset}")),
-        "until": args.until_end.then_some("end"), "value_format": args.value_format,
-    }));
+    tokio::select! {
+        ended = follow(client, args) => ended,
+        () = wait_for_closed_output() => Ok(()),
+    }
+}
+
+/// Waits until standard output is a pipe without a reader, even if no record comes.
+async fn wait_for_closed_output() {
+    // The checked variant would make standard output non-blocking. A file cannot be watched.
+    if let Ok(output) = stdout().as_fd().try_clone_to_owned()
+        && let Ok(output) = pipe::Sender::from_owned_fd_unchecked(output)
+        && output.ready(Interest::ERROR).await.is_ok()
+    {
+        return;
+    }
+    pending::<()>().await;
+}
+
+/// Once the stream has begun, it continues after its last line whenever a node or Kafka is unavailable.
+async fn follow(client: &Client, args: &Args) -> Result<(), Failure> {
     let mut cursor = None;
     loop {
-        let request = client.get(&["api", "topics", args.topic.as_str(), "stream"]);
-        let request = request.query(&query).query(&[("after", &cursor)]);
-        let request = request.header(ACCEPT, "application/x-ndjson");
-        let reading = async { print_lines(client, client.send(request).await?, &mut cursor).await };
+        let request = args.request(client).query(&[("after", &cursor)]);
+        let reading = async {
+            let response = client.send(request).await?;
+            print_lines(client, args, response, &mut cursor).await
+        };
         match reading.await {
             Err(failure) if failure.exit_status == EXIT_UNAVAILABLE && cursor.is_some() => {
                 print_stderr(format_args!(
@@ -88,6 +166,7 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
 
 async fn print_lines(
     client: &Client,
+    args: &Args,
     mut response: Response,
     cursor: &mut Option<String>,
 ) -> Result<(), Failure> {
@@ -96,7 +175,7 @@ async fn print_lines(
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             line.extend_from_slice(part);
             if part.ends_with(b"\n") {
-                print_line(client, String::from_utf8_lossy(&line).trim(), cursor)?;
+                print_line(client, args, String::from_utf8_lossy(&line).trim(), cursor)?;
                 line.clear();
             }
         }
@@ -104,12 +183,18 @@ async fn print_lines(
     Ok(())
 }
 
-fn print_line(client: &Client, text: &str, cursor: &mut Option<String>) -> Result<(), Failure> {
+fn print_line(
+    client: &Client,
+    args: &Args,
+    text: &str,
+    cursor: &mut Option<String>,
+) -> Result<(), Failure> {
     let unexpected = |error| client.unexpected(&error);
     let line: Line<'_> = serde_json::from_str(text).map_err(unexpected)?;
-    *cursor = line.cursor.or(cursor.take());
+    *cursor = line.cursor.clone().or(cursor.take());
     let output = match line.event.as_deref() {
-        None if client.prints_json => text.to_owned(),
+        None if args.is_too_late(&line) => return Ok(()),
+        None if client.prints_json => args.json_line(text),
         None => {
             let [key, value] = [line.key, line.value].map(|it| it.map_or("null", RawValue::get));
             let (partition, offset) = (line.partition.unwrap_or(0), line.offset.unwrap_or(0));

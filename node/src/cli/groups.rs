@@ -8,6 +8,7 @@ use super::exit_status::EXIT_REFUSED;
 use super::sessions::timeline;
 use super::status::add_alerts;
 use super::terminal::{cell, confirm, items, print_stderr, show_progress, table};
+use super::time::LogTime;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -34,9 +35,9 @@ struct MoveArgs {
     /// [default: all]
     #[arg(long, value_name = "NUMBER")]
     partition: Option<u32>,
-    /// earliest, latest, or a time in UTC or in milliseconds
-    #[arg(long, required_unless_present = "offset")]
-    to: Option<String>,
+    /// earliest, latest, a time ago such as 1h, or a time in UTC or in milliseconds
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse, required_unless_present = "offset")]
+    to: Option<LogTime>,
     /// The next offset to read in that partition
     #[arg(long, conflicts_with = "to", requires = "partition")]
     offset: Option<u64>,

@@ -18,6 +18,7 @@ mod sessions;
 mod signals;
 mod status;
 mod terminal;
+mod time;
 mod topics;
 
 use std::io::{IsTerminal, stderr};
@@ -70,7 +71,7 @@ enum CliCommand {
     Sessions(sessions::Args),
     /// Lists, shows and moves consumer groups
     Groups(groups::Args),
-    /// Lists, shows, creates, pauses, redrives and purges queues
+    /// Manages queues, their messages and their dead letters
     Queues(queues::Args),
     /// Lists, shows and creates topics
     Topics(topics::Args),

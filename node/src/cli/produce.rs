@@ -3,11 +3,14 @@
 use std::io::{BufRead, BufReader, IsTerminal, Read, stdin};
 use std::time::Duration;
 
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use sluice_types::TopicName;
 use tokio::time::sleep;
 
-use super::admin_port::{AdminPort, Client, Failure};
+use super::admin_port::{AdminPort, Client, Failure, parameters};
 use super::exit_status::{EXIT_REFUSED, EXIT_USAGE};
 use super::terminal::{cell, items, show_progress};
 
@@ -18,21 +21,96 @@ const BATCH_RECORDS: usize = 1_000;
 const MAX_RETRIES: usize = 60;
 
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+With --json, each line is a record as `sluice follow --json` prints it, such as \
+{\"key\":\"a\",\"value\":\"text\"}. It keeps its key, value, headers and timestamp. A key or value that is \
+not a string is stored as its JSON, and null is a Kafka null.")]
 pub(crate) struct Args {
     topic: TopicName,
     /// The text between the key and the value in each line [default: no keys]
-    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new(), conflicts_with = "json")]
     key_separator: Option<String>,
+    /// Writes each record to the partition that its line names [default: its key decides]
+    #[arg(long, requires = "json")]
+    keep_partitions: bool,
     #[command(flatten)]
     pub(super) port: AdminPort,
 }
 
+/// A line of the input with `--json`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct JsonRecord<'a> {
+    #[serde(borrow)]
+    key: Option<&'a RawValue>,
+    key_encoding: Option<String>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    value_encoding: Option<String>,
+    value_format: Option<String>,
+    headers: Option<Value>,
+    binary_headers: Option<Value>,
+    partition: Option<i32>,
+    timestamp: Option<i64>,
+    #[serde(rename = "topic")]
+    _topic: Option<IgnoredAny>,
+    #[serde(rename = "offset")]
+    _offset: Option<IgnoredAny>,
+    #[serde(rename = "cursor")]
+    _cursor: Option<IgnoredAny>,
+    #[serde(rename = "key_error")]
+    _key_error: Option<IgnoredAny>,
+    #[serde(rename = "value_error")]
+    _value_error: Option<IgnoredAny>,
+}
+
+/// Returns the record for a line of JSON, or what is wrong with the line.
+fn json_record(line: &str, keeps_partition: bool) -> Result<Value, String> {
+    let record: JsonRecord<'_> =
+        serde_json::from_str(line).map_err(|error| format!("is not a record: {error}"))?;
+    if let Some(format) = record.value_format.filter(|it| it != "string") {
+        return Err(format!(
+            "has a value that was converted to {format}: run `sluice follow` without --value-format"
+        ));
+    }
+    let text = |json: &RawValue| {
+        serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned())
+    };
+    Ok(parameters(json!({
+        "key": record.key.map(text),
+        "key_encoding": record.key_encoding,
+        "value": record.value.map(text),
+        "value_encoding": record.value_encoding,
+        "headers": record.headers,
+        "binary_headers": record.binary_headers,
+        "partition": record.partition.filter(|_| keeps_partition),
+        "timestamp": record.timestamp.filter(|it| *it > 0),
+    })))
+}
+
+/// Returns the record for a line of text, or what is wrong with the line.
+fn text_record(line: &str, key_separator: Option<&str>) -> Result<Value, String> {
+    let Some(separator) = key_separator else {
+        return Ok(json!({"value": line}));
+    };
+    let (key, value) = line.split_once(separator).ok_or("has no key separator")?;
+    Ok(json!({"key": key, "value": value}))
+}
+
 /// Stops at the first request in which a record fails, and says how far it has come.
 pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
-    let (mut input, mut written) = (BufReader::with_capacity(BATCH_BYTES, stdin()), 0);
+    let mut input = BufReader::with_capacity(BATCH_BYTES, stdin());
+    let mut written = 0;
+    let to_record = |line: &str| {
+        if client.prints_json {
+            json_record(line, args.keep_partitions)
+        } else {
+            text_record(line, args.key_separator.as_deref())
+        }
+    };
     loop {
         let batch = async {
-            let records = read_batch(&mut input, args.key_separator.as_deref(), written)?;
+            let records = read_batch(&mut input, to_record, written)?;
             write(client, &args.topic, &records, written).await?;
             Ok::<_, Failure>(records.len())
         };
@@ -56,7 +134,7 @@ pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
 /// are none at the end of the input. `before` is the number of earlier lines.
 fn read_batch(
     input: &mut BufReader<impl Read>,
-    key_separator: Option<&str>,
+    to_record: impl Fn(&str) -> Result<Value, String>,
     before: usize,
 ) -> Result<Vec<Value>, Failure> {
     let mut records = Vec::new();
@@ -67,11 +145,7 @@ fn read_batch(
             break;
         };
         let line = line.map_err(|error| invalid(format!("cannot be read: {error}")))?;
-        records.push(match key_separator.map(|it| line.split_once(it)) {
-            None => json!({"value": line}),
-            Some(Some((key, value))) => json!({"key": key, "value": value}),
-            Some(None) => return Err(invalid("has no key separator".to_owned())),
-        });
+        records.push(to_record(&line).map_err(invalid)?);
     }
     Ok(records)
 }
@@ -126,11 +200,23 @@ mod tests {
             .chain(&b"=4\n"[..])
             .chain(&b"d"[..]);
         let mut input = BufReader::new(parts);
-        let mut next = |before| read_batch(&mut input, Some("="), before);
+        let mut next = |before| read_batch(&mut input, |line| text_record(line, Some("=")), before);
         let expected = json!([{"key": "a", "value": "1"}, {"key": "b", "value": "2=3"}]);
         assert_eq!(json!(next(0).unwrap()), expected);
         assert_eq!(next(2).unwrap(), [json!({"key": "c", "value": "4"})]);
         assert_eq!(next(3).unwrap_err().message, "Line 4 has no key separator.");
         assert!(next(4).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_line_of_json_is_a_record_or_is_refused() {
+        let line = r#"{"key":7,"value":{"total":1.50},"partition":3,"offset":9}"#;
+        let expected = json!({"key": "7", "value": r#"{"total":1.50}"#, "partition": 3});
+        assert_eq!(json_record(line, true).unwrap(), expected);
+        assert!(json_record(line, false).unwrap()["partition"].is_null());
+        let refusal = |line| json_record(line, false).unwrap_err();
+        assert!(refusal(r#"{"total":1}"#).contains("unknown field `total`"));
+        let converted = r#"{"value":"AA==","value_format":"binary"}"#;
+        assert!(refusal(converted).contains("without --value-format"));
     }
 }

@@ -89,7 +89,7 @@ pub(super) fn fields(object: &Value) -> String {
 /// Writes a value for people. The end of its `path` says whether it is a duration or a time.
 pub(super) fn cell(path: &str, value: &Value) -> String {
     match (value, value.as_u64()) {
-        (_, Some(millis)) if path.ends_with("_ms") => format!("{} s", millis / 1_000),
+        (_, Some(millis)) if path.ends_with("_ms") => rounded(millis),
         (_, Some(millis)) if path.ends_with("/at") || path.ends_with("_at") => {
             let time = UNIX_EPOCH + Duration::from_millis(millis);
             humantime::format_rfc3339_seconds(time).to_string()
@@ -98,6 +98,16 @@ pub(super) fn cell(path: &str, value: &Value) -> String {
         (Value::String(text), _) => text.clone(),
         (Value::Array(all), _) => Vec::from_iter(all.iter().map(|it| cell(path, it))).join(","),
         _ => value.to_string(),
+    }
+}
+
+/// Writes a duration in the unit that the console uses for it.
+fn rounded(millis: u64) -> String {
+    match millis / 1_000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} d", seconds / 86_400),
     }
 }
 

@@ -75,8 +75,14 @@ async fn a_topic_of_the_dev_broker_is_created_written_and_followed() {
     let produce = "produce notes --key-separator =";
     let written = shell.pipe("a=1.50\na=two\n", produce).await;
     assert_eq!(written, (0, "Records written: 2.".to_owned()));
-    let all = "follow notes --from earliest --until-end";
+    let all = "follow notes --key a --until latest";
     shell.expect(all, 0, r#"/0 "a" 1.50"#).await;
+    for none in ["--key b --until latest", "--until 1h"] {
+        assert_eq!(
+            shell.expect(&format!("follow notes {none}"), 0, "").await,
+            ""
+        );
+    }
 
     let mut following = shell.spawn("follow notes --last 1 --json").await;
     let mut lines = BufReader::new(following.stdout.take().unwrap()).lines();
@@ -84,15 +90,55 @@ async fn a_topic_of_the_dev_broker_is_created_written_and_followed() {
         let line = timeout(DEADLINE, lines.next_line()).await.unwrap().unwrap();
         let record: Value = serde_json::from_str(&line.unwrap()).unwrap();
         assert_eq!(record["value"], expected);
-        assert_eq!(shell.pipe("a=three", produce).await.0, 0);
+        if expected == "two" {
+            assert_eq!(shell.pipe("a=three", produce).await.0, 0);
+        }
     }
-    // Like `head`. It notices that at the next record.
+    // Like `head`. No further record comes.
     drop(lines);
-    assert_eq!(shell.pipe("a=four", produce).await.0, 0);
     let ended = timeout(DEADLINE, following.wait()).await.unwrap();
     assert!(ended.unwrap().success());
 
     shell.expect("completions bash", 0, "redrive").await;
+}
+
+#[tokio::test]
+async fn the_json_of_follow_is_produced_as_the_same_records() {
+    let shell = Shell(node().await, None);
+    let original = topic(0).await;
+    let copy = topic(0).await;
+    let bytes = json!({"key": "b", "value": "/w==", "value_encoding": "base64"});
+    let headers = json!([{"key": "a", "value": "1"}, {"key": "a", "value": null}, bytes]);
+    let records = [
+        json!({"key": "/w==", "key_encoding": "base64", "value": "/gA=", "value_encoding": "base64"}),
+        json!({"key": "tombstone", "value": null}),
+        json!({"key": "", "value": "null"}),
+        json!({"key": null, "value": "\"a\"\n", "headers": headers}),
+    ];
+    let input = String::from_iter(records.iter().map(|it| format!("{it}\n")));
+    let produce = async |topic: &str, lines: &str| {
+        let (status, printed) = shell.pipe(lines, &format!("produce {topic} --json")).await;
+        assert_eq!(status, 0, "{printed}");
+    };
+    let follow = async |topic: &str| {
+        let line = format!("follow {topic} --from 1h --until latest --json");
+        let output = shell.spawn(&line).await.wait_with_output().await.unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    produce(&original, &input).await;
+    let exported = follow(&original).await;
+    produce(&copy, &exported).await;
+    let copied = follow(&copy).await;
+
+    assert_eq!(copied.lines().count(), records.len(), "{copied}");
+    for ((record, exported), copied) in records.iter().zip(exported.lines()).zip(copied.lines()) {
+        let exported: Value = serde_json::from_str(exported).unwrap();
+        let copied: Value = serde_json::from_str(copied).unwrap();
+        assert_eq!(copied["timestamp"], exported["timestamp"]);
+        for (field, value) in record.as_object().unwrap() {
+            assert_eq!(&copied[field], value, "{copied}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -157,31 +203,119 @@ async fn a_record_that_clients_name_is_found_and_skipped() {
 }
 
 #[tokio::test]
-async fn a_queue_is_created_redriven_and_purged() {
-    let (node, topic, name) = (node().await, topic(3).await, unique("q"));
-    let shell = Shell(node, None);
-    let create = format!("queues create {name} {topic} --max-deliveries 2");
-    shell.expect(&create, 0, "max_deliveries 2").await;
-    shell.expect(&create, 1, "already exists").await;
+async fn a_queue_is_created_changed_purged_and_deleted() {
+    let shell = Shell(node().await, None);
+    let topic = topic(3).await;
+    let name = unique("q");
     let command = |verb: &str| format!("queues {verb} {name}");
-    shell.expect(&command("pause"), 64, "with push").await;
+    let create = command("create") + &format!(" {topic} --start-offsets {topic}/0/1");
+    let settings = " --order key --max-deliveries 2 --backoff 2s --max-backoff 1min \
+                    --tenant-header shop --dead-letter-topic ";
+    let create = create + settings + &unique("letters");
+    shell.expect(&create, 0, "Max deliveries 2").await;
+    shell.expect(&create, 1, "already exists").await;
+    shell.expect(&command("pause"), 0, "paused").await;
+    shell.wait_for(&command("show"), " Depth 2 ").await;
+    shell.wait_for(&command("show"), "TENANT WAITING - 2").await;
 
-    let queue = TestQueue::named(&node.client(), &name, &[&topic]);
-    let receive = async || {
-        let body = json!({"max_records": 1, "timeout_ms": 30_000});
-        let received = queue.post("receive", body).await.expect(200);
-        received["messages"][0]["receipt"].clone()
-    };
-    let rejected = json!({"receipts": [receive().await], "reason": "damaged"});
-    queue.post("reject", rejected).await.expect(200);
-    shell.wait_for(&command("show"), " dead_letters 1 ").await;
-    shell.wait_for(&command("show"), " - 0 1 0 0 1 ").await;
-    let letters = format!("follow {name}.dead-letters --last 20 --until-end");
-    shell.wait_for(&letters, "damaged").await;
-    shell.expect(&command("redrive"), 0, "redriven: 1.").await;
+    let queue = TestQueue::named(&shell.0.client(), &name, &[&topic]);
+    let before = queue.describe().await.expect(200);
+    let change = command("change") + " --alert-after 1h";
+    shell.expect(&change, 0, "Alert after 60 min").await;
+    let after = queue.describe().await.expect(200);
+    let kept = "topics order start max_deliveries backoff_ms max_backoff_ms tenant_header \
+                dead_letter_topic paused";
+    for field in kept.split(' ') {
+        assert_eq!(after[field], before[field], "{field}");
+    }
+    let refused = command("change") + " --max-deliveries never";
+    shell.expect(&refused, 64, "unlimited").await;
+    let committed = format!("{topic} 0 1 A consumer that continues here skips and repeats nothing");
+    shell.expect(&command("commit"), 0, &committed).await;
+    shell.expect(&command("resume"), 0, "continues").await;
+    shell.expect(&command("commit"), 1, "not paused").await;
 
     shell.expect(&command("purge"), 64, "--yes").await;
-    shell.wait_for("queues list", &format!("{name} 3 ")).await;
+    shell.wait_for("queues list", &format!("{name} 2 ")).await;
     shell.expect(&command("purge --yes"), 0, "purged").await;
-    shell.wait_for(&command("show"), " depth 0 ").await;
+    shell.wait_for(&command("show"), " Depth 0 ").await;
+    shell.expect(&command("delete"), 64, "--yes").await;
+    shell.expect(&command("delete --yes"), 0, "deleted").await;
+    shell.expect(&command("show"), 1, "queue_not_found").await;
+}
+
+#[tokio::test]
+async fn the_messages_of_a_queue_are_found_redriven_and_replayed() {
+    let shell = Shell(node().await, None);
+    let topic = topic(2).await;
+    let name = unique("q");
+    let command = |verb: &str, rest: &str| format!("queues {verb} {name} {rest}").trim().to_owned();
+    let create = command("create", &format!("{topic} --backoff 1h --max-backoff 1h"));
+    shell.expect(&create, 0, "Backoff 1h").await;
+    let queue = TestQueue::named(&shell.0.client(), &name, &[&topic]);
+    let receive = async |offset: u64| {
+        let body = json!({"worker": "w1", "timeout_ms": 30_000});
+        let received = queue.post("receive", body).await.expect(200);
+        assert_eq!(received["messages"][0]["offset"], offset);
+        received["messages"][0]["receipt"].clone()
+    };
+    let first = format!("{topic}/0/0");
+    let second = format!("{topic}/0/1");
+
+    receive(0).await;
+    let failing = json!({"receipts": [receive(1).await], "reason": "busy"});
+    queue.post("release", failing).await.expect(200);
+    shell
+        .expect(&command("show", ""), 0, "w1 127.0.0.1 - 2")
+        .await;
+    let retrying = command("messages", "--state retrying");
+    shell.expect(&retrying, 0, "run,cancel,reject busy").await;
+    shell
+        .expect(&command("run", &first), 1, "is in flight")
+        .await;
+    shell.expect(&command("retry", ""), 0, "due now: 1.").await;
+    shell
+        .expect(&command("take-back", &first), 0, "delivered again")
+        .await;
+    for (position, reason) in [(&first, "damaged"), (&second, "late")] {
+        let reject = command("reject", &format!("{position} --reason {reason}"));
+        shell.expect(&reject, 0, "dead letter").await;
+    }
+    shell.wait_for(&command("show", ""), "Dead letters 2").await;
+    shell
+        .expect(&command("dead-letters", "--limit 1"), 0, "damaged")
+        .await;
+
+    let discard = command("discard", "--reason late");
+    shell.expect(&discard, 64, "(number: 1)").await;
+    shell
+        .expect(&(discard + " --yes"), 0, "discarded: 1.")
+        .await;
+    shell
+        .expect(&command("redrive", &first), 0, "redriven: 1.")
+        .await;
+    shell
+        .expect(&command("cancel", &first), 0, "cancelled")
+        .await;
+    shell
+        .expect(&command("cancel", "--key k"), 0, "cancelled: 0.")
+        .await;
+
+    let replay = command("replay", "--from earliest");
+    shell.expect(&replay, 64, "until latest: 2.").await;
+    shell
+        .expect(&command("stop-replay", ""), 1, "No replay")
+        .await;
+    let replay = replay + " --yes";
+    shell.expect(&replay, 0, "has started").await;
+    shell.expect(&replay, 0, "give it a new --id").await;
+    let done = json!({"receipts": [receive(0).await]});
+    queue.post("ack", done).await.expect(200);
+    shell
+        .wait_for(&command("replays", ""), "running 1 of 2")
+        .await;
+    shell.expect(&command("stop-replay", ""), 0, "stop").await;
+    shell
+        .expect(&command("replays", "--wait"), 0, "stopped")
+        .await;
 }

@@ -13,7 +13,7 @@ use crate::prelude::*;
 const OVERLAP_MS: i64 = 5_000;
 
 operation! {
-    /// Lists what has happened to the sessions and nodes of the cluster, the newest first.
+    /// Lists what has happened to the sessions, queues and nodes of the cluster, the newest first.
     ///
     /// Each node keeps the last 20,000 events of all nodes in memory. Those of other nodes arrive
     /// within about two seconds.
@@ -34,7 +34,9 @@ struct EventQuery {
     consumer_id: Option<Text<255>>,
     /// Only events of the sessions of this group
     group_id: Option<Text<255>>,
-    /// Only events of this node and its sessions
+    /// Only events of this queue
+    queue: Option<Text<255>>,
+    /// Only events of this node, its sessions and its queues
     node: Option<Text<255>>,
     /// Only these kinds of events, with commas, such as `expired,ended`
     kind: Option<Text<255>>,
@@ -55,6 +57,10 @@ impl EventQuery {
         usize::try_from(event.at).is_ok_and(|at| at >= since)
             && is_selected(self.consumer_id.as_ref(), consumer.map(|id| id.as_str()))
             && is_selected(self.group_id.as_ref(), group.map(|id| id.as_str()))
+            && is_selected(
+                self.queue.as_ref(),
+                event.queue.as_ref().map(GroupId::as_str),
+            )
             && is_selected(self.node.as_ref(), Some(event.node.as_str()))
             && self.kind.as_ref().is_none_or(has_kind)
     }
@@ -62,7 +68,7 @@ impl EventQuery {
 
 /// A list of events.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"events": [{"id": "5f0c9e2a41d37b86-7", "at": 1704537600000i64, "kind": "taken_over", "reason": "owner_lost", "detail": "Taken over from sluice-2, which was lost.", "node": "sluice-0", "consumer_id": "demo-1", "group_id": "demo", "principal": null}]}))]
+#[schema(example = json!({"events": [{"id": "5f0c9e2a41d37b86-7", "at": 1704537600000i64, "kind": "taken_over", "reason": "owner_lost", "detail": "Taken over from sluice-2, which was lost.", "node": "sluice-0", "consumer_id": "demo-1", "group_id": "demo", "queue": null, "principal": null}]}))]
 struct EventList {
     #[schema(value_type = Vec<Event>)]
     events: Vec<Arc<Event>>,

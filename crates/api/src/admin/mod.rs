@@ -15,7 +15,9 @@ mod streams;
 use sluice_cluster::group_move::LostCommitsQuery;
 use sluice_cluster::operations::PeerCall;
 use sluice_http::peer::AccessRulesQuery;
-use sluice_monitor::{AlertsQuery, Backlog, EventsQuery, FindingsQuery, LagsQuery};
+use sluice_monitor::{
+    AlertsQuery, Backlog, EventsQuery, FindingsQuery, LagsQuery, QueueRatesQuery,
+};
 
 use crate::prelude::*;
 
@@ -59,6 +61,7 @@ pub(crate) static PEER_API: ApiDefinition = ApiDefinition {
         query_route!(Backlog, alerts::samples),
         query_route!(FindingsQuery, |state, _| state.monitor.latest_findings()),
         query_route!(LagsQuery, |state, _| state.monitor.latest_lags()),
+        query_route!(QueueRatesQuery, |state, _| state.monitor.queue_rates()),
     ],
     ..ApiDefinition::FOR_PEERS
 };

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use sluice_cluster::queues::StatusQuery;
+use sluice_monitor::QueueRatesQuery;
 
 use super::ask_all;
 use crate::prelude::*;
 use crate::queues::configuration::{ApiMaxDeliveries, ApiQueueOrder};
-use crate::queues::description::{BlockedKey, StuckMessage, may_read, retry_window_ms};
+use crate::queues::description::{
+    BlockedKey, StuckMessage, TenantBacklog, may_read, retry_window_ms,
+};
 use crate::queues::push::{PushDescription, ask_pushers};
 
 operation! {
@@ -26,7 +29,7 @@ operation! {
 
 /// The queues of the cluster.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"], "order": "none", "paused": false, "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "retrying": 2, "stuck_count": 0, "stuck": [], "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "blocked": 0, "blocked_keys": [], "lost": 0, "in_flight": 12, "delayed": 0, "waiting": 3, "oldest_in_flight_ms": 81200, "dead_letters": 7, "stalled_ms": null, "error": null, "push": null}], "silent_nodes": []}))]
+#[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"], "order": "none", "paused": false, "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "retrying": 2, "oldest_waiting_ms": 5300, "finished_per_second": 41.5, "failed_per_second": 0.2, "tenant_header": null, "tenants": [], "stuck_count": 0, "stuck": [], "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "blocked": 0, "blocked_keys": [], "lost": 0, "in_flight": 12, "delayed": 0, "waiting": 3, "oldest_in_flight_ms": 81200, "dead_letters": 7, "stalled_ms": null, "error": null, "push": null}], "silent_nodes": []}))]
 struct InspectedQueues {
     queues: Vec<InspectedQueue>,
     /// The nodes that did not respond within 250 ms. Their queues have no figures.
@@ -77,6 +80,20 @@ struct InspectedQueue {
     stuck_count: u64,
     /// The five of them that have been stuck for the longest time.
     stuck: Vec<StuckMessage>,
+    /// The age of the oldest message that is due and not in flight, in milliseconds; `null` if there is none.
+    #[schema(required)]
+    oldest_waiting_ms: Option<u64>,
+    /// How many messages have finished per second, in about the last half minute; `null` until the
+    /// queue has been checked twice under its present owner.
+    #[schema(required)]
+    finished_per_second: Option<f64>,
+    /// How many deliveries have failed per second; `null` as for `finished_per_second`.
+    #[schema(required)]
+    failed_per_second: Option<f64>,
+    #[schema(required)]
+    tenant_header: Option<String>,
+    /// The five tenants with the most waiting messages; empty without `tenant_header`.
+    tenants: Vec<TenantBacklog>,
     /// How many requests wait for messages.
     waiting: u64,
     /// For how many milliseconds the oldest message has been in flight; `null` if there is none.
@@ -99,11 +116,14 @@ struct InspectedQueue {
 
 async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
     let state = request.state();
-    let (pushers, (mut responses, silent_nodes)) = futures::join!(
+    let (pushers, (mut responses, silent_nodes), (rates, _)) = futures::join!(
         ask_pushers(request, None, RequestStep::AskNodesBriefly),
         ask_all(request, &StatusQuery(None), |state, query| state
             .queues
-            .statuses(query))
+            .statuses(query)),
+        ask_all(request, &QueueRatesQuery, |state, _| state
+            .monitor
+            .queue_rates())
     );
     let queues = state
         .monitor
@@ -112,11 +132,10 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
         .into_iter()
         .map(|(queue, spec)| {
             let found = responses.iter_mut().find_map(|it| it.1.remove(&queue));
-            let (is_known, status, may_read) = (
-                found.is_some(),
-                found.unwrap_or_default(),
-                may_read(request, &spec),
-            );
+            let is_known = found.is_some();
+            let status = found.unwrap_or_default();
+            let may_read = may_read(request, &spec);
+            let rate = rates.iter().find_map(|(_, of_node)| of_node.get(&queue));
             InspectedQueue {
                 push: PushDescription::new(&queue, &spec, &pushers, may_read),
                 node: state.queues.owner_name(&queue),
@@ -139,6 +158,11 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
                 retrying: is_known.then_some(status.retrying),
                 stuck_count: status.stuck_count,
                 stuck: StuckMessage::all(status.stuck, may_read),
+                oldest_waiting_ms: status.oldest_waiting_ms,
+                finished_per_second: rate.map(|it| it.finished),
+                failed_per_second: rate.map(|it| it.failed),
+                tenant_header: spec.tenant_header.clone(),
+                tenants: TenantBacklog::all(status.tenants, may_read),
                 waiting: status.waiting,
                 oldest_in_flight_ms: status.oldest.map(|oldest| oldest.in_flight_ms),
                 dead_letters: status.dead_letters,

@@ -33,20 +33,23 @@ macro_rules! files {
 const FILES: &[(&str, &str)] = files![
     "app.js",
     "data.js",
+    "dead-letters.js",
     "groups.js",
     "icon.svg",
+    "messages.js",
     "overview.js",
     "parts.js",
     "preact.js",
+    "queue.js",
     "queues.js",
     "repair.js",
+    "replays.js",
     "runbook.js",
     "sessions.js",
     "streams.js",
     "style.css",
     "topics.js",
-    "alerts.js",
-    "workers.js"
+    "alerts.js"
 ];
 
 operation! {

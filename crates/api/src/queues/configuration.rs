@@ -64,8 +64,8 @@ struct QueueConfiguration {
     /// The delay at which the doubling ends, in milliseconds: from `backoff_ms` to 12 hours. By default
     /// 5 minutes, or `backoff_ms` if that is longer.
     max_backoff_ms: Option<BackoffMs>,
-    /// How long a message can be failing or in flight before it raises the alert `messages_stuck`, in
-    /// milliseconds: {min} to {max} (30 days), by default {default}.
+    /// How long a message can be failing or in flight before it raises the alert `messages_stuck`, or
+    /// wait before it raises `queue_behind`, in milliseconds: {min} to {max} (30 days), by default {default}.
     #[schema(default = json!(QueueSpec::DEFAULT_ALERT_AFTER_MS))]
     alert_after_ms: Integer<1_000, 2_592_000_000>,
     /// The record header that names the tenant of a message: 1 to 100 characters. Tenants take turns.

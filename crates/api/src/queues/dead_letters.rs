@@ -4,6 +4,7 @@ use sluice_cluster::operations::{
     CountDeadLetters, ListDeadLetters, TakeDeadLetter, TakeDeadLetters,
 };
 use sluice_cluster::queues::QueueAccess;
+use sluice_monitor::EventKind;
 use sluice_queues::{Action, DeadLetterAction, DeadLetterFilter, PageRequest, TakenDeadLetters};
 
 use super::search::{After, Key, RecordPosition, Searched};
@@ -285,6 +286,7 @@ async fn take(
             TakeDeadLetter(TopicPartition { topic, partition }, offset, action)
         });
         let count = taking.await?.into();
+        note_taken(request, &queue, action, count);
         return Ok(TakenDeadLetters { count, next: None });
     }
     let filter = filter(
@@ -304,7 +306,25 @@ async fn take(
         action,
         after: selection.after.map(|after| after.0),
     };
-    queue.at_owner(request, |_| command).await
+    let taken = queue.at_owner(request, |_| command).await?;
+    note_taken(request, &queue, action, taken.count);
+    Ok(taken)
+}
+
+fn note_taken(
+    request: &RequestContext,
+    queue: &RequestedQueue,
+    action: DeadLetterAction,
+    count: u64,
+) {
+    if count == 0 {
+        return;
+    }
+    let (kind, verb) = match action {
+        DeadLetterAction::Redrive => (EventKind::DeadLettersRedriven, "redriven"),
+        DeadLetterAction::Discard => (EventKind::DeadLettersDiscarded, "discarded"),
+    };
+    queue.note_event(request, kind, &format!("{verb} {count} of them"));
 }
 
 operation! {

@@ -291,6 +291,5 @@ async fn finish<Body>(request: &RequestContext, input: Finish<Body>) -> Result<R
     let (operations, queue) = (request.state().operations(), &input.queue.name);
     let finish = commands::Finish(input.receipts.clone(), input.action.clone());
     let results = operations.finish(request.call(), queue, finish).await;
-    super::workers::note_finished(request, queue, &input.action, &results);
     Ok(Reply::json(&ReceiptResultsResponse { results })?.with_record_count(input.receipts.len()))
 }

@@ -45,6 +45,7 @@ use sluice_cluster::operations::{self as commands, QueueCommand};
 use sluice_cluster::queues::{KnownQueue, QueueAccess, StatusQuery, parse_queue_name};
 use sluice_http::input::NoFields;
 use sluice_http::routing::queue_route;
+use sluice_monitor::EventKind;
 use sluice_types::QueueSpec;
 use tracing::Span;
 
@@ -262,6 +263,13 @@ impl RequestedQueue {
         Ok(operations
             .at_owner(request.call(), (&self.name, &known), command(&known.spec))
             .await?)
+    }
+
+    /// Adds an event for the console. `deed` is a verb phrase such as `purged it`.
+    fn note_event(&self, request: &RequestContext, kind: EventKind, deed: &str) {
+        let principal = request.caller().principal().map(|it| &it.name);
+        let monitor = &request.state().monitor;
+        monitor.note_queue_action(&self.name, kind, principal, deed);
     }
 
     /// Returns the rights for the name, for the topics of the queue, and for those that the

@@ -1,5 +1,7 @@
 //! Empties a queue.
 
+use sluice_monitor::EventKind;
+
 use super::{ApiQueueName, MANAGE_ERRORS, ManagedQueue};
 use crate::prelude::*;
 
@@ -26,5 +28,6 @@ async fn purge(
     queue
         .at_owner(request, |_| sluice_cluster::operations::Purge)
         .await?;
+    queue.note_event(request, EventKind::QueuePurged, "purged it");
     Ok(Reply::no_content())
 }

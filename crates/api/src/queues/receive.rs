@@ -18,7 +18,7 @@ use super::configuration::{ApiQueueOrder, INTERNAL_NAME, looks_internal, named_t
 use super::finish::{
     ApiReceipt, ApiReceiptResult, DEFAULT_VISIBILITY_MS, Receipts, Visibility, parse_receipts,
 };
-use super::workers::{Receiving, note_finished};
+use super::workers::Receiving;
 use super::{ApiQueueName, CHANGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
@@ -318,7 +318,7 @@ async fn receive(
         return Ok(input.empty_reply(Outcome::Expired));
     };
     let (state, name, parameters) = (request.state(), &input.queue.name, &input.parameters);
-    let receiving = Receiving::begin(request, name);
+    let receiving = Receiving::begin(request, name, parameters.receive.worker.as_deref());
     let acknowledging = async {
         let (receipts, action) = (parameters.ack.as_ref()?, &Action::Acknowledge);
         let deadline = request.times().step_deadline(RequestStep::AckBeforeReceive);
@@ -326,7 +326,6 @@ async fn receive(
         let outcomes = finished.ok().and_then(Result::ok);
         let outcomes = outcomes.unwrap_or_else(|| vec![Outcome::NotConfirmed; receipts.len()]);
         state.queues.metrics().count_finished(action, &outcomes);
-        note_finished(request, name, action, &outcomes);
         Some(outcomes)
     };
     let waiting = async {

@@ -2,6 +2,7 @@
 
 use sluice_cluster::operations::{ListReplays, PreviewReplay, StartReplay, StopReplay};
 use sluice_cluster::queues::QueueAccess;
+use sluice_monitor::EventKind;
 use sluice_queues::{ReplayId, ReplaySelection, ReplayState, ReplayStatus};
 
 use super::search::Key;
@@ -195,6 +196,10 @@ async fn replay(
         let command = StartReplay { id, selection };
         queue.at_owner(request, |_| command).await?
     };
+    if !body.dry_run && !status.is_repeated {
+        let deed = format!("started the replay {}", status.id);
+        queue.note_event(request, EventKind::ReplayStarted, &deed);
+    }
     Reply::json(&Replay::from(status))
 }
 
@@ -263,5 +268,7 @@ async fn stop(
     let id = id.map_err(|message| invalid_field("replay", message))?;
     request.note_selection(|| json!({"replay": id}));
     let status = queue.at_owner(request, |_| StopReplay(id)).await?;
+    let deed = format!("stopped the replay {}", status.id);
+    queue.note_event(request, EventKind::ReplayStopped, &deed);
     Reply::json(&Replay::from(status))
 }

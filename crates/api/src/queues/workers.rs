@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use sluice_cluster::operations::PeerCall;
 use sluice_monitor::{Worker, WorkerId};
-use sluice_queues::{Action, Outcome};
 
 use super::{AnyQueue, ApiQueueName};
 use crate::admin::ask_all;
@@ -15,8 +14,8 @@ const MAX_LISTED: usize = 1_000;
 operation! {
     /// Lists the workers that have used a queue in the last 15 minutes, at most 1,000.
     ///
-    /// Workers with the same principal and address count as one. The counts are kept in the memory
-    /// of the nodes.
+    /// Workers with the same `worker` name, principal and address count as one. The counts are kept in
+    /// the memory of the nodes.
     LIST: GET "/api/queues/{queue}/workers" => serve_here(list),
     access: Admin(Read),
     errors: &[&[KafkaTimeout]],
@@ -27,9 +26,9 @@ operation! {
     }
 }
 
-/// The recent workers of a queue, sorted by principal and address.
+/// The recent workers of a queue, sorted by name, principal and address.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"workers": [{"principal": "shop", "address": "10.0.3.7", "waiting": 2, "last_at": 1704537600000i64, "messages": {"received": 120, "acknowledged": 115, "released": 1, "rejected": 3}}], "silent_nodes": []}))]
+#[schema(example = json!({"workers": [{"name": "resizer-2", "principal": "shop", "address": "10.0.3.7", "waiting": 2, "last_at": 1704537600000i64, "received": 120}], "silent_nodes": []}))]
 struct WorkerList {
     workers: Vec<Worker>,
     /// The nodes that did not respond within 250 ms. The list does not include their requests.
@@ -54,8 +53,7 @@ async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Repl
     let (responses, silent_nodes) = ask_all(request, &WorkersQuery(name), node_workers).await;
     let mut workers = BTreeMap::<WorkerId, Worker>::new();
     for worker in responses.into_iter().flat_map(|(_, workers)| workers) {
-        let id = (worker.principal.clone(), worker.address);
-        workers.entry(id).or_default().add(worker);
+        workers.entry(worker.id.clone()).or_default().add(worker);
     }
     Reply::json(&WorkerList {
         workers: workers.into_values().take(MAX_LISTED).collect(),
@@ -63,62 +61,49 @@ async fn list(request: &RequestContext, AnyQueue(name): AnyQueue) -> Result<Repl
     })
 }
 
-fn note(request: &RequestContext, queue: &GroupId, change: impl FnOnce(&mut Worker)) {
-    let (state, principal) = (request.state(), request.caller().principal());
-    let id = (
-        principal.map(|it| it.name.clone()),
-        request.client_address(),
-    );
-    let workers = &state.monitor.workers;
-    workers.note(queue, &id, state.clock.now(), change);
-}
-
-/// Notes the messages that a request has finished.
-pub(super) fn note_finished(
-    request: &RequestContext,
-    queue: &GroupId,
-    action: &Action,
-    outcomes: &[Outcome],
-) {
-    let count = outcomes.iter().filter(|it| **it == Outcome::Confirmed);
-    let count = count.count();
-    note(request, queue, |worker| match action {
-        Action::Acknowledge => worker.messages.acknowledged += count,
-        Action::Fail { .. } | Action::Unavailable { .. } | Action::Postpone { .. } => {
-            worker.messages.released += count
-        }
-        Action::Reject(_) => worker.messages.rejected += count,
-        Action::Extend(_) => {}
-    });
-}
-
 /// A guard that counts a request as waiting for messages until this is dropped.
 pub(super) struct Receiving<'a> {
-    request: &'a RequestContext,
+    state: &'a AppState,
     queue: &'a GroupId,
+    worker: WorkerId,
     received: usize,
 }
 
 impl<'a> Receiving<'a> {
-    pub(super) fn begin(request: &'a RequestContext, queue: &'a GroupId) -> Self {
-        note(request, queue, |worker| worker.waiting += 1);
-        Self {
-            request,
+    pub(super) fn begin(
+        request: &'a RequestContext,
+        queue: &'a GroupId,
+        name: Option<&str>,
+    ) -> Self {
+        let receiving = Self {
+            state: request.state(),
             queue,
+            worker: WorkerId {
+                name: name.map(str::to_owned),
+                principal: request.caller().principal().map(|it| it.name.clone()),
+                address: request.client_address(),
+            },
             received: 0,
-        }
+        };
+        receiving.note(|worker| worker.waiting += 1);
+        receiving
     }
 
     pub(super) fn end(mut self, received: usize) {
         self.received = received;
     }
+
+    fn note(&self, change: impl FnOnce(&mut Worker)) {
+        let workers = &self.state.monitor.workers;
+        workers.note(self.queue, &self.worker, self.state.clock.now(), change);
+    }
 }
 
 impl Drop for Receiving<'_> {
     fn drop(&mut self) {
-        note(self.request, self.queue, |worker| {
+        self.note(|worker| {
             worker.waiting -= 1;
-            worker.messages.received += self.received;
+            worker.received += self.received;
         });
     }
 }

@@ -20,30 +20,58 @@ pub(super) fn summary(problems: &[String], alerts: usize) -> String {
     }
 }
 
+/// Up to so many alerts of one kind have a row each.
+const MAX_UNFOLDED: usize = 3;
+
 /// Returns a table of the response of `GET /api/alerts`; nothing if there are none.
 pub(super) fn alerts(response: &Value) -> String {
     let alerts = items(&response["alerts"]);
     if alerts.is_empty() {
         return String::new();
     }
-    let rows = alerts.iter().map(|it| {
-        let text = |field: &str| cell("", &it[field]);
-        let subjects = [
-            ("queue", "queue"),
-            ("group", "group_id"),
-            ("session", "consumer_id"),
-        ];
-        let named = subjects.iter().filter(|(_, field)| it[field].is_string());
-        let named = named.map(|(noun, field)| format!("{noun} {}", text(field)));
-        let subject = Vec::from_iter(named).join(", ") + &text("nodes");
-        [text("severity"), text("kind"), subject, text("detail")]
-    });
+    let mut kinds: Vec<Vec<&Value>> = Vec::new();
+    for alert in alerts {
+        let is_alike = |other: &Value| {
+            other["kind"] == alert["kind"] && other["severity"] == alert["severity"]
+        };
+        match kinds.iter_mut().find(|kind| is_alike(kind[0])) {
+            Some(kind) => kind.push(alert),
+            None => kinds.push(vec![alert]),
+        }
+    }
+    let rows = kinds.iter().flat_map(|kind| rows_of_kind(kind));
     let table = align(["SEVERITY", "ALERT", "SUBJECT", "DETAIL"], &[], rows);
     let more = match response["total"].as_u64() {
         Some(total) if total > alerts.len() as u64 => format!("There are {total} alerts in all. "),
         _ => String::new(),
     };
     format!("{table}\n{more}`sluice runbook ALERT` says what to do.\n\n")
+}
+
+fn rows_of_kind(alerts: &[&Value]) -> Vec<[String; 4]> {
+    let row = |alert: &Value, subject: String, detail: String| {
+        let severity = cell("", &alert["severity"]);
+        [severity, cell("", &alert["kind"]), subject, detail]
+    };
+    let own_row = |alert: &&Value| row(alert, subject(alert), cell("", &alert["detail"]));
+    if alerts.len() <= MAX_UNFOLDED {
+        return alerts.iter().map(own_row).collect();
+    }
+    let others = format!("and {} more", alerts.len() - 1);
+    let folded = row(alerts[0], others, "--json lists them.".to_owned());
+    vec![own_row(&alerts[0]), folded]
+}
+
+fn subject(alert: &Value) -> String {
+    let subjects = [
+        ("queue", "queue"),
+        ("group", "group_id"),
+        ("session", "consumer_id"),
+    ];
+    let named = subjects
+        .iter()
+        .filter_map(|(noun, field)| Some(format!("{noun} {}", alert[field].as_str()?)));
+    Vec::from_iter(named).join(", ") + &cell("", &alert["nodes"])
 }
 
 /// Lists the problems of the cluster and of the node that responds. If there is nothing, the
@@ -180,6 +208,27 @@ n2       dead      -              0  0.1.0          -       -      -  -         
 ";
         assert_eq!(table(&cluster), expected);
         assert!(rules_warning(&cluster).is_some());
+    }
+
+    #[test]
+    fn many_alerts_of_one_kind_are_folded() {
+        let mut all = Vec::new();
+        for number in 0..131 {
+            let alert = |kind| json!({"severity": "warning", "kind": kind, "queue": format!("q{number}"), "nodes": [], "detail": "Text."});
+            all.push(alert("no_workers"));
+            all.extend((number < 2).then(|| alert("dead_letters")));
+        }
+        let expected = "\
+SEVERITY  ALERT         SUBJECT       DETAIL
+warning   no_workers    queue q0      Text.
+warning   no_workers    and 130 more  --json lists them.
+warning   dead_letters  queue q0      Text.
+warning   dead_letters  queue q1      Text.
+
+`sluice runbook ALERT` says what to do.
+
+";
+        assert_eq!(alerts(&json!({"alerts": all})), expected);
     }
 
     #[test]

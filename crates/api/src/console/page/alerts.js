@@ -52,8 +52,11 @@ export function alertBadge({ data, isStale }, field, name, otherwise) {
   return (isComplete && otherwise) || badge('plain', 'Unknown');
 }
 
-/** Draws the lag of a group or the depth of a queue; without a name, the lag of all groups. */
-export function Backlog({ name, title, unit }) {
+/** Draws the lag of a group or the depth of a queue; without a name, the lag of all groups. The curve ends with `current`, if that is given. */
+export function Backlog({ name, title, unit, current }) {
   const { data } = useData(withQuery('api/backlog', { name }), 5000);
-  return html`<${Chart} title=${title} unit=${unit} samples=${data?.samples ?? []} value=${it => it.records} tone="warn" />`;
+  const measured = data?.samples ?? [];
+  const now = Math.max(Date.now(), measured.at(-1)?.at ?? 0);
+  const samples = current === undefined ? measured : [...measured, { at: now, records: current }];
+  return html`<${Chart} title=${title} unit=${unit} samples=${samples} value=${it => it.records} tone="warn" />`;
 }

@@ -5,6 +5,8 @@ import { useEffect, useState } from './preact.js';
 
 /** In milliseconds. */
 const READ_TIMEOUT = 8000;
+/** How long a request waits that lacked a right, in milliseconds. Each attempt is a line in the audit log. */
+const FORBIDDEN_INTERVAL = 60000;
 
 /** Who uses the page. `me` is the response of `GET /api/whoami`. */
 export const user = { key: sessionStorage.getItem('key'), credentials: 'omit', me: null };
@@ -60,29 +62,34 @@ export function curl(path, { method = 'GET', body } = {}) {
 
 /**
  * Gets a path again and again while the page is visible. Returns `{path, data, error, at, isStale}`. If the
- * node fails, `data` stays, and `at` is when it came. A `path` of `null` gets nothing.
+ * node fails, `data` stays, and `at` is when it came. A `path` of `null` gets nothing. With `read`, that function
+ * gets the data, and those of another path are never returned.
  */
-export function useData(path, interval = 2000) {
+export function useData(path, interval = 2000, read = null) {
   const [state, setState] = useState({});
   useEffect(() => {
     let timer,
       isBusy,
+      isWanted,
       isOver = !path;
     const load = async () => {
       clearTimeout(timer);
+      isWanted = isBusy;
       if (isOver || isBusy || document.hidden) return;
       isBusy = true;
+      let pause = interval;
       const late = setTimeout(() => isOver || setState(old => ({ ...old, isStale: true })), 3000);
       try {
-        const data = await get(path);
-        if (!isOver) setState({ data, at: Date.now() });
+        const data = await (read ?? get)(path);
+        if (!isOver) setState({ path, data, at: Date.now() });
       } catch (error) {
+        if (error.status === 403) pause = FORBIDDEN_INTERVAL;
         const isRefusal = error.status >= 400 && error.status < 500 && error.status !== 429;
-        if (!isOver) setState(old => (isRefusal ? { error } : { ...old, error, isStale: true }));
+        if (!isOver) setState(old => (isRefusal ? { path, error } : { ...(read && old.path !== path ? {} : old), path, error, isStale: true }));
       }
       clearTimeout(late);
       isBusy = false;
-      timer = setTimeout(load, interval);
+      timer = setTimeout(load, isWanted ? 0 : pause);
     };
     load();
     document.addEventListener('visibilitychange', load);
@@ -93,7 +100,7 @@ export function useData(path, interval = 2000) {
       document.removeEventListener('changed', load);
     };
   }, [path]);
-  return { ...state, path };
+  return read && state.path !== path ? { path } : { ...state, path };
 }
 
 /** Returns the URL of a view, or of one object in it. */

@@ -51,7 +51,7 @@ export function Group({ name, query }) {
       Members: number(members?.length),
       Partitions: number(partitions.length),
     }} />
-    <${Backlog} name=${name} title="Backlog" unit="records" />
+    <${Backlog} name=${name} title="Lag" unit="records" current=${lag} />
     ${
       members &&
       html`<${Card} title="Members">

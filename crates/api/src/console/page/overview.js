@@ -4,6 +4,7 @@ import { Alerts, Backlog, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
 import { Action, badge, Card, Chart, Chip, count, Notice, number, Page, Search, Table, Timeline, text, words } from './parts.js';
 import { html } from './preact.js';
+import { BusiestQueues } from './queues.js';
 
 const FAILOVERS = 'node_dead,node_left,node_draining,node_excluded,taken_over,fenced,failed,expired';
 
@@ -76,6 +77,7 @@ export function Overview() {
       <${Backlog} title="Lag of groups" unit="records" />
       <${Chart} title="Refused requests" unit="/s" samples=${samples} value=${errors} tone="bad" />
     </div>
+    <${BusiestQueues} alerts=${alerts} />
     <div class="columns">
       <div class="view">
         <${Card} title="Nodes"><${Nodes} nodes=${cluster.data?.nodes ?? []} /><//>
@@ -90,15 +92,23 @@ export function Overview() {
   <//>`;
 }
 
-const KINDS = { Failovers: FAILOVERS, Ended: 'expired,ended', Rebalances: 'rebalanced', Nodes: 'node_alive,node_draining,node_excluded,node_left,node_dead' };
+const KINDS = {
+  Failovers: FAILOVERS,
+  Ended: 'expired,ended',
+  Rebalances: 'rebalanced',
+  Queues:
+    'queue_created,queue_changed,queue_paused,queue_resumed,queue_moved,queue_purged,queue_deleted,dead_letters_redriven,dead_letters_discarded,replay_started,replay_stopped',
+  Nodes: 'node_alive,node_draining,node_excluded,node_left,node_dead',
+};
 
 export function Events({ query }) {
-  const { kind, consumer_id, group_id } = query;
-  const events = useData(withQuery('api/events', { kind, consumer_id, group_id, limit: 200 }));
+  const { kind, consumer_id, group_id, queue } = query;
+  const events = useData(withQuery('api/events', { kind, consumer_id, group_id, queue, limit: 200 }));
   return html`<${Page} title="Events" sources=${[events]}>
     <div class="toolbar">
       <${Search} query=${query} name="consumer_id" label="Consumer id" />
       <${Search} query=${query} name="group_id" label="Group" />
+      <${Search} query=${query} name="queue" label="Queue" />
       ${Object.entries(KINDS).map(([label, kinds]) => html`<${Chip} query=${query} name="kind" value=${kinds}>${label}<//>`)}
     </div>
     <${Card}><${Timeline} named events=${events.data?.events ?? []} empty="No event matches." /><//>

@@ -11,6 +11,7 @@ export const count = (n, one, many = `${one}s`) => `${number(n)} ${n === 1 ? one
 export const text = value => value ?? NONE;
 export const words = code => code[0].toUpperCase() + code.slice(1).replaceAll('_', ' ');
 export const clock = at => new Date(at).toLocaleTimeString('en-GB');
+export const dateTime = at => new Date(at).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'medium' });
 
 export function duration(ms) {
   if (ms == null) return NONE;
@@ -21,7 +22,9 @@ export function duration(ms) {
 }
 
 export const ago = at => html`
-  <time title=${new Date(at).toLocaleString('en-GB')}>${Date.now() - at < 2000 ? 'just now' : `${duration(Date.now() - at)} ago`}</time>`;
+  <time title=${dateTime(at)}>${Date.now() - at < 2000 ? 'just now' : `${duration(Date.now() - at)} ago`}</time>`;
+export const due = at => html`
+  <time title=${dateTime(at)}>${at > Date.now() ? `due in ${duration(at - Date.now())}` : `due since ${duration(Date.now() - at)}`}</time>`;
 export const to = (view, name) => html`<a href=${link(view, name)}>${name}</a>`;
 export const badge = (tone, label) => html`<span class="badge ${tone}">${label}</span>`;
 export const topicLinks = topics => [
@@ -87,11 +90,12 @@ export function Page({ title, parent, sources, actions, children }) {
     ${(!main || main.data) && html`<div class="view ${stale ? 'stale' : ''}">${children}</div>`}`;
 }
 
-export const Notice = ({ tone, title, runbook, children }) => html`
+export const Notice = ({ tone, title, runbook, action, children }) => html`
   <section class="notice ${tone}" role="status">
     ${icon(tone)}
     <div><h2>${title}</h2><div class="more">${children}</div></div>
     ${runbook && html`<a class="button" href=${link('runbook', runbook)}>Open the runbook</a>`}
+    ${action}
   </section>`;
 
 export const Card = ({ title, aside, children }) => html`
@@ -143,8 +147,10 @@ export function Pager({ total, query }) {
   );
 }
 
-/** A field for the parameter `name` of the URL. */
-export function Search({ query, name = 'search', label }) {
+const without = names => Object.fromEntries(names.map(name => [name, null]));
+
+/** A field for the parameter `name` of the URL. Using it removes the parameters in `clears`. */
+export function Search({ query, name = 'search', label, clears = [] }) {
   const [field, timer] = [useRef(), useRef()];
   useEffect(() => {
     if (document.activeElement !== field.current) field.current.value = query[name] ?? '';
@@ -152,32 +158,59 @@ export function Search({ query, name = 'search', label }) {
   useEffect(() => () => clearTimeout(timer.current), []);
   const input = () => {
     clearTimeout(timer.current);
-    timer.current = setTimeout(() => setQuery({ [name]: field.current.value.trim() }), 200);
+    timer.current = setTimeout(() => setQuery({ ...without(clears), [name]: field.current.value.trim() }), 200);
   };
   return html`<input type="search" name=${name} ref=${field} placeholder=${label} aria-label=${label} onInput=${input} />`;
 }
 
+/** The value of a `datetime-local` field. */
+export const localTime = ms => new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toJSON()?.slice(0, 19);
+
+/** A field for the parameter `name` of the URL, which is a time in milliseconds. */
+export const TimeField = ({ query, name, label }) => html`
+  <label class="inline faint">${label}
+    <input type="datetime-local" name=${name} step="1" value=${query[name] ? localTime(Number(query[name])) : ''}
+      onChange=${event => setQuery({ [name]: new Date(event.target.value).getTime() || null })} />
+  </label>`;
+
+/** Keeps the `values` of a form. `field` and `checkbox` return the attributes for the input with a name. */
+export function useFields(initial) {
+  const [values, setValues] = useState(initial);
+  const set = (name, value) => setValues(old => ({ ...old, [name]: value }));
+  return {
+    values,
+    field: name => ({ name, value: values[name] ?? '', onInput: event => set(name, event.target.value) }),
+    checkbox: name => ({ name, type: 'checkbox', checked: Boolean(values[name]), onInput: event => set(name, event.target.checked) }),
+  };
+}
+
 /** A button that sets the parameter `name` of the URL, or removes it if it is set. */
-export const Chip = ({ query, name, value, children }) => html`
+export const Chip = ({ query, name, value, clears = [], children }) => html`
   <button class="chip" aria-pressed=${String(query[name] === value)}
-    onClick=${() => setQuery({ [name]: query[name] === value ? null : value })}>${children}</button>`;
+    onClick=${() => setQuery({ ...without(clears), [name]: query[name] === value ? null : value })}>${children}</button>`;
 
 /**
  * A button that asks before it sends a request. `body` makes the request's body from the fields among the
  * children. `done` makes a text from the response; without it, the dialog closes. While `isIncomplete`,
- * the request cannot be sent.
+ * the request cannot be sent. With `isPaged`, it is repeated for as long as the response has a `next`.
  */
-export function Action({ label, question, path, body, done, danger, isIncomplete, children }) {
+export function Action({ label, question, method = 'POST', path, body, done, danger, isIncomplete, isPaged, children }) {
   const dialog = useRef();
   const [state, setState] = useState(null);
   useEffect(() => void (state && !dialog.current.open && dialog.current.showModal()), [state]);
-  const request = () => ({ method: 'POST', body: body?.(state.fields ?? {}) });
+  const request = () => ({ method, body: body?.(state.fields ?? {}) });
   const input = event => setState({ fields: Object.fromEntries(new FormData(event.currentTarget)) });
   const submit = async event => {
     event.preventDefault();
     setState({ fields: state.fields, isBusy: true });
     try {
-      const response = await send(path, request());
+      const first = request();
+      let response = await send(path, first);
+      while (isPaged) {
+        const { next } = await response.json();
+        if (!next) break;
+        response = await send(path, { method, body: { ...first.body, after: next } });
+      }
       const result = done?.(await response.json());
       setState(open => (open && result ? { result } : open));
       if (!result) dialog.current?.close();
@@ -256,9 +289,22 @@ const EVENT_TONES = {
   failed: 'bad',
   node_excluded: 'bad',
   node_dead: 'bad',
+  queue_created: 'good',
+  queue_resumed: 'good',
+  queue_moved: 'info',
+  replay_started: 'info',
+  dead_letters_redriven: 'info',
+  queue_paused: 'warn',
+  queue_purged: 'warn',
+  queue_deleted: 'warn',
 };
 
-/** Shows events, the newest first. With `named`, each names its session or node. */
+function eventSubject({ consumer_id, queue, node }) {
+  if (consumer_id) return to('sessions', consumer_id);
+  return queue ? to('queues', queue) : node;
+}
+
+/** Shows events, the newest first. With `named`, each names its session, queue or node. */
 export const Timeline = ({ events, named, empty }) =>
   events.length
     ? html`
@@ -266,8 +312,8 @@ export const Timeline = ({ events, named, empty }) =>
           event => html`
             <li key=${event.id} class=${EVENT_TONES[event.kind] ?? 'plain'}>
               <div>
-                <strong>${words(event.kind)}</strong> ${named && (event.consumer_id ? to('sessions', event.consumer_id) : event.node)}
-                ${event.consumer_id && html` <span class="faint">on ${event.node}</span>`}
+                <strong>${words(event.kind)}</strong> ${named && eventSubject(event)}
+                ${(event.consumer_id || event.kind === 'queue_moved') && html` <span class="faint">on ${event.node}</span>`}
                 <p>${event.detail}</p>
               </div>
               ${ago(event.at)}

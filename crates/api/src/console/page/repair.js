@@ -2,7 +2,7 @@
 
 import { Alerts, useAlerts } from './alerts.js';
 import { link, useData, withQuery } from './data.js';
-import { Action, Card, count, Facts, Notice, number, Page, Table, to } from './parts.js';
+import { Action, Card, count, Facts, Notice, number, Page, Table, to, useFields } from './parts.js';
 import { html, useLayoutEffect, useState } from './preact.js';
 import { fromOffset, heldBack, Records, topicPath, useRecords } from './topics.js';
 
@@ -75,9 +75,8 @@ function Move({ group, query, isSkip, children, ...action }) {
 }
 
 export function MoveGroup({ group, topics }) {
-  const [fields, setFields] = useState({ kind: 'time' });
-  const { topic = topics[0], partition, kind, time, offset } = fields;
-  const field = name => ({ name, value: fields[name] ?? '', onInput: event => setFields({ ...fields, [name]: event.target.value }) });
+  const { values, field } = useFields({ kind: 'time' });
+  const { topic = topics[0], partition, kind, time, offset } = values;
   const target = kind === 'offset' ? { offset } : { to: kind === 'time' ? time && new Date(time).toJSON() : kind };
   return html`
     <${Move} group=${group} query=${topic && (target.offset || target.to) && { topic, partition, ...target }} label="Move group" question="Move the group ${group}?">

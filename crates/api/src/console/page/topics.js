@@ -1,13 +1,14 @@
 // The list of topics, and the records of one.
 
 import { link, parseRecords, send, setQuery, useData, withQuery } from './data.js';
-import { Action, Card, clock, count, duration, Facts, number, Page, Pager, pageOf, Search, Table, text, to } from './parts.js';
+import { Action, Card, clock, count, dateTime, due, duration, Facts, localTime, number, Page, Pager, pageOf, Search, Table, text, to } from './parts.js';
 import { html, useEffect, useState } from './preact.js';
 
 const MAX_RECORDS = 100;
 const RECORDS_PER_PAGE = 50;
 /** The most characters of a key or value in a row, and when the row is opened. */
-const [MAX_LINE, MAX_TEXT] = [300, 100000];
+export const MAX_LINE = 300;
+const MAX_TEXT = 100000;
 /** The shortest time between two reads of a stream, in milliseconds. The node holds back what is not read. */
 const READ_INTERVAL = 100;
 
@@ -27,7 +28,7 @@ export function Topics({ query }) {
   <//>`;
 }
 
-const show = (value, max, indent) => {
+export const show = (value, max, indent) => {
   if (value === null) return null;
   const all = typeof value === 'string' ? value : JSON.stringify(value, null, indent);
   return all.length > max ? `${all.slice(0, max)}…` : all;
@@ -36,6 +37,7 @@ const show = (value, max, indent) => {
 function Record({ record, note, startsOpen }) {
   const [isOpen, setOpen] = useState(startsOpen);
   const { topic, partition, offset, timestamp, key, value, headers, cursor, ...notes } = record;
+  const dueAt = Number(headers?.['sluice-deliver-at']);
   const pairs = Object.entries({ ...headers, ...notes });
   return html`
     <details open=${isOpen} ontoggle=${event => setOpen(event.target.open)}>
@@ -43,7 +45,7 @@ function Record({ record, note, startsOpen }) {
         <time>${text(timestamp && clock(timestamp))}</time>
         <span class="faint wide">${partition} / ${offset}</span>
         <code>${text(show(key, MAX_LINE))}</code>
-        <code>${note && html`<b>${note}</b> `}${text(show(value, MAX_LINE))}</code>
+        <code>${note && html`<b>${note}</b> `}${dueAt > Date.now() && html`<b>${due(dueAt)}</b> `}${text(show(value, MAX_LINE))}</code>
       </summary>
       ${
         isOpen &&
@@ -54,6 +56,7 @@ function Record({ record, note, startsOpen }) {
               <dt>Key</dt><dd>${text(show(key, MAX_TEXT))}</dd>
               <dt>Partition / offset</dt><dd>${partition} / ${offset}</dd>
               <dt>Time</dt><dd>${text(timestamp && new Date(timestamp).toJSON())}</dd>
+              ${dueAt > 0 && html`<dt>Due in queues</dt><dd>${dateTime(dueAt)}</dd>`}
               ${pairs.slice(0, 100).map(([name, it]) => html`<dt><code>${name}</code></dt><dd>${text(show(it, MAX_TEXT))}</dd>`)}
             </dl>
           </div>`
@@ -164,9 +167,6 @@ export function useRecords(parts, version) {
   }, [key]);
   return state.key === key ? state : { data: state.data };
 }
-
-/** The value of a `datetime-local` field. */
-const localTime = ms => new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toJSON()?.slice(0, 19);
 
 function newRecord({ key, value = '', headers = '' }) {
   const pairs = headers

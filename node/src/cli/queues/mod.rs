@@ -1,0 +1,259 @@
+//! `sluice queues` manages queues, their messages and their dead letters.
+
+mod dead_letters;
+mod messages;
+mod replay;
+mod settings;
+mod show;
+
+use reqwest::{Method, RequestBuilder};
+use serde_json::{Value, json};
+use sluice_types::GroupId;
+
+use self::messages::MessageArgs;
+use super::admin_port::{AdminPort, Client, Failure};
+use super::exit_status::EXIT_REFUSED;
+use super::terminal::{cell, confirm, items, show_progress, table};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    pub(super) port: AdminPort,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Lists the queues
+    List,
+    /// Shows a queue's alerts, figures, settings and workers
+    Show { queue: GroupId },
+    /// Creates a queue for workers
+    Create(settings::CreateArgs),
+    /// Changes some settings of a queue, and keeps the others
+    Change(settings::ChangeArgs),
+    /// Stops deliveries. Workers finish what they have, and then wait
+    Pause { queue: GroupId },
+    /// Continues deliveries
+    Resume { queue: GroupId },
+    /// Makes all messages that wait for a retry due now
+    Retry { queue: GroupId },
+    /// Finds messages by key, state or position, and shows what has happened to them
+    Messages(messages::SearchArgs),
+    /// Makes a delayed or retrying message due now
+    Run(MessageArgs),
+    /// Takes a message back from its worker, and delivers it again
+    TakeBack(MessageArgs),
+    /// Makes an unfinished message a dead letter
+    Reject(messages::RejectArgs),
+    /// Cancels a message that no worker has, or the delayed messages of a key
+    Cancel(messages::CancelArgs),
+    /// Counts the dead letters by reason, and lists the newest
+    DeadLetters(dead_letters::ListArgs),
+    /// Delivers dead letters again: all, some or one
+    Redrive(dead_letters::Selection),
+    /// Closes dead letters without delivering them: all, some or one
+    Discard(dead_letters::DiscardArgs),
+    /// Delivers the records of a time range again, after showing how many these are
+    Replay(replay::StartArgs),
+    /// Shows the last replays and their progress
+    Replays(replay::ListArgs),
+    /// Stops the replay that is running
+    StopReplay { queue: GroupId },
+    /// Commits a queue's offsets to its Kafka group, so that a native consumer can continue there
+    Commit { queue: GroupId },
+    /// Drops all unfinished messages of a queue. Its topics and dead letters stay
+    Purge(ConfirmedArgs),
+    /// Deletes a queue with its progress and delayed messages. Its topics stay
+    Delete(ConfirmedArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct ConfirmedArgs {
+    queue: GroupId,
+    /// Does not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+/// The requests for one queue.
+struct Queue<'a> {
+    client: &'a Client,
+    name: &'a GroupId,
+}
+
+impl Queue<'_> {
+    /// Begins a request for a path below that of the queue.
+    fn request(&self, method: Method, path: &[&str]) -> RequestBuilder {
+        let prefix = ["api", "queues", self.name.as_str()];
+        self.client.request(method, &[&prefix[..], path].concat())
+    }
+
+    async fn describe(&self) -> Result<Value, Failure> {
+        self.get(&[], &json!({})).await
+    }
+
+    async fn get(&self, path: &[&str], query: &Value) -> Result<Value, Failure> {
+        let request = self.request(Method::GET, path).query(query);
+        self.client.call(request).await
+    }
+
+    async fn post(&self, path: &[&str], body: &Value) -> Result<Value, Failure> {
+        let request = self.request(Method::POST, path).json(body);
+        self.client.call(request).await
+    }
+
+    /// Requests pages until it has `limit` of the entries in `field`, or there are no more. Returns
+    /// them as one page.
+    async fn search(
+        &self,
+        path: &str,
+        field: &str,
+        mut query: Value,
+        limit: usize,
+    ) -> Result<Value, Failure> {
+        let mut found = Vec::new();
+        let mut searched = 0;
+        loop {
+            query["limit"] = json!((limit - found.len()).min(MAX_PAGE_ENTRIES));
+            let mut page = self.get(&[path], &query).await?;
+            found.extend_from_slice(items(&page[field]));
+            searched += count(&page["searched"]["records"]);
+            if page["next"].is_null() || found.len() >= limit {
+                page[field] = json!(found);
+                page["searched"]["records"] = json!(searched);
+                return Ok(page);
+            }
+            show_progress(format_args!("Records searched: {searched}"));
+            query["after"] = page["next"].take();
+        }
+    }
+}
+
+/// The highest `limit` of a request.
+const MAX_PAGE_ENTRIES: usize = 100;
+
+fn count(number: &Value) -> u64 {
+    number.as_u64().unwrap_or(0)
+}
+
+/// Says how to get the page after this one, if there is one.
+fn next_page_hint(page: &Value) -> String {
+    match page["next"].as_str() {
+        Some(cursor) => format!("\nThere may be more. To continue, add --after={cursor}\n"),
+        None => String::new(),
+    }
+}
+
+pub(super) async fn run(client: &Client, args: &Args) -> Result<(), Failure> {
+    let of = |name| Queue { client, name };
+    match &args.command {
+        Command::List => show::list(client).await,
+        Command::Show { queue } => show::show(&of(queue)).await,
+        Command::Create(args) => settings::create(&of(&args.queue), args).await,
+        Command::Change(args) => settings::change(&of(&args.queue), args).await,
+        Command::Pause { queue } => switch(&of(queue), "pause", "The queue is paused.\n").await,
+        Command::Resume { queue } => switch(&of(queue), "resume", "The queue continues.\n").await,
+        Command::Retry { queue } => retry(&of(queue)).await,
+        Command::Messages(args) => messages::search(&of(&args.queue), args).await,
+        Command::Run(args) => messages::run_now(&of(&args.queue), args).await,
+        Command::TakeBack(args) => messages::take_back(&of(&args.queue), args).await,
+        Command::Reject(args) => messages::reject(&of(&args.message.queue), args).await,
+        Command::Cancel(args) => messages::cancel(&of(&args.queue), args).await,
+        Command::DeadLetters(args) => dead_letters::list(&of(&args.queue), args).await,
+        Command::Redrive(args) => dead_letters::redrive(&of(&args.queue), args).await,
+        Command::Discard(args) => dead_letters::discard(&of(&args.selection.queue), args).await,
+        Command::Replay(args) => replay::start(&of(&args.queue), args).await,
+        Command::Replays(args) => replay::list(&of(&args.queue), args).await,
+        Command::StopReplay { queue } => replay::stop(&of(queue)).await,
+        Command::Commit { queue } => commit(&of(queue)).await,
+        Command::Purge(args) => purge(&of(&args.queue), args.yes).await,
+        Command::Delete(args) => delete(&of(&args.queue), args.yes).await,
+    }
+}
+
+async fn switch(queue: &Queue<'_>, action: &str, text: &str) -> Result<(), Failure> {
+    let response = queue.post(&[action], &json!({})).await?;
+    queue.client.print(&response, text);
+    Ok(())
+}
+
+async fn retry(queue: &Queue<'_>) -> Result<(), Failure> {
+    let response = queue.post(&["retry"], &json!({})).await?;
+    let text = format!("Messages that are due now: {}.\n", response["retried"]);
+    queue.client.print(&response, &text);
+    Ok(())
+}
+
+/// Fails unless a native consumer would continue exactly where the queue is.
+async fn commit(queue: &Queue<'_>) -> Result<(), Failure> {
+    let is_paused = queue.describe().await?["paused"] == true;
+    let response = queue.post(&["commit"], &json!({})).await?;
+    let mut rows = Vec::new();
+    for (topic, offsets) in response["offsets"].as_object().into_iter().flatten() {
+        for (partition, offset) in offsets.as_object().into_iter().flatten() {
+            rows.push(json!({"topic": topic, "partition": partition, "offset": offset}));
+        }
+    }
+    let columns = [
+        ("TOPIC", "topic"),
+        ("PARTITION", "partition"),
+        ("COMMITTED", "offset"),
+    ];
+    queue.client.print(&response, &table(&rows, columns));
+    let differences = [
+        ("in_flight", "Messages that workers still have"),
+        ("repeated", "Finished messages that it would repeat"),
+        ("skipped", "Unfinished messages that it would skip"),
+    ];
+    let mut doubts = Vec::new();
+    if !is_paused {
+        doubts.push("The queue is not paused.".to_owned());
+    }
+    for (field, label) in differences {
+        if count(&response[field]) > 0 {
+            doubts.push(format!("{label}: {}.", response[field]));
+        }
+    }
+    if doubts.is_empty() {
+        let text = "\nA consumer that continues here skips and repeats nothing.\n";
+        queue.client.print(&Value::Null, text);
+        return Ok(());
+    }
+    let doubts = doubts.join(" ");
+    let message = format!("A consumer would not continue exactly where the queue is. {doubts}");
+    Err(Failure::new(EXIT_REFUSED, message))
+}
+
+/// Names the figures that count unfinished messages, for a question.
+async fn unfinished(queue: &Queue<'_>) -> Result<String, Failure> {
+    let described = queue.describe().await?;
+    let figure = |name| format!("{name}: {}", cell("", &described[name]));
+    Ok(["depth", "retrying", "delayed"].map(figure).join(", "))
+}
+
+async fn purge(queue: &Queue<'_>, has_yes: bool) -> Result<(), Failure> {
+    let figures = unfinished(queue).await?;
+    let question = format!("Drop all messages of {} ({figures})?", queue.name);
+    confirm(&question, has_yes)?;
+    show_progress(format_args!("Purging {}", queue.name));
+    let response = queue.post(&["purge"], &json!({})).await?;
+    queue.client.print(&response, "The queue is purged.\n");
+    Ok(())
+}
+
+async fn delete(queue: &Queue<'_>, has_yes: bool) -> Result<(), Failure> {
+    let figures = unfinished(queue).await?;
+    let question = format!(
+        "A worker that still runs may create the queue again, and repeat all finished work. \
+         Delete {} ({figures})?",
+        queue.name
+    );
+    confirm(&question, has_yes)?;
+    show_progress(format_args!("Deleting {}", queue.name));
+    let request = queue.request(Method::DELETE, &[]);
+    let response = queue.client.call(request).await?;
+    queue.client.print(&response, "The queue is deleted.\n");
+    Ok(())
+}

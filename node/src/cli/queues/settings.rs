@@ -1,0 +1,203 @@
+//! Creates queues, and changes their settings.
+
+use reqwest::Method;
+use serde_json::{Map, Value, json};
+use sluice_types::{GroupId, TopicName};
+
+use super::Queue;
+use super::messages::Position;
+use super::show::describe;
+use crate::cli::admin_port::{Failure, parameters};
+use crate::cli::exit_status::EXIT_REFUSED;
+use crate::cli::terminal::{confirm, show_progress};
+use crate::cli::time::{LogTime, parse_millis};
+
+/// The fields of a queue's description that are its configuration.
+const SETTINGS: [&str; 11] = [
+    "topics",
+    "order",
+    "start",
+    "isolation_level",
+    "max_deliveries",
+    "backoff_ms",
+    "max_backoff_ms",
+    "alert_after_ms",
+    "tenant_header",
+    "dead_letter_topic",
+    "push",
+];
+
+/// The fields of `push` that are not its configuration.
+const PUSH_STATUS: [&str; 7] = [
+    "principal",
+    "state",
+    "error",
+    "node",
+    "open_requests",
+    "limit",
+    "last_failure",
+];
+
+#[derive(Debug, clap::Args)]
+pub(super) struct CreateArgs {
+    pub(super) queue: GroupId,
+    #[arg(required = true)]
+    topics: Vec<TopicName>,
+    /// With `key`, messages with the same key are delivered one at a time, in order
+    #[arg(long, default_value = "none", value_parser = ["none", "key"])]
+    order: String,
+    #[command(flatten)]
+    start: Start,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct ChangeArgs {
+    pub(super) queue: GroupId,
+    /// Replaces the topics. Unfinished messages of a topic that is left out are dropped
+    #[arg(long, value_name = "TOPIC,…", value_delimiter = ',')]
+    topics: Option<Vec<TopicName>>,
+    #[command(flatten)]
+    start: Start,
+    #[command(flatten)]
+    settings: Settings,
+    /// Does not ask before it drops a topic, or has a push run with your rights
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Where a queue starts in a topic that it has not read before.
+#[derive(Debug, clap::Args)]
+#[group(id = "start_point", multiple = false)]
+struct Start {
+    /// Where it starts in a new topic: earliest, latest, a time ago such as 1h, or a time in UTC
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
+    start: Option<LogTime>,
+    /// Starts at the committed offsets of a stopped consumer group, which can have the queue's name
+    #[arg(long, value_name = "GROUP")]
+    start_group: Option<GroupId>,
+    /// Starts at these offsets, one for each partition, such as orders/0/17,orders/1/5
+    #[arg(long, value_name = "POSITION,…", value_delimiter = ',', value_parser = Position::parse)]
+    start_offsets: Vec<Position>,
+}
+
+impl Start {
+    /// Returns the field `start`; `null` if no flag is given.
+    fn to_json(&self) -> Value {
+        if let Some(group) = &self.start_group {
+            return json!({"group": group});
+        }
+        if let Some(LogTime::At(millis)) = self.start {
+            return json!({"timestamp": millis});
+        }
+        let mut start = json!(self.start);
+        for position in &self.start_offsets {
+            let topic = &mut start["offsets"][position.topic.as_str()];
+            topic[position.partition.to_string()] = json!(position.offset);
+        }
+        start
+    }
+}
+
+#[derive(Debug, clap::Args)]
+struct Settings {
+    /// The failed deliveries after which a message becomes a dead letter, or unlimited
+    #[arg(long, value_name = "NUMBER")]
+    max_deliveries: Option<String>,
+    /// The delay after the first failure of a message, such as 1s. It doubles with each failure
+    #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
+    backoff: Option<u64>,
+    /// The longest of these delays
+    #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
+    max_backoff: Option<u64>,
+    /// How long a message can wait, fail or be in flight before that is an alert
+    #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
+    alert_after: Option<u64>,
+    /// The record header that names the tenant, so that tenants take turns. An empty name removes it
+    #[arg(long, value_name = "NAME")]
+    tenant_header: Option<String>,
+    /// The topic for dead letters
+    #[arg(long, value_name = "TOPIC")]
+    dead_letter_topic: Option<TopicName>,
+}
+
+impl Settings {
+    /// Sets those fields of a configuration for which a flag is given.
+    fn apply(&self, start: &Start, configuration: &mut Value) {
+        let number_or_text = |text: &String| text.parse::<u64>().map_or(json!(text), Value::from);
+        let given = json!({
+            "start": start.to_json(),
+            "max_deliveries": self.max_deliveries.as_ref().map(number_or_text),
+            "backoff_ms": self.backoff,
+            "max_backoff_ms": self.max_backoff,
+            "alert_after_ms": self.alert_after,
+            "tenant_header": self.tenant_header,
+            "dead_letter_topic": self.dead_letter_topic,
+        });
+        for (field, value) in parameters(given).as_object().into_iter().flatten() {
+            configuration[field] = value.clone();
+        }
+        if configuration["tenant_header"] == "" {
+            configuration["tenant_header"] = Value::Null;
+        }
+    }
+}
+
+pub(super) async fn create(queue: &Queue<'_>, args: &CreateArgs) -> Result<(), Failure> {
+    // The request would replace the whole configuration of an existing queue.
+    match queue.describe().await {
+        Ok(_) => {
+            let name = queue.name;
+            let message = format!("The queue {name} already exists. Use `sluice queues change`.");
+            return Err(Failure::new(EXIT_REFUSED, message));
+        }
+        Err(failure) if failure.problem["code"] == "queue_not_found" => {}
+        Err(failure) => return Err(failure),
+    }
+    let mut configuration = json!({"topics": args.topics, "order": args.order});
+    args.settings.apply(&args.start, &mut configuration);
+    show_progress(format_args!("Creating {}", queue.name));
+    put(queue, configuration).await.map_err(|mut failure| {
+        if failure.problem["code"] == "consumer_group_exists" {
+            failure.message += &format!(" On the command line: --start-group {}", queue.name);
+        }
+        failure
+    })
+}
+
+pub(super) async fn change(queue: &Queue<'_>, args: &ChangeArgs) -> Result<(), Failure> {
+    let described = queue.describe().await?;
+    let mut configuration = configuration_of(&described);
+    args.settings.apply(&args.start, &mut configuration);
+    if let Some(topics) = &args.topics {
+        let current: Vec<TopicName> = queue.client.parse(&described["topics"])?;
+        for removed in current.iter().filter(|it| !topics.contains(it)) {
+            let question = format!("Drop the unfinished messages of the topic {removed}?");
+            confirm(&question, args.yes)?;
+        }
+        configuration["topics"] = json!(topics);
+    }
+    if let Some(principal) = described["push"]["principal"].as_str() {
+        let question = format!("Run the push with your rights, instead of those of {principal}?");
+        confirm(&question, args.yes)?;
+    }
+    put(queue, configuration).await
+}
+
+fn configuration_of(description: &Value) -> Value {
+    let settings = SETTINGS.map(|field| (field.to_owned(), description[field].clone()));
+    let mut configuration = Value::Object(Map::from_iter(settings));
+    if let Some(push) = configuration["push"].as_object_mut() {
+        push.retain(|field, _| !PUSH_STATUS.contains(&field.as_str()));
+    }
+    configuration
+}
+
+async fn put(queue: &Queue<'_>, configuration: Value) -> Result<(), Failure> {
+    let request = queue.request(Method::PUT, &[]);
+    let request = request.json(&parameters(configuration));
+    let described = queue.client.call(request).await?;
+    queue.client.print(&described, &describe(&described));
+    Ok(())
+}

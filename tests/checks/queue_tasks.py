@@ -1,0 +1,156 @@
+"""What somebody on call does with a queue, for tests/checks/check-console: take over a group, find an order, free a hung
+job, sort out dead letters, and replay."""
+
+import time
+
+import live
+from live import Failure, say
+
+TOPICS = {"bills": 1}
+# The group has committed so many bills.
+COMMITTED = 5
+DECLINED = 60
+WEEK_MS = 7 * 86_400_000
+
+
+class Worker:
+    def __init__(self, clients, name):
+        self.clients = clients
+        self.name = name
+
+    def receive(self, count):
+        """Returns exactly so many messages."""
+        messages = []
+
+        def has_all():
+            body = {"worker": self.name, "max_records": count - len(messages), "timeout_ms": 5000}
+            response = self.clients.ask("queues/bills/receive", body | {"visibility_ms": 3_000_000})
+            messages.extend((response or {}).get("messages", []))
+            return len(messages) == count
+
+        live.wait(f"{self.name} has {count} messages", has_all, 90)
+        return messages
+
+    def expect(self, *keys):
+        messages = self.receive(len(keys))
+        if sorted(it["key"] for it in messages) != sorted(keys):
+            raise Failure(f"{self.name} has got {messages}, and not {keys}")
+        return messages
+
+    def finish(self, action, messages, **fields):
+        body = {"receipts": [it["receipt"] for it in messages], **fields}
+        live.wait(f"{action} succeeds", lambda: self.clients.ask(f"queues/bills/{action}", body), 60)
+
+
+def check(harness, clients, page, keys, markup):
+    say("the tasks of a queue")
+    headers = {"Authorization": f"Bearer {keys['on-call']}"}
+    url = f"{harness.nodes[0].admin_url}/api"
+    began = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(time.time() - 60))
+
+    def produce(*keys, **fields):
+        records = [{"key": key, "value": {"bill": key, "total": 12.5}, **fields} for key in keys]
+        live.wait("bills are written", lambda: clients.produce("bills", records), 60)
+
+    produce(*["old"] * COMMITTED, "4711", "4711")
+    offsets = {"offsets": {"bills": {"0": COMMITTED}}, "create": True}
+    commit = lambda: live.request("POST", f"{url}/groups/bills/seek", offsets, headers)[1].get("complete")
+    live.wait("the group has its offset", commit, 90)
+    take_over(page)
+    worker = Worker(clients, "billing-1")
+    find_order(page, worker, produce)
+    produce("hung")
+    free_hung_job(page, Worker(clients, f"w{markup}"), worker)
+    sort_dead_letters(page, worker, produce, markup)
+    replay(page, worker, began)
+    page.open("events?queue=bills", "Queue created", "Queue paused", "Queue resumed", "on-call has started the replay")
+    live.request("DELETE", f"{url}/queues/bills", None, headers)
+    page.sees("Queue deleted")
+
+
+def take_over(page):
+    page.open("queues", "Create a queue")
+    page.use("button", "Create a queue")
+    page.type("dialog [name=name]", "bills")
+    page.type("dialog [name=topics]", "bills")
+    page.choose("dialog [name=start]", "group")
+    page.look("create-queue")
+    page.confirm("Create a queue?")
+    page.sees("Depth\n2\n")
+
+
+def find_order(page, worker, produce):
+    done, rejected = worker.expect("4711", "4711")
+    worker.finish("ack", [done])
+    worker.finish("reject", [rejected], reason="No such customer")
+    produce("4711", "4711", delay_ms=WEEK_MS)
+    page.sees("Delayed\n2\n", "Dead letters\n1\n")
+    page.use(".tabs a", "Messages")
+    page.type("[name=key]", "4711")
+    page.sees("Finished", "Dead", "No such customer", "due in 6 d", within="table")
+    page.look("messages")
+    page.use("td button", "Discard")
+    page.confirm("Discard this dead letter?")
+    page.sees("Dead letters\n0\n")
+    page.use("td button", "Run now")
+    page.confirm("Run now: bills / 0 /")
+    page.sees("Delayed\n1\n")
+    page.use("button", "Cancel delayed messages")
+    page.confirm("Cancel the delayed messages of 4711?")
+    page.sees("1 delayed message cancelled.", "Delayed\n0\n")
+    page.press("Escape")
+
+
+def free_hung_job(page, hung, worker):
+    messages = hung.expect("hung", "4711")
+    hung.finish("ack", [it for it in messages if it["key"] == "4711"])
+    page.open("queues/bills", f"{hung.name}\tshop 10.0.3.7\t2", f"{worker.name}\tshop 10.0.3.7\t2")
+    page.look("queue")
+    page.open("queues/bills?tab=messages&state=in_flight", hung.name)
+    page.sees("hung", within="table", without="4711")
+    page.use("td button", "Take back")
+    page.confirm("Take back: bills / 0 / 9?")
+    worker.finish("ack", worker.expect("hung"))
+
+
+def sort_dead_letters(page, worker, produce, markup):
+    produce(*(f"card-{number}" for number in range(DECLINED)))
+    worker.finish("reject", worker.receive(DECLINED), reason="The card was declined")
+    produce("odd-1", "odd-2")
+    worker.finish("reject", worker.receive(2), reason=markup)
+    page.use(".tabs a", "Dead letters")
+    page.sees(f"The card was declined\t{DECLINED}\t", f"{markup}\t2\t", '{"bill":"odd-1"', without="card-0\t")
+    page.look("dead-letters")
+    page.use(".pager button", "Next")
+    page.sees("card-0\t", without="odd-1")
+    page.use(".preview td button", "Discard")
+    page.confirm(f"Discard {DECLINED} dead letters of bills?")
+    page.sees("Dead letters\n2\n", without="The card was declined")
+    page.use("button", "Redrive all")
+    page.confirm("Redrive 2 dead letters of bills?")
+    page.sees("There are no dead letters.")
+    worker.finish("ack", worker.expect("odd-1", "odd-2"))
+
+
+def replay(page, worker, began):
+    page.use("button", "Pause")
+    page.confirm("Pause bills?")
+    page.use("button", "Commit offsets")
+    page.confirm("Commit the offsets of bills?")
+    page.sees("skips and repeats nothing")
+    page.press("Escape")
+    page.use("header button", "Replay")
+    page.choose("dialog [name=from]", began)
+    page.type("dialog [name=key]", "old")
+    page.sees(f"{COMMITTED} messages will be delivered again.")
+    page.look("replay")
+    page.confirm("Replay records to bills?")
+    page.sees("Replaying:")
+    page.use("button", "Resume")
+    page.confirm("Resume bills?")
+    worker.finish("ack", worker.expect("old"))
+    page.look("replaying")
+    page.use("button", "Stop replay")
+    page.confirm("Stop the replay")
+    page.use(".tabs a", "Replays")
+    page.sees("Stopped", "Depth\n0\n", without="Replaying:")

@@ -87,7 +87,7 @@ impl CheckedQueue {
             ));
         } else if status.is_full {
             let detail =
-                "It reads no more, because its unfinished messages fill limits.queue_bytes.";
+                "It delivers no new messages, because its unfinished ones fill limits.queue_bytes.";
             found.push(warning("queue_stalled", detail));
         } else if status.stalled_ms.is_some() {
             let detail = "A partition has messages, but waiting workers get none of them.";
@@ -106,6 +106,10 @@ impl CheckedQueue {
             let time = rounded(Duration::from_millis(spec.alert_after_ms.into()));
             let detail = format!("Its oldest waiting message has waited for more than {time}.");
             found.push(warning("queue_behind", detail));
+        }
+        if status.is_read_ahead_limited && !status.is_full {
+            let detail = "It lacks the memory to read ahead to the end of its topics.";
+            found.push(warning("queue_memory_low", detail));
         }
         if let Some(oldest) = status.stuck.first()
             && !spec.is_paused

@@ -45,7 +45,7 @@ use crate::app::{App, Options, RunningNode};
 
 /// An HTTP proxy in front of Apache Kafka
 #[derive(Debug, Parser)]
-#[command(name = "sluice", version)]
+#[command(name = "sluice", version = concat!(env!("CARGO_PKG_VERSION"), " (librdkafka 2.16.0, patched)"))]
 struct Cli {
     #[command(subcommand)]
     command: CliCommand,

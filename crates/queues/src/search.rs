@@ -17,7 +17,7 @@ use crate::{Error, Position, Searched};
 /// What one request can read.
 const MAX_RECORDS: u64 = 100_000;
 const MAX_BYTES: u64 = 64 << 20;
-const MAX_TIME: Duration = Duration::from_secs(2);
+const MAX_TIME: Duration = Duration::from_secs(5);
 /// The most bytes of one fetch.
 pub(crate) const FETCH_BYTES: u64 = 2 << 20;
 /// How many offsets the first fetch of a scan covers, and how many a later one can.

@@ -136,6 +136,10 @@ fn range(replay: &Value) -> String {
 
 fn progress(replay: &Value) -> String {
     let records = count(&replay["records"]);
+    // Stopping ends the remaining messages, so they can no longer be told from those that were replayed.
+    if replay["state"] == "stopping" || replay["state"] == "stopped" {
+        return format!("up to {records}");
+    }
     let done = records.saturating_sub(count(&replay["remaining"]));
     format!("{done} of {records}")
 }

@@ -11,7 +11,12 @@ const TONES = { running: 'info', stopping: 'warn', stopped: 'plain', finished: '
 
 const range = ({ from, until }) => `from ${from == null ? 'the oldest record' : dateTime(from)} until ${until == null ? 'the end' : dateTime(until)}`;
 const done = ({ records, remaining }) => Math.max(0, records - remaining);
-const progress = replay => `${number(done(replay))} of ${count(replay.records, 'record')}`;
+
+/** Stopping ends the remaining messages, so they can no longer be told from those that were replayed. */
+function progress(replay) {
+  const records = count(replay.records, 'record');
+  return replay.state.startsWith('stop') ? `Up to ${records}` : `${number(done(replay))} of ${records}`;
+}
 
 /** Shows what a replay would do, and reports whether it can start. Its `key` must change with its `request`. */
 function Preview({ path, request, report }) {

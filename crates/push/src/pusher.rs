@@ -436,7 +436,7 @@ impl<P: Peers + Clone> Pusher<P> {
         let kind = failure.kind;
         let min_delay = failure.retry_after;
         let reason = Some(failure.reason().into());
-        self.flow.failed(attempt, kind, min_delay, Instant::now());
+        self.flow.failed(attempt, kind, Instant::now());
         if kind.may_be_overload() {
             self.overload.clone_from(&failure.summary);
         }

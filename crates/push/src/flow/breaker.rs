@@ -12,8 +12,6 @@ use super::{Attempt, FailureKind};
 const OPEN_AFTER: usize = 10;
 /// The pauses between probes. They stay short, because a run of bad messages opens the breaker too.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
-/// The longest time for which a `Retry-After` delays the next probe.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// The circuit breaker for one endpoint.
 #[derive(Default)]
@@ -40,13 +38,7 @@ impl CircuitBreaker {
         *self = Self::default();
     }
 
-    pub(super) fn failed(
-        &mut self,
-        attempt: Attempt,
-        kind: FailureKind,
-        retry_after: Duration,
-        now: Instant,
-    ) {
+    pub(super) fn failed(&mut self, attempt: Attempt, kind: FailureKind, now: Instant) {
         if self.failed.len() < OPEN_AFTER && !self.has_counted(attempt.id) {
             self.failed.push(attempt.id);
         }
@@ -59,10 +51,7 @@ impl CircuitBreaker {
         if self.probe_at.is_none_or(|at| attempt.sent_at >= at) {
             self.failed_probes = self.failed_probes.saturating_add(1);
         }
-        let mut pause = PAUSES.delay(self.failed_probes);
-        if kind == FailureKind::Refused {
-            pause = pause.max(retry_after.min(MAX_RETRY_AFTER));
-        }
+        let pause = PAUSES.delay(self.failed_probes);
         self.probe_at = self.probe_at.max(Some(now + pause));
     }
 }

@@ -126,13 +126,7 @@ impl Flow {
         self.throttle.succeeded(attempt.sent_at, now);
     }
 
-    pub(crate) fn failed(
-        &mut self,
-        attempt: Attempt,
-        kind: FailureKind,
-        retry_after: Duration,
-        now: Instant,
-    ) {
+    pub(crate) fn failed(&mut self, attempt: Attempt, kind: FailureKind, now: Instant) {
         // Otherwise an outage, or one bad message on a quiet queue, would lower the rate without end.
         let is_news = !self.is_down() && !self.breaker.has_counted(attempt.id);
         match kind {
@@ -140,7 +134,7 @@ impl Flow {
             FailureKind::TimedOut if is_news => self.throttle.timed_out(attempt.sent_at, now),
             _ => {}
         }
-        self.breaker.failed(attempt, kind, retry_after, now);
+        self.breaker.failed(attempt, kind, now);
     }
 
     /// Forgets the failures, because their messages have left the queue.

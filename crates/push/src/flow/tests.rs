@@ -108,7 +108,7 @@ impl Simulation {
             self.results.successes.push(ms);
             return self.start_next_of_key(message);
         };
-        self.flow.failed(attempt, kind, response.retry_after, now);
+        self.flow.failed(attempt, kind, now);
         self.results.failures += 1;
         self.results.was_down |= self.flow.is_down();
         message.failures += 1;
@@ -128,7 +128,6 @@ impl Simulation {
         let number = ended.number + 1;
         if !number.is_multiple_of(self.backlog.per_key) {
             self.ready.push_back(Message {
-                replay: None,
                 number,
                 ..Message::default()
             });
@@ -395,7 +394,7 @@ fn good_messages_get_past_a_run_of_bad_ones_which_become_dead_letters_after_a_da
 }
 
 #[test]
-fn retry_after_stops_other_messages_only_if_they_are_refused_too() {
+fn retry_after_stops_no_other_message() {
     let later = Response {
         retry_after: Duration::from_secs(60),
         ..failure(Refused)
@@ -408,6 +407,10 @@ fn retry_after_stops_other_messages_only_if_they_are_refused_too() {
         }
     });
     assert!(one.successes[998] < 10_000 && !one.was_down);
-    let all = push(unordered(1_000), 59_000, |_| later);
-    assert_eq!(all.failures, 10);
+    let while_down = push(unordered(1_000), HOUR_MS, |request| match request.message {
+        0..9 => failure(Other),
+        9 => later,
+        _ => success(10),
+    });
+    assert!(while_down.successes[0] < 10_000);
 }

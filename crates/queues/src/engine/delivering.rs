@@ -448,8 +448,7 @@ impl Engine {
     }
 
     fn time_out(&mut self, id: Id) {
-        let has_reason = self.state.entries[&id].reason.is_some();
-        self.note_reason(id, (!has_reason).then_some(TIMED_OUT));
+        self.note_reason(id, Some(TIMED_OUT));
         if self.has_no_delivery_left(id) {
             let until = self.now.after(GRACE);
             self.set_stage(id, Stage::Overdue { until });

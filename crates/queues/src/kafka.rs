@@ -32,7 +32,7 @@ use tokio::sync::OnceCell;
 use crate::readers::Readers;
 use crate::search::FETCH_BYTES;
 use crate::storage::{PartitionMetadata, Storage, TopicShape};
-pub use identity::ClusterIdentity;
+pub use identity::{ClusterIdentity, StoredQueue};
 pub use log_topic::{LOG_SETTINGS, log_topic};
 pub use topics::QueueChange;
 

@@ -50,7 +50,7 @@ pub use inspection::{
     ResultPage, Searched, TakenDeadLetters,
 };
 pub use kafka::{
-    ClusterIdentity, KafkaStorage, LOG_SETTINGS, QueueChange, QueueClients, log_topic,
+    ClusterIdentity, KafkaStorage, LOG_SETTINGS, QueueChange, QueueClients, StoredQueue, log_topic,
 };
 pub use memory::Memory;
 pub use message::{

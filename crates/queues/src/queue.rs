@@ -42,6 +42,8 @@ pub struct QueueParts {
     pub metrics: Metrics,
     /// How often Kafka is asked where the topics end. With workers, it is at least every 10 s.
     pub refresh_interval: Duration,
+    /// Whether the delivery log must have a state. An empty one then means that Kafka has lost it.
+    pub has_run: bool,
 }
 
 /// A request for messages.
@@ -123,6 +125,13 @@ impl Queue {
                 now = QueueTime(clock.queue_time.0 + passed_ms.max(0));
                 state
             }
+            None if parts.has_run => {
+                let [log, _] = parts.storage.own_partitions();
+                return Err(Error::UnusableLog(format!(
+                    "{} has lost the queue's progress: delete that topic, and recover the queue",
+                    log.topic
+                )));
+            }
             None => State::new(new_secrets()?),
         };
         let dead_letters = DeadLetters::new(parts.name.clone(), &state.secrets.signing_key);
@@ -144,6 +153,14 @@ impl Queue {
         let sent = this.until(|_| Arc::strong_count(&this.sending) == 1);
         let _ = timeout(SEND_TIME, sent).await;
         let _ = this.flush().await;
+    }
+
+    /// Waits until the delivery log has the queue's state.
+    ///
+    /// # Errors
+    /// [`Error::Closed`].
+    pub async fn flush(&self) -> Result<(), Error> {
+        self.0.flush().await
     }
 
     pub fn is_open(&self) -> bool {

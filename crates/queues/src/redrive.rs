@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use rangemap::RangeSet;
 use sluice_kafka::{Error as KafkaError, Record};
 use sluice_types::{IsolationLevel, Limit, Offset, QueueSpec, TopicPartition};
 use tokio::time::Instant;
@@ -209,6 +210,9 @@ impl Queue {
         let wall = this.parts.clock.earliest();
         let mut count = 0;
         this.change(|engine| {
+            // Dead letters of a topic that was taken out stay open, in case it comes back.
+            let mut closed = RangeSet::new();
+            closed.extend(Some(covered).filter(|it| !it.is_empty()));
             for dead_letter in records {
                 let id = Id {
                     source: range.source,
@@ -218,9 +222,13 @@ impl Queue {
                     continue;
                 }
                 if action == DeadLetterAction::Redrive {
-                    let Some(message) = self.redrivable(engine.spec(), dead_letter) else {
+                    let Some(message) = this.dead_letters.message(dead_letter) else {
                         continue;
                     };
+                    if !engine.spec().topics.contains(&message.topic) {
+                        closed.remove(id.offset..id.offset + 1);
+                        continue;
+                    }
                     engine.redrive(id, message, wall);
                 }
                 engine.close_dead_letters(id.source, id.offset..id.offset + 1);
@@ -228,7 +236,9 @@ impl Queue {
             }
             // Otherwise records that are not the queue's would be counted for good.
             if *filter == DeadLetterFilter::default() {
-                engine.close_dead_letters(range.source, covered);
+                for offsets in closed {
+                    engine.close_dead_letters(range.source, offsets);
+                }
             }
         });
         this.flush().await?;

@@ -104,6 +104,8 @@ struct Opened {
     storage: Arc<KafkaStorage>,
     /// The configuration that its delivery log has.
     stored_spec: Arc<QueueSpec>,
+    /// Whether the log says that the queue has stored its progress before.
+    has_run: bool,
 }
 
 /// Chooses the owner of a queue. A node that drains is chosen only if all do.
@@ -322,13 +324,13 @@ impl ClusterQueues {
     async fn claim(&self, name: &GroupId) -> Result<Opened, Error> {
         let this = &*self.0;
         let storage = Arc::new(KafkaStorage::new(&this.clients, name));
-        let stored_spec = storage.check_log(&self.cluster()).await?;
+        let stored = storage.check_log(&self.cluster()).await?;
         // Otherwise a node that is cut off would take the queue back again and again. It follows the
         // check, because a recovery sets the start before it creates the log.
         this.registry.catch_up().await.map_err(|_| Error::Closed)?;
         let known = self.lookup(name).filter(|_| self.owns(name, &self.nodes()));
         let spec = known.ok_or(Error::Closed)?.spec;
-        if stored_spec.as_ref() != Some(&*spec) {
+        if stored.spec.as_ref() != Some(&*spec) {
             storage.store_spec(&spec).await?;
         }
         let opening = Queue::open(QueueParts {
@@ -342,11 +344,13 @@ impl ClusterQueues {
                 .of(name, this.registry.queue(name).creator.as_ref()),
             metrics: this.metrics.clone(),
             refresh_interval: this.lag_interval,
+            has_run: stored.has_run,
         });
         Ok(Opened {
             queue: opening.await?,
             storage,
             stored_spec: spec,
+            has_run: stored.has_run,
         })
     }
 
@@ -356,7 +360,11 @@ impl ClusterQueues {
         let mut stored_spec = Arc::clone(&opened.stored_spec);
         let mut changes = self.0.registry.watch_queues();
         let mut check_at = Instant::now() + self.0.lag_interval;
+        let mut has_run = opened.has_run;
         loop {
+            if !has_run && opened.queue.flush().await.is_ok() {
+                has_run = opened.storage.store_has_run().await.is_ok();
+            }
             if let Some(known) = self.lookup(name).filter(|it| it.spec != stored_spec) {
                 match opened.storage.store_spec(&known.spec).await {
                     Ok(()) => stored_spec = known.spec,

@@ -23,7 +23,8 @@ use crate::time::QueueTime;
 
 /// The most dead letters, or tombstones, of one write.
 const MAX_BATCH: usize = 1_000;
-/// The most messages that are sorted and move to pages together.
+/// The fewest and the most messages that are sorted and move to pages together.
+const MIN_GROUP: usize = 16;
 const MAX_GROUP: usize = 64 * PAGE_SIZE;
 /// A larger record is not copied a second time for the sake of the order: its fetch wastes little.
 const MAX_SORTED_RECORD_BYTES: u64 = 4 << 10;
@@ -68,8 +69,8 @@ pub(super) struct Paging {
 
 impl Engine {
     fn group_size(&self) -> usize {
-        let fitting = self.limits.state / 8 / ENTRY_BYTES;
-        (fitting as usize).clamp(PAGE_SIZE, MAX_GROUP)
+        let fitting = self.limits.entries / 8 / ENTRY_BYTES;
+        (fitting as usize).clamp(MIN_GROUP, MAX_GROUP)
     }
 
     /// Returns the messages that could move to pages, the latest first.
@@ -310,7 +311,7 @@ impl Engine {
             .far_delayed()
             .filter(has_copy)
             .partition(|id| copied.contains(id));
-        let missing = PAGE_SIZE.saturating_sub(ids.len());
+        let missing = self.group_size().min(PAGE_SIZE).saturating_sub(ids.len());
         if others.len() < missing {
             return Vec::new();
         }
@@ -351,7 +352,7 @@ impl Engine {
     }
 
     fn has_spare_memory(&self) -> bool {
-        self.usage().state < self.limits.state / 4 * 3
+        self.free_entry_bytes() > self.limits.entries / 2
     }
 
     /// Returns the page to read now.
@@ -389,8 +390,13 @@ impl Engine {
             1
         };
         let most = (self.free_entries() / 4).max(4);
+        let sources = entries.iter().map(|it| it.message.id.source);
+        let active = BTreeSet::from_iter(sources.filter(|it| self.is_active(*it)));
         let mut count = 0;
         self.unpage(stored, entries, |entry| {
+            if !active.contains(&entry.message.id.source) {
+                return false;
+            }
             count += 1;
             count <= most && (count <= least || Due::of(entry).is_some_and(|it| it.at <= soon))
         })
@@ -406,10 +412,9 @@ impl Engine {
         let Some(page) = self.state.pages.get(&stored) else {
             return Vec::new();
         };
-        let previous = page.next;
         let mut taken = page.taken;
         let mut ids = Vec::new();
-        let mut next = None;
+        let mut left = Vec::new();
         for (index, entry) in entries.iter().enumerate() {
             if taken.contains(index) {
                 continue;
@@ -423,22 +428,23 @@ impl Engine {
                 };
                 self.put(unpaged, None);
             } else {
-                next = next.or(Due::of(entry));
+                left.extend(Due::of(entry));
             }
         }
-        match next {
-            None => self.remove_page(stored),
-            Some(_) if ids.is_empty() => {}
-            Some(next) => {
-                let page = stored;
-                self.indexes.pages.remove(&PageDue {
-                    next: previous,
-                    page,
-                });
-                self.indexes.pages.insert(PageDue { next, page });
-                self.change(Change::TakeFromPage { page, taken, next });
-            }
+        let Some(&next) = left.first() else {
+            self.remove_page(stored);
+            return ids;
+        };
+        let page = stored;
+        if !ids.is_empty() {
+            self.change(Change::TakeFromPage { page, taken, next });
         }
+        // Messages of a topic that was taken out stay in their page, and nothing waits for them.
+        let next_active = left.into_iter().find(|it| self.is_active(it.id.source));
+        self.indexes.pages.retain(|it| it.page != page);
+        self.indexes
+            .pages
+            .extend(next_active.map(|next| PageDue { next, page }));
         ids
     }
 
@@ -453,10 +459,7 @@ impl Engine {
     fn remove_page(&mut self, stored: Stored) {
         let page = &self.state.pages[&stored];
         self.indexes.entry_bytes -= page.size();
-        self.indexes.pages.remove(&PageDue {
-            next: page.next,
-            page: stored,
-        });
+        self.indexes.pages.retain(|it| it.page != stored);
         self.change(Change::RemovePage(stored));
         self.discard_copy(Some(stored));
     }

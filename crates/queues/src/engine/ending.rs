@@ -15,7 +15,10 @@ const MESSAGES_PER_REPLAYED_BYTE: u64 = 4;
 impl Engine {
     /// Returns the identifier of the message at a position.
     pub(crate) fn identify(&self, at: &TopicPartition, offset: i64) -> Result<Id, Error> {
-        let Some(known) = self.topic_sources().find(|it| it.source.at == *at) else {
+        // The messages of a topic that was taken out can still be cancelled.
+        let mut sources = self.current_sources();
+        let known = sources.find(|it| it.source.at == *at && it.source.kind == SourceKind::Topic);
+        let Some(known) = known else {
             let reason = format!("the queue does not read {at}");
             return Err(Error::MessageNotFound(reason));
         };

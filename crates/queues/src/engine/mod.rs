@@ -96,7 +96,7 @@ pub(crate) struct Usage {
 pub(crate) struct Limits {
     pub records: u64,
     pub state: u64,
-    /// The part of `state` up to which it scans messages that no worker waits for.
+    /// For its backlogs, while it scans messages that no worker waits for.
     pub read_ahead: u64,
     /// For the state without its backlogs. Those must not keep the queue from working them off when
     /// neighbours make its share smaller.

@@ -59,24 +59,28 @@ pub(crate) struct EpochChange {
 impl Engine {
     /// Returns how many bytes of new records to scan now, if any.
     pub(crate) fn plan_scan(&self, demand: Demand) -> Option<u64> {
-        let limit = if demand == Demand::Waiting && self.has_nothing_to_deliver() {
-            self.scan_limit()
+        let is_needed = demand == Demand::Waiting && self.has_nothing_to_deliver();
+        let has_memory = if is_needed {
+            self.has_memory_for_backlogs()
         } else {
-            self.limits.read_ahead
+            self.has_memory_to_read_ahead()
         };
-        let may_scan =
-            self.usage().state < limit && !self.is_backed_up() && !self.is_behind_with_copies();
+        let may_scan = has_memory && !self.is_backed_up() && !self.is_behind_with_copies();
         let bytes = self.limits.records.min(self.limits.state) / 16;
         may_scan.then_some(bytes.min(MAX_SCAN_BYTES))
     }
 
-    /// Returns the memory up to which the queue scans for idle workers. The rest is for deliveries.
-    fn scan_limit(&self) -> u64 {
-        self.limits.state / 16 * 15
+    /// Returns whether the queue can scan for idle workers. The last sixteenth is for deliveries.
+    pub(crate) fn has_memory_for_backlogs(&self) -> bool {
+        self.usage().backlogs < self.limits.state / 16 * 15
+            && self.free_entry_bytes() > self.limits.entries / 16
     }
 
-    pub(crate) fn has_memory_for_backlogs(&self) -> bool {
-        self.usage().state < self.scan_limit()
+    /// Delayed messages do not count as read-ahead, so the backlogs of neighbours cannot keep them from
+    /// being copied.
+    fn has_memory_to_read_ahead(&self) -> bool {
+        self.usage().backlogs < self.limits.read_ahead
+            && self.free_entry_bytes() > self.limits.entries / 4
     }
 
     fn has_nothing_to_deliver(&self) -> bool {
@@ -96,12 +100,12 @@ impl Engine {
 
     /// Returns whether the memory keeps the scan from reaching the ends of the partitions.
     pub(super) fn is_read_ahead_limited(&self) -> bool {
-        self.usage().state >= self.limits.read_ahead && self.is_behind()
+        !self.has_memory_to_read_ahead() && self.is_behind()
     }
 
     /// Returns whether to scan even without workers.
     pub(crate) fn wants_to_catch_up(&self) -> bool {
-        self.usage().state < self.limits.read_ahead && self.is_behind()
+        self.has_memory_to_read_ahead() && self.is_behind()
     }
 
     /// Returns whether Kafka is known to have records that were not scanned.
@@ -225,7 +229,7 @@ impl Engine {
         // A replay ends with the source that it is derived from, which watches the epochs.
         let leader_epoch = leader_epoch.filter(|_| !self.is_replayed(id));
         let has_epoch =
-            |record: &Record| leader_epoch.is_none() || record.leader_epoch == leader_epoch;
+            |record: &Record| leader_epoch.is_none() || record.leader_epoch <= leader_epoch;
         let mut next = source.next;
         let mut count = 0;
         let mut bytes = 0;

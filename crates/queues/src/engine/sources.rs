@@ -150,7 +150,7 @@ impl Engine {
     }
 
     /// Returns the sources that have not been replaced.
-    fn current_sources(&self) -> impl Iterator<Item = KnownSource<'_>> {
+    pub(super) fn current_sources(&self) -> impl Iterator<Item = KnownSource<'_>> {
         let all = self.state.sources.iter().zip(self.views.values());
         all.map(|((id, source), view)| KnownSource {
             id: *id,

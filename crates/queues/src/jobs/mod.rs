@@ -47,6 +47,8 @@ enum Kind {
     Publish,
     Refresh,
     Scan,
+    /// The scan of a topic that has gained partitions. An open transaction can hold it up for long.
+    Merge,
     ScanReplay,
     Load(Reader),
     LoadPage,
@@ -205,6 +207,15 @@ impl Planner<'_> {
         }
         if self.jobs.is_idle(Kind::Scan) {
             self.plan_scan(shared, demand);
+        }
+        if shared.is_following
+            && self.jobs.is_idle(Kind::Merge)
+            && let ranges = shared.engine.ranges_before_barrier()
+            && !ranges.is_empty()
+            && let Some(max_bytes) = shared.engine.plan_scan(demand)
+        {
+            self.jobs
+                .start(Kind::Merge, this.scan_before_barrier(ranges, max_bytes));
         }
         if self.jobs.is_idle(Kind::ScanReplay) {
             let ranges = shared.engine.plan_replay_scan();

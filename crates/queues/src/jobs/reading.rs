@@ -49,16 +49,21 @@ impl Inner {
     }
 
     pub(super) async fn scan(&self, max_bytes: u64) -> JobResult {
-        let before_barrier = self.lock().engine.ranges_before_barrier();
-        let result = if before_barrier.is_empty() {
-            self.follow(max_bytes).await
-        } else {
-            self.merge(before_barrier, max_bytes, |engine, demand| {
-                engine.plan_scan(demand).is_some()
-            })
-            .await
-        };
-        match result {
+        match self.follow(max_bytes).await {
+            Ok(()) => Ok(()),
+            Err(error) => self.pause_after(error).await,
+        }
+    }
+
+    pub(super) async fn scan_before_barrier(
+        &self,
+        ranges: Vec<SourceRange>,
+        max_bytes: u64,
+    ) -> JobResult {
+        let merging = self.merge(ranges, max_bytes, |engine, demand| {
+            engine.plan_scan(demand).is_some()
+        });
+        match merging.await {
             Ok(()) => Ok(()),
             Err(error) => self.pause_after(error).await,
         }

@@ -15,6 +15,7 @@ use crate::{Error, RecoveryCause};
 pub(super) const IDENTITY_PARTITION: i32 = 2;
 const OWNER_KEY: &[u8] = b"owner";
 const CONFIGURATION_KEY: &[u8] = b"configuration";
+const HAS_RUN_KEY: &[u8] = b"has_run";
 const FETCH_BYTES: u64 = 1 << 20;
 
 /// A Sluice cluster, as a delivery log names it.
@@ -44,8 +45,15 @@ struct Owner {
 /// What a delivery log says about itself.
 pub(super) struct LogIdentity {
     owner: Owner,
-    /// `None` until the queue has run.
+    pub queue: StoredQueue,
+}
+
+/// What a delivery log says about its queue.
+pub struct StoredQueue {
+    /// `None` until a node has opened the queue.
     pub spec: Option<QueueSpec>,
+    /// Whether the first partition has had the queue's progress.
+    pub has_run: bool,
 }
 
 impl LogIdentity {
@@ -89,12 +97,12 @@ pub(super) fn is_other_kafka(one: &str, other: &str) -> bool {
 
 impl KafkaStorage {
     /// Checks that the delivery log exists, belongs to this cluster and can be written. Corrects its
-    /// settings, and returns the configuration that it has stored. A queue must not be opened before
+    /// settings, and returns what it says about the queue. A queue must not be opened before
     /// this has succeeded.
     ///
     /// # Errors
     /// [`Error::NeedsRecovery`], [`Error::UnusableLog`], and those of Kafka.
-    pub async fn check_log(&self, cluster: &ClusterIdentity) -> Result<Option<QueueSpec>, Error> {
+    pub async fn check_log(&self, cluster: &ClusterIdentity) -> Result<StoredQueue, Error> {
         let log = self.require_log().await?;
         let identity = self.read_identity(&log).await?;
         let identity = identity.ok_or(RecoveryCause::MissingLog)?;
@@ -104,7 +112,7 @@ impl KafkaStorage {
         if identity.cluster() != cluster {
             self.store_owner(cluster).await?;
         }
-        Ok(identity.spec)
+        Ok(identity.queue)
     }
 
     /// Returns the configuration of a queue that is not in the registry, but has run before in this
@@ -117,7 +125,7 @@ impl KafkaStorage {
             return Ok(None);
         };
         identity.check_for_new_queue(cluster)?;
-        Ok(identity.spec)
+        Ok(identity.queue.spec)
     }
 
     /// Stores the configuration with which the queue runs.
@@ -129,6 +137,14 @@ impl KafkaStorage {
             .await
     }
 
+    /// Notes that the log has the queue's progress, so that its loss is not taken for a new queue.
+    ///
+    /// # Errors
+    /// Those of Kafka.
+    pub async fn store_has_run(&self) -> Result<(), KafkaError> {
+        self.write_identity(HAS_RUN_KEY, Some(to_json(&true))).await
+    }
+
     pub(super) async fn store_owner(&self, cluster: &ClusterIdentity) -> Result<(), KafkaError> {
         let owner = Owner {
             cluster: cluster.clone(),
@@ -138,6 +154,7 @@ impl KafkaStorage {
     }
 
     pub(super) async fn erase_identity(&self) -> Result<(), KafkaError> {
+        self.write_identity(HAS_RUN_KEY, None).await?;
         self.write_identity(CONFIGURATION_KEY, None).await?;
         self.write_identity(OWNER_KEY, None).await
     }
@@ -160,6 +177,7 @@ impl KafkaStorage {
         let bounds = bounds.ok_or_else(|| log.unavailable(at.partition, "cannot be read"))?;
         let mut owner = None;
         let mut spec = None;
+        let mut has_run = false;
         let mut unread = bounds.first.get()..bounds.end.get();
         while !unread.is_empty() {
             let fetched = self
@@ -169,6 +187,7 @@ impl KafkaStorage {
                 match record.key.as_deref() {
                     Some(OWNER_KEY) => owner = record.value,
                     Some(CONFIGURATION_KEY) => spec = record.value,
+                    Some(HAS_RUN_KEY) => has_run = record.value.is_some(),
                     _ => {}
                 }
             }
@@ -179,7 +198,10 @@ impl KafkaStorage {
         };
         Ok(Some(LogIdentity {
             owner: from_json(&owner)?,
-            spec: spec.as_deref().map(from_json).transpose()?,
+            queue: StoredQueue {
+                spec: spec.as_deref().map(from_json).transpose()?,
+                has_run,
+            },
         }))
     }
 

@@ -44,7 +44,7 @@ impl QueueChange<'_> {
         if !self.is_recovery && self.is_new {
             identity.check_for_new_queue(self.cluster)?;
         }
-        match &identity.spec {
+        match &identity.queue.spec {
             Some(stored) if stored.order != self.spec.order => {
                 Err(Error::LogHasOrder(stored.order))
             }

@@ -1,6 +1,6 @@
 //! Tests a queue whose records vanish, and whose offsets come to name other records.
 
-use super::kafka::{OTHER_TOPIC, copies};
+use super::kafka::{OTHER_TOPIC, copies, log};
 use super::*;
 
 #[test]
@@ -197,6 +197,66 @@ fn a_request_gets_an_error_while_the_log_cannot_be_written() {
 
         assert!(matches!(received, Err(Error::Kafka(_))), "{received:?}");
         assert!(world.status().await.kafka_error.is_some());
+    });
+}
+
+#[test]
+fn a_queue_does_not_start_afresh_when_its_log_is_empty() {
+    run(12, async {
+        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
+        world.kill_owner().await;
+        world.broker.lose_tail(&log(), i64::MAX);
+
+        let opened = world.open(Connection::new(&world.broker)).await;
+
+        assert!(matches!(opened, Err(Error::UnusableLog(_))));
+    });
+}
+
+#[test]
+fn the_reminders_of_a_removed_topic_hold_up_no_other_and_can_be_cancelled() {
+    run(13, async {
+        let mut both = spec(QueueOrder::None);
+        both.topics.insert(OTHER_TOPIC.parse().unwrap());
+        let world = World::start(both.clone(), 800_000).await;
+        world.produce_many(3_000, delayed(secs(60)));
+        assert!(world.receive(secs(30)).await.is_none());
+        let mut other = both.clone();
+        other.topics.remove(TOPIC);
+        world.set_spec(other).await;
+        assert!(world.receive(secs(60)).await.is_none());
+
+        let job = Job {
+            topic: OTHER_TOPIC,
+            ..JOB
+        };
+        world.produce_many(50, job);
+        assert_eq!(world.drain(secs(1)).await.len(), 50);
+        assert_eq!(world.cancel(0).await, Cancelled::Cancelled);
+
+        world.set_spec(both).await;
+        assert_eq!(
+            numbers(&world.drain(secs(1)).await),
+            Vec::from_iter(1..3_000)
+        );
+    });
+}
+
+#[test]
+fn a_topic_that_cannot_be_merged_holds_up_no_other() {
+    run(14, async {
+        let mut both = spec(QueueOrder::Key);
+        both.topics.insert(OTHER_TOPIC.parse().unwrap());
+        let world = World::start(both, 1 << 20).await;
+        world.produce(keyed(1));
+        world.broker.add_partition(TOPIC);
+        world.broker.set_offline(TOPIC);
+        world.produce(Job {
+            topic: OTHER_TOPIC,
+            ..JOB
+        });
+
+        assert_eq!(numbers(&world.drain(secs(5)).await), [1]);
     });
 }
 

@@ -210,7 +210,7 @@ fn idle_queues_with_backlogs_leave_memory_for_a_busy_one() {
         }
         let world = World::new("busy", spec(QueueOrder::None), memory);
         world.start_owner();
-        world.produce_many(30, delayed(secs(86_400)));
+        world.produce_many(300, delayed(secs(86_400)));
         assert!(
             world
                 .queue()
@@ -219,6 +219,8 @@ fn idle_queues_with_backlogs_leave_memory_for_a_busy_one() {
                 .await
                 .is_ok()
         );
+
+        assert_eq!(world.status().await.delayed, 300);
 
         world.produce_many(500, JOB);
 

@@ -37,6 +37,10 @@ pub(super) fn partition(topic: &str, number: i32) -> TopicPartition {
     }
 }
 
+pub(super) fn log() -> TopicPartition {
+    partition(LOG, 0)
+}
+
 pub(super) fn copies() -> TopicPartition {
     partition(LOG, 1)
 }

@@ -22,7 +22,7 @@ mod retries;
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -158,6 +158,7 @@ struct World {
     name: String,
     metrics: Metrics,
     produced: AtomicU32,
+    has_run: AtomicBool,
     owner: Mutex<Option<Owner>>,
     /// The last one is the rightful owner, but requests also reach the others.
     queues: Mutex<Vec<Queue>>,
@@ -172,6 +173,7 @@ impl World {
             name: name.to_owned(),
             metrics: Metrics::register(&prometheus::Registry::new()).unwrap(),
             produced: AtomicU32::new(0),
+            has_run: false.into(),
             owner: Mutex::default(),
             queues: Mutex::default(),
         })
@@ -182,6 +184,7 @@ impl World {
         let world = Self::new("jobs", spec, Memory::new(memory));
         world.start_owner();
         world.queue().await.wait_until_started().await.unwrap();
+        world.has_run.store(true, Relaxed);
         world
     }
 
@@ -195,6 +198,7 @@ impl World {
             storage: connection,
             metrics: self.metrics.clone(),
             refresh_interval: secs(10),
+            has_run: self.has_run.load(Relaxed),
         };
         Queue::open(parts).await
     }

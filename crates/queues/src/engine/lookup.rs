@@ -84,10 +84,6 @@ impl Engine {
         all.all(|it| self.state.sources[&it.source].next >= it.offsets.end)
     }
 
-    pub(crate) fn has_memory_to_read_ahead(&self) -> bool {
-        self.usage().state < self.limits.read_ahead
-    }
-
     /// Returns the identifiers that a message at a position can have: as a new and as a replayed message,
     /// or else as the redriven message of the dead letter there.
     pub(crate) fn ids_at(&self, position: &Position) -> Result<Vec<Id>, Error> {

@@ -78,7 +78,7 @@ impl Engine {
 
     /// Delayed messages do not count as read-ahead, so the backlogs of neighbours cannot keep them from
     /// being copied.
-    fn has_memory_to_read_ahead(&self) -> bool {
+    pub(crate) fn has_memory_to_read_ahead(&self) -> bool {
         self.usage().backlogs < self.limits.read_ahead
             && self.free_entry_bytes() > self.limits.entries / 4
     }

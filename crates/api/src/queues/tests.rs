@@ -73,9 +73,9 @@ fn all_errors_of_a_receive_request_are_reported_at_once() {
 
 #[test]
 fn receipts_are_parsed_with_the_parameters_of_their_action() {
-    let receipt =
-        serde_json::from_value::<Receipt>(json!({"id": {"source": 0, "offset": 7}, "token": 1}))
-            .unwrap();
+    let token = json!({"queue": 1, "message": 2, "lease": 3});
+    let receipt = json!({"id": {"source": 0, "offset": 7}, "token": token});
+    let receipt = serde_json::from_value::<Receipt>(receipt).unwrap();
     let text = receipt.to_text(&jobs());
     let seconds = Duration::from_secs;
     let later = |delay| Action::Postpone {

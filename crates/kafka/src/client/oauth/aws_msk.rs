@@ -245,7 +245,7 @@ mod tests {
         // Any short file serves as the token.
         let role = format!(
             "ROLE_ARN=arn:aws:iam::111122223333:role/r ENDPOINT_URL_STS={url} REGION=eu-central-1 \
-             WEB_IDENTITY_TOKEN_FILE=../rust-toolchain.toml"
+             WEB_IDENTITY_TOKEN_FILE=../../rust-toolchain.toml"
         );
         assert_eq!(key_id(role).await.unwrap(), "role");
     }

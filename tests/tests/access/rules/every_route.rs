@@ -94,12 +94,12 @@ async fn call_of(
             | "/api/queues/{queue}/reject"
             | "/api/queues/{queue}/extend",
         ) => (WithRights, 200, json!({"receipts": []})),
-        ("GET", "/api/queues/{queue}") | ("POST", "/api/queues/{queue}/redrive") => {
+        ("GET", "/api/queues/{queue}")
+        | ("POST", "/api/queues/{queue}/redrive" | "/api/queues/{queue}/retry") => {
             (WithRights, 200, json!(null))
         }
-        // The queue has no push.
         ("POST", "/api/queues/{queue}/pause" | "/api/queues/{queue}/resume") => {
-            (WithRights, 422, json!(null))
+            (WithRights, 204, json!(null))
         }
         // The queue has no dead letters.
         ("POST", "/api/queues/{queue}/discard") => {

@@ -220,7 +220,7 @@ async fn positions_that_a_stopped_node_has_left_are_carried_over_exactly() {
 async fn imported_queues_count_towards_the_limit_of_the_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let (file, volume) = (folder.path().join("export"), folder.path().join("volume"));
-    let spec = json!({"topics": ["jobs"], "order": "none", "start": "earliest", "is_paused": false,
+    let spec = json!({"topics": ["jobs"], "order": "none", "start": "earliest", "is_paused": false, "has_taken_over_group": false,
         "retry": {"max_deliveries": "unlimited", "backoff_ms": 1, "max_backoff_ms": 1}, "alert_after_ms": 1_000,
         "isolation_level": "read_committed", "dead_letter_topic": "letters"});
     let queues = (0..1000).map(|number| json!({"name": format!("q{number}"), "spec": spec}));

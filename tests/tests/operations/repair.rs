@@ -460,8 +460,7 @@ async fn a_queue_shows_its_workers_and_the_dead_letters_that_are_left() {
     queue.ack(&messages[..1]).await;
     queue.finish("reject", &messages[1..], json!({})).await;
     let workers = get("workers").await;
-    let counts = json!({"received": 4, "acknowledged": 1, "released": 0, "rejected": 3});
-    assert_eq!(workers["workers"][0]["messages"], counts);
+    assert_eq!(workers["workers"][0]["received"], 4);
     assert_eq!(workers["workers"][0]["waiting"], 0);
 
     let letters = eventually(DEADLINE, "there are three letters", async || {

@@ -48,7 +48,7 @@ async fn a_queue_takes_a_stopped_group_over_and_hands_it_back() {
     queue.delete().await.expect(204);
     eventually(DEADLINE, "the delivery log is deleted", async || {
         let log = log_topic(queue.name());
-        kafka.partition_count(&log).await.is_err()
+        kafka.partition_count(&log).await.is_ok_and(|it| it == 0)
     })
     .await;
     let committed = kafka.committed(queue.name(), topic.name()).await.unwrap();

@@ -94,8 +94,8 @@ impl PushWorkload {
         queue.configure(configuration).await.expect(200);
         let record = |partition, number: u64| match (partition, number % 50) {
             (0, 1 | 26) => TestRecord::value("bad"),
-            (1, 0..5) => TestRecord::value("flaky").key((number % KEYS).to_string()),
-            (1 | 3, _) => TestRecord::value("good").key((number % KEYS).to_string()),
+            (1, 0..5) => TestRecord::value("flaky").key(key(partition, number)),
+            (1 | 3, _) => TestRecord::value("good").key(key(partition, number)),
             (2, 1) => TestRecord::value("slow"),
             _ => TestRecord::value("good"),
         };
@@ -227,6 +227,11 @@ impl PushWorkload {
         let (messages, letters) = (written.len(), letters.len());
         eprintln!("{messages} messages, {letters} dead letters, at most {most} attempts");
     }
+}
+
+/// Returns a key that only this partition has, as with a partitioner.
+fn key(partition: i32, number: u64) -> String {
+    format!("{partition}-{}", number % KEYS)
 }
 
 fn position(request: &PushedRequest) -> (i32, i64) {

@@ -48,8 +48,6 @@ impl ReadPattern {
         // librdkafka would warn whenever an offset has been deleted, which is normal here.
         properties.push(("log_level", "3"));
         // What it fetches in advance is dropped at the end of a range.
-        properties.push(("queued.min.messages", "1"));
-        properties.push(("fetch.queue.backoff.ms", "1"));
         let fetch_bytes = match self {
             Self::FewRecords => "32768",
             _ => "262144",

@@ -1,8 +1,8 @@
 //! Parses the times and durations on the command line.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use sluice_types::Timestamp;
+use sluice_types::{Clock, SystemClock, Timestamp};
 
 const TIME_FORMS: &str =
     "a time ago such as 1h, a time in UTC such as 2026-01-31T12:00:00Z, or milliseconds since 1970";
@@ -56,8 +56,7 @@ pub(super) fn parse_millis(text: &str) -> Result<u64, humantime::DurationError> 
 }
 
 pub(super) fn now_millis() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    millis(since.unwrap_or_default())
+    u64::try_from(SystemClock.now().as_millis()).unwrap_or_default()
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -53,6 +53,8 @@ REFUSED_FIELDS = {
     "commit": "it needs a cursor, which cannot be invented",
     "dead_letter_topic": "it depends on the topics",
     "last": "it excludes other parameters",
+    "max_backoff_ms": "it must be at least backoff_ms",
+    "backoff_ms": "it must be at most max_backoff_ms",
     "offsets": "the numbers are limited, and it needs a single topic",
     "partitions": "the numbers are limited",
     "push.secret": "these nodes have no secrets",

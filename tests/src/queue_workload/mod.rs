@@ -308,7 +308,7 @@ fn record(keys: &KeySchemas, partition: i32, number: u64) -> TestRecord {
     };
     let key = match number % 2 {
         0 => format!("{SHARED_KEY} {} {}", keys.id(), number / 16),
-        _ => format!("key {number}"),
+        _ => format!("key {partition} {number}"),
     };
     let record = TestRecord::value(format!("value {number}{}", "x".repeat(padding)));
     record.key(keys.encode(&key)).header("number", key)

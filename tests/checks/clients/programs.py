@@ -79,6 +79,7 @@ def plain_signals(stage):
     if is_go:
         command = [stage.folder / "sluice-consumer", "--url", url, "--topics", topic, "--group", topic, "--id", topic]
     else:
+        stage.ask("PUT", f"/api/queues/{topic}", {"topics": [topic], "order": "key", "max_deliveries": 2})
         command = ["java", "-XX:TieredStopAtLevel=1", "-cp", stage.folder, "KeyOrderWorker", url, topic, topic]
 
     def printed(text):

@@ -13,7 +13,7 @@
 //! repair.rs            operators look up messages, act on them, and replay them
 //! moving.rs            a queue takes over from a consumer group, and hands back
 //! purge.rs             queues are emptied
-//! push.rs              the nodes deliver messages to a URL
+//! push/                the nodes deliver messages to a URL
 //! configuration.rs     queues are created, changed and deleted
 //! delivery_log.rs      logs that are missing, have wrong settings or belong to another cluster
 //! nodes.rs             several nodes, which are killed, frozen, cut off and stopped

@@ -1,0 +1,71 @@
+//! Tests the limits for the rate and the memory of push.
+
+use std::time::Duration;
+
+use serde_json::json;
+use sluice_tests::kafka::TestRecord;
+use sluice_tests::{EndpointResponse, TestEndpoint, TestNode, TestQueue, TestTopic};
+use tokio::time::Instant;
+
+use super::Setup;
+use crate::queues::{DEADLINE, wait_for_description};
+
+#[tokio::test]
+async fn an_endpoint_with_a_limit_slows_push_down_and_gets_every_message() {
+    let next_at = std::sync::Mutex::new(Instant::now());
+    let endpoint = TestEndpoint::start(move |request| {
+        let mut next_at = next_at.lock().unwrap();
+        if request.arrived_at < *next_at {
+            return 429.into();
+        }
+        *next_at = request.arrived_at + Duration::from_millis(20);
+        200.into()
+    });
+    let setup = Setup::start(TestNode::builder(), endpoint).await;
+    setup.write("job", 100).await;
+
+    setup.configure(1, json!({})).await;
+
+    setup.wait_for_requests(200, 100).await;
+    let shown = wait_for_description(&setup.queue, "depth", 0).await;
+    assert_eq!(shown["dead_letters"], 0);
+    assert!(
+        shown["push"]["limit"].to_string().contains("429"),
+        "{shown}"
+    );
+}
+
+#[tokio::test]
+async fn a_slow_endpoint_leaves_memory_for_other_queues_and_the_rate_is_kept() {
+    let endpoint = TestEndpoint::start(|request| match request.body.len() {
+        ..100 => 200.into(),
+        length => EndpointResponse {
+            delay: 10 * DEADLINE,
+            ..if length < 1_000 { 201 } else { 202 }.into()
+        },
+    });
+    let node = TestNode::builder().env("SLUICE_LIMITS__QUEUE_BYTES", "4MiB");
+    let setup = Setup::start(node, endpoint).await;
+    setup.write(&"x".repeat(20_000), 200).await;
+    setup
+        .configure(5, json!({"concurrency": 1_000, "timeout_ms": 600_000}))
+        .await;
+    setup.wait_for_requests(202, 10).await;
+
+    let topic = TestTopic::create(1).await;
+    let began = Instant::now();
+    topic
+        .produce((0..12).map(|_| TestRecord::value("small")))
+        .await;
+    let other = TestQueue::new(&setup.node.client(), &[topic.name()]);
+    let configuration = setup.configuration(5, json!({"rate_per_second": 5}));
+    other.configure(configuration).await.expect(200);
+    setup.wait_for_requests(200, 12).await;
+    assert!(began.elapsed() >= Duration::from_secs(2));
+    topic
+        .produce((0..10).map(|_| TestRecord::value("x".repeat(100))))
+        .await;
+    setup.wait_for_requests(201, 5).await;
+    // Half of 1 MiB, for messages that take 36 kB with their connections.
+    assert!(setup.endpoint.count(202) <= 14);
+}

@@ -158,9 +158,10 @@ impl Endpoint {
     }
 
     async fn convert(&self, message: &Message, id: Uuid) -> Result<Event, SendError> {
-        let (id, deadline) = (id.to_string(), Deadline::after(CONVERSION_TIMEOUT));
-        let (encoder, share) = (&self.encoder, &self.conversion_memory);
-        let converting = Event::of(message, &id, &self.push, encoder, share, deadline);
+        let id = id.to_string();
+        let deadline = Deadline::after(CONVERSION_TIMEOUT);
+        let share = &self.conversion_memory;
+        let converting = Event::of(message, &id, &self.push, &self.encoder, share, deadline);
         let summary = match timeout_at(deadline.instant(), converting).await {
             Ok(Ok(event)) => return Ok(event),
             Ok(Err(EventError::Invalid(reason))) => return Err(SendError::Invalid(reason)),
@@ -173,7 +174,8 @@ impl Endpoint {
     /// Signs as Standard Webhooks 1.0 says.
     fn request(&self, mut event: Event, id: Uuid) -> Request {
         event.complete_content_type(self.push.value_format);
-        let (id, credentials) = (id.to_string(), &self.target.credentials);
+        let id = id.to_string();
+        let credentials = &self.target.credentials;
         let seconds = since_1970(self.clock.now()).as_secs();
         event.set("webhook-id", &id);
         event.set("webhook-timestamp", seconds);
@@ -232,19 +234,15 @@ impl Endpoint {
 
     fn describe(&self, error: reqwest::Error) -> SendError {
         let error = error.without_url();
-        let (kind, summary) = if error.is_connect() {
-            let cause = root_cause(&error);
-            (FailureKind::Unreachable, format!("no connection: {cause}"))
+        let cause = root_cause(&error);
+        if error.is_connect() {
+            SendError::without_response(FailureKind::Unreachable, format!("no connection: {cause}"))
         } else if error.is_timeout() {
-            let limit = self.push.timeout_ms;
-            (FailureKind::TimedOut, format!("no response in {limit} ms"))
+            let summary = format!("no response in {} ms", self.push.timeout_ms);
+            SendError::without_response(FailureKind::TimedOut, summary)
         } else {
-            (
-                FailureKind::Other,
-                format!("no response: {}", root_cause(&error)),
-            )
-        };
-        SendError::without_response(kind, summary)
+            SendError::without_response(FailureKind::Other, format!("no response: {cause}"))
+        }
     }
 }
 
@@ -273,10 +271,10 @@ fn excerpt(body: &[u8], tokens: &[&str]) -> String {
     let mut of_token = tokens
         .iter()
         .flat_map(|it| it.as_bytes().windows(TOKEN_PART_BYTES));
-    match of_token.any(|part| parts.contains(part)) {
-        true => "(the body repeats the token)".to_owned(),
-        false => text,
+    if of_token.any(|part| parts.contains(part)) {
+        return "(the body repeats the token)".to_owned();
     }
+    text
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 //! ```text
 //!   pushers.rs        runs a pusher for each queue that this node owns
 //!     └─ pusher.rs    receives messages, has them sent, and finishes them
+//!         ├─ rights.rs     whether its principal may still push
+//!         ├─ status.rs     what it reports
 //!         ├─ flow/         when to send: a throttle and a circuit breaker, without I/O
 //!         └─ endpoint.rs   sends one request, and reads its response
 //!             ├─ event.rs     a message as a CloudEvent
@@ -21,9 +23,10 @@ mod flow;
 mod pusher;
 mod pushers;
 mod resolver;
+mod rights;
+mod status;
 mod target;
 
-pub use pushers::{
-    FailedMessage, PushParts, PushQuery, PushState, PushStatus, PushStatuses, Pushers, Slowed,
-};
+pub use pushers::{PushParts, Pushers};
+pub use status::{FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, Slowed};
 pub use target::{InvalidTarget, check_target};

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
-use sluice_access_rules::{Caller, CredentialKind, IdentifiedSender, Mode};
 use sluice_cluster::operations::{Finish, Peers, ask_living_nodes};
-use sluice_cluster::queues::{self, QueueResponse, Receive, push_rights};
+use sluice_cluster::queues::{self, QueueResponse, Receive};
 use sluice_config::LimitSettings;
 use sluice_queues::{Action, Message, Received};
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
-use sluice_types::{GroupId, PushSpec, QueueSpec, TokenClaims};
+use sluice_types::{GroupId, PushSpec, QueueSpec};
 use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
@@ -20,9 +19,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::endpoint::{Endpoint, Failure, SendError, new_client};
 use crate::event::message_id;
 use crate::flow::{Attempt, Flow, Limits};
-use crate::pushers::{
-    FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, Shared, Slowed, StatusSlot,
-};
+use crate::pushers::{Shared, StatusSlot};
+use crate::rights::check_rights;
+use crate::status::{FailedMessage, PushQuery, PushState, PushStatus, PushStatuses, Slowed};
 use crate::target::{Target, Tls};
 
 /// How often the secret is read again, and how long a failed step is not repeated.
@@ -31,6 +30,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const ERROR_TTL: Duration = Duration::from_secs(10);
 /// Memory, connections, the queue and the requests of other nodes change without a notification.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How often other nodes are asked while one of them may have open requests.
+const PEER_INTERVAL: Duration = Duration::from_millis(200);
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A message that could not be sent within this time goes back to the queue.
 const MAX_BUFFER_TIME: Duration = Duration::from_secs(1);
@@ -50,17 +51,42 @@ impl Job {
     }
 }
 
-type Ended = (Job, Attempt, Result<(), SendError>);
+struct EndedRequest {
+    job: Job,
+    attempt: Attempt,
+    result: Result<(), SendError>,
+}
 
-/// The configuration with which a pusher should send, or `None` if it should not.
-pub(crate) type Wanted = Option<(Arc<QueueSpec>, PushSpec)>;
+struct ReceiveError {
+    text: String,
+    at: Instant,
+}
+
+type Receiving = BoxFuture<'static, Result<QueueResponse, queues::Error>>;
+
+/// The time at which a pusher looks at its state again, even if nothing happens.
+struct WakeUp(Instant);
+
+impl WakeUp {
+    fn no_later_than(&mut self, time: Instant) {
+        self.0 = self.0.min(time);
+    }
+}
+
+/// The configuration with which a pusher should send.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Assignment {
+    pub(crate) spec: Arc<QueueSpec>,
+    pub(crate) push: PushSpec,
+}
 
 pub(crate) struct Pusher<P> {
     shared: Arc<Shared>,
     peers: P,
     queue: GroupId,
     status: StatusSlot,
-    wanted: Wanted,
+    /// `None` while it only waits for its open requests.
+    assignment: Option<Assignment>,
     /// The error says why nothing may be sent.
     endpoint: Result<Arc<Endpoint>, String>,
     flow: Flow,
@@ -71,12 +97,13 @@ pub(crate) struct Pusher<P> {
     connections: Budget<Count>,
     /// Messages that are about to be sent.
     buffer: VecDeque<Job>,
-    requests: JoinSet<Ended>,
+    requests: JoinSet<EndedRequest>,
     /// The requests that the previous node has not ended yet; `None` while it may send more.
     open_elsewhere: Option<usize>,
     last_failure: Option<FailedMessage>,
+    /// The last response that may have slowed push down.
     overload: String,
-    receive_error: Option<(String, Instant)>,
+    receive_error: Option<ReceiveError>,
 }
 
 impl<P: Peers + Clone> Pusher<P> {
@@ -84,14 +111,14 @@ impl<P: Peers + Clone> Pusher<P> {
         shared: Arc<Shared>,
         peers: P,
         queue: GroupId,
-        first: (Arc<QueueSpec>, PushSpec),
+        first: Assignment,
         status: StatusSlot,
     ) -> Self {
         // A budget has a share for each name.
         let name = queue.as_str().parse().ok();
         Self {
-            endpoint: Err(String::new()),
-            flow: Flow::new(Limits::of(&first.1), Instant::now()),
+            endpoint: Err("push is starting".to_owned()),
+            flow: Flow::new(Limits::of(&first.push), Instant::now()),
             memory: shared.memory.of(name.as_ref()),
             connections: shared.connections.of(name.as_ref()),
             job_bytes: LimitSettings::CONNECTION_BYTES,
@@ -101,7 +128,7 @@ impl<P: Peers + Clone> Pusher<P> {
             last_failure: None,
             overload: String::new(),
             receive_error: None,
-            wanted: Some(first),
+            assignment: Some(first),
             shared,
             peers,
             queue,
@@ -109,55 +136,48 @@ impl<P: Peers + Clone> Pusher<P> {
         }
     }
 
-    /// Pushes until that is no longer wanted and all requests have ended. If the future is dropped,
-    /// they are aborted.
-    pub(crate) async fn run(mut self, mut wanted: watch::Receiver<Wanted>) {
-        let (mut access_rules, mut refresh_at) = (self.shared.parts.rules.clone(), Instant::now());
-        let (mut receiving, mut ask_at) = (None, Instant::now());
-        while self.wanted.is_some() || !self.requests.is_empty() {
+    /// Pushes until it has no assignment and all requests have ended. If the future is dropped, they
+    /// are aborted.
+    pub(crate) async fn run(mut self, mut assignments: watch::Receiver<Option<Assignment>>) {
+        let mut access_rules = self.shared.parts.rules.clone();
+        let mut refresh_at = Instant::now();
+        let mut ask_at = Instant::now();
+        let mut receiving = None;
+        while self.assignment.is_some() || !self.requests.is_empty() {
             if refresh_at <= Instant::now() {
                 self.endpoint = self.resolve_endpoint().await.map(Arc::new);
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
             }
-            if self.wanted.is_some() && self.open_elsewhere != Some(0) && ask_at <= Instant::now() {
+            if self.waits_for_other_nodes() && ask_at <= Instant::now() {
                 self.open_elsewhere = self.ask_other_nodes().await;
-                ask_at = Instant::now() + 4 * CHECK_INTERVAL;
+                ask_at = Instant::now() + PEER_INTERVAL;
             }
             while let Some(ended) = self.requests.try_join_next() {
                 self.end_request(ended);
             }
-            let (now, mut wake_at) = (Instant::now(), refresh_at);
-            let mut wake = |at: Instant| wake_at = wake_at.min(at);
-            match self.endpoint.clone().ok().zip(self.open_elsewhere) {
-                Some((endpoint, elsewhere)) => {
-                    self.send_buffered(&endpoint, elsewhere, now)
-                        .inspect(|at| wake(*at));
-                    if receiving.is_none() {
-                        receiving = self
-                            .receive(&endpoint, elsewhere, now)
-                            .map_err(|at| at.map(&mut wake))
-                            .ok();
-                    }
+            let now = Instant::now();
+            let mut wake_up = WakeUp(refresh_at);
+            if let Ok(endpoint) = self.endpoint.clone()
+                && let Some(elsewhere) = self.open_elsewhere
+            {
+                self.send_buffered(&endpoint, elsewhere, now, &mut wake_up);
+                if receiving.is_none() {
+                    receiving = self.receive(&endpoint, elsewhere, now, &mut wake_up);
                 }
-                None => (receiving, self.buffer) = (None, VecDeque::new()),
+            } else {
+                receiving = None;
+                self.buffer.clear();
             }
-            if self.wanted.is_some() && self.open_elsewhere != Some(0) {
-                wake(ask_at);
+            if self.waits_for_other_nodes() {
+                wake_up.no_later_than(ask_at);
             }
             self.publish_status(now);
             tokio::select! {
                 biased;
-                Ok(()) = wanted.changed() => {
-                    let next = wanted.borrow_and_update().clone();
-                    if let Some((_, push)) = &next {
-                        if self.wanted.as_ref().is_some_and(|it| it.1.url == push.url) {
-                            self.flow.set_limits(Limits::of(push));
-                        } else {
-                            self.flow = Flow::new(Limits::of(push), Instant::now());
-                        }
-                    }
-                    self.open_elsewhere = self.open_elsewhere.filter(|_| next.is_some());
-                    (self.wanted, refresh_at) = (next, now);
+                Ok(()) = assignments.changed() => {
+                    let next = assignments.borrow_and_update().clone();
+                    self.set_assignment(next);
+                    refresh_at = now;
                 }
                 Ok(()) = access_rules.changed() => refresh_at = now,
                 Some(received) = OptionFuture::from(receiving.as_mut()) => {
@@ -165,45 +185,59 @@ impl<P: Peers + Clone> Pusher<P> {
                     self.buffer(received);
                 }
                 Some(ended) = self.requests.join_next() => self.end_request(ended),
-                () = sleep_until(wake_at) => {}
+                () = sleep_until(wake_up.0) => {}
             }
         }
     }
 
-    /// Other nodes see this pusher before it asks them, so two cannot miss each other.
+    fn set_assignment(&mut self, next: Option<Assignment>) {
+        let last_url = self.assignment.as_ref().map(|it| &it.push.url);
+        match next.as_ref().map(|it| &it.push) {
+            Some(push) if last_url == Some(&push.url) => self.flow.set_limits(Limits::of(push)),
+            Some(push) => self.flow = Flow::new(Limits::of(push), Instant::now()),
+            None => self.open_elsewhere = None,
+        }
+        self.assignment = next;
+    }
+
+    fn waits_for_other_nodes(&self) -> bool {
+        self.assignment.is_some() && self.open_elsewhere != Some(0)
+    }
+
+    /// Returns how many requests other nodes have open, or `None` if one may send more. They see this
+    /// pusher before it asks them, so two cannot miss each other.
     async fn ask_other_nodes(&self) -> Option<usize> {
-        let (parts, query) = (&self.shared.parts, PushQuery(Some(self.queue.clone())));
+        let parts = &self.shared.parts;
         // Otherwise, a node that has just joined would not be asked.
         parts.registry.catch_up().await.ok()?;
-        let (nodes, deadline) = (parts.registry.nodes(), Instant::now() + PEER_TIMEOUT);
+        let nodes = parts.registry.nodes();
+        let query = PushQuery(Some(self.queue.clone()));
         let asking = ask_living_nodes(
             &self.peers,
             &parts.identity,
             &nodes,
             &query,
             PushStatuses::new,
-            deadline,
+            Instant::now() + PEER_TIMEOUT,
         );
-        let open = |statuses: PushStatuses| {
-            statuses
-                .into_values()
-                .map(|it| it.is_stopping.then_some(it.in_flight))
-                .sum::<Option<usize>>()
-        };
-        asking
-            .await
-            .into_iter()
-            .map(|(_, statuses)| open(statuses?))
-            .sum()
+        let mut open = 0;
+        for (_, statuses) in asking.await {
+            for status in statuses?.into_values() {
+                if !status.is_stopping {
+                    return None;
+                }
+                open += status.in_flight;
+            }
+        }
+        Some(open)
     }
 
     async fn resolve_endpoint(&self) -> Result<Endpoint, String> {
-        let (parts, (spec, push)) = (
-            &self.shared.parts,
-            self.wanted.as_ref().ok_or_else(String::new)?,
-        );
+        let parts = &self.shared.parts;
+        let assignment = self.assignment.as_ref().ok_or("push is stopping")?;
+        let push = &assignment.push;
         let rules = parts.rules.borrow().clone();
-        let caller = self.check_rights(rules.as_deref(), spec, push)?;
+        let caller = check_rights(rules.as_deref(), &self.queue, assignment, parts.clock.now())?;
         if let Some(known) = parts.queues.lookup(&self.queue) {
             let asking = parts.queues.authorize_worker(
                 &self.queue,
@@ -215,15 +249,16 @@ impl<P: Peers + Clone> Pusher<P> {
         }
         let target = Target::resolve(&parts.settings, rules.as_deref(), push).await;
         let target = target.map_err(|it| format!("{} {}", it.field, it.message))?;
-        let client = match (&self.endpoint, &target.credentials.tls) {
-            (_, tls) if *tls == Tls::default() => self.shared.client()?,
-            (Ok(last), tls) if *tls == last.target.credentials.tls => last.client.clone(),
-            (_, tls) => new_client(&parts.settings, tls)?,
+        let tls = &target.credentials.tls;
+        let last = self.endpoint.as_ref().ok();
+        let client = match last {
+            _ if *tls == Tls::default() => self.shared.client()?,
+            Some(last) if *tls == last.target.credentials.tls => last.client.clone(),
+            _ => new_client(&parts.settings, tls)?,
         };
         let principal = caller.sharing_principal();
         Ok(Endpoint {
-            closes_next: (self.endpoint.as_ref())
-                .map_or_else(|_| Arc::default(), |last| Arc::clone(&last.closes_next)),
+            closes_next: last.map_or_else(Arc::default, |it| Arc::clone(&it.closes_next)),
             push: push.clone(),
             target,
             client,
@@ -235,74 +270,44 @@ impl<P: Peers + Clone> Pusher<P> {
         })
     }
 
-    /// Returns the principal that has configured the push, with the rights that it has now.
-    fn check_rights(
-        &self,
-        rules: Option<&sluice_access_rules::Rules>,
-        spec: &QueueSpec,
-        push: &PushSpec,
-    ) -> Result<Caller, String> {
-        let sender = push.principal.clone().map(|principal| IdentifiedSender {
-            principal,
-            // Rights do not depend on the credential.
-            credential: CredentialKind::Anonymous,
-            claims: TokenClaims::new(),
-        });
-        if let (Some(rules), Some(principal)) = (rules, &push.principal)
-            && rules.mode() == Mode::Enforce
-            && !rules.can_authenticate(&principal.name, self.shared.parts.clock.now())
-        {
-            let name = &principal.name;
-            return Err(format!("{name} has no key, issuer or certificate rule"));
-        }
-        let caller = Caller::of_sender(rules, sender).ok_or(
-            "it was configured without access rules: send the PUT again with a credential",
-        )?;
-        match caller.check(&push_rights(&self.queue, &spec.topics)) {
-            Ok(()) => Ok(caller),
-            Err(denied) => {
-                let missing = Vec::from_iter(denied.missing.iter().map(ToString::to_string));
-                Err(format!(
-                    "{} may not {}",
-                    denied.principal,
-                    missing.join(", ")
-                ))
-            }
-        }
-    }
-
-    /// Begins to receive what the endpoint can take soon. Otherwise returns when to try again, even
-    /// if no request ends.
+    /// Begins to receive what the endpoint can take soon, if that is anything.
     fn receive(
         &mut self,
         endpoint: &Arc<Endpoint>,
         elsewhere: usize,
         now: Instant,
-    ) -> Result<BoxFuture<'static, Result<QueueResponse, queues::Error>>, Option<Instant>> {
-        if let Some((_, at)) = self
-            .receive_error
-            .as_ref()
-            .filter(|it| now < it.1 + REFRESH_INTERVAL)
+        wake_up: &mut WakeUp,
+    ) -> Option<Receiving> {
+        if let Some(error) = &self.receive_error
+            && now < error.at + REFRESH_INTERVAL
         {
-            return Err(Some(*at + REFRESH_INTERVAL));
+            wake_up.no_later_than(error.at + REFRESH_INTERVAL);
+            return None;
         }
-        let (queues, later) = (self.shared.parts.queues.clone(), Some(now + CHECK_INTERVAL));
-        let queue = queues
-            .local(&self.queue)
-            .and_then(Result::ok)
-            .ok_or(later)?;
+        let queues = self.shared.parts.queues.clone();
+        let Some(Ok(queue)) = queues.local(&self.queue) else {
+            wake_up.no_later_than(now + CHECK_INTERVAL);
+            return None;
+        };
         if self.last_failure.is_some() && queue.is_empty() {
             self.flow.forget_failures();
             self.last_failure = None;
         }
-        let wanted = self
-            .flow
-            .wanted(self.requests.len() + elsewhere, now)?
-            .saturating_sub(self.buffer.len());
-        let max_messages = match wanted.min(self.headroom()) {
-            0 => return Err(later.filter(|_| wanted > 0 || self.flow.lowered().is_some())),
-            count => count,
-        };
+        let receive_at = self.flow.receive_at(now);
+        if now < receive_at {
+            wake_up.no_later_than(receive_at);
+            return None;
+        }
+        let wanted = self.flow.wanted(self.requests.len() + elsewhere, now);
+        let wanted = wanted.saturating_sub(self.buffer.len());
+        let max_messages = wanted.min(self.headroom());
+        if max_messages == 0 {
+            // Headroom and a lowered concurrency can change although no request ends.
+            if wanted > 0 || self.flow.lowered().is_some() {
+                wake_up.no_later_than(now + CHECK_INTERVAL);
+            }
+            return None;
+        }
         // After the loss of this node, a request may go on at the endpoint for as long.
         let visibility = Duration::from_millis(endpoint.push.timeout_ms.into()) + MAX_BUFFER_TIME;
         let receive = Receive {
@@ -311,8 +316,9 @@ impl<P: Peers + Clone> Pusher<P> {
             visibility,
         };
         let wait_until = now + REFRESH_INTERVAL;
-        let (name, caller) = (self.queue.clone(), endpoint.caller.clone());
-        Ok(Box::pin(async move {
+        let name = self.queue.clone();
+        let caller = endpoint.caller.clone();
+        Some(Box::pin(async move {
             queues
                 .receive((&name, &queue), &caller, receive, wait_until)
                 .await
@@ -338,7 +344,13 @@ impl<P: Peers + Clone> Pusher<P> {
         let received = match received {
             Ok(response) => response.received,
             Err(queues::Error::Queue(sluice_queues::Error::Closed)) => return,
-            Err(error) => return self.receive_error = Some((error.to_string(), received_at)),
+            Err(error) => {
+                self.receive_error = Some(ReceiveError {
+                    text: error.to_string(),
+                    at: received_at,
+                });
+                return;
+            }
         };
         self.receive_error = None;
         for received in received.split() {
@@ -356,15 +368,15 @@ impl<P: Peers + Clone> Pusher<P> {
         }
     }
 
-    /// Sends what the flow control allows. Returns when to look at the buffer again.
+    /// Sends what the flow control allows.
     fn send_buffered(
         &mut self,
         endpoint: &Arc<Endpoint>,
         elsewhere: usize,
         now: Instant,
-    ) -> Option<Instant> {
-        loop {
-            let mut job = self.buffer.pop_front()?;
+        wake_up: &mut WakeUp,
+    ) {
+        while let Some(mut job) = self.buffer.pop_front() {
             let send_at = self.flow.send_at();
             let end = job.received_at + MAX_BUFFER_TIME;
             // After a freeze, another node may have taken over. After a purge, the message is gone.
@@ -374,7 +386,8 @@ impl<P: Peers + Clone> Pusher<P> {
             }
             if send_at > now || self.requests.len() + elsewhere >= self.flow.max_open(now) {
                 self.buffer.push_front(job);
-                return Some(if send_at > now { send_at } else { end });
+                wake_up.no_later_than(if send_at > now { send_at } else { end });
+                return;
             }
             self.flow.sent(now);
             job.received.set_may_arrive(true);
@@ -388,36 +401,48 @@ impl<P: Peers + Clone> Pusher<P> {
             self.requests.spawn(async move {
                 let result = endpoint.send(job.message(), attempt.id).await;
                 drop(connection);
-                (job, attempt, result)
+                EndedRequest {
+                    job,
+                    attempt,
+                    result,
+                }
             });
         }
     }
 
-    fn end_request(&mut self, ended: Result<Ended, JoinError>) {
+    fn end_request(&mut self, ended: Result<EndedRequest, JoinError>) {
         // After a panic, the message is back in the queue.
-        let Ok((mut job, attempt, result)) = ended else {
+        let Ok(EndedRequest {
+            mut job,
+            attempt,
+            result,
+        }) = ended
+        else {
             return;
         };
         job.received.set_may_arrive(false);
-        let (label, action) = match result {
+        self.shared.count_attempt(match &result {
+            Ok(()) => "success",
+            Err(SendError::Rejected(_)) => "rejected",
+            Err(SendError::Invalid(_)) => "invalid",
+            Err(SendError::Failed(_)) => "failure",
+        });
+        let message = job.message();
+        let action = match result {
             Ok(()) => {
                 self.flow.succeeded(attempt, Instant::now());
-                let (at, offset) = (job.message().topic_partition(), job.message().offset);
-                self.last_failure
-                    .take_if(|it| it.at == at && it.offset == offset);
-                ("success", Action::Acknowledge)
+                self.last_failure.take_if(|it| {
+                    it.at == message.topic_partition() && it.offset == message.offset
+                });
+                Action::Acknowledge
             }
             Err(SendError::Rejected(reason)) => {
                 self.flow.succeeded(attempt, Instant::now());
-                ("rejected", Action::Reject(Some(reason.into())))
+                Action::Reject(Some(reason.into()))
             }
-            Err(SendError::Invalid(reason)) => ("invalid", Action::Reject(Some(reason.into()))),
-            Err(SendError::Failed(failure)) => (
-                "failure",
-                self.after_failure(job.message(), attempt, failure),
-            ),
+            Err(SendError::Invalid(reason)) => Action::Reject(Some(reason.into())),
+            Err(SendError::Failed(failure)) => self.after_failure(message, attempt, failure),
         };
-        self.shared.count_attempt(label);
         let queues = self.shared.parts.queues.clone();
         let name = self.queue.clone();
         let peers = self.peers.clone();
@@ -453,24 +478,33 @@ impl<P: Peers + Clone> Pusher<P> {
         }
     }
 
+    /// Returns why nothing can be sent: the endpoint cannot be used, or the queue fails.
+    fn blocking_error(&self, now: Instant) -> Option<&String> {
+        let receive_error = self.receive_error.as_ref();
+        let recent = receive_error.filter(|it| now < it.at + ERROR_TTL);
+        self.endpoint.as_ref().err().or(recent.map(|it| &it.text))
+    }
+
+    fn state(&self, now: Instant) -> PushState {
+        if self.assignment.is_none() || self.open_elsewhere.is_none() {
+            PushState::Starting
+        } else if self.blocking_error(now).is_some() {
+            PushState::Blocked
+        } else if !matches!(self.shared.parts.queues.local(&self.queue), Some(Ok(_))) {
+            PushState::Starting
+        } else if self.flow.is_down() {
+            PushState::Down
+        } else {
+            PushState::Active
+        }
+    }
+
     fn publish_status(&self, now: Instant) {
-        let receive_error = self
-            .receive_error
-            .as_ref()
-            .filter(|(_, at)| now < *at + ERROR_TTL);
-        let (state, error) = match (&self.endpoint, receive_error) {
-            _ if self.wanted.is_none() || self.open_elsewhere.is_none() => {
-                (PushState::Starting, None)
-            }
-            (Err(error), _) | (_, Some((error, _))) => (PushState::Blocked, Some(error)),
-            _ if !matches!(self.shared.parts.queues.local(&self.queue), Some(Ok(_))) => {
-                (PushState::Starting, None)
-            }
-            _ if self.flow.is_down() => (
-                PushState::Down,
-                self.last_failure.as_ref().map(|it| &it.error),
-            ),
-            _ => (PushState::Active, None),
+        let state = self.state(now);
+        let error = match state {
+            PushState::Blocked => self.blocking_error(now),
+            PushState::Down => self.last_failure.as_ref().map(|it| &it.error),
+            PushState::Starting | PushState::Active | PushState::Paused => None,
         };
         let mut status = self.status.lock();
         match error {
@@ -482,7 +516,7 @@ impl<P: Peers + Clone> Pusher<P> {
             state,
             error: error.cloned(),
             in_flight: self.requests.len(),
-            is_stopping: self.wanted.is_none(),
+            is_stopping: self.assignment.is_none(),
             slowed: self.flow.lowered().map(|limits| Slowed {
                 concurrency: limits.concurrency,
                 rate_per_second: limits.rate,

@@ -4,7 +4,7 @@
 //! said that it sends no more, or is dead, and it counts their open requests as its own. A node aborts
 //! its requests when its lease ends, which is before it is declared dead.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,86 +12,26 @@ use parking_lot::Mutex;
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts};
 use prometheus_metric_storage::MetricStorage;
 use reqwest::Client;
-use serde::{Deserialize, Serialize};
 use sluice_access_rules::Rules;
 use sluice_cluster::NodeIdentity;
-use sluice_cluster::operations::{PeerCall, Peers};
+use sluice_cluster::operations::Peers;
 use sluice_cluster::queues::ClusterQueues;
 use sluice_config::{Config, PushSettings};
 use sluice_formats::RecordEncoder;
 use sluice_raft::RegistryHandle;
 use sluice_runtime::{Budget, Capacity, Count, ResponseBudget, Tasks, register_scraped};
-use sluice_types::{Clock, GroupId, Offset, TopicPartition};
+use sluice_types::{Clock, GroupId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::endpoint::new_client;
-use crate::pusher::{Pusher, Wanted};
+use crate::pusher::{Assignment, Pusher};
+use crate::status::{PushQuery, PushStatus, PushStatuses};
 use crate::target::Tls;
 
 /// How often the lease and the nodes are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-
-/// What the push of a queue does.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PushState {
-    /// No node has begun yet.
-    #[default]
-    Starting,
-    Active,
-    Paused,
-    /// Nothing succeeds, and only probes are sent.
-    Down,
-    /// Nothing can be sent: a right or the secret is missing, the URL is not allowed, or Kafka fails.
-    Blocked,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct PushStatus {
-    pub state: PushState,
-    /// Why it is down or blocked.
-    pub error: Option<String>,
-    pub in_flight: usize,
-    /// Whether it only waits for its open requests.
-    pub is_stopping: bool,
-    /// `None` if only the configuration limits the requests.
-    pub slowed: Option<Slowed>,
-    /// The last failure, until its message succeeds or the queue is empty.
-    pub last_failure: Option<FailedMessage>,
-}
-
-/// The limits to which overload has lowered a push.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Slowed {
-    pub concurrency: usize,
-    pub rate_per_second: f64,
-    /// The last response that has lowered them.
-    pub reason: String,
-}
-
-/// A message whose request has failed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct FailedMessage {
-    pub at: TopicPartition,
-    pub offset: Offset,
-    /// The status, or why there is none.
-    pub error: String,
-    /// The start of the response's body, which may repeat the message.
-    pub response: String,
-}
-
-pub type PushStatuses = BTreeMap<GroupId, PushStatus>;
-
-/// A query to a node about its pusher for this queue, or about all.
-#[derive(Serialize, Deserialize)]
-pub struct PushQuery(pub Option<GroupId>);
-
-impl PeerCall for PushQuery {
-    const PATH: &'static str = "/calls/push-status";
-
-    type Response = PushStatuses;
-}
 
 /// The parts of the node that push uses.
 pub struct PushParts {
@@ -134,7 +74,8 @@ impl Shared {
 pub(crate) type StatusSlot = Arc<Mutex<PushStatus>>;
 
 struct RunningPusher {
-    wanted: watch::Sender<Wanted>,
+    /// `None` tells the pusher to stop.
+    assignment: watch::Sender<Option<Assignment>>,
     status: StatusSlot,
     task: JoinHandle<()>,
 }
@@ -170,10 +111,12 @@ impl Pushers {
             IntCounterVec::new(Opts::new("sluice_push_attempts_total", help), &["result"])?;
         metrics.register(Box::new(attempts.clone()))?;
         let running = Arc::<Mutex<HashMap<GroupId, RunningPusher>>>::default();
-        let (scraped, max_queues) = (Arc::clone(&running), config.metrics.max_groups);
+        let scraped = Arc::clone(&running);
+        let max_queues = config.metrics.max_groups;
         register_scraped(metrics, move |gauges: &PushGauges| {
             gauges.failing.reset();
-            let (mut open_requests, mut failing) = (0, 0);
+            let mut open_requests = 0;
+            let mut failing = 0;
             for (queue, pusher) in scraped.lock().iter() {
                 let status = pusher.status.lock();
                 open_requests += status.in_flight;
@@ -221,45 +164,58 @@ impl Pushers {
     fn reconcile(&self, peers: &(impl Peers + Clone)) {
         let parts = &self.shared.parts;
         let has_lease = !parts.identity.remaining_lease().is_zero();
-        let can_push = has_lease && !parts.tasks.is_shutting_down();
-        let nodes = parts.registry.nodes();
-        let wanted = parts
-            .registry
-            .queues()
-            .into_iter()
-            .filter_map(|(queue, spec)| {
-                let push = spec.push.clone().filter(|_| can_push && !spec.is_paused)?;
-                parts
-                    .queues
-                    .owns(&queue, &nodes)
-                    .then_some((queue, (spec, push)))
-            });
-        let (wanted, mut running) = (wanted.collect::<HashMap<_, _>>(), self.running.lock());
+        let assignments = if has_lease && !parts.tasks.is_shutting_down() {
+            self.assignments()
+        } else {
+            HashMap::new()
+        };
+        let mut running = self.running.lock();
         running.retain(|queue, pusher| {
+            let assignment = assignments.get(queue);
             if !has_lease {
                 pusher.task.abort();
-            } else if pusher.wanted.borrow().as_ref() != wanted.get(queue) {
-                pusher.wanted.send_replace(wanted.get(queue).cloned());
+            } else if pusher.assignment.borrow().as_ref() != assignment {
+                pusher.assignment.send_replace(assignment.cloned());
             }
             !pusher.task.is_finished()
         });
-        for (queue, first) in wanted {
-            running.entry(queue.clone()).or_insert_with(|| {
-                let ((wanted, changes), status) =
-                    (watch::channel(Some(first.clone())), StatusSlot::default());
-                let pusher = Pusher::new(
-                    Arc::clone(&self.shared),
-                    peers.clone(),
-                    queue,
-                    first,
-                    Arc::clone(&status),
-                );
-                RunningPusher {
-                    wanted,
-                    status,
-                    task: tokio::spawn(pusher.run(changes)),
-                }
-            });
+        for (queue, assignment) in assignments {
+            running
+                .entry(queue.clone())
+                .or_insert_with(|| self.start(queue, assignment, peers));
+        }
+    }
+
+    /// Returns the queues with push that this node owns, unless they are paused.
+    fn assignments(&self) -> HashMap<GroupId, Assignment> {
+        let parts = &self.shared.parts;
+        let nodes = parts.registry.nodes();
+        let mut assignments = HashMap::new();
+        for (queue, spec) in parts.registry.queues() {
+            if let Some(push) = spec.push.clone()
+                && !spec.is_paused
+                && parts.queues.owns(&queue, &nodes)
+            {
+                assignments.insert(queue, Assignment { spec, push });
+            }
+        }
+        assignments
+    }
+
+    fn start(
+        &self,
+        queue: GroupId,
+        first: Assignment,
+        peers: &(impl Peers + Clone),
+    ) -> RunningPusher {
+        let (assignment, changes) = watch::channel(Some(first.clone()));
+        let status = StatusSlot::default();
+        let shared = Arc::clone(&self.shared);
+        let pusher = Pusher::new(shared, peers.clone(), queue, first, Arc::clone(&status));
+        RunningPusher {
+            assignment,
+            status,
+            task: tokio::spawn(pusher.run(changes)),
         }
     }
 }

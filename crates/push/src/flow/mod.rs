@@ -101,19 +101,22 @@ impl Flow {
             .map_or(by_rate, |at| at.max(by_rate))
     }
 
-    /// Returns how many messages can be sent soon, or else when to ask again if no request ends.
-    pub(crate) fn wanted(&self, open: usize, now: Instant) -> Result<usize, Instant> {
-        let send_at = self.send_at().max(now);
-        let Some(time) = (now + LEAD).checked_duration_since(send_at) else {
-            return Err(send_at - LEAD);
+    /// Returns from when it is worth receiving messages, because they can be sent soon.
+    pub(crate) fn receive_at(&self, now: Instant) -> Instant {
+        self.send_at().max(now + LEAD) - LEAD
+    }
+
+    /// Returns how many messages can be sent soon, while so many requests are open.
+    pub(crate) fn wanted(&self, open: usize, now: Instant) -> usize {
+        let Some(time) = (now + LEAD).checked_duration_since(self.send_at().max(now)) else {
+            return 0;
         };
         let mut places = self.max_open(now);
         if !self.is_down() {
             places += self.throttle.ending_within(LEAD, places);
         }
-        Ok(places
-            .saturating_sub(open)
-            .min(self.throttle.sendable_within(time)))
+        let free_places = places.saturating_sub(open);
+        free_places.min(self.throttle.sendable_within(time))
     }
 
     pub(crate) fn sent(&mut self, now: Instant) {

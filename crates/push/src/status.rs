@@ -1,0 +1,67 @@
+//! The status of a push, and the query with which other nodes ask for it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sluice_cluster::operations::PeerCall;
+use sluice_types::{GroupId, Offset, TopicPartition};
+
+/// What the push of a queue does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PushState {
+    /// No node has begun yet.
+    #[default]
+    Starting,
+    Active,
+    Paused,
+    /// Nothing succeeds, and only probes are sent.
+    Down,
+    /// Nothing can be sent: a right or the secret is missing, the URL is not allowed, or Kafka fails.
+    Blocked,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct PushStatus {
+    pub state: PushState,
+    /// Why it is down or blocked.
+    pub error: Option<String>,
+    pub in_flight: usize,
+    /// Whether it only waits for its open requests.
+    pub is_stopping: bool,
+    /// `None` if only the configuration limits the requests.
+    pub slowed: Option<Slowed>,
+    /// The last failure, until its message succeeds or the queue is empty.
+    pub last_failure: Option<FailedMessage>,
+}
+
+/// The limits to which overload has lowered a push.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Slowed {
+    pub concurrency: usize,
+    pub rate_per_second: f64,
+    /// The last response that has lowered them.
+    pub reason: String,
+}
+
+/// A message whose request has failed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FailedMessage {
+    pub at: TopicPartition,
+    pub offset: Offset,
+    /// The status, or why there is none.
+    pub error: String,
+    /// The start of the response's body, which may repeat the message.
+    pub response: String,
+}
+
+pub type PushStatuses = BTreeMap<GroupId, PushStatus>;
+
+/// A query to a node about its pusher for this queue, or about all.
+#[derive(Serialize, Deserialize)]
+pub struct PushQuery(pub Option<GroupId>);
+
+impl PeerCall for PushQuery {
+    const PATH: &'static str = "/calls/push-status";
+
+    type Response = PushStatuses;
+}

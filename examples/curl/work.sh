@@ -35,5 +35,5 @@ while :; do
   while sleep 10 && kill -0 $$; do post extend "{\"receipts\":[$receipt]}"; done >/dev/null 2>&1 &
   printf '%s\n' "$response" | work && done=$receipt
   kill $! 2>/dev/null || :
-  [ -n "$done" ] || post release "{\"receipts\":[$receipt]}"
+  [ -n "$done" ] || post release "{\"receipts\":[$receipt],\"reason\":\"the command has failed\"}"
 done

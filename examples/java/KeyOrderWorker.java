@@ -61,7 +61,7 @@ public class KeyOrderWorker {
                 handle(value == null ? null : new String(Base64.getDecoder().decode(value), UTF_8));
             } catch (RuntimeException error) {
                 error.printStackTrace();
-                post("release", "{" + receipts + "}");
+                post("release", "{%s, \"reason\": \"%s\"}".formatted(receipts, error.getClass().getName()));
                 continue;
             } finally {
                 renewal.cancel(false);

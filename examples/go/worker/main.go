@@ -114,7 +114,8 @@ func main() {
 		for _, message := range call(queue+"/receive", receive) {
 			if err := handle(queue, message); err != nil {
 				log.Printf("offset %d has failed: %v", message.Offset, err)
-				call(queue+"/release", map[string]any{"receipts": []string{message.Receipt}})
+				reason := fmt.Sprintf("failed: %.400v", err) // alerts show it; at most 500 characters
+				call(queue+"/release", map[string]any{"receipts": []string{message.Receipt}, "reason": reason})
 			} else {
 				done = append(done, message.Receipt)
 			}

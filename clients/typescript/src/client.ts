@@ -29,6 +29,12 @@ type Records = NewRecord | readonly NewRecord[];
 // overloads, so a stub can have either signature instead of both.
 type ResultOf<Input> = Input extends readonly unknown[] ? Written[] : Written;
 
+/** A consumer, worker or stream that the client can stop, until `end` is called. */
+interface RunningCall {
+  stop: Stop;
+  end: () => Promise<void>;
+}
+
 /**
  * Talks to a load balancer, or to the first of several nodes that works.
  *
@@ -97,7 +103,7 @@ export class Client {
   ): Promise<void> {
     checkHandler(handler);
     rules.check(options, rules.CONSUME);
-    const [stop, end] = this.begin(options.signal);
+    const { stop, end } = this.begin(options.signal);
     try {
       await new Session(this.http, stop, topics, options).forEach(handler);
     } finally {
@@ -113,7 +119,7 @@ export class Client {
    */
   async *records<Value = Json>(topics: string | string[], options: ConsumeOptions): AsyncGenerator<KafkaRecord<Value>> {
     rules.check(options, rules.CONSUME);
-    const [stop, end] = this.begin(options.signal);
+    const { stop, end } = this.begin(options.signal);
     try {
       yield* new Session(this.http, stop, topics, options).oneByOne();
     } finally {
@@ -127,7 +133,7 @@ export class Client {
     options: ConsumeOptions,
   ): AsyncGenerator<KafkaRecord<Value>[]> {
     rules.check(options, rules.CONSUME);
-    const [stop, end] = this.begin(options.signal);
+    const { stop, end } = this.begin(options.signal);
     try {
       const session = new Session(this.http, stop, topics, options);
       for await (const records of session.polls()) {
@@ -157,7 +163,7 @@ export class Client {
     checkHandler(handler);
     rules.check(options, rules.TRANSFORM);
     rules.check(options.output ?? {}, rules.WRITE);
-    const [stop, end] = this.begin(options.signal);
+    const { stop, end } = this.begin(options.signal);
     try {
       await new Transformer(this.http, stop, topics, options).run(handler);
     } finally {
@@ -176,7 +182,7 @@ export class Client {
   async work<Value = Json>(queue: string, handler: (message: Message<Value>) => unknown, options: WorkOptions = {}) {
     checkHandler(handler);
     rules.check(options, rules.WORK);
-    const [stop, end] = this.begin(options.signal);
+    const { stop, end } = this.begin(options.signal);
     await new Worker(this.http, stop, queue, handler, options).run().finally(end);
   }
 
@@ -193,7 +199,7 @@ export class Client {
   ): AsyncGenerator<StreamRecord<Value>> {
     rules.check(options, rules.STREAM);
     // An export that returns after a signal would look complete.
-    const [stop, end] = this.begin(options.signal, !options.until);
+    const { stop, end } = this.begin(options.signal, { bySignals: !options.until });
     try {
       for await (const record of follow(this.http, [topics].flat(), { ...options, signal: stop.signal })) {
         yield record;
@@ -204,7 +210,7 @@ export class Client {
     }
   }
 
-  private begin(signal?: AbortSignal, bySignals = true): [Stop, end: () => Promise<void>] {
+  private begin(signal?: AbortSignal, { bySignals = true } = {}): RunningCall {
     const stop = new Stop(this.http.log);
     this.stops.add(stop);
     signal?.addEventListener("abort", stop.set);
@@ -217,7 +223,7 @@ export class Client {
       // A loop that begins the call again must not keep the event loop from running.
       if (stop.isSet) await new Promise((resolve) => setTimeout(resolve));
     };
-    return [stop, end];
+    return { stop, end };
   }
 }
 

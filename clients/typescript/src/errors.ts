@@ -75,8 +75,13 @@ export class RetryLater extends Error {
 
 /** Causes can form a cycle. */
 const MAX_CAUSES = 5;
+const MAX_REASON_LENGTH = 500;
+const CAUSE_SEPARATOR = "; caused by ";
 
-/** Returns the text of anything that can be thrown, followed by that of its causes. */
+/**
+ * Returns the text of anything that can be thrown, followed by that of its causes. As the `reason` of a request
+ * requires, it has at most 500 characters, and no lone surrogate.
+ */
 export function describe(error: unknown): string {
   const texts: string[] = [];
   let current: Json = error;
@@ -84,8 +89,11 @@ export function describe(error: unknown): string {
     texts.push(textOf(current));
     // An `AggregateError` has `errors` instead.
     current = current?.cause ?? current?.errors?.[0];
-  } while (current !== undefined && texts.length <= MAX_CAUSES);
-  return texts.join("; caused by ");
+  } while (current !== undefined && texts.length < MAX_CAUSES);
+  // A long text must not crowd out its causes.
+  const share = Math.floor((MAX_REASON_LENGTH - CAUSE_SEPARATOR.length * (texts.length - 1)) / texts.length);
+  const reason = texts.map((text) => text.slice(0, share)).join(CAUSE_SEPARATOR);
+  return reason.replace(/\p{Surrogate}/gu, "?");
 }
 
 function textOf(error: unknown): string {

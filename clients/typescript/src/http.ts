@@ -35,6 +35,8 @@ export interface Request {
   timeout?: number;
   /** The longest wait for the next bytes of its body, by default `timeout`. */
   bodyTimeout?: number;
+  /** Lets the node compress the response. For other requests, that would cost more time than it saves. */
+  isBulkRead?: boolean;
   signal?: AbortSignal;
 }
 
@@ -142,7 +144,8 @@ export class Http {
 
   /** Repeats an idempotent request until it succeeds or is refused. Only small requests have a `timeout`. */
   async call(method: string, path: string, request: Request): Promise<Json> {
-    for (let attempt = 0, { timeout } = request; ; attempt++) {
+    let timeout = request.timeout;
+    for (let attempt = 0; ; attempt++) {
       try {
         return await this.once(method, path, { ...request, timeout });
       } catch (error) {
@@ -171,7 +174,7 @@ export class Http {
         if (lateMs > ms) this.log(blockedWarning(lateMs));
         if (signal.aborted) return;
         await send(signal).catch((error) => {
-          if (!signal.aborted) this.log(`cannot renew a session or a message: ${error}`);
+          if (!signal.aborted) this.log(`cannot renew a session: ${error}`);
         });
       }
     })();
@@ -185,7 +188,7 @@ export class Http {
     });
   }
 
-  private async headers({ body, headers, signal }: Request, timeout: number): Promise<HeadersInit> {
+  private async headers({ body, headers, isBulkRead, signal }: Request, timeout: number): Promise<HeadersInit> {
     const source = this.options.token;
     const token = typeof source === "function" ? await callTokenFunction(source, this.timeout, signal) : source;
     // The error of `fetch` would have the token.
@@ -194,6 +197,7 @@ export class Http {
       accept: "application/json",
       ...headers,
       "x-request-timeout-ms": `${Math.ceil(timeout - Math.min(timeout / 4, 2_000))}`,
+      ...(!isBulkRead && { "accept-encoding": "identity" }),
       ...(body && { "content-type": "application/json" }),
       ...(token && { authorization: `Bearer ${token}` }),
     };

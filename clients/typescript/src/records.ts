@@ -2,25 +2,41 @@
 
 import type { Json, KafkaRecord, Message, NewRecord, ReadOptions, RecordHeaders } from "./types.js";
 
-const fromBase64 = (text: string) => Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
-const toBase64 = (bytes: Uint8Array) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+/** How many bytes `toBase64` passes as the arguments of one call. */
+const CHUNK_BYTES = 8_192;
+
+function fromBase64(text: string): Uint8Array {
+  const characters = atob(text);
+  const bytes = new Uint8Array(characters.length);
+  for (let index = 0; index < bytes.length; index++) bytes[index] = characters.charCodeAt(index);
+  return bytes;
+}
+
+function toBase64(bytes: Uint8Array): string {
+  let characters = "";
+  for (let start = 0; start < bytes.length; start += CHUNK_BYTES) {
+    characters += Reflect.apply(String.fromCharCode, null, bytes.subarray(start, start + CHUNK_BYTES));
+  }
+  return btoa(characters);
+}
 
 export type Place = Pick<KafkaRecord, "topic" | "partition" | "offset">;
 
 /** A copy, because the caller can change a record. */
 export const placeOf = ({ topic, partition, offset }: Place): Place => ({ topic, partition, offset });
 export const nameOf = ({ topic, partition, offset }: Place) => `${topic}[${partition}]@${offset}`;
-/** The API takes 1 to 500 characters, and no lone surrogate. */
-export const asReason = (text: string) => text.slice(0, 500).replace(/\p{Surrogate}/gu, "?") || null;
 
 export function decode(record: Json, formats: ReadOptions): KafkaRecord {
-  const [key, value] = (["key", "value"] as const).map((part) => {
-    const isBase64 = record[`${part}_encoding`] || formats[`${part}_format`] === "binary";
-    return isBase64 && record[part] !== null ? fromBase64(record[part]) : record[part];
-  });
+  const key = decodePart(record.key, record.key_encoding, formats.key_format);
+  const value = decodePart(record.value, record.value_encoding, formats.value_format);
   const { topic, partition, offset, timestamp, headers, key_error, value_error } = record;
   for (const name of record.binary_headers ?? []) headers[name] = fromBase64(headers[name]);
   return { topic, partition, offset, timestamp, key, value, headers, key_error, value_error };
+}
+
+function decodePart(data: Json, encoding?: string, format?: string): Json {
+  const isBase64 = encoding !== undefined || format === "binary";
+  return isBase64 && data !== null ? fromBase64(data) : data;
 }
 
 /** Returns a message, which is also a record, for the test of a handler. `fields` replace the defaults. */

@@ -96,9 +96,22 @@ export class Session {
     await this.endRenewal();
     for (;;) {
       this.cursor ??= await this.subscribe(signal);
-      this.pollBody.after = this.cursor;
-      const response = await this.advance("consume", { body: this.pollBody, signal, timeout: this.pollTimeout });
+      const response = await this.consume(signal);
       if (response) return response;
+    }
+  }
+
+  private async consume(signal: AbortSignal): Promise<Json> {
+    this.pollBody.after = this.cursor;
+    const request = { body: this.pollBody, signal, timeout: this.pollTimeout, isBulkRead: true };
+    for (let attempt = 0; ; attempt++) {
+      try {
+        return await this.advance("consume", request);
+      } catch (error) {
+        // Kafka refuses the commit for a deleted topic, until the session notices the deletion.
+        if (!hasCode(error, "partition_not_found")) throw error;
+        await this.http.pause(error as SluiceError, attempt, signal);
+      }
     }
   }
 
@@ -143,12 +156,13 @@ export class Session {
 
   /** Also renews the session, even if there is nothing to commit. */
   private async commitProcessed(sendCommit: "once" | "call", limits: Request): Promise<void> {
-    const processed = [...this.processed];
+    const processed = new Map(this.processed);
     await this.http.call("GET", `${this.path}/position`, limits);
-    if (!processed.length) return;
+    if (!processed.size) return;
     const up_to = Object.create(null);
-    for (const [, { topic, partition, offset }] of processed)
+    for (const { topic, partition, offset } of processed.values()) {
       up_to[topic] = { ...up_to[topic], [partition]: offset + 1 };
+    }
     const body = { cursor: this.cursor, up_to };
     this.committing = this.http[sendCommit]("POST", `${this.path}/commit`, { ...limits, body });
     const { offsets } = await this.committing;

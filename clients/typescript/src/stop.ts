@@ -41,7 +41,8 @@ export class Stop {
 
   /** Aborts `wait` and returns nothing when the call must end, but not in its first milliseconds. */
   async interrupts<T>(wait: (signal: AbortSignal) => Promise<T>, notBeforeMs = 0): Promise<T | undefined> {
-    const [controller, earliest] = [new AbortController(), performance.now() + notBeforeMs];
+    const controller = new AbortController();
+    const earliest = performance.now() + notBeforeMs;
     let timer: ReturnType<typeof setTimeout> | undefined;
     const interrupt = () => {
       timer = setTimeout(() => controller.abort(), Math.max(earliest - performance.now(), 0));
@@ -90,14 +91,20 @@ const listeners = Object.entries({ SIGINT: 130, SIGTERM: 143 }).map(([name, exit
 export function setBySignals(stop: Stop): () => void {
   if (!nodeProcess) return () => {};
   // In front, because a listener from `once` is removed before it is called.
-  if (!stops.size && !first) for (const { name, listener } of listeners) nodeProcess.prependListener(name, listener);
+  if (!stops.size && !first) {
+    for (const { name, listener } of listeners) nodeProcess.prependListener(name, listener);
+  }
   stops.add(stop);
   if (first) stop.set();
   return () => {
     stops.delete(stop);
     if (stops.size) return;
-    if (!first) for (const { name, listener } of listeners) nodeProcess.off(name, listener);
-    // The signal was meant for the whole program, which may also run a web server.
-    else (setTimeout(nodeProcess.exit, LINGER_MS, first.exitCode) as Json).unref?.();
+    if (first) {
+      // The signal was meant for the whole program, which may also run a web server.
+      const timer: Json = setTimeout(nodeProcess.exit, LINGER_MS, first.exitCode);
+      timer.unref?.();
+    } else {
+      for (const { name, listener } of listeners) nodeProcess.off(name, listener);
+    }
   };
 }

@@ -9,6 +9,12 @@ import type { Json, StreamOptions, StreamRecord } from "./types.js";
 const BODY_TIMEOUT_MS = 18_000;
 /** If streams end more often than this, the next one begins after a pause. */
 const RECONNECT_INTERVAL_MS = 1_000;
+const HEADERS = {
+  // Not NDJSON, which has no `end` with `until`: Node's `fetch` can take a broken connection for the end.
+  accept: "text/event-stream",
+  // Behind a load balancer, a connection that is used again would lead to the node that has just ended the stream.
+  connection: "close",
+};
 
 /** Returns when `options.signal` is aborted. */
 export async function* follow(http: Http, topics: string[], options: StreamOptions): AsyncGenerator<StreamRecord> {
@@ -17,14 +23,13 @@ export async function* follow(http: Http, topics: string[], options: StreamOptio
   const query = { ...others, value_format };
   const path = `/api/topics/${topics.map(encodeURIComponent).join(",")}/stream`;
   let reconnectedAt = -Infinity;
-  for (let attempt = 0, { timeout } = http; !signal?.aborted; attempt++) {
+  let timeout = http.timeout;
+  for (let attempt = 0; !signal?.aborted; attempt++) {
     let ending: Json;
     try {
-      // Not NDJSON, which has no `end` with `until`: Node's `fetch` can take a broken connection for the end.
-      let [rest, retry_ms] = ["", 0];
-      // Behind a load balancer, a connection that is used again would lead to the node that has just ended the stream.
-      const headers = { accept: "text/event-stream", connection: "close" };
-      const request = { query, signal, headers, timeout, bodyTimeout: BODY_TIMEOUT_MS };
+      let rest = "";
+      let retry_ms = 0;
+      const request = { query, signal, headers: HEADERS, timeout, bodyTimeout: BODY_TIMEOUT_MS, isBulkRead: true };
       for await (const chunk of http.open("GET", path, request)) {
         const blocks = (rest + chunk).split("\n\n");
         rest = blocks.pop() ?? "";
@@ -36,8 +41,11 @@ export async function* follow(http: Http, topics: string[], options: StreamOptio
           if (!event) {
             attempt = 0;
             yield { ...decode(JSON.parse(data), options), cursor: id as string };
-          } else if (event === "gap" || event === "recreated") on_gap({ event, ...JSON.parse(data) });
-          else if (event === "end" || event === "problem") ending = JSON.parse(data);
+          } else if (event === "gap" || event === "recreated") {
+            on_gap({ event, ...JSON.parse(data) });
+          } else if (event === "end" || event === "problem") {
+            ending = JSON.parse(data);
+          }
         }
       }
       if (ending?.reason === "complete") return;

@@ -1,6 +1,6 @@
 import { describe, GENERATOR_HANDLER, hasCode, isGenerator, RecordError, Reject, SluiceError } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http } from "./http.js";
-import { asReason, bodyWith, encodeAll, nameOf, type Place, placeOf } from "./records.js";
+import { bodyWith, encodeAll, nameOf, type Place, placeOf } from "./records.js";
 import { Session } from "./session.js";
 import type { Stop } from "./stop.js";
 import { follow } from "./stream.js";
@@ -40,7 +40,8 @@ export class Transformer extends Session {
   constructor(http: Http, stop: Stop, topics: string | string[], options: TransformOptions) {
     const { output, dead_letter_topic, ...input } = options;
     super(http, stop, topics, input);
-    Object.assign(this.pollBody, { commit: false, max_records: 1 });
+    this.pollBody.commit = false;
+    this.pollBody.max_records = 1;
     this.formats = { ...output, key_format: output?.key_format ?? "string" };
     this.deadLetterTopic = dead_letter_topic;
   }
@@ -61,7 +62,8 @@ export class Transformer extends Session {
 
   /** Also fits the next poll to the speed of the work. Returns nothing if the stop has interrupted it. */
   private async handleAll(records: KafkaRecord[], handler: Handler): Promise<Result[] | undefined> {
-    const [began, results] = [performance.now(), [] as Result[]];
+    const began = performance.now();
+    const results: Result[] = [];
     for (const record of records) {
       if (performance.now() > (this.stop.since ?? Infinity) + TRANSACTION_GRACE_MS) return;
       if (this.failure && nameOf(this.failure.place) === nameOf(record)) return [...results, this.failure];
@@ -89,8 +91,9 @@ export class Transformer extends Session {
     for (const [index, result] of results.entries()) {
       if (!result.error) continue;
       if (result.isDeadLetter || !this.deadLetterTopic) return this.goBack(result, results.slice(0, index));
-      const output = await this.deadLetter(this.deadLetterTopic, result.error, signal);
-      Object.assign(result, { output, error: undefined, isDeadLetter: true });
+      result.output = await this.deadLetter(this.deadLetterTopic, result.error, signal);
+      result.error = undefined;
+      result.isDeadLetter = true;
     }
     const records = results.flatMap((result) => result.output);
     const body = bodyWith(records, { cursor: this.cursor });
@@ -115,7 +118,8 @@ export class Transformer extends Session {
     this.failure = failure;
     this.beforeFailure = new Map(before.map(({ place }) => [nameOf(place), place]));
     this.giveUpAt = Math.min(this.giveUpAt, performance.now() + FAILURE_GRACE_MS);
-    [this.cursor, this.pollBody.max_records] = [this.pollBody.after, before.length];
+    this.cursor = this.pollBody.after;
+    this.pollBody.max_records = before.length;
   }
 
   private async deadLetter(topic: string, error: RecordError, signal: AbortSignal): Promise<string[]> {
@@ -125,7 +129,7 @@ export class Transformer extends Session {
     const added = {
       group: this.options.group,
       reason: cause instanceof Reject ? "rejected" : "failed",
-      detail: asReason(describe(cause)) ?? "",
+      detail: describe(cause),
       ...placeOf(error),
       ...(original ? { timestamp: original.timestamp } : { omitted: "record" }),
     };

@@ -3,7 +3,7 @@
 import { describe, GENERATOR_HANDLER, hasCode, isGenerator, Reject, RetryLater } from "./errors.js";
 import { EXIT_TIMEOUT_MS, type Http, pollWait } from "./http.js";
 import { type Action, ReceiptSender } from "./receipts.js";
-import { asReason, decode, nameOf } from "./records.js";
+import { decode, nameOf } from "./records.js";
 import { hostName, nextTurn, nodeProcess } from "./runtime.js";
 import type { Stop } from "./stop.js";
 import type { Json, Message, WorkOptions } from "./types.js";
@@ -16,8 +16,8 @@ const RECEIVE_GRACE_MS = 1_000;
 
 const ACKNOWLEDGE: Action = { name: "ack" };
 const later = (delay_ms: number): Action => ({ name: "release", fields: { delay_ms: Math.ceil(delay_ms) } });
-const failure = (reason: string): Action => ({ name: "release", fields: { reason: asReason(reason) } });
-const rejection = (reason: string): Action => ({ name: "reject", fields: { reason: asReason(reason) } });
+const failure = (cause: unknown): Action => ({ name: "release", fields: { reason: describe(cause) || null } });
+const rejection = (cause: unknown): Action => ({ name: "reject", fields: { reason: describe(cause) || null } });
 
 /** A message that the worker holds. */
 class Job {
@@ -177,10 +177,10 @@ export class Worker {
       this.fail(new TypeError(GENERATOR_HANDLER));
       return later(0);
     } catch (error) {
-      if (error instanceof Reject) return rejection(describe(error));
+      if (error instanceof Reject) return rejection(error);
       if (error instanceof RetryLater) return later(error.delay_ms);
       if (!controller.signal.aborted) this.http.log(`the handler has failed for ${job.name}`, error);
-      return failure(describe(error));
+      return failure(error);
     }
   }
 

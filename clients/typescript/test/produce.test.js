@@ -112,12 +112,21 @@ describe("produce", { concurrency: true }, () => {
     }
   });
 
+  test("a large binary value is read as it was written", async (t) => {
+    const topic = await newTopic();
+    const value = Uint8Array.from(range(200_001), (index) => index % 251);
+    await new Spy(t).client.produce(topic, { value });
+    const [record] = await read(topic, 1, { value_format: "binary" });
+    assert.deepEqual(record.value, value);
+  });
+
   test("what JSON would change is a TypeError", async (t) => {
     const spy = new Spy(t);
     const lost = [new Map(), new Set(), new Blob([]), Promise.resolve(), new Error(), new Date(NaN), NaN, 1n, () => {}];
     const records = [
       ...lost.flatMap((value) => [{ value }, { value: { nested: [value] } }, { key: value, value: 1 }]),
       { key: "a" },
+      { topic: "other", value: 1 },
       { key: "a", value: undefined },
       { value: [undefined] },
       { value: { file: Buffer.from("a") } },

@@ -86,17 +86,19 @@ describe("work", { concurrency: 4 }, () => {
       object: () => Promise.reject(Object.assign(Object.create(null), { status: 500 })),
       delay: () => Promise.reject(new RetryLater(-1)),
       hanging: never,
+      long: () => Promise.reject(new Error("x".repeat(1_000), { cause: "the disk is full" })),
     };
     const queue = await newQueue(Object.keys(handlers), { max_deliveries: 1 });
     const spy = new Spy(t);
     await workAll(spy, queue, ({ value }) => handlers[value](), { job_timeout_ms: 3_000 });
-    const details = await deadLetterDetails(queue, 5);
+    const details = await deadLetterDetails(queue, 6);
     assert.match(details.fetch, /fetch failed; caused by .*ECONNREFUSED/);
     assert.match(details.cancelled, /AbortError.*caused by by the handler/);
     assert.equal(details.object, '{"status":500}');
     assert.match(details.delay, /RangeError: delay_ms must be a number from 0/);
+    assert.match(details.long, /x; caused by the disk is full$/);
     assert.match(details.hanging, /job_timeout_ms/);
-    assert.equal(spy.logged(/the handler has failed/).length, 4);
+    assert.equal(spy.logged(/the handler has failed/).length, 5);
     assert.equal(spy.logged(/\[0\]@4: .*job_timeout_ms/).length, 1);
     assert.deepEqual(
       spy.bodies("release").filter((body) => "delay_ms" in body),

@@ -1,7 +1,7 @@
 import { hasCode, isTemporary, mayBeWritten, SluiceError } from "./errors.js";
 import { type Http, randomHex } from "./http.js";
-import { type Call, halves, isRefusal, Lane, written } from "./lane.js";
 import { bodyWith } from "./records.js";
+import { type Call, halves, isRefusal, Sender, written } from "./sender.js";
 import { inContextOf } from "./trace.js";
 
 /** The id of a writer, and the number of its next transaction. */
@@ -13,12 +13,12 @@ export interface Writer {
 const newWriter = (): Writer => ({ writer: randomHex(16), sequence: 1 });
 
 /** Writes exactly once, in numbered transactions. */
-export class TransactionalLane extends Lane {
+export class TransactionSender extends Sender {
   private next: Writer;
   /** The error of an attempt that may have taken the next number, or still can. */
   private unknown?: SluiceError;
 
-  /** @param idleWriters The lane borrows one of these while it runs, because a new one is slow to start. */
+  /** @param idleWriters The sender borrows one of these while it runs, because a new one is slow to start. */
   constructor(
     private readonly http: Http,
     private readonly query: object,

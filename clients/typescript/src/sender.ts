@@ -58,7 +58,7 @@ export class Call {
  * The calls with one topic and the same options. One request is in flight at a time, which keeps their order. The
  * calls that arrive meanwhile share the next one.
  */
-export abstract class Lane {
+export abstract class Sender {
   protected waiting: Call[] = [];
 
   add(call: Call): void {

@@ -1,14 +1,14 @@
 import { isTemporary, mayBeWritten, SluiceError } from "./errors.js";
 import type { Http } from "./http.js";
-import { type Call, halves, isRefusal, Lane, written } from "./lane.js";
 import { bodyWith } from "./records.js";
+import { type Call, halves, isRefusal, Sender, written } from "./sender.js";
 import { inContextOf } from "./trace.js";
 import type { Json, Written } from "./types.js";
 
 type Result = Written | SluiceError;
 
 /** Writes without transactions, so that each record has its own result. */
-export class PlainLane extends Lane {
+export class RecordSender extends Sender {
   private failedAttempts = 0;
 
   constructor(
@@ -46,6 +46,7 @@ export class PlainLane extends Lane {
       }
       results = records.map(() => error);
     }
+    if (results.some((result) => !(result instanceof SluiceError))) this.failedAttempts = 0;
     let start = 0;
     for (const call of calls) {
       const end = start + call.pending.length;

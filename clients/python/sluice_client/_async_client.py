@@ -98,8 +98,8 @@ class AsyncClient:
     ) -> Written | list[Written]:
         """Writes one record or up to 10,000, and returns when all in-sync replicas have them.
 
-        Concurrent calls with the same topic and options share requests, in the order of the calls. If more
-        than 64 MiB of them are waiting, a call fails at once with `overloaded`.
+        Concurrent calls with the same topic and options share requests, in the order of the calls. While
+        64 MiB of calls are unfinished, a new one fails at once with `overloaded`.
 
         Without `exactly_once`, records that were certainly not written are sent again, and are then stored
         behind the others. Raises `ProduceError`, with the result of each record, unless all are written.

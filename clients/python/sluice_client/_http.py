@@ -143,18 +143,23 @@ class Http:
         timeout: float | None = None,
         query: Mapping[str, Any] | None = None,
         is_stream: bool = False,
+        is_bulk_read: bool = False,
     ) -> AsyncIterator[httpx.Response]:
         """Makes one attempt, and yields a successful response before its body is read.
 
         `timeout` is the longest wait for the next bytes, in seconds, and by default that of the client.
         After a temporary error, including one that the block raises, the next request goes to the next node.
         """
-        node, timeout = self._current, timeout or self._timeout
+        node = self._current
+        timeout = timeout or self._timeout
         deadline = timeout - min(timeout / 4, 2)
         headers = {
             "accept": "application/x-ndjson" if is_stream else "application/json",
             "x-request-timeout-ms": str(math.ceil(deadline * 1_000)),
         }
+        if not is_bulk_read:
+            # For other responses, compression would cost more time than it saves.
+            headers["accept-encoding"] = "identity"
         if token := await self._get_token():
             headers["authorization"] = f"Bearer {token}"
         if body is not None:
@@ -211,7 +216,8 @@ class Http:
         self, method: str, path: str, body: Json | None = None, *, timeout: float | None = None, **options: Any
     ) -> Json:
         """Repeats an idempotent request until it succeeds or is refused. Only small requests have a `timeout`."""
-        attempt, next_timeout = 0, timeout
+        attempt = 0
+        next_timeout = timeout
         while True:
             try:
                 return await self.once(method, path, body, timeout=next_timeout, **options)

@@ -22,8 +22,10 @@ from ._types import Json, ProduceError, ProduceOptions, SluiceError, Written, ch
 # Calls share a request up to these sizes. Proxies often allow no more than 1 MB.
 SHARED_BYTES = 500_000
 SHARED_RECORDS = 10_000
-# Of the unfinished calls with the same topic and options.
-MAX_WAITING_BYTES = 64 * 1024 * 1024
+# While the unfinished calls have this size, new ones are refused.
+MAX_UNFINISHED_BYTES = 64 * 1024 * 1024
+# A small call counts as this much, because of the memory that it needs besides its records.
+MIN_CALL_BYTES = 512
 
 
 @dataclass
@@ -48,6 +50,8 @@ class Write:
         traceparent = current_traceparent()
         encoded = []
         for record in encode_all(records):
+            if "topic" in record:
+                raise TypeError("a record must not have a topic: that is the first argument of produce")
             if exactly_once:
                 record["topic"] = topic
             if traceparent:
@@ -106,18 +110,32 @@ class Producer:
     def __init__(self, http: Http) -> None:
         self._http = http
         self._senders: dict[object, Sender] = {}
+        self._unfinished_bytes = 0
 
     async def produce(self, write: Write) -> list[Written]:
         if not write.records:
             return []
+        if self._unfinished_bytes >= MAX_UNFINISHED_BYTES:
+            detail = f"not sent, because {MAX_UNFINISHED_BYTES >> 20} MiB of earlier calls are unfinished"
+            raise ProduceError([SluiceError({"code": "overloaded", "detail": detail})] * len(write.records))
+        call = Call(write)
+        size = max(call.size, MIN_CALL_BYTES)
+        self._unfinished_bytes += size
+        try:
+            self._sender_for(write).add(call)
+            return await call.result
+        finally:
+            self._unfinished_bytes -= size
+
+    async def close(self) -> None:
+        await asyncio.gather(*(sender.close() for sender in self._senders.values()))
+
+    def _sender_for(self, write: Write) -> "Sender":
         key = write.topic, write.exactly_once, frozenset(write.query.items())
         if key not in self._senders:
             kind = TransactionSender if write.exactly_once else RecordSender
             self._senders[key] = kind(self._http, write.topic, write.query)
-        return await self._senders[key].write(Call(write))
-
-    async def close(self) -> None:
-        await asyncio.gather(*(sender.close() for sender in self._senders.values()))
+        return self._senders[key]
 
 
 class Sender(abc.ABC):
@@ -128,21 +146,14 @@ class Sender(abc.ABC):
         self._topic = topic
         self._query = query
         self._waiting: collections.deque[Call] = collections.deque()
-        self._waiting_bytes = 0
         self._max_calls = SHARED_RECORDS
         self._sending: asyncio.Task[None] | None = None
 
-    async def write(self, call: Call) -> list[Written]:
-        if self._waiting and self._waiting_bytes + call.size > MAX_WAITING_BYTES:
-            detail = f"not sent, because {MAX_WAITING_BYTES >> 20} MiB of earlier calls are waiting for {self._topic}"
-            call.fail(SluiceError({"code": "overloaded", "detail": detail}))
-            return await call.result
+    def add(self, call: Call) -> None:
         self._waiting.append(call)
-        self._waiting_bytes += call.size
         if not self._sending or self._sending.done():
             # A shared request must not belong to the trace of its first caller.
             self._sending = asyncio.create_task(self._send_waiting(), context=contextvars.Context())
-        return await call.result
 
     async def close(self) -> None:
         for call in self._waiting:
@@ -170,7 +181,6 @@ class Sender(abc.ABC):
                 raise
             unfinished = [call for call in calls if not call.result.done()]
             self._waiting.extendleft(reversed(unfinished))
-            self._waiting_bytes += sum(call.size for call in unfinished)
 
     def _take(self) -> list[Call]:
         """Removes the calls for the next request, and drops those that are cancelled or have expired."""
@@ -185,7 +195,7 @@ class Sender(abc.ABC):
                 if calls and (size > SHARED_BYTES or records > SHARED_RECORDS):
                     break
                 calls.append(call)
-            self._waiting_bytes -= self._waiting.popleft().size
+            self._waiting.popleft()
         return calls
 
     def _expire(self, sent: list[Call], cause: SluiceError, error: SluiceError) -> None:
@@ -198,6 +208,7 @@ class Sender(abc.ABC):
         for call in self._waiting:
             if retry_at >= call.write.deadline:
                 call.fail(unsent)
+        self._waiting = collections.deque(call for call in self._waiting if not call.result.done())
 
 
 class RecordSender(Sender):
@@ -232,7 +243,7 @@ class RecordSender(Sender):
     async def _request(self, records: list[bytes]) -> list[Written | SluiceError]:
         """Raises `SluiceError` if the records have no results of their own."""
         path = f"/api/topics/{quote(self._topic, safe='')}/produce"
-        body = b'{"records":[%b]}' % b",".join(records)
+        body = body_with(records)
         retry_after = 0.0
         try:
             response = await self._http.once("POST", path, body, query=self._query)
@@ -255,7 +266,8 @@ class TransactionSender(Sender):
         self._begin_again()
 
     def _begin_again(self) -> None:
-        self._name, self._sequence = uuid.uuid4().hex, 1
+        self._name = uuid.uuid4().hex
+        self._sequence = 1
         # The error of an attempt that may have taken this number, or still can.
         self._unknown: SluiceError | None = None
 
@@ -268,22 +280,25 @@ class TransactionSender(Sender):
 
     async def _send_in_parts(self, calls: list[Call]) -> None:
         """Halves a refused transaction until only the calls with the refused records fail."""
-        parts, failures = [calls], list[tuple[Call, Exception]]()
+        parts = [calls]
+        failures: dict[Call, Exception] = {}
         while parts:
-            if not (part := [call for call in parts.pop() if not call.result.done()]):
+            part = [call for call in parts.pop(0) if not call.result.done()]
+            if not part:
                 continue
             unfinished = [call for each in [part, *parts] for call in each]
             try:
                 await self._transact(part, unfinished)
             except Exception as error:  # noqa: BLE001 (the calls raise it)
                 if not is_refusal(error):
-                    failures += [(call, error) for call in unfinished]
+                    failures |= dict.fromkeys(unfinished, error)
                     break
                 if len(part) > 1:
-                    parts += part[len(part) // 2 :], part[: len(part) // 2]
+                    middle = len(part) // 2
+                    parts = [part[:middle], part[middle:], *parts]
                 else:
-                    failures.append((part[0], error))
-        for call, failure in failures:
+                    failures[part[0]] = error
+        for call, failure in failures.items():
             # A later refusal does not prove that an earlier attempt has failed. Only a part that is written does.
             call.fail(self._unknown or failure)
 
@@ -292,8 +307,7 @@ class TransactionSender(Sender):
         # Calls that are cancelled or have expired are left out, unless their records may be written.
         while part := [call for call in part if self._unknown or not call.result.done()]:
             records = [record for call in part for record in call.write.records]
-            fields = self._name.encode(), self._sequence, b",".join(records)
-            body = b'{"writer":"%b","sequence":%d,"records":[%b]}' % fields
+            body = body_with(records, writer=self._name, sequence=self._sequence)
             try:
                 response = await self._http.once("POST", "/api/transactions", body, query=self._query)
             except SluiceError as error:
@@ -309,11 +323,18 @@ class TransactionSender(Sender):
                 await pause(error, attempt)
                 attempt += 1
             else:
-                self._sequence, self._unknown = self._sequence + 1, None
+                self._sequence += 1
+                self._unknown = None
                 entries = iter(response.get("offsets") or [{}] * len(records))
                 for call in part:
                     call.note([written(next(entries)) for _ in call.write.records])
                 return
+
+
+def body_with(records: list[bytes], **fields: object) -> bytes:
+    """Returns the body of a request with encoded records and other fields."""
+    start = to_json({**fields, "records": []}).removesuffix(b"]}")
+    return start + b",".join(records) + b"]}"
 
 
 def current_traceparent() -> str | None:

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ._handlers import warn_of_blocked_loop
-from ._http import EXIT_TIMEOUT, Http, at_exit, log, poll_wait_ms, repeat
+from ._http import EXIT_TIMEOUT, Http, at_exit, log, pause, poll_wait_ms, repeat
 from ._stop import Stop
 from ._types import ConsumeOptions, Json, Place, Record, RecordError, SluiceError, checked, decode, names, place_of
 
@@ -26,7 +26,8 @@ class Session:
     def __init__(
         self, http: Http, stop: Stop, topics: str | Sequence[str], group: str, options: ConsumeOptions
     ) -> None:
-        self._http, self._stop = http, stop
+        self._http = http
+        self._stop = stop
         # With an id, subscribe can be repeated.
         spec: Json = {"consumer_id": default_id(), "value_format": "json", **checked(options, ConsumeOptions)}
         self._lifetime_ms: int = spec.get("session_timeout_ms", 30_000)
@@ -60,8 +61,7 @@ class Session:
             while not response and not self._stop.is_set:
                 if self._cursor is None:
                     await self._subscribe()
-                self._poll["after"] = self._cursor
-                response = await self._advance("consume", self._poll, timeout=self._poll_timeout)
+                response = await self._consume()
         if not response or self._stop.is_set:
             return None
         seconds = min(self._lifetime_ms / 4_000, EXIT_TIMEOUT)
@@ -101,18 +101,22 @@ class Session:
             self._may_exist = False
             if self._current and not self._failed_at:
                 # A generator cannot see the exception of its loop, or tell it from `break`.
-                log.warning("the loop has ended at %s[%d]@%d, which comes again", *self._current)
+                log.warning("the loop has ended at %s, which comes again", self._current)
             query: Json = {}
             async with at_exit("commit"):
                 if self._processed != self._committed:
                     await self._commit_processed(EXIT_TIMEOUT / 2, self._http.call)
                 # Otherwise, an operator who skips the record would drop those before it.
-                if (at := self._failed_at) and self._processed.get(at[:2]) == self._committed.get(at[:2]):
-                    query = dict(zip(("failed_topic", "failed_partition", "failed_offset"), at))
+                place = self._failed_at
+                if place and self._is_committed(place.topic, place.partition):
+                    query = {f"failed_{name}": value for name, value in place._asdict().items()}
             async with at_exit("leave the group"):
                 # If no node has responded yet, the program should not wait for one.
                 send = self._http.call if self._cursor else self._http.once
                 await send("DELETE", self._path, timeout=EXIT_TIMEOUT / 2, query=query)
+
+    def _is_committed(self, topic: str, partition: int) -> bool:
+        return self._processed.get((topic, partition)) == self._committed.get((topic, partition))
 
     async def _subscribe(self) -> None:
         self._may_exist = True
@@ -122,6 +126,19 @@ class Session:
             # After `consumer_exists`, the session is that of another program.
             self._may_exist = False
             raise
+
+    async def _consume(self) -> Json | None:
+        self._poll["after"] = self._cursor
+        attempt = 0
+        while True:
+            try:
+                return await self._advance("consume", self._poll, timeout=self._poll_timeout, is_bulk_read=True)
+            except SluiceError as error:
+                # Kafka refuses the commit for a deleted topic, until the session notices the deletion.
+                if error.code != "partition_not_found":
+                    raise
+                await pause(error, attempt)
+                attempt += 1
 
     async def _advance(self, action: str, body: Json, **options: Any) -> Json | None:
         """Sends a request whose response has the next cursor. Returns `None` if the session has ended."""
@@ -133,7 +150,8 @@ class Session:
             log.warning("the session has ended: subscribing again")
             response = None
         # These offsets belong to the old cursor.
-        self._processed, self._committed = {}, {}
+        self._processed = {}
+        self._committed = {}
         self._cursor = response["cursor"] if response else None
         return response
 
@@ -149,7 +167,9 @@ class Session:
         async with self._committing:
             body = {"cursor": self._cursor, "up_to": up_to}
             done = (await send_commit("POST", f"{self._path}/commit", body, timeout=timeout))["offsets"]
-        self._committed |= {at: offset for at, offset in processed.items() if str(at[1]) in done.get(at[0], ())}
+        for (topic, partition), offset in processed.items():
+            if str(partition) in done.get(topic, ()):
+                self._committed[topic, partition] = offset
 
     async def _stop_renewal(self) -> None:
         # A commit that is interrupted could arrive after the next one, and undo it.

@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 from ._http import log
@@ -57,13 +58,19 @@ class Stop:
                 wait.reschedule(earliest)
 
 
+@dataclass(frozen=True)
+class ReceivedSignal:
+    number: int
+    time: float
+
+
 class Signals:
     """Handles a signal only while calls run, and only if the program has no handler for it."""
 
     def __init__(self) -> None:
         self._stops: set[Stop] = set()
         self._replaced: dict[int, Any] = {}
-        self._first: tuple[int, float] | None = None
+        self._first: ReceivedSignal | None = None
         self._repetition: threading.Timer | None = None
 
     @contextlib.contextmanager
@@ -89,19 +96,19 @@ class Signals:
             self._restore()
         elif not self._repetition and not sys.is_finalizing():
             # The signal was meant for the whole program, which may also run a web server.
-            self._repetition = threading.Timer(LINGER, os.kill, (os.getpid(), self._first[0]))
+            self._repetition = threading.Timer(LINGER, os.kill, (os.getpid(), self._first.number))
             self._repetition.daemon = True
             self._repetition.start()
 
     def _handle(self, number: int, _: object) -> None:
-        if self._first and time.monotonic() < self._first[1] + SAME_SIGNAL:
+        if self._first and time.monotonic() < self._first.time + SAME_SIGNAL:
             return
         if not self._stops:
             self._pass_on(number)
         elif self._first:
             os._exit(128 + number)
         else:
-            self._first = number, time.monotonic()
+            self._first = ReceivedSignal(number, time.monotonic())
             for stop in self._stops.copy():
                 stop.set()
             # The signal may have interrupted a write to the same stream.

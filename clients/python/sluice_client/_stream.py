@@ -49,7 +49,9 @@ async def follow(http: Http, topics: str | Sequence[str], query: Json) -> AsyncG
         opened_at = None
         has_records = False
         try:
-            async with http.open("GET", path, timeout=TIMEOUT, query=query, is_stream=True) as response:
+            async with http.open(
+                "GET", path, timeout=TIMEOUT, query=query, is_stream=True, is_bulk_read=True
+            ) as response:
                 opened_at = time.monotonic()
                 async for item in read(response, query):
                     if isinstance(item, list):

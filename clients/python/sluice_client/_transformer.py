@@ -75,19 +75,20 @@ class Transformer(Session):
 
     async def poll(self) -> list[Record] | None:
         """Raises `RecordError` for a record that has failed, when those before it are committed."""
-        has_work = not self._failure or self._before_failure and time.monotonic() < self._give_up_at
+        has_work = not self._failure or (self._before_failure and time.monotonic() < self._give_up_at)
         if has_work and (records := await super().poll()) is not None:
             return records
         if not self._failure:
             return None
         place = self._failure.place
-        if all(other[:2] != place[:2] for other in self._before_failure):
+        if not any(place.has_partition_of(other) for other in self._before_failure):
             self._failed_at = place
         raise RecordError(*place) from self._failure.error
 
     def inputs(self, records: list[Record]) -> Iterator[Record]:
         """Yields records for `handling`, and fits the next poll to the speed of the work."""
-        began, results = time.monotonic(), list[Result]()
+        began = time.monotonic()
+        results: list[Result] = []
         self._results = results
         for record in records:
             if self._stop.since and time.monotonic() > self._stop.since + TRANSACTION_GRACE:
@@ -132,8 +133,9 @@ class Transformer(Session):
                 self._go_back(result, results[:index])
                 return True
             if result.error:
-                letter = await self._dead_letter(result.place, result.error)
-                result.output, result.error, result.is_dead_letter = [letter], None, True
+                result.output = [await self._dead_letter(result.place, result.error)]
+                result.error = None
+                result.is_dead_letter = True
         body = {"cursor": self._cursor, "records": [new for result in results for new in result.output]}
         try:
             # Whatever the outcome is, the cursor of the response continues at the right place.
@@ -141,7 +143,8 @@ class Transformer(Session):
         except SluiceError as error:
             if error.code not in RECORD_CODES or "record" not in error.problem:
                 raise
-            [result for result in results for _ in result.output][error.problem["record"]].error = error
+            result_of_each_output = [result for result in results for _ in result.output]
+            result_of_each_output[error.problem["record"]].error = error
             return False
         if self._failure:
             if response and response["outcome"] != "superseded":
@@ -150,25 +153,29 @@ class Transformer(Session):
         return True
 
     def _go_back(self, failure: Result, before: list[Result]) -> None:
-        self._failure, self._before_failure = failure, {result.place for result in before}
+        self._failure = failure
+        self._before_failure = {result.place for result in before}
         self._give_up_at = min(self._give_up_at, time.monotonic() + FAILURE_GRACE)
-        self._cursor, self._poll["max_records"] = self._poll["after"], len(before)
+        self._cursor = self._poll["after"]
+        self._poll["max_records"] = len(before)
 
     async def _dead_letter(self, place: Place, error: Exception) -> Json:
-        log.error("%s[%d]@%d becomes a dead letter", *place, exc_info=error)
-        original, is_rejected = await self._read_bytes(place), isinstance(error, Reject)
+        log.error("%s becomes a dead letter", place, exc_info=error)
+        original = await self._read_bytes(place)
         added = {
             "group": self._spec["group_id"],
-            "reason": "rejected" if is_rejected else "failed",
+            "reason": "rejected" if isinstance(error, Reject) else "failed",
             "detail": reason_of(error),
-            **dict(zip(("topic", "partition", "offset"), place)),
+            **place._asdict(),
             **({"timestamp": original.timestamp} if original else {"omitted": "record"}),
         }
         headers = {f"sluice-{name}": str(value) for name, value in added.items() if value is not None}
-        key, value, own = (original.key, original.value, original.headers) if original else (None, None, {})
-        # The API refuses a record that has neither.
-        value = b"" if key is None and value is None else value
-        return encode({"topic": self._dead_letter_topic, "key": key, "value": value, "headers": own | headers})
+        letter: Json = {"topic": self._dead_letter_topic, "key": None, "value": None, "headers": headers}
+        if original:
+            letter |= {"key": original.key, "value": original.value, "headers": original.headers | headers}
+        if letter["key"] is None and letter["value"] is None:
+            letter["value"] = b""  # The API refuses a record that has neither.
+        return encode(letter)
 
     async def _read_bytes(self, place: Place) -> Record | None:
         """Decoding has lost the exact bytes. Returns `None` if Kafka has deleted the record since."""

@@ -4,14 +4,24 @@ import json
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, Required, TypedDict, cast
+from typing import Any, Literal, NamedTuple, Required, TypedDict
 
 Json = dict[str, Any]
-# The topic, partition and offset of a record.
-Place = tuple[str, int, int]
 WriteFormat = Literal["string", "json", "binary", "avro", "protobuf", "json_schema"]
 BYTES = (bytes, bytearray, memoryview)
 JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+
+
+class Place(NamedTuple):
+    topic: str
+    partition: int
+    offset: int
+
+    def __str__(self) -> str:
+        return f"{self.topic}[{self.partition}]@{self.offset}"
+
+    def has_partition_of(self, other: "Place") -> bool:
+        return self.topic == other.topic and self.partition == other.partition
 
 
 @dataclass(frozen=True)
@@ -203,7 +213,9 @@ class RecordError(Exception):
 
     def __init__(self, topic: str, partition: int, offset: int) -> None:
         super().__init__(topic, partition, offset)
-        self.topic, self.partition, self.offset = topic, partition, offset
+        self.topic = topic
+        self.partition = partition
+        self.offset = offset
 
     def __str__(self) -> str:
         return f"cannot process the record at topic {self.topic}, partition {self.partition}, offset {self.offset}"
@@ -254,7 +266,7 @@ def checked(options: Mapping[str, Any], kind: type) -> Json:
 
 
 def place_of(record: Record) -> Place:
-    return record.topic, record.partition, record.offset
+    return Place(record.topic, record.partition, record.offset)
 
 
 def names(topics: str | Sequence[str]) -> list[str]:
@@ -263,20 +275,32 @@ def names(topics: str | Sequence[str]) -> list[str]:
 
 def decode(record: Json, formats: Mapping[str, Any]) -> Json:
     """Returns the fields of `Record` from a record of a response."""
-    fields = {name: record.get(name) for name in Record.__dataclass_fields__}
-    for part in ("key", "value"):
-        is_base64 = f"{part}_encoding" in record or formats.get(f"{part}_format") == "binary"
-        if is_base64 and fields[part] is not None:
-            fields[part] = b64decode(record[part])
+    headers = record["headers"]
     for name in record.get("binary_headers", ()):
-        record["headers"][name] = b64decode(record["headers"][name])
-    return fields
+        headers[name] = b64decode(headers[name])
+    return {
+        "topic": record["topic"],
+        "partition": record["partition"],
+        "offset": record["offset"],
+        "timestamp": record.get("timestamp"),
+        "key": decode_part(record.get("key"), record.get("key_encoding"), formats.get("key_format")),
+        "value": decode_part(record.get("value"), record.get("value_encoding"), formats.get("value_format")),
+        "headers": headers,
+        "key_error": record.get("key_error"),
+        "value_error": record.get("value_error"),
+    }
+
+
+def decode_part(data: Any, encoding: str | None, requested_format: str | None) -> Any:
+    is_base64 = encoding is not None or requested_format == "binary"
+    return b64decode(data) if is_base64 and data is not None else data
 
 
 def encode_all(records: object) -> list[Json]:
     """Returns one record or several as a request has them."""
-    is_several = isinstance(records, Iterable) and not isinstance(records, Mapping | str | bytes)
-    return list(map(encode, cast(Iterable[object], records) if is_several else [records]))
+    if isinstance(records, (Mapping, str, bytes)) or not isinstance(records, Iterable):
+        return [encode(records)]
+    return [encode(record) for record in records]
 
 
 def encode(record: object) -> Json:

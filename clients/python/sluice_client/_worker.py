@@ -16,7 +16,7 @@ from ._handlers import HandlerTypeError, reason_of, warn_of_blocked_loop
 from ._http import EXIT_TIMEOUT, Http, at_exit, log, poll_wait_ms
 from ._receipts import Action, ReceiptSender
 from ._stop import Stop
-from ._types import Json, Message, Reject, RetryLater, WorkOptions, checked, decode, names
+from ._types import Json, Message, Reject, RetryLater, SluiceError, WorkOptions, checked, decode, names, place_of
 
 # Seconds. A younger request probably gets messages, and would lose them if it were interrupted.
 RECEIVE_GRACE = 1.0
@@ -48,7 +48,7 @@ class Job:
     grace: asyncio.TimerHandle | None = None
 
     def __str__(self) -> str:
-        return f"{self.message.topic}[{self.message.partition}]@{self.message.offset}"
+        return str(place_of(self.message))
 
 
 class Worker:
@@ -62,8 +62,9 @@ class Worker:
         self._job_timeout: float = request.pop("job_timeout_ms", 1_800_000) / 1_000
         self._stop_timeout: float = request.pop("stop_timeout_ms", 20_000) / 1_000
         self._visibility: float = request["visibility_ms"] / 1_000
-        if "topics" in request:
-            request["topics"] = names(request["topics"])
+        self._topics = names(request.pop("topics")) if "topics" in request else None
+        # The topics are named only until the queue exists, because an operator may change them.
+        self._names_topics = self._topics is not None
         self._request = request
         sender = partial(ReceiptSender, http, self._path, on_refusal=self._on_refusal)
         self._renewals = sender(http.poll_timeout(request["visibility_ms"]), self._on_renewed)
@@ -132,10 +133,19 @@ class Worker:
     async def _receive(self, count: int) -> list[Json]:
         timeout = self._http.poll_timeout(self._request["visibility_ms"])
         body = {**self._request, "max_records": count, "timeout_ms": poll_wait_ms(timeout)}
+        if self._names_topics:
+            body["topics"] = self._topics
         # The end of a job frees the next message of its key, which an interrupted request could lose.
         is_expecting = self._held and self._request.get("order") == "key"
-        async with self._stop.interrupts(not_before=timeout if is_expecting else RECEIVE_GRACE):
-            return list((await self._http.call("POST", f"{self._path}/receive", body, timeout=timeout))["messages"])
+        try:
+            async with self._stop.interrupts(not_before=timeout if is_expecting else RECEIVE_GRACE):
+                response = await self._http.call("POST", f"{self._path}/receive", body, timeout=timeout)
+                self._names_topics = False
+                return list(response["messages"])
+        except SluiceError as error:
+            if error.code != "queue_not_found" or self._names_topics or self._topics is None:
+                raise
+            self._names_topics = True
         return []
 
     def _begin(self, received: Json, start: Callable[[Message], Handling]) -> None:

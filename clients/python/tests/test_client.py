@@ -5,6 +5,7 @@ import json
 import logging
 import re
 
+import httpx
 import pytest
 from sluice_client import AsyncClient, RecordError
 from support import Network, forever
@@ -53,6 +54,18 @@ async def test_a_consumer_that_awaits_a_cancelled_task_fails_at_its_record(node,
             await client.consume(topic, handle, group=topic, auto_offset_reset="earliest")
 
 
+async def test_a_consumer_continues_after_a_commit_for_a_deleted_topic(node, topic):
+    async def refuse_once(request):
+        network.before.clear()
+        return httpx.Response(404, json={"type": "urn:sluice:error:partition_not_found", "code": "partition_not_found"})
+
+    node.write(topic, [7])
+    network = Network(consume=refuse_once)
+    async with AsyncClient(node.url, transport=network) as client:
+        records = client.records(topic, group=topic, auto_offset_reset="earliest")
+        assert (await anext(records)).value == 7
+
+
 async def test_a_stream_continues_at_once_on_a_new_connection(caplog):
     """A node behind a TCP load balancer ends its streams, and keeps their connections open."""
     requests = []
@@ -60,7 +73,8 @@ async def test_a_stream_continues_at_once_on_a_new_connection(caplog):
     async def serve(reader, writer):
         request = await reader.readuntil(b"\r\n\r\n")
         requests.append(re.search(rb"GET (\S+)", request)[1].decode())
-        record = {"offset": len(requests), "headers": {}, "cursor": f"cursor-{len(requests)}"}
+        place = {"topic": "orders", "partition": 0, "offset": len(requests)}
+        record = {**place, "headers": {}, "cursor": f"cursor-{len(requests)}"}
         body = f"{json.dumps(record)}\n{json.dumps({'event': 'end', 'reason': 'shutting_down'})}\n".encode()
         writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body))
         await reader.read()

@@ -99,15 +99,18 @@ async def test_a_call_that_expires_or_is_cancelled_is_not_sent_again(node, topic
     assert node.values(topic) == ["patient"]
 
 
-async def test_waiting_writes_are_bounded_and_do_not_hold_up_other_topics(node, topic):
+async def test_calls_are_refused_while_64_mib_are_unfinished(node, topic):
     async def stall(request):
         if "stalled" in request.url.path:
             await forever()
 
     async with AsyncClient(node.url, transport=Network(produce=stall)) as client:
-        calls = [asyncio.create_task(client.produce("stalled", {"value": "x" * 1_000_000})) for _ in range(70)]
+        record = {"value": "x" * 2**20}
+        calls = [asyncio.create_task(client.produce(f"stalled-{number % 2}", record)) for number in range(66)]
         await until(calls[-1].done)
-        assert [call.exception().code for call in calls if call.done()] == ["overloaded"] * 3
+        assert [call.exception().code for call in calls if call.done()] == ["overloaded"] * 2
+        calls[0].cancel()
+        await asyncio.wait(calls[:1])
         assert isinstance(await client.produce(topic, {"value": 1}), Written)
 
 
@@ -134,7 +137,10 @@ def test_all_kinds_of_bytes_are_stored_as_they_are(node, topic):
     assert [record["value"] for record in node.read(topic, "binary")] == ["/wA="] * 3
 
 
-@pytest.mark.parametrize("record", [{"key": "no value"}, {"value": float("nan")}, {"value": {"nested": b"bytes"}}])
+@pytest.mark.parametrize(
+    "record",
+    [{"key": "no value"}, {"value": float("nan")}, {"value": {"nested": b"bytes"}}, {"topic": "other", "value": 1}],
+)
 def test_a_record_is_refused_rather_than_changed(record):
     with Client() as client, pytest.raises((TypeError, ValueError)):
         client.produce("orders", record)

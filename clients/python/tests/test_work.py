@@ -255,20 +255,23 @@ async def test_a_job_that_the_end_of_the_worker_interrupts_uses_no_delivery(node
     assert node.receive(queue)["delivery_count"] == 1
 
 
-async def test_a_worker_continues_after_a_topic_is_added(node, queue):
-    added = next(node.unused_topics)
-    node.write(queue, ["before"])
+async def test_a_worker_continues_when_its_queue_gets_other_topics_or_is_deleted(node, queue):
+    other = next(node.unused_topics)
+    node.write(queue, ["first"])
     values = []
 
     def handle(message):
         values.append(message.value)
-        if message.value == "before":
-            node.configure(queue, topics=[queue, added])
-            node.write(added, ["after"])
+        if values == ["first"]:
+            node.configure(queue, topics=[other])
+            node.write(other, ["other"])
+        elif message.value == "other":
+            node.http.delete(f"/api/queues/{queue}").raise_for_status()
+            node.write(queue, ["last"])
 
     async with AsyncClient(node.url) as client:
-        await work_until(client, queue, handle, lambda: "after" in values, topics=queue)
-    assert "after" in values
+        await work_until(client, queue, handle, lambda: "last" in values, topics=queue)
+    assert set(values) == {"first", "other", "last"}
 
 
 async def test_a_blocked_event_loop_is_named_in_a_warning(node, queue, caplog):

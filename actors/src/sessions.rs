@@ -104,9 +104,10 @@ impl Sessions {
             return Err(SessionError::ShuttingDown);
         }
         let max_sessions = self.0.max_sessions;
-        let limit = match request.is_takeover {
-            true => max_sessions + max_sessions / 2,
-            false => max_sessions,
+        let limit = if request.is_takeover {
+            max_sessions + max_sessions / 2
+        } else {
+            max_sessions
         };
         if running.len() >= limit && !running.contains_key(&id) {
             return Err(SessionError::TooManySessions { limit });
@@ -191,7 +192,8 @@ impl Sessions {
     /// Returns how many Kafka consumers wait to be closed or are being closed. Also updates the
     /// metrics for this.
     pub fn closer_backlog(&self) -> usize {
-        let (closer, metrics) = (&self.0.env.kafka.closer, &self.0.env.metrics);
+        let closer = &self.0.env.kafka.closer;
+        let metrics = &self.0.env.metrics;
         let backlog = closer.backlog();
         metrics
             .closer_backlog

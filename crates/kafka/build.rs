@@ -20,7 +20,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo::rerun-if-changed={file}");
     }
     let root = env::var("DEP_RDKAFKA_ROOT").map_err(|_| "librdkafka must be linked statically")?;
-    let (root, out) = (PathBuf::from(root), PathBuf::from(env::var("OUT_DIR")?));
+    let root = PathBuf::from(root);
+    let out = PathBuf::from(env::var("OUT_DIR")?);
     let mut build = cc::Build::new();
     build.includes([&out, &root.join("src")]).include(".");
     build
@@ -70,7 +71,8 @@ fn patched_sources(folder: &Path) -> Result<BTreeMap<String, String>, Box<dyn Er
                 None => fs::read_to_string(folder.join(name))?,
             };
             for hunk in changes.split("\n@@").skip(1) {
-                let (before, after) = (lines_without(hunk, '+'), lines_without(hunk, '-'));
+                let before = lines_without(hunk, '+');
+                let after = lines_without(hunk, '-');
                 if source.matches(&before).count() != 1 {
                     let patch = patch.display();
                     return Err(format!("{patch} does not fit {name}:\n{before}").into());

@@ -154,9 +154,10 @@ impl Liveness {
     ) -> HeartbeatResponse {
         if registry.node_state(node) == NodeState::Dead {
             // Without a quorum, this registry may be too old to contain the incarnation.
-            return match self.has_quorum(now) {
-                true => HeartbeatResponse::IncarnationEnded,
-                false => HeartbeatResponse::NoQuorum,
+            return if self.has_quorum(now) {
+                HeartbeatResponse::IncarnationEnded
+            } else {
+                HeartbeatResponse::NoQuorum
             };
         }
         self.previous_leader

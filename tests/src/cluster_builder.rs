@@ -116,9 +116,10 @@ impl TestClusterBuilder {
             .enumerate()
             .map(|(number, (name, listens))| {
                 let last = self.bootstrap_per_node.len().saturating_sub(1);
-                let peers = match number < initial_nodes || self.has_same_peers {
-                    true => addresses[..initial_nodes].join(","),
-                    false => format!("{},{}", addresses[0], addresses[number]),
+                let peers = if number < initial_nodes || self.has_same_peers {
+                    addresses[..initial_nodes].join(",")
+                } else {
+                    format!("{},{}", addresses[0], addresses[number])
                 };
                 let builder = TestNodeBuilder::new()
                     .bootstrap(&self.bootstrap_per_node[number.min(last)])

@@ -36,7 +36,8 @@ impl CpuTime {
     /// # Panics
     /// If the process ends.
     pub async fn usage(pid: u32, duration: Duration) -> f64 {
-        let (before, began) = (Self::of(pid), Instant::now());
+        let before = Self::of(pid);
+        let began = Instant::now();
         sleep(duration).await;
         let used = (Self::of(pid) - before).seconds();
         1000.0 * used / began.elapsed().as_secs_f64()

@@ -126,7 +126,8 @@ impl TestEndpoint {
     /// # Panics
     /// As that does.
     pub fn require_certificate(&self, ca: &TestCa) {
-        let (mut roots, pem) = (RootCertStore::empty(), ca.certificate());
+        let mut roots = RootCertStore::empty();
+        let pem = ca.certificate();
         roots.add_parsable_certificates(CertificateDer::from_pem_slice(pem.as_bytes()));
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider());
         self.set_tls(&ca.issue(), clients.build().expect("there is a CA"));
@@ -155,10 +156,8 @@ impl TestEndpoint {
             socket.bind(([127, 0, 0, 1], self.port.number()).into())?;
             socket.listen(4096)
         });
-        let (listener, service) = (
-            listener.expect("the port is reserved"),
-            self.service.clone(),
-        );
+        let listener = listener.expect("the port is reserved");
+        let service = self.service.clone();
         self.accepting.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {

@@ -79,9 +79,10 @@ pub(crate) async fn reserve_nodes(nodes: usize) -> Reservation {
     let _first_in_queue = QUEUE.lock().await;
     wait_for_capacity(|is_low| {
         let running = RUNNING_NODES.load(Ordering::Relaxed);
-        let per_processor = match is_low {
-            true => MAX_NODES_PER_PROCESSOR,
-            false => NODES_PER_PROCESSOR,
+        let per_processor = if is_low {
+            MAX_NODES_PER_PROCESSOR
+        } else {
+            NODES_PER_PROCESSOR
         };
         running == 0 || running + nodes <= processors() * per_processor
     })

@@ -53,9 +53,12 @@ impl NativeMember {
             .subscribe(&[topic])
             .expect("the topic name is valid");
         let consumer = Arc::new(consumer);
-        let (ends, sleeps) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+        let ends = Arc::<AtomicBool>::default();
+        let sleeps = Arc::<AtomicBool>::default();
         let thread = {
-            let (consumer, ends, sleeps) = (consumer.clone(), ends.clone(), sleeps.clone());
+            let consumer = consumer.clone();
+            let ends = ends.clone();
+            let sleeps = sleeps.clone();
             thread::spawn(move || {
                 while !ends.load(Ordering::Relaxed) {
                     if sleeps.load(Ordering::Relaxed) {

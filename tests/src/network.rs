@@ -243,7 +243,8 @@ async fn serve(
     let senders = Arc::new(senders);
     let accepts = |is_open: &bool| *is_open;
     accept_connections(address, is_open.clone(), accepts, listens, |client| {
-        let (senders, is_open) = (senders.clone(), is_open.clone());
+        let senders = senders.clone();
+        let is_open = is_open.clone();
         tokio::spawn(async move {
             let Some(head) = peek_head(&client).await else {
                 return;

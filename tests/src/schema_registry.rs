@@ -103,7 +103,8 @@ impl TestSchemaRegistry {
             spawn_blocking(|| Ok::<_, Error>((maven::find_java()?.program, fetch_registry()?)))
                 .await;
         let (java, folder): (OsString, _) = provided.expect("the download does not panic")?;
-        let (port, run) = (ReservedPort::reserve()?, RunDir::create("registry")?);
+        let port = ReservedPort::reserve()?;
+        let run = RunDir::create("registry")?;
         let mut environment = vec![("QUARKUS_HTTP_HOST", "127.0.0.1".to_owned())];
         let number = port.number().to_string();
         let mut http = http_client_builder()

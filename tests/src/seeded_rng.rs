@@ -24,7 +24,8 @@ impl SeededRng {
             Err(_) => Uuid::new_v4().as_u64_pair().0,
         };
         let test = thread::current();
-        let (binary, test) = (workspace::binary_name(), test.name().unwrap_or_default());
+        let binary = workspace::binary_name();
+        let test = test.name().unwrap_or_default();
         eprintln!(
             "repeat this run: SLUICE_TEST_SEED={seed} cargo test --workspace --test {binary} -- {test}"
         );
@@ -79,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_seed_gives_the_same_numbers_and_every_value_comes() {
-        let (mut one, mut other) = (SeededRng(7), SeededRng(7));
+        let mut one = SeededRng(7);
+        let mut other = SeededRng(7);
         let thrown: Vec<u64> = (0..100).map(|_| one.below(6)).collect();
         assert!(thrown.iter().all(|number| *number == other.below(6)));
         for side in 0..6 {

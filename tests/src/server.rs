@@ -33,7 +33,8 @@ impl TestServer {
             let text = text.replace("{address}", &port.address());
             text.replace("{folder}", &folder.path().to_string_lossy())
         };
-        let (file, log) = (folder.path().join("config"), folder.path().join("log"));
+        let file = folder.path().join("config");
+        let log = folder.path().join("log");
         std::fs::write(file, fill(config)).expect("the folder can be written");
         let arguments = arguments
             .iter()

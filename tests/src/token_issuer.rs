@@ -127,7 +127,8 @@ impl TestTokenIssuer {
     pub fn replace_key(&self) {
         let mut state = self.state();
         let State { key_id, key, .. } = State::new();
-        (state.key_id, state.key) = (key_id, key);
+        state.key_id = key_id;
+        state.key = key;
     }
 
     /// Closes all connections without a response from now on, or answers again.
@@ -142,7 +143,8 @@ impl TestTokenIssuer {
 
 impl State {
     fn new() -> Self {
-        let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_FIXED_SIGNING);
+        let random = SystemRandom::new();
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random);
         let pkcs8 = pkcs8.expect("the system has random numbers");
         let key = EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random);
@@ -202,9 +204,10 @@ impl State {
         }
         client.tokens += 1;
         let lifetime = client.token_lifetime.as_secs();
-        let subject = match self.numbers_subjects {
-            true => format!("{}-{}", client.id, client.tokens),
-            false => client.id.clone(),
+        let subject = if self.numbers_subjects {
+            format!("{}-{}", client.id, client.tokens)
+        } else {
+            client.id.clone()
         };
         let claims = json!({"sub": subject, "exp": now().saturating_add_unsigned(lifetime)});
         let token = self.sign(url, claims);
@@ -216,7 +219,8 @@ impl State {
     fn key_set(&self) -> Value {
         // The first byte says that both coordinates follow.
         let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
-        let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
+        let x = URL_SAFE_NO_PAD.encode(x);
+        let y = URL_SAFE_NO_PAD.encode(y);
         json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": self.key_id, "x": x, "y": y}]})
     }
 }

@@ -281,7 +281,8 @@ impl SessionActor {
 
     /// Stores the state of the session for operators.
     pub(super) fn report_status(&self) {
-        let (member, claim) = (&self.member, &self.open_request.claim);
+        let member = &self.member;
+        let claim = &self.open_request.claim;
         let consumer = member.connection.as_ref().map(|it| &it.consumer);
         let partitions = member.state.partition_states().iter();
         let partitions = partitions.map(|state| PartitionStatus {
@@ -366,9 +367,10 @@ impl SessionActor {
             claim: self.open_request.claim.clone(),
             spec: self.open_request.spec.clone(),
             mode: self.member.metadata.mode.clone(),
-            state: match self.is_running() {
-                true => SnapshotState::Running,
-                false => SnapshotState::Joining,
+            state: if self.is_running() {
+                SnapshotState::Running
+            } else {
+                SnapshotState::Joining
             },
             assignment: self.assignment(),
             positions,

@@ -146,7 +146,8 @@ impl SessionActor {
 
     /// Removes the offsets that an operator has moved the group past.
     fn without_skipped(&self, mut offsets: Offsets) -> Offsets {
-        let (state, starts) = (&self.member.state, &self.member.metadata.start_overrides);
+        let state = &self.member.state;
+        let starts = &self.member.metadata.start_overrides;
         offsets.retain(|at, offset| {
             let start = starts.get(at);
             !start.is_some_and(|start| state.is_before_seek(at, start, *offset))
@@ -157,7 +158,8 @@ impl SessionActor {
     /// An offset from before an operator's seek would undo it. It is treated like one of a partition
     /// that a rebalance has taken away.
     fn split_committable(&self, offsets: &Offsets) -> (Offsets, Partitions) {
-        let (state, overrides) = (&self.member.state, &self.member.metadata.start_overrides);
+        let state = &self.member.state;
+        let overrides = &self.member.metadata.start_overrides;
         let (mut assigned, mut refused) = split_assigned(state, offsets);
         assigned.retain(|at, offset| {
             let start = overrides.get(at);
@@ -206,13 +208,12 @@ impl SessionActor {
             return None;
         }
         // The old Kafka consumer is about to be fenced, which must not end the session.
-        let (old, span) = (self.member.connection.take()?, self.span.clone());
+        let old = self.member.connection.take()?;
+        let span = self.span.clone();
         self.open_request.is_takeover = true;
-        let (env, request, wake) = (
-            self.env.clone(),
-            self.open_request.clone(),
-            self.wake.clone(),
-        );
+        let env = self.env.clone();
+        let request = self.open_request.clone();
+        let wake = self.wake.clone();
         Some(Box::pin(async move {
             let created = connect(&env, &request, &AssignmentMode::Subscribed, wake).await;
             let connection = match created {

@@ -86,10 +86,13 @@ impl SessionActor {
         let budget = &self.env.response_budget;
         let share = budget.waiting_share(waiting.request.principal.as_ref());
         let filter = self.open_request.spec.options.filter.clone();
-        let (writer_text, position) = (format!("{writer:?}"), position(&detached.record()));
+        let writer_text = format!("{writer:?}");
+        let position = position(&detached.record());
         let work = move |allowance: &mut Allowance| {
-            let (mut json, record) = (Vec::new(), detached.record());
-            let (first, how) = ((&*writer, 0), (detached.payloads(), &filter));
+            let mut json = Vec::new();
+            let record = detached.record();
+            let first = (&*writer, 0);
+            let how = (detached.payloads(), &filter);
             write_selected(allowance, &mut json, first, &record, how).map(|it| (it, json))
         };
         let converting = async move { share.convert(stop, work).await }.into_actor(self);

@@ -202,10 +202,8 @@ impl SessionActor {
                 then(move |actor, ctx| actor.enqueue_end_op(op, ctx))
             });
         }
-        let (connection, blocking) = (
-            self.member.connection.clone(),
-            self.env.kafka.blocking.clone(),
-        );
+        let connection = self.member.connection.clone();
+        let blocking = self.env.kafka.blocking.clone();
         let partitions = self.member.state.partitions();
         // A consumer that Kafka refuses is not a member, and does not become one.
         let may_join = self.member.kafka_error.is_none();
@@ -256,10 +254,8 @@ async fn confirm_leave(
     let Some(one) = partitions.iter().next() else {
         return true;
     };
-    let (connection, wait) = (
-        connection.clone(),
-        REQUEST_TIMEOUT.min(deadline.remaining()),
-    );
+    let connection = connection.clone();
+    let wait = REQUEST_TIMEOUT.min(deadline.remaining());
     let responded = blocking
         .run(move || {
             connection

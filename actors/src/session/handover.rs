@@ -113,7 +113,8 @@ impl SessionActor {
     /// Makes the final auto-commit, and replies with the session's positions.
     pub(super) fn hand_over(&mut self, handover: QueuedHandover) -> Option<OpFuture> {
         self.member.skip_gaps();
-        let (deadline, reply) = (handover.reply.deadline, handover.reply);
+        let deadline = handover.reply.deadline;
+        let reply = handover.reply;
         let (Some(connection), Some(_)) =
             (self.member.connection.clone(), &self.confirmed_member_id)
         else {
@@ -128,12 +129,11 @@ impl SessionActor {
         Some(Box::pin(async move {
             let commit_result = committing.await;
             let timeout = deadline.remaining();
-            let committed = match commit_result.is_fenced {
-                true => Ok(PartitionMap::new()),
-                false => {
-                    let request = blocking.run(move || connection.committed(&partitions, timeout));
-                    async { Ok(request.await??.valid) }.await
-                }
+            let committed = if commit_result.is_fenced {
+                Ok(PartitionMap::new())
+            } else {
+                let request = blocking.run(move || connection.committed(&partitions, timeout));
+                async { Ok(request.await??.valid) }.await
             };
             then(move |actor, ctx| actor.send_handover(&commit_result, committed, reply, ctx))
         }))

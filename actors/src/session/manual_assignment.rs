@@ -112,9 +112,10 @@ impl SessionActor {
                 let found = finder.try_find(&connection, &partitions, &metadata).await?;
                 metadata.start_overrides =
                     start_overrides(&finder, &connection, &found, seek_seq).await?;
-                match env.registry.remaining_lease().is_zero() {
-                    true => Err(SessionError::NoQuorum),
-                    false => Ok((connection, found)),
+                if env.registry.remaining_lease().is_zero() {
+                    Err(SessionError::NoQuorum)
+                } else {
+                    Ok((connection, found))
                 }
             };
             let (connection, found) = match preparing.await {
@@ -123,7 +124,8 @@ impl SessionActor {
             };
             // The registry may have the new assignment from here on: the op must not be aborted.
             timeout_action.set(TimeoutAction::Continue);
-            let (claim, starts) = (&open_request.claim, metadata.start_overrides.clone());
+            let claim = &open_request.claim;
+            let starts = metadata.start_overrides.clone();
             let recording = env
                 .registry
                 .record_assignment(claim, partitions, revision, starts);

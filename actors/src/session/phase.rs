@@ -255,7 +255,8 @@ mod tests {
         assert_eq!(refusal(&mut positions), Some(SessionError::NotOnThisNode));
         assert_eq!(refusal(&mut ready), Some(SessionError::NotOnThisNode));
 
-        let (mut phase, (queued, mut response)) = (SessionPhase::default(), handover());
+        let mut phase = SessionPhase::default();
+        let (queued, mut response) = handover();
         phase.begin_move(queued);
         phase.end(false);
         assert_eq!(refusal(&mut response), Some(SessionError::NotOnThisNode));
@@ -263,7 +264,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_end_is_final_and_keeps_its_ops() {
-        let (mut phase, began) = (SessionPhase::default(), Instant::now());
+        let mut phase = SessionPhase::default();
+        let began = Instant::now();
         phase.end(true);
         tokio::time::advance(Duration::from_secs(1)).await;
         phase.push_end_op(EndOp {

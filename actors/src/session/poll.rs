@@ -116,7 +116,8 @@ impl SessionActor {
             let _ = older.reply.send(Err(SessionError::Superseded));
         }
         let mut waiting = self.polls.create(poll, reply);
-        let (poll_id, acknowledges) = (waiting.id, waiting.acknowledges_delivered());
+        let poll_id = waiting.id;
+        let acknowledges = waiting.acknowledges_delivered();
         waiting.resume_cursor = cursor;
         waiting.start_timer();
         self.polls.push_current(waiting);
@@ -138,7 +139,8 @@ impl SessionActor {
 
     /// Returns the cursor after which a poll continues, or what is wrong with it.
     fn cursor_of(&self, poll: &PollRequest) -> Result<Option<Cursor>, &'static str> {
-        let (session, state) = (&self.open_request, &self.member.state);
+        let session = &self.open_request;
+        let state = &self.member.state;
         let Some(text) = &poll.cursor else {
             let initial = || Cursor::initial(session.creation_stamp);
             return Ok(state.is_streamed().then(initial));
@@ -161,9 +163,10 @@ impl SessionActor {
         if self.pending_rewind.is_some() && !self.member.state.partition_states().is_empty() {
             return;
         }
-        let cursor = match self.member.state.partition_states().is_empty() {
-            true => waiting.resume_cursor.clone(),
-            false => waiting.resume_cursor.take(),
+        let cursor = if self.member.state.partition_states().is_empty() {
+            waiting.resume_cursor.clone()
+        } else {
+            waiting.resume_cursor.take()
         };
         let Some(cursor) = cursor else { return };
         let seek_to = self.member.state.resume_after(&cursor);
@@ -270,8 +273,13 @@ impl SessionActor {
             .min(self.response_size.max_bytes());
         let max_records = waiting.request.max_records.get() as usize;
         let max_records = max_records.min(self.member.state.max_response_records());
-        let (mut is_full, mut missing, mut large, mut steps) = (false, None, None, 0);
-        let (filter, mut discarded, mut discarded_bytes) = (&spec.options.filter, 0, 0);
+        let mut is_full = false;
+        let mut missing = None;
+        let mut large = None;
+        let mut steps = 0;
+        let filter = &spec.options.filter;
+        let mut discarded = 0;
+        let mut discarded_bytes = 0;
         let is_linear = filter.is_empty() && !payloads.format.needs_schemas();
         let mut summary = self.member.fetch_buffer.drain(
             &connection.consumer,
@@ -289,7 +297,8 @@ impl SessionActor {
                 if discarded_bytes >= MAX_DISCARDED_BYTES || steps >= MAX_STEPS_BEFORE_YIELD {
                     return DrainControl::Stop;
                 }
-                let (index, mut inline) = (response.count, Allowance::INLINE);
+                let index = response.count;
+                let mut inline = Allowance::INLINE;
                 let body = response.body_for(record, &self.env.chunk_pool);
                 let converted = (index == 0).then(|| take_converted(&mut self.conversion, record));
                 let written = match converted.flatten() {
@@ -447,7 +456,8 @@ impl SessionActor {
         cursor: String,
         number: u64,
     ) {
-        let (records, streamed_bytes) = (response.count, response.streamed_bytes);
+        let records = response.count;
+        let streamed_bytes = response.streamed_bytes;
         let session = &self.open_request;
         let generation = self.member.state.generation();
         response.finish(&ResponseSummary {
@@ -584,7 +594,8 @@ impl SessionActor {
             return;
         }
         let waiting = self.polls.create(poll, reply);
-        let (poll_id, deadline) = (waiting.id, waiting.reply.deadline);
+        let poll_id = waiting.id;
+        let deadline = waiting.reply.deadline;
         self.polls.push(waiting);
         self.fail_polls(ctx);
         self.poll_kafka(ctx);
@@ -694,7 +705,8 @@ impl SessionActor {
     /// How much longer the poll waits for a further record; `None` if it has not collected any.
     fn idle_gap_left(&self, poll_id: u64) -> Option<Duration> {
         let waiting = self.polls.current_with_id(poll_id)?;
-        let (response, shared) = (waiting.response.as_ref()?, waiting.request.shared?);
+        let response = waiting.response.as_ref()?;
+        let shared = waiting.request.shared?;
         Some(shared.idle_gap.saturating_sub(response.idle_gap()))
     }
 
@@ -706,11 +718,13 @@ impl SessionActor {
         // Otherwise, the broker that responds first would fill the buffer alone.
         let is_active =
             self.last_poll_served.is_some_and(is_active) || self.member.awaits_first_fetch();
-        let limit = match is_active {
-            true => MAX_BETWEEN_POLLS,
-            false => (usize::MAX, MAX_BUFFERED_BYTES),
+        let limit = if is_active {
+            MAX_BETWEEN_POLLS
+        } else {
+            (usize::MAX, MAX_BUFFERED_BYTES)
         };
-        let (buffer, state) = (&mut self.member.fetch_buffer, &mut self.member.state);
+        let buffer = &mut self.member.fetch_buffer;
+        let state = &mut self.member.state;
         let summary = buffer.buffer_up_to(&connection.consumer, state, limit);
         if self.conversion.is_none() {
             buffer.evict_if_wanted(is_active);

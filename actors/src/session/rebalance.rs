@@ -90,9 +90,10 @@ impl NewPartitions {
     /// Creates the state of the check for new partitions, which a session needs only after a
     /// takeover.
     pub(super) fn new(is_takeover: bool) -> Self {
-        match is_takeover {
-            true => Self::Unknown,
-            false => Self::Checked,
+        if is_takeover {
+            Self::Unknown
+        } else {
+            Self::Checked
         }
     }
 }
@@ -100,9 +101,12 @@ impl NewPartitions {
 impl SessionActor {
     /// Creates the Kafka consumer, then joins the group or applies the manual assignment.
     pub(super) fn open(&mut self) -> OpFuture {
-        let (env, open_request) = (self.env.clone(), self.open_request.clone());
-        let (wake, mode) = (self.wake.clone(), self.mode().clone());
-        let (lease, has_no_topics) = (self.lease(), self.has_no_topics());
+        let env = self.env.clone();
+        let open_request = self.open_request.clone();
+        let wake = self.wake.clone();
+        let mode = self.mode().clone();
+        let lease = self.lease();
+        let has_no_topics = self.has_no_topics();
         Box::pin(async move {
             if has_no_topics {
                 return then(|actor, _| {
@@ -137,7 +141,8 @@ impl SessionActor {
     pub(super) fn accept_assignment(&mut self, partitions: Partitions) -> Option<OpFuture> {
         let connection = self.member.connection.clone()?;
         let finder = self.member.finder();
-        let (env, claim) = (self.env.clone(), self.open_request.claim.clone());
+        let env = self.env.clone();
+        let claim = self.open_request.claim.clone();
         let confirmed_id = self.confirmed_member_id.clone();
         let metadata = self.member.metadata.clone();
         // The handover came with the open request. It is kept until the first assignment is
@@ -151,9 +156,10 @@ impl SessionActor {
             let member_id = connection.consumer.member_id();
             let has_rejoined = confirmed_id.as_ref() != Some(&member_id);
             // librdkafka may have joined the group again by itself, after the claim became invalid.
-            let status = match has_rejoined {
-                true => confirm_claim(&env, &claim).await,
-                false => Some(ClaimStatus::Owner(metadata)),
+            let status = if has_rejoined {
+                confirm_claim(&env, &claim).await
+            } else {
+                Some(ClaimStatus::Owner(metadata))
             };
             let mut metadata = match status {
                 Some(ClaimStatus::Owner(metadata)) => SessionMetadata {
@@ -170,9 +176,10 @@ impl SessionActor {
             };
             // The topic ids of a new session were recorded when it was created, if Kafka responded.
             let recorded = recorded_topic_ids(&partitions, &metadata.known_topics);
-            let ids = match is_fresh && recorded.len() == partitions.topics().len() {
-                true => recorded,
-                false => wait_for_topic_ids(&finder, &connection, &partitions).await,
+            let ids = if is_fresh && recorded.len() == partitions.topics().len() {
+                recorded
+            } else {
+                wait_for_topic_ids(&finder, &connection, &partitions).await
             };
             let overridden = metadata.start_overrides.partitions();
             let finding =
@@ -276,9 +283,10 @@ impl SessionActor {
             }
             _ => return,
         };
-        let never_committed: Partitions = match self.was_ready {
-            true => Partitions::new(),
-            false => self.member.never_committed(),
+        let never_committed: Partitions = if self.was_ready {
+            Partitions::new()
+        } else {
+            self.member.never_committed()
         };
         let failure = match &self.member.kafka_error {
             Some(error) => Some(error.clone()),
@@ -362,7 +370,8 @@ impl SessionActor {
         self.new_partitions = NewPartitions::Counting;
         let topics = self.open_request.spec.topics.clone();
         let identity = KafkaIdentity::shared(self.open_request.spec.kafka_user.clone());
-        let (env, deadline) = (self.env.clone(), Deadline::after(COUNT_TIMEOUT));
+        let env = self.env.clone();
+        let deadline = Deadline::after(COUNT_TIMEOUT);
         let request = async move {
             env.kafka
                 .partition_counts(topics, &identity, deadline)
@@ -410,7 +419,8 @@ impl SessionActor {
             tracing::warn!(parent: &self.span, %error, "cannot join the group again");
         }
         // If this write is lost, the next owner joins once more than needed.
-        let (registry, claim) = (self.env.registry.clone(), self.open_request.claim.clone());
+        let registry = self.env.registry.clone();
+        let claim = self.open_request.claim.clone();
         let topics = KnownTopics::with_partition_counts(&counts);
         let saved = async move { registry.record_topics(&claim, topics).await };
         ctx.spawn(saved.into_actor(self).map(|saved, actor, _| {

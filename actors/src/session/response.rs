@@ -162,9 +162,10 @@ impl ResponseBuilder {
     fn keep_body(&mut self, pool: &ChunkPool) {
         let body = mem::take(&mut self.body);
         self.kept_bytes += body.len();
-        self.kept_chunks.push(match self.is_body_pooled {
-            true => pool.freeze(body),
-            false => body.into(),
+        self.kept_chunks.push(if self.is_body_pooled {
+            pool.freeze(body)
+        } else {
+            body.into()
         });
     }
 
@@ -407,7 +408,8 @@ mod tests {
     #[test]
     fn all_buffers_but_the_first_return_to_the_pool_and_are_used_again() {
         for size in [1000, 65_536, 100_000, 200_000] {
-            let (pool, values) = (pool(), vec!["x".repeat(size); 2_000_000 / size]);
+            let pool = pool();
+            let values = vec!["x".repeat(size); 2_000_000 / size];
             for _ in 0..2 {
                 let chunks = build_with_values(None, &values, &pool).into_chunks(&pool);
                 assert_eq!(pool.unused_count(), 0);

@@ -194,13 +194,12 @@ impl SessionActor {
         };
         Some(Box::pin(async move {
             let commit_result = committing.await;
-            let found = match partitions.is_empty() {
-                true => Ok(FoundStarts::default()),
-                false => {
-                    finder
-                        .find_available(&connection, &partitions, &metadata)
-                        .await
-                }
+            let found = if partitions.is_empty() {
+                Ok(FoundStarts::default())
+            } else {
+                finder
+                    .find_available(&connection, &partitions, &metadata)
+                    .await
             };
             then(move |actor, ctx| {
                 actor.record_commit_result(CommitKind::Auto, &commit_result);
@@ -256,7 +255,8 @@ async fn prepare_seek(
         return Err(Error::KafkaUnavailable(why));
     }
     let timeout = deadline.remaining().min(REQUEST_TIMEOUT);
-    let (blocking_connection, requested) = (connection.clone(), targets);
+    let blocking_connection = connection.clone();
+    let requested = targets;
     let (offsets, log_ends, committed) = env
         .kafka
         .blocking
@@ -266,9 +266,10 @@ async fn prepare_seek(
                 require_all(blocking_connection.resolve(targets, timeout)?, &partitions)
             };
             let offsets = resolve(&requested)?;
-            let log_ends = match is_operator {
-                true => resolve(&requested.map(|_, _| SeekTarget::Latest))?,
-                false => PartitionMap::new(),
+            let log_ends = if is_operator {
+                resolve(&requested.map(|_, _| SeekTarget::Latest))?
+            } else {
+                PartitionMap::new()
             };
             // The next owner would take a missed commit for a newer one, which ends the seek. The
             // plain read can itself be the one that finds another coordinator.

@@ -349,9 +349,10 @@ impl SessionActor {
         ctx.spawn(probe.map(|is_reachable, actor, _| {
             // If Kafka has refused something else in the meantime, that counts.
             if let Some(DeniedAccess::ProbingCredentials) = actor.denied_access {
-                match is_reachable {
-                    true => actor.on_access_restored(),
-                    false => actor.denied_access = Some(DeniedAccess::Credentials),
+                if is_reachable {
+                    actor.on_access_restored()
+                } else {
+                    actor.denied_access = Some(DeniedAccess::Credentials);
                 }
             }
         }));

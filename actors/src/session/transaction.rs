@@ -16,7 +16,9 @@ impl SessionActor {
         what: WriteAndCommit,
         reply: SessionReply<TransactionOutcome>,
     ) -> Option<OpFuture> {
-        let (records, node, deadline) = (what.records.clone(), what.node.clone(), reply.deadline);
+        let records = what.records.clone();
+        let node = what.node.clone();
+        let deadline = reply.deadline;
         let cursor = match self.transaction_cursor(&what.cursor, records.has_records()) {
             Ok(cursor) => cursor,
             Err(error) => {

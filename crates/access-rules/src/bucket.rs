@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn the_allowance_of_a_second_can_be_used_at_once_and_then_comes_back_steadily() {
-        let (mut bucket, share) = (Bucket::default(), share("200/s", 1));
+        let mut bucket = Bucket::default();
+        let share = share("200/s", 1);
         assert_eq!(passing(&mut bucket, share, Duration::ZERO), 200);
         assert_eq!(passing(&mut bucket, share, Duration::from_millis(50)), 10);
         assert_eq!(passing(&mut bucket, share, Duration::from_secs(60)), 200);
@@ -144,7 +145,8 @@ mod tests {
 
     #[test]
     fn a_part_of_a_request_is_not_enough_for_a_whole_one() {
-        let (mut bucket, share) = (Bucket::default(), share("3/s", 1));
+        let mut bucket = Bucket::default();
+        let share = share("3/s", 1);
         let mut passes = |millis| {
             let now = Duration::from_millis(millis);
             bucket.try_use(1, share, now).is_ok()
@@ -155,7 +157,8 @@ mod tests {
 
     #[test]
     fn each_node_allows_one_request_if_there_are_more_nodes_than_requests_per_second() {
-        let (mut bucket, share) = (Bucket::default(), share("1/s", 5));
+        let mut bucket = Bucket::default();
+        let share = share("1/s", 5);
         assert_eq!(passing(&mut bucket, share, Duration::ZERO), 1);
         assert_eq!(passing(&mut bucket, share, Duration::from_millis(4_999)), 0);
         assert_eq!(passing(&mut bucket, share, Duration::from_secs(5)), 1);
@@ -163,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_request_larger_than_the_allowance_of_a_second_passes_and_is_paid_for_afterwards() {
-        let (mut bucket, share) = (Bucket::default(), share("1MiB/s", 1));
+        let mut bucket = Bucket::default();
+        let share = share("1MiB/s", 1);
         assert_eq!(bucket.try_use(5 << 20, share, Duration::ZERO), Ok(()));
         let wait = bucket.try_use(0, share, Duration::ZERO).unwrap_err();
         assert_eq!(wait.as_secs(), 4);
@@ -193,7 +197,9 @@ mod tests {
             pauses_ms in vec(0..200_u64, 1..100),
         ) {
             let share = share(&format!("{rate}/s"), nodes);
-            let (mut bucket, mut now, mut passed) = (Bucket::default(), Duration::ZERO, Vec::new());
+            let mut bucket = Bucket::default();
+            let mut now = Duration::ZERO;
+            let mut passed = Vec::new();
             for pause_ms in pauses_ms {
                 now += Duration::from_millis(pause_ms);
                 if bucket.try_use(1, share, now).is_ok() {
@@ -213,7 +219,9 @@ mod tests {
             share in any_share(),
             requests in vec((0..300_u64, 0..4_000_u64), 1..60),
         ) {
-            let (mut bucket, mut now, mut passed) = (Bucket::default(), Duration::ZERO, Vec::new());
+            let mut bucket = Bucket::default();
+            let mut now = Duration::ZERO;
+            let mut passed = Vec::new();
             for (pause_ms, amount) in requests {
                 now += Duration::from_millis(pause_ms);
                 if bucket.try_use(amount, share, now).is_ok() {

@@ -196,9 +196,10 @@ impl Caller {
     /// access rules.
     pub fn credential(&self) -> Option<CredentialKind> {
         let restricted = self.restricted.as_ref()?;
-        Some(match restricted.validity.is_ticket {
-            true => CredentialKind::Ticket,
-            false => restricted.credential,
+        Some(if restricted.validity.is_ticket {
+            CredentialKind::Ticket
+        } else {
+            restricted.credential
         })
     }
 
@@ -440,7 +441,8 @@ mod tests {
 
     #[test]
     fn observed_rules_decide_but_refuse_nothing() {
-        let (orders, payments) = ("orders".parse().unwrap(), "payments".parse().unwrap());
+        let orders = "orders".parse().unwrap();
+        let payments = "payments".parse().unwrap();
         let [allowed, forbidden] = [&orders, &payments].map(|topic| RequiredRights {
             read: vec![topic],
             ..RequiredRights::default()

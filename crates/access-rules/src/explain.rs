@@ -191,9 +191,10 @@ impl fmt::Display for RoleEntry {
 /// Returns how a section begins in a node's access file, such as `[role.billing]`.
 pub fn section_header(kind: &str, name: &str) -> String {
     let is_bare = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
-    match name.bytes().all(is_bare) {
-        true => format!("[{kind}.{name}]"),
-        false => format!("[{kind}.{}]", quoted(name)),
+    if name.bytes().all(is_bare) {
+        format!("[{kind}.{name}]")
+    } else {
+        format!("[{kind}.{}]", quoted(name))
     }
 }
 

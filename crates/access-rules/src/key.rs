@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_key_is_found_by_its_printed_hash() {
-        let (key, other) = (ApiKey::generate().unwrap(), ApiKey::generate().unwrap());
+        let key = ApiKey::generate().unwrap();
+        let other = ApiKey::generate().unwrap();
         let printed = KeyHash::of(key.reveal()).to_string();
         assert_eq!(printed.parse(), Ok(KeyHash::of(key.reveal())));
         assert_ne!(KeyHash::of(key.reveal()), KeyHash::of(other.reveal()));

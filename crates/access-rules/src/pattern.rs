@@ -47,9 +47,10 @@ impl FromStr for Pattern {
         if !is_valid || text.is_empty() {
             return Err(InvalidPattern);
         }
-        Ok(match is_prefix {
-            true => Self::Prefix(name.to_owned()),
-            false => Self::Exact(name.to_owned()),
+        Ok(if is_prefix {
+            Self::Prefix(name.to_owned())
+        } else {
+            Self::Exact(name.to_owned())
         })
     }
 }

@@ -31,9 +31,10 @@ impl PatternList {
 
     /// Returns whether [a pattern grants](Pattern::grants_topic) this topic.
     pub(crate) fn grants_topic(&self, topic: &TopicName) -> bool {
-        match topic.is_internal() {
-            true => self.iter().any(|it| it.grants_topic(topic.as_str())),
-            false => self.includes(topic.as_str()),
+        if topic.is_internal() {
+            self.iter().any(|it| it.grants_topic(topic.as_str()))
+        } else {
+            self.includes(topic.as_str())
         }
     }
 
@@ -45,7 +46,8 @@ impl PatternList {
 
 impl From<Vec<Pattern>> for PatternList {
     fn from(patterns: Vec<Pattern>) -> Self {
-        let (mut names, mut prefixes) = (HashSet::new(), Vec::new());
+        let mut names = HashSet::new();
+        let mut prefixes = Vec::new();
         for pattern in patterns.iter().cloned() {
             match pattern {
                 Pattern::Exact(name) => {

@@ -187,10 +187,8 @@ impl Rights {
     /// Returns the rights that a request needs and that are missing. If there are none, the request
     /// is allowed.
     pub fn missing(&self, required: &RequiredRights<'_>) -> Vec<Right> {
-        let (read, write) = (
-            required.read.iter().copied(),
-            required.write.iter().copied(),
-        );
+        let read = required.read.iter().copied();
+        let write = required.write.iter().copied();
         let read = read.filter(|topic| !self.can_read_under(topic, required.filter));
         let write = write.filter(|topic| !self.can_write(topic));
         let viewed = required

@@ -45,7 +45,8 @@ impl TicketKeys {
     /// Returns the ticket for a grant; `None` if there is no key. Without a grant, the ticket
     /// identifies nobody.
     pub fn seal(&self, grant: Option<&Grant>) -> Option<String> {
-        let (key, nonce) = (self.0.first()?, random::<NONCE_LEN>()?);
+        let key = self.0.first()?;
+        let nonce = random::<NONCE_LEN>()?;
         let mut sealed = serde_json::to_vec(&grant).ok()?;
         let unique = Nonce::assume_unique_for_key(nonce);
         key.seal_in_place_append_tag(unique, Aad::empty(), &mut sealed)
@@ -59,7 +60,8 @@ impl TicketKeys {
         let bytes = URL_SAFE_NO_PAD.decode(ticket.strip_prefix(PREFIX)?).ok()?;
         let (nonce, sealed) = bytes.split_first_chunk::<NONCE_LEN>()?;
         self.0.iter().find_map(|key| {
-            let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let mut sealed = sealed.to_vec();
             let json = key.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?;
             serde_json::from_slice(json).ok()
         })

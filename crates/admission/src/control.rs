@@ -193,7 +193,8 @@ impl AccessControl {
             return Ok(renewed.ok_or(InvalidCredential::Ended)?);
         }
         if let Some(secret) = secret {
-            let (hash, now) = (KeyHash::of(&secret), self.clock.now());
+            let hash = KeyHash::of(&secret);
+            let now = self.clock.now();
             if let Some(identity) = rules.identify_key_hash(&hash, now) {
                 return found(identity, CredentialKind::ApiKey, None, Some(hash));
             }

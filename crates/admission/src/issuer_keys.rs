@@ -79,7 +79,8 @@ impl IssuerKeys {
             state,
             fetch_request: Arc::default(),
         };
-        let (issuer, request) = (Arc::clone(&keys.issuer), Arc::clone(&keys.fetch_request));
+        let issuer = Arc::clone(&keys.issuer);
+        let request = Arc::clone(&keys.fetch_request);
         tokio::spawn(async move { renew(&issuer, &sender, &request, fetch).await });
         keys
     }
@@ -194,7 +195,8 @@ async fn renew<F>(
 
 /// Logs the first fetch, and when the issuer goes away or comes back.
 fn log(issuer: &Issuer, before: &KeyState, fetched: &Result<KeySet, FetchError>) {
-    let (issuer, url) = (&issuer.name, &issuer.url);
+    let url = &issuer.url;
+    let issuer = &issuer.name;
     match fetched {
         Ok(_) if before.keys.is_none() || before.failures > 0 => {
             tracing::info!(%issuer, %url, "fetched the signing keys of the issuer");
@@ -368,7 +370,8 @@ mod tests {
         }
 
         fn start(&self) -> IssuerKeys {
-            let (this, settings) = (self.clone(), issuer());
+            let this = self.clone();
+            let settings = issuer();
             IssuerKeys::start_with(&settings, move || std::future::ready(this.fetch()))
         }
     }

@@ -124,7 +124,8 @@ fn password(text: &str) -> String {
 /// special characters.
 fn jaas_password(text: &str) -> Option<String> {
     let (_, quoted) = text.split_once(" password=\"")?;
-    let (mut password, mut characters) = (String::new(), quoted.chars());
+    let mut password = String::new();
+    let mut characters = quoted.chars();
     loop {
         match characters.next()? {
             '"' => return Some(password),
@@ -150,7 +151,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("password");
         let text = format!("[kafka.billing]\nusername = \"alice\"\npassword_file = {file:?}");
-        let (rules, users) = (Rules::parse(&text).unwrap(), KafkaUserFiles::default());
+        let rules = Rules::parse(&text).unwrap();
+        let users = KafkaUserFiles::default();
         let read_credentials = || {
             users.read(&rules);
             users.credentials(&"billing".parse().unwrap())

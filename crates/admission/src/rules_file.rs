@@ -91,12 +91,13 @@ fn unreadable(path: &Path, reason: io::Error) -> RulesFileError {
 }
 
 fn parse(path: &Path, text: &str, check: QueryCheck) -> Result<Rules, RulesFileError> {
-    let parsed = match text.trim().is_empty() {
-        true => Err(Mistakes(vec![Mistake::new(
+    let parsed = if text.trim().is_empty() {
+        Err(Mistakes(vec![Mistake::new(
             "the file",
             "is empty, so nobody could do anything",
-        )])),
-        false => Rules::parse(text),
+        )]))
+    } else {
+        Rules::parse(text)
     };
     let parsed = parsed.and_then(|rules| {
         let mistakes = Vec::from_iter(rules.signers().iter().filter_map(|(identity, signing)| {
@@ -172,7 +173,8 @@ pub(crate) fn watch_file(
 
 /// Reads the secrets on a thread of its own, because a file system can be slow.
 async fn read_secrets(access: &AccessControl, rules: &Arc<Rules>) {
-    let (access, rules) = (access.clone(), Arc::clone(rules));
+    let access = access.clone();
+    let rules = Arc::clone(rules);
     if let Err(error) = spawn_blocking(move || access.read_secrets(&rules)).await {
         tracing::error!(%error, "the secrets that the access file names cannot be read");
     }

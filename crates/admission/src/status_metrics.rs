@@ -49,7 +49,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_issuer_that_cannot_be_reached_is_reported_until_it_is_removed() {
-        let (access, registry) = (AccessControl::for_tests(), Registry::new());
+        let access = AccessControl::for_tests();
+        let registry = Registry::new();
         access.set_rules(Arc::new(Rules::parse(RULES).unwrap()));
         register(&access, &registry).unwrap();
         let values = || {
@@ -71,7 +72,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_mode_follows_the_rules() {
-        let (access, registry) = (AccessControl::for_tests(), Registry::new());
+        let access = AccessControl::for_tests();
+        let registry = Registry::new();
         register(&access, &registry).unwrap();
         let current = || {
             let families = registry.gather();

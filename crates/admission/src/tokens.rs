@@ -109,7 +109,8 @@ mod tests {
 
         let claims = URL_SAFE_NO_PAD.encode(format!(r#"{{"iss":"{url}"}}"#));
         let token = format!("header.{claims}.signature");
-        let (hash, now) = (KeyHash::of(&token), SystemClock.now());
+        let hash = KeyHash::of(&token);
+        let now = SystemClock.now();
         let begun = Instant::now();
         let deadline = Deadline::after(Duration::from_secs(1));
         let identified = tokens.identify(&rules, &token, hash, now, deadline).await;

@@ -52,9 +52,10 @@ fn describe_input(name: &str, notes: &[&str], schema: &Value, described: &Value)
     let values = format!("`{}`", values.join("`, `"));
     let notes = notes.iter().copied().chain([values.as_str()]);
     let notes: Vec<_> = notes.filter(|note| !["", "``"].contains(note)).collect();
-    let notes = match notes.is_empty() {
-        true => String::new(),
-        false => format!(" ({})", notes.join("; ")),
+    let notes = if notes.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", notes.join("; "))
     };
     let text = described["description"].as_str().unwrap_or_default();
     let text = text.split("\n\n").next().unwrap_or_default();
@@ -119,7 +120,8 @@ fn list_inputs(
 #[test]
 fn the_docs_page_is_up_to_date() {
     let mut page = INTRODUCTION.to_owned();
-    let (mut described, mut first_uses) = (BTreeSet::new(), BTreeMap::new());
+    let mut described = BTreeSet::new();
+    let mut first_uses = BTreeMap::new();
     for (port, title) in [
         (PortKind::Client, "Client port"),
         (PortKind::Admin, "Admin port"),
@@ -130,7 +132,8 @@ fn the_docs_page_is_up_to_date() {
         let routes = apis.flat_map(|api| api.routes);
         let mut shared = Vec::new();
         for route in routes.filter(|route| route.describe.is_some()) {
-            let (method, path) = (route.method.as_str(), route.path);
+            let method = route.method.as_str();
+            let path = route.path;
             let operation = &document["paths"][path][method.to_lowercase()];
             let Some(summary) = operation["summary"].as_str() else {
                 continue;

@@ -163,9 +163,10 @@ async fn check_disk_space(membership: &RaftMembership, min_free_bytes: u64) -> R
 }
 
 fn component_status(is_ok: bool) -> ComponentStatus {
-    match is_ok {
-        true => ComponentStatus::Ok,
-        false => ComponentStatus::Degraded,
+    if is_ok {
+        ComponentStatus::Ok
+    } else {
+        ComponentStatus::Degraded
     }
 }
 

@@ -13,7 +13,8 @@ pub(crate) fn topic_admin<'a>(
     request: &'a RequestContext,
     topic: &TopicName,
 ) -> Result<Admin<'a>, Problem> {
-    let (caller, settings) = (request.caller(), &request.state().config.access);
+    let caller = request.caller();
+    let settings = &request.state().config.access;
     let required = RequiredRights {
         manage_topic: Some(topic),
         ..RequiredRights::default()

@@ -233,7 +233,8 @@ async fn create(request: &RequestContext, input: CreateTopicRequest) -> Result<R
     let partitions = topic_admin(request, &topic.0)?
         .create_topic(&topic.0, settings)
         .await?;
-    let (first, end) = (sluice_types::Offset::ZERO, sluice_types::Offset::ZERO);
+    let first = sluice_types::Offset::ZERO;
+    let end = sluice_types::Offset::ZERO;
     let described = partitions
         .into_iter()
         .map(|it| PartitionDescription::new(it, Some(&LogBounds { first, end })));

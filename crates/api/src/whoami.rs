@@ -126,10 +126,12 @@ choice! {
 }
 
 async fn whoami(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
-    let (state, caller) = (request.state(), request.caller());
+    let state = request.state();
+    let caller = request.caller();
     // No rules apply to a caller without an identity: there are none, or they are only observed and
     // the caller has no valid credential.
-    let (principal, rights) = (caller.principal(), caller.identity().map(Identity::rights));
+    let principal = caller.principal();
+    let rights = caller.identity().map(Identity::rights);
     let listed = |list: RoleList, has_all_without_rules: bool| match rights {
         Some(rights) => sorted_texts(rights.patterns(list)),
         None => BTreeSet::from_iter(has_all_without_rules.then(|| "*".to_owned())),

@@ -106,10 +106,8 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
     subscribing.buffer_unordered(100).count().await;
 
     // The first node also measures the lag of all groups, with or without a console.
-    let (admin, time) = (
-        cluster.nodes()[1].admin(),
-        Duration::from_secs(options.seconds),
-    );
+    let admin = cluster.nodes()[1].admin();
+    let time = Duration::from_secs(options.seconds);
     let mut table = Table::new([
         "view",
         "slowest request, ms",
@@ -121,7 +119,8 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
     for (view, requests) in [closed].into_iter().chain(VIEWS).chain([closed]) {
         let end = Instant::now() + time;
         let asking = requests.iter().map(async |(path, interval)| {
-            let (path, mut times) = (path.replace("{name}", &name(0)), Vec::new());
+            let path = path.replace("{name}", &name(0));
+            let mut times = Vec::new();
             while Instant::now() < end {
                 let began = Instant::now();
                 admin.call(Method::GET, &path, ()).await.expect(200);

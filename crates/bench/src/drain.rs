@@ -113,7 +113,8 @@ async fn measure(load: &ReadBenchmark<'_>) -> Table {
     let mut runs: [Vec<ReadRun>; CLIENTS.len()] = Default::default();
     for (round, side) in turns(load.options.rounds, CLIENTS.len()) {
         let run = load.run(CLIENTS[side]).await;
-        let (side_name, rate) = (CLIENTS[side], run.rate());
+        let side_name = CLIENTS[side];
+        let rate = run.rate();
         eprintln!("round {}: {side_name}: {rate:.0} records/s", round + 1);
         runs[side].push(run);
     }

@@ -116,7 +116,8 @@ async fn measure_small_polls(
     topic: &FilledTopic<'_>,
     polls: usize,
 ) -> [PathMeasurements; PATHS.len()] {
-    let (topic, records) = (topic.name(), topic.records());
+    let records = topic.records();
+    let topic = topic.name();
     let mut reading = BenchSession::subscribe(ways, topic, poll_options(1, 0)).await;
     let mut figures: [PathMeasurements; PATHS.len()] = Default::default();
     let warm = 200.min(polls);
@@ -200,7 +201,8 @@ async fn measure_large_polls(
         // The session had fetched the first records before the first poll, so the first response
         // does not count.
         let first = reading.poller.poll().await;
-        let (mut left, cost) = (options.large_records - first, ways.cluster.cpu_seconds());
+        let mut left = options.large_records - first;
+        let cost = ways.cluster.cpu_seconds();
         let began = Instant::now();
         while left > 0 {
             let asked = Instant::now();

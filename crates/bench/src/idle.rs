@@ -143,7 +143,8 @@ async fn deliver(cluster: &Cluster<'_>, probe: &mut Poller) -> Result<f64, Error
     };
     let write = async {
         sleep(Duration::from_millis(200)).await;
-        let (sent, record) = (Instant::now(), TestRecord::value("x").partition(0));
+        let sent = Instant::now();
+        let record = TestRecord::value("x").partition(0);
         let written = cluster.kafka.produce(cluster.probe_topic, [record]).await;
         written.map(|_| sent)
     };
@@ -240,7 +241,8 @@ fn print_runs<const N: usize>(
     }
     println!("{table}");
     for run in runs {
-        let ([first, next], sessions) = (run.delays_ms, run.sessions);
+        let [first, next] = run.delays_ms;
+        let sessions = run.sessions;
         println!("{sessions} sessions: the first record took {first:.1} ms, the next {next:.1} ms");
     }
     println!();
@@ -266,7 +268,8 @@ async fn measure_backlog(
         min_record_bytes: 1024,
         ..PollOptions::LONG_POLL
     };
-    let (topic, log) = (unique("backlog"), node.log_lines());
+    let topic = unique("backlog");
+    let log = node.log_lines();
     kafka
         .create_topic(&topic, options.partitions.into())
         .await?;
@@ -277,7 +280,8 @@ async fn measure_backlog(
     node.client().subscribe(one_more).await.expect(429);
     kafka.fill(&topic, RECORDS, polls.min_record_bytes).await?;
     let read = async |poller: &mut Poller| {
-        let (mut records, mut refusals) = (0, 0);
+        let mut records = 0;
+        let mut refusals = 0;
         let reading = async {
             loop {
                 let polled = poller.try_poll().await;
@@ -329,7 +333,8 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         return Ok(());
     }
 
-    let (empty_topic, probe_topic) = (&unique("idle"), &unique("probe"));
+    let empty_topic = &unique("idle");
+    let probe_topic = &unique("probe");
     for topic in [empty_topic, probe_topic] {
         kafka.create_topic(topic, options.partitions.into()).await?;
     }

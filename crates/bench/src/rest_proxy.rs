@@ -28,12 +28,13 @@ const WRITERS: usize = 16;
 async fn write(node: &TestNode, topic: &str, records: usize, is_own: bool, seconds: f64) -> f64 {
     let record = format!(r#"{{"key":"user-1","value":{}}}"#, json_value(VALUE_BYTES));
     let body = format!(r#"{{"records":[{}]}}"#, vec![record; records].join(","));
-    let (path, media_type) = match is_own {
-        true => (format!("/api/topics/{topic}/produce"), "application/json"),
-        false => (
+    let (path, media_type) = if is_own {
+        (format!("/api/topics/{topic}/produce"), "application/json")
+    } else {
+        (
             format!("/topics/{topic}"),
             "application/vnd.kafka.json.v2+json",
-        ),
+        )
     };
     let start = Instant::now();
     let writers = (0..WRITERS).map(async |_| {
@@ -51,10 +52,12 @@ async fn write(node: &TestNode, topic: &str, records: usize, is_own: bool, secon
 
 /// Reads base64 in responses of 500 records, at most to the end. Returns the records per second.
 async fn read(node: &TestNode, topic: &str, is_own: bool, seconds: f64) -> f64 {
-    let (client, id) = (node.client(), unique("reader"));
-    let path = match is_own {
-        true => format!("/api/consumers/{id}"),
-        false => format!("/consumers/{id}/instances/{id}"),
+    let client = node.client();
+    let id = unique("reader");
+    let path = if is_own {
+        format!("/api/consumers/{id}")
+    } else {
+        format!("/consumers/{id}/instances/{id}")
     };
     if is_own {
         let spec = json!({"consumer_id": id, "group_id": id, "topics": [topic], "auto_offset_reset": "earliest",
@@ -73,15 +76,18 @@ async fn read(node: &TestNode, topic: &str, is_own: bool, seconds: f64) -> f64 {
             .expect(204);
     }
     let mut connection = KeepAliveConnection::open(&client).await;
-    let (own, other) = (
-        format!("{path}/consume"),
-        format!("{path}/records?timeout=30000"),
-    );
-    let mut poll = async || match is_own {
-        true => count(connection.post(&own, "{}").await, b"{\"topic\":"),
-        false => count(connection.get(&other).await, b"{\"topic\":"),
+    let own = format!("{path}/consume");
+    let other = format!("{path}/records?timeout=30000");
+    let mut poll = async || {
+        if is_own {
+            count(connection.post(&own, "{}").await, b"{\"topic\":")
+        } else {
+            count(connection.get(&other).await, b"{\"topic\":")
+        }
     };
-    let (first, mut records, start) = (poll().await, 0, Instant::now());
+    let first = poll().await;
+    let mut records = 0;
+    let start = Instant::now();
     while first + records < RECORDS && start.elapsed().as_secs_f64() < seconds {
         records += poll().await;
     }
@@ -98,7 +104,9 @@ fn count(response: &[u8], mark: &[u8]) -> u64 {
 }
 
 pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
-    let (Options { seconds, rounds }, input, output) = (options, unique("input"), unique("output"));
+    let Options { seconds, rounds } = options;
+    let input = unique("input");
+    let output = unique("output");
     kafka.create_topic(&input, 8).await?;
     kafka.create_topic(&output, 8).await?;
     kafka.fill(&input, RECORDS, VALUE_BYTES).await?;
@@ -123,7 +131,8 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         let mut rates = Vec::new();
         for round in 0..rounds {
             let own_is_first = round % 2 == 0;
-            let (first, second) = (measure(own_is_first).await, measure(!own_is_first).await);
+            let first = measure(own_is_first).await;
+            let second = measure(!own_is_first).await;
             rates.push(if own_is_first {
                 (first, second)
             } else {

@@ -56,7 +56,8 @@ impl CopyTask {
         for _ in 0..WARM_UP {
             left -= copy().await;
         }
-        let (start, before) = (Instant::now(), left);
+        let start = Instant::now();
+        let before = left;
         while left >= self.records && start.elapsed().as_secs_f64() < self.seconds {
             left -= copy().await;
         }
@@ -106,10 +107,8 @@ impl CopyTask {
                     .payload(record.payload().unwrap_or_default());
                 deliveries.push(producer.send_result(copy).expect("there is capacity"));
             }
-            let (positions, group) = (
-                consumer.position().expect("assigned"),
-                consumer.group_metadata(),
-            );
+            let positions = consumer.position().expect("assigned");
+            let group = consumer.group_metadata();
             let sent = producer.send_offsets_to_transaction(
                 &positions,
                 &group.expect("a member"),
@@ -171,7 +170,8 @@ impl CopyTask {
 }
 
 pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
-    let (input, output) = (unique("input"), unique("output"));
+    let input = unique("input");
+    let output = unique("output");
     kafka.create_topic(&input, 1).await?;
     kafka.create_topic(&output, 1).await?;
     kafka.fill(&input, INPUT_RECORDS, VALUE_BYTES).await?;

@@ -85,7 +85,8 @@ impl ClusterClock {
             });
         }
         let asking = nodes.iter().map(async |node| {
-            let (asked_at, before) = (Instant::now(), monotonic());
+            let asked_at = Instant::now();
+            let before = monotonic();
             let time = peers
                 .ask(node, &ClockQuery, asked_at + PEER_TIMEOUT)
                 .await?
@@ -139,7 +140,8 @@ mod tests {
     fn a_slow_node_takes_the_time_of_the_others() {
         let right = SystemClock.now().as_millis() + 300_000;
         for name in ["a", "b"] {
-            let (ahead, asked_at) = ([right - monotonic(); 2], Instant::now());
+            let ahead = [right - monotonic(); 2];
+            let asked_at = Instant::now();
             let peer = PeerClock { ahead, asked_at };
             PEERS.lock().insert(name.parse().unwrap(), peer);
         }
@@ -158,7 +160,8 @@ mod tests {
             (0, &[-WRONG], [-WRONG - 2, 1]),
         ] {
             let peers = others.iter().enumerate().map(|(index, ahead)| {
-                let (ahead, asked_at) = ([ahead - 2, ahead + 2], Instant::now());
+                let ahead = [ahead - 2, ahead + 2];
+                let asked_at = Instant::now();
                 (
                     format!("n{index}").parse().unwrap(),
                     PeerClock { ahead, asked_at },

@@ -114,7 +114,8 @@ impl NodeHealth {
     /// Stores the result of a check whether Kafka is reachable. Logs the first result and every
     /// change, and repeats an outage every minute. Returns whether it did.
     pub fn record_check(&self, result: Result<(), Error>, bootstrap_servers: &str) -> bool {
-        let (was_reached, is_reached) = (self.reaches_kafka(), result.is_ok());
+        let was_reached = self.reaches_kafka();
+        let is_reached = result.is_ok();
         if was_reached != is_reached {
             let mut last_change = self.last_change.lock();
             *last_change = Some((Instant::now(), last_change.is_none()));
@@ -169,11 +170,15 @@ impl HeartbeatSource for NodeHealth {
         let Some((at, is_first)) = *last_change else {
             return KafkaContact::Lost;
         };
-        match self.reaches_kafka() {
-            true if at.elapsed() >= STABLE_AFTER => KafkaContact::Stable,
-            true if is_first => KafkaContact::New,
-            false if at.elapsed() >= LOST_AFTER => KafkaContact::Lost,
-            true | false => KafkaContact::Unsteady,
+        let reaches_kafka = self.reaches_kafka();
+        if reaches_kafka && at.elapsed() >= STABLE_AFTER {
+            KafkaContact::Stable
+        } else if reaches_kafka && is_first {
+            KafkaContact::New
+        } else if !reaches_kafka && at.elapsed() >= LOST_AFTER {
+            KafkaContact::Lost
+        } else {
+            KafkaContact::Unsteady
         }
     }
 

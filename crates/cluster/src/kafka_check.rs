@@ -74,7 +74,8 @@ pub struct Report {
 
 impl Report {
     fn new(feature: &'static str, results: impl IntoIterator<Item = Missing>) -> Self {
-        let (mut missing, mut unchecked) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut unchecked = Vec::new();
         for result in results {
             match result {
                 Ok(found) => missing.extend(found),
@@ -151,7 +152,8 @@ struct Check<'a> {
 
 impl Check<'_> {
     fn admin(&self) -> Admin<'_> {
-        let (identity, deadline) = (KafkaIdentity::NODE, Deadline::after(CONNECT_TIMEOUT));
+        let identity = KafkaIdentity::NODE;
+        let deadline = Deadline::after(CONNECT_TIMEOUT);
         Admin {
             kafka: &self.kafka,
             identity,
@@ -260,7 +262,8 @@ impl Check<'_> {
     }
 
     async fn writers(&self) -> Vec<Missing> {
-        let (topic, group) = (writers_topic(), format!("{}:writer:check", self.prefix));
+        let topic = writers_topic();
+        let group = format!("{}:writer:check", self.prefix);
         let mut results = self.transactions("writers").await;
         results.extend([
             self.group(&group).await,
@@ -271,10 +274,8 @@ impl Check<'_> {
     }
 
     async fn queues(&self) -> Vec<Missing> {
-        let (queues, any) = (
-            &self.resources.queues,
-            "check".parse().expect("the name is valid"),
-        );
+        let queues = &self.resources.queues;
+        let any = "check".parse().expect("the name is valid");
         let mut results = self.topics(Read).await;
         for queue in queues {
             results.push(self.group(queue.as_str()).await);

@@ -29,9 +29,12 @@ pub struct InvalidLocalId;
 impl LocalId {
     /// Formats the id as the text that clients get.
     pub fn to_text(&self) -> String {
-        let (time, number) = (self.created_at.as_millis(), self.number);
-        let (incarnation, name) = (self.node.incarnation.get(), &self.node.name);
-        let (prefix, sum) = (PREFIX, self.checksum());
+        let time = self.created_at.as_millis();
+        let number = self.number;
+        let incarnation = self.node.incarnation.get();
+        let name = &self.node.name;
+        let prefix = PREFIX;
+        let sum = self.checksum();
         format!("{prefix}{time:012x}{number:016x}{incarnation:016x}{sum:08x}_{name}")
     }
 

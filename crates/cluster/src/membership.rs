@@ -192,7 +192,8 @@ impl ClusterMember {
         });
         let running_agent = agent.clone();
         tasks.spawn("node_agent", async move { running_agent.run().await });
-        let (identity, has_joined) = (self.identity.clone(), self.has_joined.clone());
+        let identity = self.identity.clone();
+        let has_joined = self.has_joined.clone();
         tasks.spawn("incarnations", async move {
             let ended = identity.clone();
             let joining = async move {

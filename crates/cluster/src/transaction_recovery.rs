@@ -78,7 +78,8 @@ impl TransactionRecovery {
             working.extend(working_nodes(registry).map(|node| node.id));
             for node in before.difference(&working) {
                 for used in self.0.lock().remove(node).unwrap_or_default() {
-                    let (transactions, node) = (transactions.clone(), node.clone());
+                    let transactions = transactions.clone();
+                    let node = node.clone();
                     tokio::spawn(async move {
                         let deadline = Deadline::after(FENCE_TIMEOUT);
                         if let Err(error) = transactions.fence(used, deadline).await {

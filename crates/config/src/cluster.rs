@@ -105,7 +105,8 @@ pub(crate) fn parse(
             Err(reason) => section.add_file_error("secret_file", path, reason),
         }
     }
-    let (lease, death_after) = (cluster.lease, cluster.death_after);
+    let lease = cluster.lease;
+    let death_after = cluster.death_after;
     if death_after <= lease {
         section.add_error(
             "death_after",

@@ -72,7 +72,8 @@ fn properties(reserved: &'static [&[(&str, &str)]]) -> Key<Properties> {
 }
 
 pub(crate) fn parse(section: &mut SectionParser<'_>) -> KafkaSettings {
-    let (key, variable) = ("bootstrap_servers", "KAFKA_BOOTSTRAP_SERVERS");
+    let key = "bootstrap_servers";
+    let variable = "KAFKA_BOOTSTRAP_SERVERS";
     section.fall_back_to_variable(key, variable);
     if !section.has(key) {
         let allowed = KafkaSettings::SECTION.key(key).allowed;
@@ -230,9 +231,10 @@ impl KafkaSettings {
             })
         });
         let missing: Vec<ConfigError> = files.collect();
-        match missing.is_empty() {
-            true => Ok(()),
-            false => Err(ConfigErrors(missing)),
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(ConfigErrors(missing))
         }
     }
 }

@@ -122,7 +122,8 @@ pub struct Flags {
 impl Config {
     pub fn producer_config(&self) -> ProducerConfig {
         let limits = &self.limits;
-        let (body_bytes, records) = (limits.body_bytes as u64, limits.produce_records as u64);
+        let body_bytes = limits.body_bytes as u64;
+        let records = limits.produce_records as u64;
         ProducerConfig {
             properties: self.kafka.producer.0.clone(),
             max_buffer_bytes: limits.produce_buffer_bytes,

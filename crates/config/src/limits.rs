@@ -136,7 +136,8 @@ impl LimitSettings {
 
 pub(crate) fn parse(section: &mut SectionParser<'_>) -> LimitSettings {
     let mut limits = LimitSettings::read(section);
-    let (memory, body_bytes) = (limits.memory_bytes, limits.body_bytes);
+    let memory = limits.memory_bytes;
+    let body_bytes = limits.body_bytes;
     let records = limits.produce_records;
     let min_bytes = ProduceRequest::min_buffer_bytes(body_bytes as u64, records as u64);
     for (budget, default) in [

@@ -48,9 +48,10 @@ impl UrlPrefix {
         }
         let path = url.path().to_ascii_lowercase();
         let ambiguous = ["..", "%2e", "%2f", "%5c", "%25"];
-        match ambiguous.iter().any(|part| path.contains(part)) {
-            true => Err("must not have .., %2E, %2F, %5C or %25 in its path"),
-            false => Ok(url),
+        if ambiguous.iter().any(|part| path.contains(part)) {
+            Err("must not have .., %2E, %2F, %5C or %25 in its path")
+        } else {
+            Ok(url)
         }
     }
 

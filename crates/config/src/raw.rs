@@ -90,7 +90,8 @@ impl RawConfig {
             match rest.split_once("__") {
                 None => self.set(&section, &rest.to_ascii_lowercase(), name.clone(), value),
                 Some((key, inner)) => {
-                    let (key, inner) = (key.to_ascii_lowercase(), inner.to_ascii_lowercase());
+                    let key = key.to_ascii_lowercase();
+                    let inner = inner.to_ascii_lowercase();
                     let subsection = format!("{section}.{key}");
                     if is_section(&subsection) {
                         self.set(&subsection, &inner, name.clone(), value);

@@ -190,7 +190,8 @@ impl ConsumerBuilder {
         let config = self.config();
         let (blocking, closer) = shared_threads()?;
         let (counts, ids) = {
-            let (config, topics) = (config.clone(), settings.topics.clone());
+            let config = config.clone();
+            let topics = settings.topics.clone();
             let closer = closer.clone();
             let describe = move || {
                 let breaker = Arc::new(CircuitBreaker::new()?);

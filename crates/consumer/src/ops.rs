@@ -139,9 +139,10 @@ impl CallerCommit {
             CommitTrigger::Caller(reply) => !reply.is_closed(),
             CommitTrigger::Close { reply } => reply.as_ref().is_some_and(|it| !it.is_closed()),
         };
-        match is_awaited {
-            true => CommitKind::Client,
-            false => CommitKind::Auto,
+        if is_awaited {
+            CommitKind::Client
+        } else {
+            CommitKind::Auto
         }
     }
 }
@@ -388,9 +389,10 @@ impl Worker {
         partitions: Partitions,
         found: Result<FoundStarts, AssignmentError>,
     ) {
-        let source = match self.has_group() {
-            true => AssignmentSource::Group,
-            false => AssignmentSource::Member,
+        let source = if self.has_group() {
+            AssignmentSource::Group
+        } else {
+            AssignmentSource::Member
         };
         match found {
             Ok(found) => drop(self.member.apply_assignment(found, source)),

@@ -61,7 +61,8 @@ impl Worker {
         let committing = self
             .has_group()
             .then(|| self.member.commit_before_reconnect(old.clone()));
-        let (blocking, connect) = (self.blocking.clone(), self.connect.clone());
+        let blocking = self.blocking.clone();
+        let connect = self.connect.clone();
         let creation_stamp = self.member.settings.creation_stamp;
         let connecting = async move {
             if let Some(committing) = committing {

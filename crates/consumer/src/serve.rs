@@ -221,7 +221,8 @@ impl Worker {
             );
             self.member.note_fetched(summary);
             let fetch_buffer = &self.member.fetch_buffer;
-            let (held, bytes) = (fetch_buffer.len(), fetch_buffer.memory_size());
+            let held = fetch_buffer.len();
+            let bytes = fetch_buffer.memory_size();
             if held < limit.0 && bytes < limit.1 {
                 return;
             }

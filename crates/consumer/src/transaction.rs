@@ -49,9 +49,12 @@ impl Transactional {
             a.partition == b.partition && a.topic == b.topic
         };
         for run in records.chunk_by(is_same) {
-            let (first, last) = (&run[0], &run[run.len() - 1]);
-            let (topic, partition) = (first.topic.clone(), first.partition);
-            let (start, end) = (first.offset, last.offset.next());
+            let first = &run[0];
+            let last = &run[run.len() - 1];
+            let topic = first.topic.clone();
+            let partition = first.partition;
+            let start = first.offset;
+            let end = last.offset.next();
             let range = PolledRange {
                 start,
                 end,
@@ -110,11 +113,10 @@ impl Worker {
             );
             return drop(transaction.reply.send(Err(needs)));
         }
-        let (pool, id) = (
-            Arc::clone(&state.pool),
-            TransactionalId::Fixed(state.id.clone()),
-        );
-        let (records, deadline) = (Arc::clone(&transaction.records), Deadline::at(until));
+        let pool = Arc::clone(&state.pool);
+        let id = TransactionalId::Fixed(state.id.clone());
+        let records = Arc::clone(&transaction.records);
+        let deadline = Deadline::at(until);
         let write = move |commit| pool.write(id, records, commit, deadline);
         let running = self.member.transact(input, write, deadline);
         self.running_op = Some(op_future(running, move |worker, result| {

@@ -148,7 +148,8 @@ pub(crate) async fn serializer(
         schema: Some(SchemaRef::Id(SchemaId::Number(id))),
         message_type: None,
     };
-    let (topic, key) = ("t".parse().unwrap(), (Format::Json, &choice));
+    let topic = "t".parse().unwrap();
+    let key = (Format::Json, &choice);
     let pair = Serializer::pair(
         &topic,
         key,
@@ -165,7 +166,8 @@ pub(crate) async fn serialize(
     json: &str,
     headers: &RecordHeaders,
 ) -> Result<Result<Vec<u8>, SerializeError>, Error> {
-    let (json, limit) = (json.as_bytes(), 1 << 20);
+    let json = json.as_bytes();
+    let limit = 1 << 20;
     if !serializer.needs_worker(json, limit) {
         return Ok(serializer
             .serialize(json, false, headers, limit)
@@ -204,12 +206,14 @@ async fn the_records_of_real_serializers_are_read_and_written() {
     let cases = corpus["cases"].as_array().unwrap();
     assert_eq!(cases.len(), 15);
     for case in cases {
-        let (name, expected) = (case["name"].as_str().unwrap(), &case["expected"]);
+        let name = case["name"].as_str().unwrap();
+        let expected = &case["expected"];
         let documents = case["registry"].as_array().unwrap();
         let registry = serve(documents).await;
         let document = documents.last().unwrap();
         let schema_type = SchemaType::named(document["schemaType"].as_str().unwrap()).unwrap();
-        let (value, mut headers) = (bytes_of(case), RecordHeaders::default());
+        let value = bytes_of(case);
+        let mut headers = RecordHeaders::default();
         for header in case["headers"].as_array().unwrap() {
             let key = header["key"].as_str().unwrap();
             headers.push(key.as_bytes(), Some(&bytes_of(header)));
@@ -230,8 +234,10 @@ async fn the_records_of_real_serializers_are_read_and_written() {
             schema: Some(SchemaRef::Id(id)),
             message_type: case["message"].as_str().map(str::to_owned),
         };
-        let (topic, key) = ("t".parse().unwrap(), (Format::Json, &choice));
-        let (chosen, deadline) = ((schema_type.format, &choice), Deadline::after(LONG));
+        let topic = "t".parse().unwrap();
+        let key = (Format::Json, &choice);
+        let chosen = (schema_type.format, &choice);
+        let deadline = Deadline::after(LONG);
         let pair = Serializer::pair(&topic, key, chosen, Some(&registry), deadline);
         let (_, serializer) = pair.await.unwrap();
         let write = async |json: &Value, headers| {
@@ -318,7 +324,8 @@ async fn the_node_asks_for_the_memory_of_a_tree_before_it_builds_it() {
     let avro = r#"{"type": "record", "name": "A", "fields": [{"name": "a", "type": {"type": "array", "items": "A"}}]}"#;
     let proto = r#"syntax = "proto3"; message A { repeated A a = 1; }"#;
     let documents = [document(1, "AVRO", avro), document(2, "PROTOBUF", proto)];
-    let (registry, headers) = (serve(&documents).await, RecordHeaders::empty());
+    let registry = serve(&documents).await;
+    let headers = RecordHeaders::empty();
     let json = json!({"a": vec![json!({"a": []}); 5_000]}).to_string();
     for (id, format) in (1..).zip([Format::Avro, Format::Protobuf]) {
         let serializer = serializer(&registry, format, id).await;
@@ -378,7 +385,8 @@ fn a_format_that_panics_ends_nothing() {
         fingerprint: 0,
         used_at: tokio::time::Instant::now().into(),
     });
-    let (mut schemas, headers) = (KnownSchemas::default(), RecordHeaders::empty());
+    let mut schemas = KnownSchemas::default();
+    let headers = RecordHeaders::empty();
     let stored = schemas.store(registered.id, Ok(Arc::clone(&registered)));
     stored.unwrap();
     let got = read_value(&schemas, Format::Avro, &[0, 0, 0, 0, 1], headers);
@@ -414,7 +422,8 @@ pub(crate) fn encode(
     json: &str,
 ) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
-    let (codec, json) = (schema.find_type(name)?, json.as_bytes());
+    let codec = schema.find_type(name)?;
+    let json = json.as_bytes();
     let encoded = codec
         .encode(JsonDialect::Sluice, &mut out, json, 1 << 20)
         .map(|()| out);

@@ -139,7 +139,8 @@ pub fn parse_integer(value: &Value, range: RangeInclusive<i64>) -> Result<i64, S
         #[allow(clippy::cast_possible_truncation, reason = "whole and within 2^53")]
         is_whole.then_some(number as i64)
     });
-    let (min, max) = (range.start(), range.end());
+    let min = range.start();
+    let max = range.end();
     let number = number.filter(|number| range.contains(number));
     number.ok_or_else(|| must_be(format!("an integer from {min} to {max}"), value))
 }
@@ -227,9 +228,10 @@ impl<const MAX: usize> Text<MAX> {
 /// # Errors
 /// If the length is 0 or above `max`.
 pub fn check_length(length: usize, max: usize) -> Result<(), String> {
-    match (1..=max).contains(&length) {
-        true => Ok(()),
-        false => Err(format!("must have 1 to {max} characters, not {length}")),
+    if (1..=max).contains(&length) {
+        Ok(())
+    } else {
+        Err(format!("must have 1 to {max} characters, not {length}"))
     }
 }
 
@@ -277,7 +279,8 @@ impl Topics {
 
     fn parse(value: &Value) -> Result<Self, Vec<FieldError>> {
         let items = Self::items(value).map_err(FieldError::of_value)?;
-        let (mut topics, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut topics = Vec::new();
+        let mut seen = BTreeSet::new();
         let mut errors = FieldErrors::default();
         for (index, item) in items.iter().enumerate() {
             let path = format!("[{index}]");
@@ -576,9 +579,10 @@ impl Base64 {
     /// # Errors
     /// If the value is not `"base64"`.
     pub fn parse(value: &Value) -> Result<Self, String> {
-        match value == "base64" {
-            true => Ok(Self::Base64),
-            false => Err(must_be("\"base64\"".to_owned(), value)),
+        if value == "base64" {
+            Ok(Self::Base64)
+        } else {
+            Err(must_be("\"base64\"".to_owned(), value))
         }
     }
 }
@@ -719,7 +723,8 @@ impl ProducedRecord {
             Err(error) => {
                 let mut problem = record_problem(error, topic);
                 let limit_name = problem.extensions.remove("limit_name");
-                let (code, detail) = (problem.code.info().code, problem.detail.into_owned());
+                let code = problem.code.info().code;
+                let detail = problem.detail.into_owned();
                 Self {
                     error: Some(ApiRecordError {
                         code,

@@ -107,7 +107,8 @@ impl PortService {
         let mut path = self.routes.find(sent_path);
         let is_negotiated = path.other.is_some();
         if let Some((found, corrected)) = self.routes.find_corrected(sent_path) {
-            (path, decoded_path) = (found, Some(corrected.to_owned()));
+            path = found;
+            decoded_path = Some(corrected.to_owned());
         } else if let Some(other) = &path.other
             && (other.dialect.is_preferred)(http.headers(), state)
         {
@@ -158,9 +159,12 @@ impl PortService {
         sending: Option<SendState>,
     ) -> HttpResponse<BoxBody> {
         let state = &self.state;
-        let (http, path) = (&received.http, received.path);
-        let (request_id, started_at) = (received.request_id, received.started_at);
-        let (place, trace) = (received.place, received.trace);
+        let http = &received.http;
+        let path = received.path;
+        let request_id = received.request_id;
+        let started_at = received.started_at;
+        let place = received.place;
+        let trace = received.trace;
         let rules = state.browser_rules.of(port);
         let encoding = match *http.method() {
             // A HEAD response has no body to compress, and its length is that of the uncompressed
@@ -211,7 +215,8 @@ impl PortService {
         record: &RequestRecord<'_>,
     ) -> Result<Reply, Box<Reply>> {
         let state = &self.state;
-        let (mut http, dialect) = (received.http, received.path.dialect);
+        let mut http = received.http;
+        let dialect = received.path.dialect;
         let problem_reply = |problem| problem_reply(problem, dialect);
         let rules = state.browser_rules.of(port);
         let checked = rules.check(http.method(), http.headers());
@@ -229,7 +234,8 @@ impl PortService {
             let retry = start.and_then(|start| start.retry_reply(&problem));
             Box::new(retry.unwrap_or_else(|| Reply::problem(&problem, dialect)))
         };
-        let (certificate, started_at) = (received.certificate, received.started_at);
+        let certificate = received.certificate;
+        let started_at = received.started_at;
         let caller = admit_caller(
             state,
             port,
@@ -271,7 +277,8 @@ impl PortService {
 
     async fn serve_peer(self: &Rc<Self>, received: ReceivedRequest<'_>) -> HttpResponse<BoxBody> {
         let state = &self.state;
-        let (http, decoded_path) = (received.http, received.decoded_path);
+        let http = received.http;
+        let decoded_path = received.decoded_path;
         if let Err(refused) = endpoints::check_peer(state, http.headers()) {
             return *refused;
         }
@@ -280,7 +287,8 @@ impl PortService {
         let pending_acks = state.pending_acks.through(entry_node);
         let (response_chunks, mut chunks) = BodyChunks::new();
         let route = find_route(received.path, &http);
-        let (service, request_id) = (Rc::clone(self), received.request_id.clone());
+        let service = Rc::clone(self);
+        let request_id = received.request_id.clone();
         let sender = forwarded_sender(http.headers());
         let caller = match &route {
             Ok(route) if route.access == RouteAccess::Public => Ok(Caller::UNRESTRICTED),
@@ -292,7 +300,8 @@ impl PortService {
         let dialect = received.path.dialect;
         let responding = async move {
             let problem_reply = |problem| problem_reply(problem, dialect);
-            let (route, state) = (route?, &service.state);
+            let route = route?;
+            let state = &service.state;
             let caller = caller.map_err(|refused| problem_reply(refused.into()))?;
             let received_at = received_at_entry(http.headers());
             let mut request = RequestContext::new(
@@ -421,9 +430,10 @@ async fn admit_caller(
             identified.map_err(Problem::from)
         }
     };
-    let caller = match accepts_signature {
-        true => identified.map_err(explain_signatures)?,
-        false => identified?,
+    let caller = if accepts_signature {
+        identified.map_err(explain_signatures)?
+    } else {
+        identified?
     };
     record.set_caller(&caller);
     // Before the right is checked: otherwise, refused requests would have no limit, and each of them

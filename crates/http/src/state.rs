@@ -62,7 +62,8 @@ impl AppState {
         max_streams: usize,
         is_dev: bool,
     ) -> Result<Self, StateError> {
-        let (config, metrics) = (&services.config, &services.metrics);
+        let config = &services.config;
+        let metrics = &services.metrics;
         let credentials = PeerCredentials::of(&config.cluster);
         let peer_auth = PeerAuth::new(credentials, services.identity.clone());
         Ok(Self {

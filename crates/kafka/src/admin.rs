@@ -104,9 +104,10 @@ impl Admin<'_> {
     }
 
     fn require_real_broker(&self, what: &'static str) -> Result<(), Error> {
-        match self.kafka.config.has_embedded_broker {
-            true => Err(Error::Unsupported(what)),
-            false => Ok(()),
+        if self.kafka.config.has_embedded_broker {
+            Err(Error::Unsupported(what))
+        } else {
+            Ok(())
         }
     }
 
@@ -265,9 +266,11 @@ impl Admin<'_> {
             for topic in topics {
                 counts.extend(cluster.describe_topics(&[topic], deadline)?);
             }
-            let (all, lookup) = (Partitions::all_of(&counts), cluster.offset_lookup());
+            let all = Partitions::all_of(&counts);
+            let lookup = cluster.offset_lookup();
             let mut bounds = look_up_each(all.clone(), |rest| {
-                let (mut known, mut new) = (Offsets::new(), Partitions::new());
+                let mut known = Offsets::new();
+                let mut new = Partitions::new();
                 for at in rest.iter() {
                     match positions.get(&at) {
                         Some(position) => drop(known.insert(&at, *position)),
@@ -327,7 +330,8 @@ impl Admin<'_> {
         metadata: String,
     ) -> Result<(), Error> {
         self.run(move |cluster, deadline| {
-            let (list, wait) = (offset_list(&offsets)?, deadline.remaining());
+            let list = offset_list(&offsets)?;
+            let wait = deadline.remaining();
             for mut element in list.elements() {
                 element.set_metadata(&metadata);
             }
@@ -378,7 +382,8 @@ impl Admin<'_> {
         {
             return Err(Error::TopicExists(topic.clone()));
         }
-        let (name, is_validate_only) = (topic.clone(), settings.is_validate_only);
+        let name = topic.clone();
+        let is_validate_only = settings.is_validate_only;
         self.run(move |cluster, deadline| {
             if let Some(address) = embedded {
                 return crate::sample_broker::request_topic(&address, &name, &settings);
@@ -504,7 +509,8 @@ impl Admin<'_> {
     pub async fn commit(&self, group: GroupId, offsets: Offsets) -> Result<(), Error> {
         let lost_commits = self.kafka.lost_commits.clone();
         self.run(move |cluster, deadline| {
-            let (list, wait) = (offset_list(&offsets)?, deadline.remaining());
+            let list = offset_list(&offsets)?;
+            let wait = deadline.remaining();
             let _in_flight = lost_commits.begin(group.as_str(), &offsets);
             let altered = ffi::alter_group_offsets(cluster.native(), group.as_str(), &list, wait);
             let (code, is_partial) = match altered {

@@ -90,10 +90,13 @@ impl Admin<'_> {
             for _broker in 0..it.count()? {
                 let _fields = (it.take(4)?, it.text()?, it.take(4)?, it.text()?);
             }
-            let (_cluster_id, controller) = (it.text()?, it.int(4)? as i32);
+            let _cluster_id = it.text()?;
+            let controller = it.int(4)? as i32;
             let mut all = BTreeMap::new();
             for _topic in 0..it.count()? {
-                let (error, name, _is_internal) = (it.error()?, it.text()?, it.take(1)?);
+                let error = it.error()?;
+                let name = it.text()?;
+                let _is_internal = it.take(1)?;
                 for _partition in 0..it.count()? {
                     it.take(14)?;
                     for _list_of_replicas in 0..3 {
@@ -254,7 +257,8 @@ impl Admin<'_> {
             let _topic = (it.take(4)?, it.count()?, it.text()?);
             let _partition = (it.count()?, it.take(6)?, it.text()?);
             for _producer in 0..it.count()? {
-                let (id, _epochs_and_times) = (it.int(8)?, it.take(20)?);
+                let id = it.int(8)?;
+                let _epochs_and_times = it.take(20)?;
                 if it.int(8)? == start.get() {
                     return Ok(Some(id));
                 }

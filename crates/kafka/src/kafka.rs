@@ -58,7 +58,8 @@ impl Kafka {
         let registry = config.schema_registry.as_ref();
         let schemas = registry.map(|registry| CachedSchemaRegistry::start(registry, metrics));
         let schemas = schemas.transpose()?;
-        let (closer, blocking) = (Closer::new(config.close_timeout), BlockingPool::new()?);
+        let closer = Closer::new(config.close_timeout);
+        let blocking = BlockingPool::new()?;
         let accounts = KafkaAccounts::new(config.clone(), users, closer.clone(), blocking.clone())?;
         accounts.breaker().register_metric(metrics)?;
         Ok(Arc::new(Self {
@@ -149,9 +150,10 @@ impl Kafka {
     /// # Errors
     /// Why there is no response: [`Error::AccessDenied`], [`Error::KafkaUnavailable`].
     pub async fn check(&self) -> Result<(), Error> {
-        let timeout = match self.accounts.breaker().is_in_doubt() {
-            true => SLOW_PROBE_TIMEOUT,
-            false => PROBE_TIMEOUT,
+        let timeout = if self.accounts.breaker().is_in_doubt() {
+            SLOW_PROBE_TIMEOUT
+        } else {
+            PROBE_TIMEOUT
         };
         self.probe(timeout).await?;
         self.logged_features.call_once(|| {
@@ -353,7 +355,8 @@ mod tests {
             bootstrap_servers: brokers.bootstrap_servers(),
             ..Config::default()
         };
-        let (users, metrics) = (Arc::new(crate::NoKafkaUsers), prometheus::Registry::new());
+        let users = Arc::new(crate::NoKafkaUsers);
+        let metrics = prometheus::Registry::new();
         let kafka = Kafka::start(config, users, &metrics).unwrap();
         // The client's only connection is to the broker that is about to hang.
         brokers.broker_down(2).unwrap();

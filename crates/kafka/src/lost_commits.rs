@@ -39,7 +39,8 @@ impl LostCommits {
 
     /// Counts a commit that awaits its response, until the result is dropped.
     pub(crate) fn begin(&self, group: &str, offsets: &Offsets) -> Arc<Offsets> {
-        let (offsets, mut commits) = (Arc::new(offsets.clone()), self.in_flight.lock());
+        let offsets = Arc::new(offsets.clone());
+        let mut commits = self.in_flight.lock();
         commits.retain(|it| it.1.strong_count() > 0);
         commits.push((group.to_owned(), Arc::downgrade(&offsets), Instant::now()));
         offsets
@@ -59,7 +60,8 @@ impl LostCommits {
     /// Returns the offsets of each commit to this group that may still arrive: those that are lost,
     /// and those that have awaited their response for at least `min_age`.
     pub fn of_group(&self, group: &str, min_age: Duration) -> Vec<Offsets> {
-        let (lost, in_flight) = (self.lost.lock(), self.in_flight.lock());
+        let lost = self.lost.lock();
+        let in_flight = self.in_flight.lock();
         let lost = lost
             .iter()
             .filter(|it| it.group == group && it.may_arrive());

@@ -208,10 +208,8 @@ pub(crate) fn request_topic(
     topic: &TopicName,
     settings: &TopicSettings,
 ) -> Result<(), Error> {
-    let (partitions, max) = (
-        settings.partitions.unwrap_or(1),
-        SampleBroker::MAX_PARTITIONS,
-    );
+    let partitions = settings.partitions.unwrap_or(1);
+    let max = SampleBroker::MAX_PARTITIONS;
     if !settings.configs.is_empty() || settings.replicas > Some(1) {
         return Err(Error::Unsupported(
             "create a topic with settings or replicas",
@@ -233,7 +231,8 @@ pub(crate) fn request_topic(
 /// Serves a request of [`request_topic`]. Returns `None` if it is not valid, or the topic exists.
 fn create_topic(producer: &BaseProducer, request: &[u8]) -> Option<()> {
     let (topic, partitions) = str::from_utf8(request).ok()?.split_once(' ')?;
-    let (topic, partitions) = (topic.parse::<TopicName>().ok()?, partitions.parse().ok()?);
+    let topic = topic.parse::<TopicName>().ok()?;
+    let partitions = partitions.parse().ok()?;
     (1..=SampleBroker::MAX_PARTITIONS)
         .contains(&partitions)
         .then_some(())?;

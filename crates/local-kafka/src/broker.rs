@@ -36,7 +36,8 @@ impl LocalKafka {
         let folder = tempfile::Builder::new().prefix("sluice-kafka-").tempdir();
         let folder = folder.map_err(Error::io("create a temporary folder"))?;
         let reserve = || reserve_port().map_err(Error::io("find a free port"));
-        let ((_port, address), (_controller_port, controller)) = (reserve()?, reserve()?);
+        let (_port, address) = reserve()?;
+        let (_controller_port, controller) = reserve()?;
         let properties = server_properties(address, controller, &folder.path().join("data"));
         settings::write(folder.path(), &properties)?;
         jars.format_storage(folder.path())?;

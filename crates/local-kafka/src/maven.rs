@@ -73,13 +73,14 @@ pub fn run<A: AsRef<OsStr>>(arguments: impl IntoIterator<Item = A>) -> Result<()
         }
     }
     let status = maven.wait().map_err(Error::io("run Maven"))?;
-    match status.success() {
-        true => Ok(()),
-        false => Err(Error::CommandFailed {
+    if status.success() {
+        Ok(())
+    } else {
+        Err(Error::CommandFailed {
             program: "Maven".to_owned(),
             status: status.to_string(),
             output: errors.join("\n"),
-        }),
+        })
     }
 }
 

@@ -143,7 +143,8 @@ fn merge(alerts: impl IntoIterator<Item = Alert>) -> Vec<Alert> {
         // What is found for the whole group stays while its sessions come and go.
         let rank = |it: &Alert| (it.failed_record.is_none(), it.consumer_id.clone());
         if rank(&it) < rank(known) {
-            (known.consumer_id, known.detail) = (it.consumer_id, it.detail);
+            known.consumer_id = it.consumer_id;
+            known.detail = it.detail;
             known.failed_record = it.failed_record;
         }
     }
@@ -189,8 +190,10 @@ impl Monitor {
         let of_volume = self.alert_of_volume().await;
         // This updates the metrics of the Kafka consumers that wait to be closed.
         self.parts.sessions.closer_backlog();
-        let (metrics, nodes) = (Metrics(self.metrics.gather()), self.registry().nodes());
-        let (name, now) = (self.parts.identity.name(), self.now());
+        let metrics = Metrics(self.metrics.gather());
+        let nodes = self.registry().nodes();
+        let name = self.parts.identity.name();
+        let now = self.now();
         let mut rules = self.node_rules.lock();
         let mut found = rules.apply(&metrics, &name, &nodes, Instant::now(), now);
         let peers = self.peer_count.load(Ordering::Relaxed);
@@ -200,7 +203,8 @@ impl Monitor {
         self.find_crash_loops();
         found.extend(self.alerts_of_sessions());
         if self.parts.identity.is_first(&nodes) {
-            let (is_measured, max_age) = (self.has_measured(), self.parts.max_age_ms());
+            let is_measured = self.has_measured();
+            let max_age = self.parts.max_age_ms();
             let mut measured = self.alerts_of_queues();
             measured.extend(self.alerts_of_groups());
             let mut findings = self.findings.lock();
@@ -218,7 +222,8 @@ impl Monitor {
     async fn alert_of_volume(&self) -> Option<Alert> {
         let (consensus, min_free_bytes) = self.parts.volume.as_ref()?;
         let space = timeout(INTERVAL, consensus.disk_space()).await.ok()?.ok()?;
-        let (free, needed) = (space.free_bytes, space.needed_bytes.max(*min_free_bytes));
+        let free = space.free_bytes;
+        let needed = space.needed_bytes.max(*min_free_bytes);
         let [free, needed] = [free, needed].map(|bytes| bytes >> 20);
         let detail =
             format!("The volume has {free} MiB free. The node is not ready below {needed} MiB.");
@@ -227,10 +232,12 @@ impl Monitor {
     }
 
     fn alerts_of_sessions(&self) -> Vec<Alert> {
-        let (identity, statuses) = (&self.parts.identity, self.parts.sessions.statuses());
+        let identity = &self.parts.identity;
+        let statuses = self.parts.sessions.statuses();
         let mut living = self.registry().nodes();
         living.retain(|node| node.state != NodeState::Dead);
-        let (mut found, mut stopped) = (Vec::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut stopped = BTreeSet::new();
         for session in self.registry().list(None, None, usize::MAX) {
             if let Some(status) = statuses.get(&session.id) {
                 let diagnosis = self.describe(&session, status).live.diagnosis;

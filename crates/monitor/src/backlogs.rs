@@ -83,7 +83,8 @@ impl Backlogs {
         let Some(last) = newest().next() else {
             return false;
         };
-        let (time, mut minima) = (millis(SHRINK_TIME).cast_signed(), [u64::MAX; 2]);
+        let time = millis(SHRINK_TIME).cast_signed();
+        let mut minima = [u64::MAX; 2];
         let known = newest().filter_map(|it| Some((last.at - it.at, it.records?)));
         for (age, records) in known.take_while(|(_, records)| *records > LARGE) {
             let minimum = &mut minima[usize::from(age < time / 2)];

@@ -39,7 +39,8 @@ impl CrashLoops {
             };
             let stops = all.0.entry(group.clone()).or_default();
             if let Some(record) = &event.failed_record {
-                let (topic, partition) = (record.topic.clone(), record.partition);
+                let topic = record.topic.clone();
+                let partition = record.partition;
                 let key = (TopicPartition { topic, partition }, record.offset);
                 *stops.failures.entry(key).or_default() += 1;
             }

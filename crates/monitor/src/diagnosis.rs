@@ -118,11 +118,12 @@ pub(crate) fn diagnose(seen: &Symptoms<'_>) -> Option<Diagnosis> {
     {
         (Cause::OpenTransaction, detail.clone())
     } else if let Some(partition) = seen.blocked {
-        let detail = match seen.awaits_schema {
-            true => "The next record waits for its schema from the schema registry.".to_owned(),
-            false => format!(
+        let detail = if seen.awaits_schema {
+            "The next record waits for its schema from the schema registry.".to_owned()
+        } else {
+            format!(
                 "The client polls, but Kafka holds back the records of {partition}. A transaction may be open there."
-            ),
+            )
         };
         (Cause::Blocked, detail)
     } else if seen.unread_for >= PATIENCE {
@@ -170,7 +171,8 @@ mod tests {
         };
         let cause = |seen: &Symptoms<'_>| diagnose(seen).map(|it| it.cause);
         assert_eq!(cause(&seen), None, "an idle client without lag is well");
-        (seen.lag, seen.idle_for) = (5, PATIENCE / 2);
+        seen.lag = 5;
+        seen.idle_for = PATIENCE / 2;
         assert_eq!(cause(&seen), None);
         type Add = fn(&mut Symptoms<'_>);
         let steps: [(Add, Cause); 11] = [

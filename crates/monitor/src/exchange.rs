@@ -74,7 +74,8 @@ impl Monitor {
             EventsQuery::Recent => self.events().select(0, |event| event.at > recent),
             EventsQuery::After(number) => self.events().select_own(number),
         };
-        let (all, own) = (self.samples.lock(), self.parts.identity.name());
+        let all = self.samples.lock();
+        let own = self.parts.identity.name();
         let samples = match query {
             EventsQuery::All => all.newest().collect(),
             _ => all.newest().filter(|it| it.0 == own).take(2).collect(),

@@ -81,7 +81,8 @@ impl Monitor {
             nodes.retain(Node::accepts_work);
             nodes.truncate(1);
         }
-        let (identity, deadline) = (&self.parts.identity, Instant::now() + TIMEOUT);
+        let identity = &self.parts.identity;
+        let deadline = Instant::now() + TIMEOUT;
         let none = Findings::default;
         let all = ask_living_nodes(peers, identity, &nodes, &FindingsQuery, none, deadline).await;
         let newest = all.into_iter().filter_map(|it| it.1).max_by_key(|it| it.at);
@@ -127,7 +128,9 @@ mod tests {
 
     #[test]
     fn an_alert_stays_until_a_measurement_refutes_it_or_it_is_old() {
-        let (it, lag, unknown) = (&mut Findings::default(), "lag_growing", "backlog_unknown");
+        let it = &mut Findings::default();
+        let lag = "lag_growing";
+        let unknown = "backlog_unknown";
         assert_eq!(round(it, 0, &[lag], true), lag);
         assert_eq!(round(it, 30, &[], false), lag, "the first node has changed");
         assert_eq!(round(it, 60, &[lag], false), lag);
@@ -139,7 +142,8 @@ mod tests {
 
     #[test]
     fn lost_records_are_an_alert_for_longer_than_prometheus_waits() {
-        let (it, lost) = (&mut Findings::default(), "records_deleted");
+        let it = &mut Findings::default();
+        let lost = "records_deleted";
         assert_eq!(round(it, 0, &[lost], true), lost);
         assert_eq!(round(it, 899, &[], true), lost);
         assert_eq!(round(it, 900, &[], true), "");

@@ -110,10 +110,12 @@ pub struct GroupLag {
 
 impl GroupLag {
     fn of(partitions: Vec<GroupPartition>, mut alerts: Vec<Alert>) -> Self {
-        let (mut topics, mut lag_ms) = (BTreeMap::new(), 0);
+        let mut topics = BTreeMap::new();
+        let mut lag_ms = 0;
         for it in partitions {
             if let Some(error) = it.error {
-                let (topic, partition) = (it.topic, it.partition);
+                let topic = it.topic;
+                let partition = it.partition;
                 let detail = format!("Its lag in {topic}[{partition}] is not known: {error}.");
                 alerts.push(warning("backlog_unknown", detail));
                 return Self {
@@ -138,9 +140,10 @@ impl GroupLag {
             error,
             Error::AccessDenied(_) | Error::KafkaUserUnavailable { .. }
         );
-        let alert = match lacks_rights && !has_sessions {
-            true => alert.with_severity(Severity::Info),
-            false => alert,
+        let alert = if lacks_rights && !has_sessions {
+            alert.with_severity(Severity::Info)
+        } else {
+            alert
         };
         Self {
             alerts: vec![alert],
@@ -166,7 +169,8 @@ impl GroupLag {
     /// `is_large` says whether the lag has not fallen for long.
     fn alert(&self, has_sessions: bool, is_large: bool) -> Option<Alert> {
         let count = self.records()?.unsigned_abs();
-        let (records, time) = (counted(count, "record"), rounded(SHRINK_TIME));
+        let records = counted(count, "record");
+        let time = rounded(SHRINK_TIME);
         // A busy group always has many records between two commits.
         if self.lag_ms < millis(PATIENCE) {
             return None;
@@ -177,9 +181,10 @@ impl GroupLag {
             let detail = format!("It has no session, and a lag of {records}.");
             let alert = warning("no_sessions", detail);
             // Many groups are used only once.
-            return Some(match count > LARGE {
-                true => alert,
-                false => alert.with_severity(Severity::Info),
+            return Some(if count > LARGE {
+                alert
+            } else {
+                alert.with_severity(Severity::Info)
             });
         }
         let detail = format!("Its lag is {records}, and has not fallen in {time}.");
@@ -293,7 +298,8 @@ impl Monitor {
         group: &GroupId,
         reading: &GroupReading,
     ) -> Result<Vec<GroupPartition>, Error> {
-        let (topics, user) = (reading.topics.clone(), reading.kafka_user.clone());
+        let topics = reading.topics.clone();
+        let user = reading.kafka_user.clone();
         let logs = self.log_bounds(topics, user).await?;
         Ok(self.partitions_within(group, reading, &logs).await?.0)
     }
@@ -314,7 +320,8 @@ impl Monitor {
         let mut readable = Partitions::new();
         readable.extend(logs.iter().filter_map(|(at, log)| log.and(Some(at))));
         let watermarks = self.admin(identity).high_watermarks(readable).await;
-        let (mut reported, mut held_back) = (Logs::new(), Offsets::new());
+        let mut reported = Logs::new();
+        let mut held_back = Offsets::new();
         for (at, bounds) in logs.iter() {
             let watermark = match watermarks.as_ref().map(|all| all.get(&at)) {
                 Ok(Some(Ok(offset))) => Ok(*offset),
@@ -338,7 +345,8 @@ impl Monitor {
         if starts.is_empty() || self.parts.kafka.config.has_embedded_broker {
             return PartitionMap::new();
         }
-        let (kafka, deadline) = (&*self.parts.kafka, Deadline::after(PRODUCER_TIMEOUT));
+        let kafka = &*self.parts.kafka;
+        let deadline = Deadline::after(PRODUCER_TIMEOUT);
         let admin = Admin {
             kafka,
             identity: KafkaIdentity::NODE,
@@ -374,8 +382,11 @@ impl Monitor {
         let admin = self.admin(reading.identity());
         let asking = admin.committed(group.clone(), Some(partitions.clone()));
         let commits = asking.await?;
-        let (ends, now) = (self.log_ends.lock(), Instant::now());
-        let (mut described, mut alerts, mut next) = (Vec::new(), Vec::new(), PartitionMap::new());
+        let ends = self.log_ends.lock();
+        let now = Instant::now();
+        let mut described = Vec::new();
+        let mut alerts = Vec::new();
+        let mut next = PartitionMap::new();
         for it in partitions.iter() {
             let Some(log) = logs.get(&it) else { continue };
             let committed = commits.get(&it).map(|it| it.0);
@@ -413,13 +424,15 @@ impl Monitor {
     }
 
     pub(crate) async fn measure_groups(&self) -> GroupLags {
-        let (groups, deadline) = (self.recent_groups(), Instant::now() + ROUND_TIMEOUT);
+        let groups = self.recent_groups();
+        let deadline = Instant::now() + ROUND_TIMEOUT;
         let mut by_user = HashMap::<_, Vec<_>>::new();
         for group in &groups {
             let of_user = by_user.entry(group.1.kafka_user.clone()).or_default();
             of_user.push(group);
         }
-        let (mut lags, served) = (GroupLags::new(), self.groups_with_sessions());
+        let mut lags = GroupLags::new();
+        let served = self.groups_with_sessions();
         for (user, groups) in by_user {
             let topics = groups.iter().flat_map(|(_, reading)| &reading.topics);
             let topics = topics.cloned().collect();
@@ -427,7 +440,8 @@ impl Monitor {
             for next in groups.chunks(PARALLEL_GROUPS) {
                 let mut asking = Vec::new();
                 for &(group, reading) in next {
-                    let (logs, has_sessions) = (&logs, served.contains(group));
+                    let logs = &logs;
+                    let has_sessions = served.contains(group);
                     asking.push(async move {
                         let measured = match logs {
                             Ok(_) if Instant::now() > deadline => Err(Error::KafkaTimeout),
@@ -476,7 +490,8 @@ impl Monitor {
             return Vec::new();
         };
         let served = self.groups_with_sessions();
-        let (backlogs, mut found) = (self.backlogs.lock(), Vec::new());
+        let backlogs = self.backlogs.lock();
+        let mut found = Vec::new();
         for (id, lag) in &lags.value {
             let is_large = backlogs.is_not_shrinking(&Backlog::Group(id.clone()));
             let of_lag = lag.alert(served.contains(id), is_large);
@@ -517,9 +532,10 @@ impl LagMetric {
         groups.sort_by_cached_key(|(_, lag)| Reverse(lag.records()));
         for (rank, (group, lag)) in groups.into_iter().enumerate() {
             for (topic, records) in lag.topics.iter().flatten() {
-                let labels = match rank < max_groups {
-                    true => [group.as_str(), topic.as_str()],
-                    false => [OTHER, OTHER],
+                let labels = if rank < max_groups {
+                    [group.as_str(), topic.as_str()]
+                } else {
+                    [OTHER, OTHER]
                 };
                 self.records.with_label_values(&labels).add(*records);
             }
@@ -571,7 +587,8 @@ mod tests {
             partition: Partition::new(0).unwrap(),
         };
         let [first, end] = [0, 7].map(|it| Offset::new(it).unwrap());
-        let (mut ends, bounds) = (LogEnds::default(), Some(LogBounds { first, end }));
+        let mut ends = LogEnds::default();
+        let bounds = Some(LogBounds { first, end });
         let failed = Err(Error::KafkaTimeout.to_string());
         let log = ReportedLog::note(&mut ends, &at, bounds, failed, Instant::now());
         assert_eq!(ends.end(&at), Some(end));

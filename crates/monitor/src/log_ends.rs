@@ -45,7 +45,8 @@ impl LogEnds {
         }
         if log.ends.len() > MAX_ENDS {
             let loss = |index: usize| {
-                let (before, after) = (log.ends[index - 1].1, log.ends[index + 1].1);
+                let before = log.ends[index - 1].1;
+                let after = log.ends[index + 1].1;
                 (after - before).div_duration_f32(now - before)
             };
             let least = (1..MAX_ENDS).min_by(|a, b| loss(*a).total_cmp(&loss(*b)));
@@ -103,7 +104,8 @@ impl LogEnds {
         let producer = self.0.get(partition)?.producer.as_ref();
         let of = producer.map_or(String::new(), |it| format!(" of the producer {it}"));
         (position <= stable).then(|| {
-            let (age, held) = (rounded(age), counted(held, "record"));
+            let age = rounded(age);
+            let held = counted(held, "record");
             format!("A transaction{of} has been open for at least {age} at offset {stable} of {partition}, and holds back {held}.")
         })
     }
@@ -137,7 +139,8 @@ mod tests {
             partition: Partition::new(0).unwrap(),
         };
         let offset = |number: u64| Offset::new(number.cast_signed()).unwrap();
-        let (mut ends, start) = (LogEnds::default(), Instant::now());
+        let mut ends = LogEnds::default();
+        let start = Instant::now();
         let at = |second| start + Duration::from_secs(second);
         for second in 0..=1_000 {
             ends.raise(&partition, offset(second + 1), at(second));

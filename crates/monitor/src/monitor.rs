@@ -91,8 +91,10 @@ impl Monitor {
         )?;
         metrics.register(Box::new(expired.clone()))?;
         let group_lags = Arc::<Measured<GroupLags>>::default();
-        let (lags, clock) = (group_lags.clone(), parts.clock.clone());
-        let (identity, registry) = (parts.identity.clone(), parts.registry.clone());
+        let lags = group_lags.clone();
+        let clock = parts.clock.clone();
+        let identity = parts.identity.clone();
+        let registry = parts.registry.clone();
         // A node that has just become the first may have a much older measurement.
         let max_age = parts.max_age_ms();
         let current = move || {
@@ -160,7 +162,8 @@ impl Monitor {
         let is_first = || self.is_first();
         let find_alerts = || self.dated(self.find_alerts());
         self.alerts.refresh();
-        let (ends, groups) = (&self.own_log_ends, &self.group_lags);
+        let ends = &self.own_log_ends;
+        let groups = &self.group_lags;
         tokio::join!(
             self.track_sessions(),
             self.sample_rates(),

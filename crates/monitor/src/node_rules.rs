@@ -317,7 +317,8 @@ mod tests {
 
     /// Makes metrics from lines such as `name key=label 1`.
     fn metrics(text: &str) -> Metrics {
-        let (registry, mut gauges) = (Registry::new(), HashMap::new());
+        let registry = Registry::new();
+        let mut gauges = HashMap::new();
         for line in text.split(';').filter(|it| !it.is_empty()) {
             let words: Vec<_> = line.split_whitespace().collect();
             let labels = words.iter().filter_map(|it| it.split_once('='));
@@ -334,7 +335,8 @@ mod tests {
     }
 
     fn kinds(rules: &mut NodeRules, metrics: &Metrics, now: Instant) -> String {
-        let (name, time) = ("n".parse().unwrap(), Timestamp::from_millis(0));
+        let name = "n".parse().unwrap();
+        let time = Timestamp::from_millis(0);
         let found = rules.apply(metrics, &name, &[], now, time);
         Vec::from_iter(found.into_iter().map(|it| it.kind)).join(" ")
     }
@@ -386,7 +388,8 @@ mod tests {
     fn a_slow_failover_is_an_alert_for_a_limited_time() {
         let options = HistogramOpts::new("sluice_cluster_failover_seconds", "For a test");
         let histogram = Histogram::with_opts(options.buckets(vec![2.0, 8.0, 15.0])).unwrap();
-        let (mut rules, start) = (NodeRules::default(), Instant::now());
+        let mut rules = NodeRules::default();
+        let start = Instant::now();
         let found = [(7.0, 0), (9.0, 1), (1.0, 15), (1.0, 16)].map(|(seconds, minute)| {
             histogram.observe(seconds);
             let metrics = Metrics(prometheus::core::Collector::collect(&histogram));
@@ -399,7 +402,8 @@ mod tests {
     fn a_node_that_has_left_is_missing_after_a_minute_while_it_is_among_the_peers() {
         let nodes =
             metrics("sluice_cluster_nodes state=alive 2; sluice_cluster_nodes state=left 1");
-        let (mut rules, start) = (NodeRules::default(), Instant::now());
+        let mut rules = NodeRules::default();
+        let start = Instant::now();
         let found = [(3, 0), (3, 1), (2, 2), (3, 3)].map(|(peers, minute)| {
             rules
                 .of_peers(&nodes, &[], peers, start + MINUTE * minute)
@@ -410,7 +414,8 @@ mod tests {
 
     #[test]
     fn a_node_is_not_ready_until_a_probe_succeeds() {
-        let (mut rules, mut now) = (NodeRules::default(), Instant::now());
+        let mut rules = NodeRules::default();
+        let mut now = Instant::now();
         let found = [(0, 1), (0, 1), (1, 2), (1, 2), (1, 3)].map(|(ok, failed)| {
             let text = format!(
                 "{REQUESTS} route=/readyz status=200 code=ok {ok};\

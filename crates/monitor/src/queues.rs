@@ -119,9 +119,10 @@ impl CheckedQueue {
         let DeadLetters(dead_letters, risen_at) = self.dead_letters;
         if dead_letters > 0 {
             let alert = warning("dead_letters", "It has open dead letters.");
-            found.push(match now - risen_at < NEW_DEAD_LETTER_MS {
-                true => alert,
-                false => alert.with_severity(Severity::Info),
+            found.push(if now - risen_at < NEW_DEAD_LETTER_MS {
+                alert
+            } else {
+                alert.with_severity(Severity::Info)
             });
         }
         found
@@ -171,11 +172,13 @@ impl Monitor {
                 self.copy_findings(is_first, peers).await;
             }
             self.check_once(is_first, peers).await;
-            rounds = match is_first {
-                false => 0,
+            rounds = if !is_first {
+                0
+            } else if rounds == 0 && !self.has_backlogs() {
                 // There is nothing that another node could have seen earlier.
-                true if rounds == 0 && !self.has_backlogs() => u32::MAX,
-                true => rounds.saturating_add(1),
+                u32::MAX
+            } else {
+                rounds.saturating_add(1)
             };
             self.has_all_rounds
                 .store(rounds > WARM_UP_ROUNDS, Ordering::Relaxed);
@@ -215,17 +218,20 @@ impl Monitor {
     }
 
     fn note_checks(&self, checks: Vec<(GroupId, QueueStatus)>, is_first: bool) {
-        let (depths, now) = (checks.iter(), self.now().as_millis());
+        let depths = checks.iter();
+        let now = self.now().as_millis();
         let depths = depths.map(|(name, it)| (Backlog::Queue(name.clone()), it.depth));
         self.backlogs.lock().add(now, depths);
-        let (mut findings, mut all) = (self.findings.lock(), CheckedQueues::new());
+        let mut findings = self.findings.lock();
+        let mut all = CheckedQueues::new();
         for (name, check) in checks {
             let before = findings.dead_letters.get(&name).copied();
             all.insert(name, CheckedQueue::new(check, before, now));
         }
         if is_first {
             let dead_letters = all.iter().map(|(name, it)| (name.clone(), it.dead_letters));
-            (findings.at, findings.dead_letters) = (now, dead_letters.collect());
+            findings.at = now;
+            findings.dead_letters = dead_letters.collect();
         }
         drop(findings);
         let mut checked = self.checked_queues.lock();
@@ -237,7 +243,8 @@ impl Monitor {
     }
 
     pub(crate) fn alerts_of_queues(&self) -> Vec<Alert> {
-        let (mut all, now) = (Vec::new(), self.now().as_millis());
+        let mut all = Vec::new();
+        let now = self.now().as_millis();
         for (name, spec) in self.registry().queues() {
             let backlog = Backlog::Queue(name.clone());
             let is_large = self.backlogs.lock().is_not_shrinking(&backlog);

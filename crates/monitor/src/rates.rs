@@ -103,7 +103,8 @@ impl Monitor {
 
     /// Takes a sample at each multiple of the step, so that those of all nodes have the same times.
     pub(crate) async fn sample_rates(&self) {
-        let (mut before, mut since) = (RateSample::default(), Instant::now());
+        let mut before = RateSample::default();
+        let mut since = Instant::now();
         loop {
             let now = self.now().as_millis();
             // A timer may end a little early by the wall clock.
@@ -117,7 +118,8 @@ impl Monitor {
                 ..RateSample::default()
             };
             sample.add(&counts, since.elapsed().as_secs_f64().recip());
-            (before, since) = (totals, Instant::now());
+            before = totals;
+            since = Instant::now();
             let mut samples = self.samples.lock();
             samples.add((self.parts.identity.name(), Arc::new(sample)));
             samples.0.retain(|(time, _), _| *time > at - RETENTION_MS);

@@ -116,7 +116,8 @@ impl Monitor {
     }
 
     pub(crate) fn describe(&self, session: &Session, status: &SessionStatus) -> SessionDetail {
-        let (now, requests) = (Instant::now(), self.clients().of(&session.id));
+        let now = Instant::now();
+        let requests = self.clients().of(&session.id);
         let recent = self.now().as_millis() - RECENT_MS;
         let superseded = requests
             .iter()
@@ -203,7 +204,8 @@ impl Monitor {
     pub(crate) async fn track_sessions(&self) {
         loop {
             sleep(Duration::from_secs(1)).await;
-            let (statuses, now) = (self.parts.sessions.statuses(), Instant::now());
+            let statuses = self.parts.sessions.statuses();
+            let now = Instant::now();
             let mut ends = self.log_ends.lock();
             for it in statuses.values().flat_map(|status| &status.partitions) {
                 if let Some(end) = it.end {
@@ -245,7 +247,8 @@ impl Monitor {
             tracked.waited_at = now;
         }
         if commit_sum != tracked.commit_sum || !partitions().any(|it| it.has_uncommitted) {
-            (tracked.commit_sum, tracked.committed_at) = (commit_sum, now);
+            tracked.commit_sum = commit_sum;
+            tracked.committed_at = now;
         }
         let unread = partitions().filter(|it| Some(it.position) < it.end);
         let unread = unread.map(|it| {
@@ -255,7 +258,8 @@ impl Monitor {
         });
         tracked.unread = unread.collect();
         if tracked.is_running != status.is_running {
-            (tracked.is_running, tracked.changed_at) = (status.is_running, now);
+            tracked.is_running = status.is_running;
+            tracked.changed_at = now;
         }
         let is_same = tracked.assignment.as_ref().is_some_and(|known| {
             known.len() == partitions().len()
@@ -271,7 +275,8 @@ impl Monitor {
             let before = tracked.assignment.as_ref();
             self.recorder.rebalanced(&session, before, &assignment);
         }
-        (tracked.assignment, tracked.changed_at) = (Some(assignment), now);
+        tracked.assignment = Some(assignment);
+        tracked.changed_at = now;
     }
 
     /// Asks Kafka where the logs of this node's sessions end. A session that is not polled stops
@@ -307,9 +312,10 @@ fn describe_partition(
     now: Instant,
 ) -> SessionPartition {
     // Transaction markers, and records that a filter has left out, need no commit.
-    let done = match status.has_uncommitted {
-        true => status.committed,
-        false => first_unread(status),
+    let done = if status.has_uncommitted {
+        status.committed
+    } else {
+        first_unread(status)
     };
     let end = ends.end(&status.partition).max(status.end);
     let end = end

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_addresses_needs_bounded_memory_and_displaces_no_waiting_worker() {
-        let (workers, queue) = (QueueWorkers::default(), "jobs".parse().unwrap());
+        let workers = QueueWorkers::default();
+        let queue = "jobs".parse().unwrap();
         let now = Timestamp::from_millis(RETENTION_MS);
         workers.note(&queue, &WorkerId::default(), now, |it| it.waiting += 1);
         for number in 0..5 * MAX_IDLE as u32 {

@@ -39,8 +39,10 @@ const BINARY: &str = "application/octet-stream";
 /// Returns the id of a message, which is the same in every attempt and after a redrive. The
 /// timestamp tells the records of a recreated topic from the earlier ones.
 pub(crate) fn message_id(queue: &GroupId, message: &Message) -> Uuid {
-    let (topic, partition) = (&message.topic, message.partition.get());
-    let (offset, timestamp) = (message.offset.get(), message.timestamp);
+    let topic = &message.topic;
+    let partition = message.partition.get();
+    let offset = message.offset.get();
+    let timestamp = message.timestamp;
     let mut name = format!("{queue}/{topic}/{partition}/{offset}/{timestamp}");
     // A receiver that drops duplicates must not drop a replay.
     if let Some(replay) = &message.replay {
@@ -119,9 +121,10 @@ impl Event {
         let content_type = header(&headers, "content-type");
         let is_structured =
             content_type.is_some_and(|it| it.starts_with(b"application/cloudevents"));
-        let mut others = match is_structured {
-            true => headers,
-            false => event.add_attributes(message, headers, id),
+        let mut others = if is_structured {
+            headers
+        } else {
+            event.add_attributes(message, headers, id)
         };
         others.retain(|(name, _)| names.is_none_or(|names| is_named(names, name)));
         event.add_position(message);
@@ -306,8 +309,10 @@ fn select_headers<'a>(
     all: &'a RecordHeaders,
     names: Option<&[String]>,
 ) -> Result<(Vec<Header<'a>>, bool), String> {
-    let (mut selected, mut are_all) = (Vec::new(), true);
-    let (mut free, mut named_bytes) = (HEADER_BUDGET, 0);
+    let mut selected = Vec::new();
+    let mut are_all = true;
+    let mut free = HEADER_BUDGET;
+    let mut named_bytes = 0;
     for part in [Part::Identity, Part::Attribute, Part::Other] {
         let of_part = all.iter().map(|it| (it.name, it.value)).enumerate();
         for (index, header) in of_part.filter(|(_, header)| Part::of(header.0) == part) {

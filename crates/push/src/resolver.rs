@@ -38,7 +38,8 @@ impl CheckingResolver {
 
 impl Resolve for CheckingResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let (allowed, lookups) = (Arc::clone(&self.allowed), Arc::clone(&self.lookups));
+        let allowed = Arc::clone(&self.allowed);
+        let lookups = Arc::clone(&self.lookups);
         let host = name.as_str().to_owned();
         Box::pin(async move {
             let permit = lookups.acquire(Some(&host)).await;

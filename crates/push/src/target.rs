@@ -165,12 +165,13 @@ fn allowed_url(allowed: &[UrlPrefix], text: &str) -> Result<Url, String> {
         );
     }
     let url = UrlPrefix::parse_url(text)?;
-    match allowed.iter().any(|prefix| prefix.includes(&url)) {
-        true => Ok(url),
-        false => Err(format!(
+    if allowed.iter().any(|prefix| prefix.includes(&url)) {
+        Ok(url)
+    } else {
+        Err(format!(
             "must begin with one of push.allowed_urls: {}",
             listed(allowed)
-        )),
+        ))
     }
 }
 
@@ -190,9 +191,10 @@ fn credentials(folder: &Path, name: &SecretName, user: &User) -> Result<Credenti
             Some(_) => "for this URL and a role of the principal",
             None => "for this URL",
         };
-        match names.is_empty() {
-            true => format!("is {name}, but the nodes have no secret {wanted}"),
-            false => format!("must be a secret {wanted}, not {name}: {}", listed(&names)),
+        if names.is_empty() {
+            format!("is {name}, but the nodes have no secret {wanted}")
+        } else {
+            format!("must be a secret {wanted}, not {name}: {}", listed(&names))
         }
     })
 }

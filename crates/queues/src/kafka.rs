@@ -83,7 +83,8 @@ impl KafkaStorage {
     }
 
     fn admin(&self) -> Admin<'_> {
-        let (kafka, deadline) = (&*self.clients.kafka, Deadline::after(TIMEOUT));
+        let kafka = &*self.clients.kafka;
+        let deadline = Deadline::after(TIMEOUT);
         Admin {
             kafka,
             identity: KafkaIdentity::NODE,
@@ -243,9 +244,10 @@ impl Storage for KafkaStorage {
 
     async fn truncate(&self, before: Offsets) -> Result<(), KafkaError> {
         // The embedded broker keeps only the last megabytes of a partition.
-        match self.is_embedded() {
-            true => Ok(()),
-            false => self.admin().delete_records(before).await,
+        if self.is_embedded() {
+            Ok(())
+        } else {
+            self.admin().delete_records(before).await
         }
     }
 

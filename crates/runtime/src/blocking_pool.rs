@@ -118,7 +118,8 @@ mod tests {
     #[test]
     fn calls_of_one_share_that_block_leave_threads_for_others() {
         let pool = BlockingPool::new().unwrap();
-        let (slow, other) = (pool.new_share(), pool.new_share());
+        let slow = pool.new_share();
+        let other = pool.new_share();
         let gate = Arc::new(RwLock::new(()));
         let _closed = gate.write();
         for _ in 0..MAX_THREADS {

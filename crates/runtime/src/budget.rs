@@ -380,7 +380,8 @@ mod tests {
     #[test]
     fn what_does_not_fit_takes_nothing_and_what_is_dropped_is_free() {
         let (budget, gauge) = budget(10, 0);
-        let (mut one, mut other) = (budget.of(None).begin(), budget.of(None).begin());
+        let mut one = budget.of(None).begin();
+        let mut other = budget.of(None).begin();
         one.try_grow(6).unwrap();
         assert_eq!(other.try_grow(5), Err(BudgetExhausted));
         assert_eq!(budget.used(), 6);

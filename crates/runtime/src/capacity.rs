@@ -238,13 +238,15 @@ impl Capacity {
     /// The limit that leaves no capacity for it, maybe only while other clients start.
     pub fn admit(&'static self, mut headroom: Headroom) -> Result<Admission, Limit> {
         let mut state = self.update();
-        let (is_session, partitions) = (headroom.is_session, headroom.partitions);
+        let is_session = headroom.is_session;
+        let partitions = headroom.partitions;
         let starting = state.starting.values();
         let starting = starting.filter(|it| is_session || !it.is_session);
         headroom.partitions += starting.clone().map(|it| it.partitions).sum::<u64>();
         self.fit(&state, starting.count() as u64 + 1, headroom)?;
         state.admissions += 1;
-        let (number, settled_at) = (state.admissions, Instant::now() + MAX_START_TIME);
+        let number = state.admissions;
+        let settled_at = Instant::now() + MAX_START_TIME;
         let client = StartingClient {
             is_session,
             partitions,
@@ -311,12 +313,14 @@ impl Capacity {
     }
 
     fn update(&self) -> MutexGuard<'_, State> {
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         if state.measured_at.is_none_or(|at| now >= at + MIN_INTERVAL) {
             state.starting.retain(|_, client| now < client.settled_at);
             let mut used = (self.measure)();
             used.open_files = used.open_files.saturating_sub(self.connections.used());
-            (state.measured, state.measured_at) = (used, Some(now));
+            state.measured = used;
+            state.measured_at = Some(now);
             state.reserved.force_set(used.open_files);
         }
         state
@@ -337,7 +341,9 @@ impl Capacity {
     }
 
     fn needed(&self, state: &State, clients: u64, headroom: Headroom) -> Resources {
-        let (measured, client, new) = (state.measured, state.client(), u64::from(headroom.is_new));
+        let measured = state.measured;
+        let client = state.client();
+        let new = u64::from(headroom.is_new);
         let needed = |measured: u64, each: u64| {
             let used = measured + clients * each;
             let of_sessions = used.min((headroom.sessions + clients) * each);
@@ -369,14 +375,12 @@ mod tests {
     /// Returns the capacity of a process whose clients can need 96 open files, and what it measures.
     fn process(open_files: u64, threads: u64) -> (&'static Capacity, Arc<Mutex<Resources>>) {
         let used = Arc::new(Mutex::new(Resources::default()));
-        let (measured, limits) = (
-            used.clone(),
-            Resources {
-                open_files,
-                threads,
-                memory_bytes: 1 << 30,
-            },
-        );
+        let measured = used.clone();
+        let limits = Resources {
+            open_files,
+            threads,
+            memory_bytes: 1 << 30,
+        };
         let capacity = Box::leak(Box::new(Capacity::new(limits, move || *measured.lock())));
         capacity.set_brokers(96 / FILES_PER_BROKER as usize - 2);
         (capacity, used)

@@ -37,7 +37,8 @@ pub async fn send_request(
 ) -> Result<Response<Bytes>, String> {
     let cause = |error: reqwest::Error| root_cause(&error.without_url());
     let sending = client.execute(request.try_into().map_err(cause)?);
-    let (mut response, mut body) = (sending.await.map_err(cause)?, Vec::new());
+    let mut response = sending.await.map_err(cause)?;
+    let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(cause)? {
         body.extend_from_slice(&chunk);
         if body.len() > 1 << 20 {

@@ -17,10 +17,8 @@ pub fn register_scraped<G: MetricStorage + Send + 'static>(
     registry: &Registry,
     update: impl Fn(&G) + Send + 'static,
 ) -> Result<()> {
-    let (gauges, own) = (
-        G::from_const_labels_unregistered(HashMap::new())?,
-        Registry::new(),
-    );
+    let gauges = G::from_const_labels_unregistered(HashMap::new())?;
+    let own = Registry::new();
     gauges.register(&own)?;
     // `MetricStorage` does not describe its metrics, so the registry knows them by their type.
     let labels = HashMap::from([("type".to_owned(), type_name::<G>().to_owned())]);

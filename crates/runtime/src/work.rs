@@ -131,7 +131,8 @@ impl Allowance {
         out: &mut Vec<u8>,
         work: impl FnOnce(&mut Vec<u8>) -> T,
     ) -> Result<T, Stop> {
-        let (start, capacity) = (out.len(), out.capacity());
+        let start = out.len();
+        let capacity = out.capacity();
         let result = self.run(|| {
             let result = work(out);
             let _ = allocate(out.len() - start);
@@ -166,7 +167,8 @@ pub fn spend(steps: usize) -> Result<(), Stop> {
         let Some(rest) = left.steps.checked_sub(steps as u64) else {
             return Some(Stop::Steps);
         };
-        (left.steps, left.spent) = (rest, left.spent + steps as u64);
+        left.steps = rest;
+        left.spent = left.spent + steps as u64;
         if left.spent < meter.next_check {
             return None;
         }
@@ -255,10 +257,11 @@ pub async fn by_size<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, BlockingError> {
     const MAX_INLINE_BYTES: usize = 256 << 10;
-    match input_bytes <= MAX_INLINE_BYTES {
-        true => Ok(work()),
+    if input_bytes <= MAX_INLINE_BYTES {
+        Ok(work())
+    } else {
         // Boxed, so that the futures of small requests stay small.
-        false => Box::pin(on_pool(principal, work)).await,
+        Box::pin(on_pool(principal, work)).await
     }
 }
 
@@ -291,7 +294,8 @@ mod tests {
         assert_eq!(inline.run(half), Err(Stop::Steps));
         assert_eq!(spend(usize::MAX), Ok(()), "no work is running");
 
-        let (mut pooled, large) = (Allowance::POOLED, UNCOUNTED_BYTES as usize + 1);
+        let mut pooled = Allowance::POOLED;
+        let large = UNCOUNTED_BYTES as usize + 1;
         let mut out = b"before".to_vec();
         let grow = |out: &mut Vec<u8>| out.resize(6 + large, 0);
         assert_eq!(

@@ -67,8 +67,10 @@ impl Services {
     /// # Errors
     /// If a part cannot be created, see [`StartError`].
     pub fn start(parts: ServiceParts) -> Result<Self, StartError> {
-        let (config, metrics) = (&parts.config, &parts.metrics);
-        let (registry, identity) = (parts.member.registry(), parts.member.identity());
+        let config = &parts.config;
+        let metrics = &parts.metrics;
+        let registry = parts.member.registry();
+        let identity = parts.member.identity();
         let kafka = Kafka::start(parts.kafka_config(), parts.access.kafka_users(), metrics)
             .map_err(StartError::Sessions)?;
         let response_budget = ResponseBudget::new(config.limits.inflight_response_bytes);
@@ -148,7 +150,8 @@ impl ServiceParts {
         kafka: &Arc<Kafka>,
         response_budget: &ResponseBudget,
     ) -> Result<(Sessions, Ownership), StartError> {
-        let (registry, identity) = (self.member.registry(), self.member.identity());
+        let registry = self.member.registry();
+        let identity = self.member.identity();
         let (sessions, events) = Sessions::start(
             SessionsConfig {
                 max_sessions: self.limits.max_sessions,
@@ -168,7 +171,8 @@ impl ServiceParts {
             sessions: sessions.clone(),
             kafka: kafka.clone(),
         };
-        let (clock, rules) = (self.clock.clone(), self.access.watch_rules());
+        let clock = self.clock.clone();
+        let rules = self.access.watch_rules();
         let ownership =
             Ownership::start(identity, registry, host, events, clock, rules, &self.tasks)
                 .with_embedded_broker(self.has_embedded_broker);
@@ -186,7 +190,8 @@ impl ServiceParts {
         kafka: &Arc<Kafka>,
         response_budget: &ResponseBudget,
     ) -> Result<Guarded, StartError> {
-        let (config, metrics) = (&self.config, &self.metrics);
+        let config = &self.config;
+        let metrics = &self.metrics;
         let producers = Producers::start(kafka, config.producer_config(), metrics)
             .map_err(StartError::Producers)?;
         let prefix = &config.kafka.transaction_prefix;
@@ -211,7 +216,8 @@ impl ServiceParts {
 impl Services {
     /// Starts the services of a node that has no volume and can reach no broker.
     pub fn for_tests(clock: Arc<dyn Clock>) -> Self {
-        let (config, metrics) = (Config::for_tests(), prometheus::Registry::new());
+        let config = Config::for_tests();
+        let metrics = prometheus::Registry::new();
         let tasks = Tasks::default();
         let node = sluice_cluster::NodeInfo {
             name: config.cluster.node_name.clone(),

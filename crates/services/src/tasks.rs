@@ -38,15 +38,20 @@ impl Services {
         peers: &(impl Peers + Clone),
         contacts: impl Fn() -> Vec<String> + Clone + Send + Sync + 'static,
     ) {
-        let (tasks, bootstrap) = (&self.tasks, self.config.kafka.bootstrap_list());
-        let (health, kafka) = (self.node_health.clone(), self.kafka.clone());
+        let tasks = &self.tasks;
+        let bootstrap = self.config.kafka.bootstrap_list();
+        let health = self.node_health.clone();
+        let kafka = self.kafka.clone();
         health.check_kafka_once(&kafka, &bootstrap).await;
         tasks.spawn_restarting("kafka_health", move || {
-            let (health, kafka, bootstrap) = (health.clone(), kafka.clone(), bootstrap.clone());
+            let health = health.clone();
+            let kafka = kafka.clone();
+            let bootstrap = bootstrap.clone();
             async move { health.watch_kafka(&kafka, &bootstrap).await }
         });
 
-        let (monitor, configured) = (self.monitor.clone(), contacts.clone());
+        let monitor = self.monitor.clone();
+        let configured = contacts.clone();
         tasks.spawn("count_peers", async move {
             loop {
                 monitor
@@ -57,8 +62,8 @@ impl Services {
         });
         let ownership = self.ownership.clone();
         self.member.join_cluster(tasks, contacts, move || {
-            let (ownership, deadline) =
-                (ownership.clone(), Deadline::after(CONSUMER_CLOSE_TIMEOUT));
+            let ownership = ownership.clone();
+            let deadline = Deadline::after(CONSUMER_CLOSE_TIMEOUT);
             async move { ownership.abandon(deadline).await }
         });
         tasks.spawn("select_topics", self.ownership.clone().follow_selectors());
@@ -88,7 +93,8 @@ impl Services {
 
     /// Waits until the process must exit because of an error. It cannot shut down gracefully then.
     pub fn wait_for_failure(&self) -> impl Future<Output = FatalError> + use<> {
-        let (member, tasks) = (self.member.wait_for_failure(), self.tasks.clone());
+        let member = self.member.wait_for_failure();
+        let tasks = self.tasks.clone();
         async move {
             tokio::select! {
                 // The tasks of Raft end when the volume has failed, and that is the cause.

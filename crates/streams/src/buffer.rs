@@ -246,7 +246,8 @@ impl Buffer {
         let keys = subscriber.keys.as_deref();
         let idle = keys.and_then(|_| self.idle.remove(&subscriber.id));
         let mut batch = Batch::default();
-        let (mut is_behind, mut is_complete) = (false, true);
+        let mut is_behind = false;
+        let mut is_complete = true;
         for (number, position) in positions {
             let partition = self.partitions.get(number)?;
             let from = position.max(match &idle {
@@ -255,9 +256,10 @@ impl Buffer {
                 None => 0,
             });
             is_behind |= from < partition.start;
-            let end = match (partition.start..partition.end).contains(&from) {
-                true => partition.pull(from, keys, &mut capacity, &mut batch),
-                false => from,
+            let end = if (partition.start..partition.end).contains(&from) {
+                partition.pull(from, keys, &mut capacity, &mut batch)
+            } else {
+                from
             };
             is_complete &= end >= partition.end;
             if end > position {

@@ -117,7 +117,8 @@ impl ReadPermit {
         from: Vec<(usize, i64)>,
         until: Vec<i64>,
     ) -> Result<Option<Batch>, Error> {
-        let (pool, shared) = (&shared.kafka.blocking, Arc::clone(shared));
+        let pool = &shared.kafka.blocking;
+        let shared = Arc::clone(shared);
         let reading = pool.run(move || self.read_blocking(&shared, &of, &from, &until));
         match reading.await? {
             Err(Error::TopicNotFound(_)) => Ok(None),
@@ -135,7 +136,9 @@ impl ReadPermit {
         let mut reader = shared.catch_up.take_reader(of, from)?;
         let free = self.budget.max_response_bytes().get();
         let max_bytes = free.clamp(MIN_BATCH_BYTES, MAX_BATCH_BYTES);
-        let (mut batch, mut bytes, mut positions) = (Batch::default(), 0, from.to_vec());
+        let mut batch = Batch::default();
+        let mut bytes = 0;
+        let mut positions = from.to_vec();
         let is_unread = |(partition, offset): &(usize, i64)| *offset < until[*partition];
         let mut unread = from.iter().filter(|from| is_unread(from)).count();
         let started_at = Instant::now();

@@ -55,7 +55,8 @@ impl Step {
         size: StepSize,
         allowance: &mut Allowance,
     ) -> Result<Self, Stop> {
-        let (format, mut step) = (spec.format, Self::default());
+        let format = spec.format;
+        let mut step = Self::default();
         for record in records {
             let payloads = PayloadWriter { format, schemas };
             match convert(record, feed, spec, payloads, allowance) {
@@ -104,18 +105,18 @@ fn convert(
                 remove_line_breaks(json);
             })?;
             feed.shared.metrics.encoded.inc();
-            Ok(match json.capacity() > STEP_BYTES as usize {
-                true => std::mem::take(json).into_boxed_slice().into(),
-                false => Bytes::copy_from_slice(json),
+            Ok(if json.capacity() > STEP_BYTES as usize {
+                std::mem::take(json).into_boxed_slice().into()
+            } else {
+                Bytes::copy_from_slice(json)
             })
         })
     };
-    let json = match payloads.has_schemas(&borrowed) {
-        true => {
-            let max_bytes = feed.shared.max_buffer_bytes();
-            record.json((spec.format, spec.headers), allowance, max_bytes, encode)?
-        }
-        false => encode(allowance)?,
+    let json = if payloads.has_schemas(&borrowed) {
+        let max_bytes = feed.shared.max_buffer_bytes();
+        record.json((spec.format, spec.headers), allowance, max_bytes, encode)?
+    } else {
+        encode(allowance)?
     };
     Ok(Ok(Some(json)))
 }
@@ -149,7 +150,8 @@ impl JsonInFlight {
         if json.len() < MIN_COUNTED_BYTES {
             return Some(json);
         }
-        let (key, mut all) = ((json.as_ptr().addr(), principal.cloned()), self.0.lock());
+        let key = (json.as_ptr().addr(), principal.cloned());
+        let mut all = self.0.lock();
         let counted = all.get(&key).and_then(Weak::upgrade).or_else(|| {
             let held = hold(json.len() as u64)?;
             let counted = Arc::new(CountedJson {
@@ -189,10 +191,8 @@ mod tests {
     #[test]
     fn large_json_counts_once_for_each_principal_until_its_last_part_is_sent() {
         const SIZE: usize = 2 * MIN_COUNTED_BYTES;
-        let (all, budget) = (
-            JsonInFlight::default(),
-            ResponseBudget::new(8 * SIZE as u64),
-        );
+        let all = JsonInFlight::default();
+        let budget = ResponseBudget::new(8 * SIZE as u64);
         let count = |json: &Bytes, name: &str| {
             let principal = name.parse().ok();
             let share = budget.waiting_share(principal.as_ref());

@@ -124,7 +124,8 @@ impl Cursor {
         if offset <= *position {
             return false;
         }
-        let (old, new) = (std::mem::replace(position, offset) as u64, offset as u64);
+        let old = std::mem::replace(position, offset) as u64;
+        let new = offset as u64;
         if width(old) != width(new) {
             self.write_all();
             return true;
@@ -138,7 +139,8 @@ impl Cursor {
     }
 
     fn write_all(&mut self) {
-        let (mut text, mut sum) = (vec![VERSION], self.seed);
+        let mut text = vec![VERSION];
+        let mut sum = self.seed;
         let mut push = |number: u64| {
             let start = text.len();
             sum = sum.wrapping_add(mix(start, number));
@@ -153,7 +155,8 @@ impl Cursor {
         });
         self.starts = starts.collect();
         text.extend([0; CHECKSUM_DIGITS]);
-        (self.text, self.sum) = (text, sum);
+        self.text = text;
+        self.sum = sum;
     }
 }
 

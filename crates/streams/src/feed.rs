@@ -111,7 +111,8 @@ impl TopicStreams {
         if let Some(feed) = open.find(|feed| feed.topic == *topic && feed.identity == *identity) {
             return Ok(feed);
         }
-        let (share, limit) = (self.0.places.of(principal), self.0.config.max_topics);
+        let share = self.0.places.of(principal);
+        let limit = self.0.config.max_topics;
         let place = share
             .try_reserve(1)
             .map_err(|_| Error::TooManyTopics { limit })?;
@@ -189,7 +190,8 @@ impl Feed {
         if let Some((_, response)) = described.as_ref().filter(|last| last.0 > called_at) {
             return response.clone();
         }
-        let (asked_at, deadline) = (Instant::now(), Deadline::after(DESCRIBE_TIMEOUT));
+        let asked_at = Instant::now();
+        let deadline = Deadline::after(DESCRIBE_TIMEOUT);
         let log = TopicLog::describe(&self.shared.kafka, &self.topic, &self.identity, deadline);
         let response = match log.await {
             Ok(log) => Ok(self.apply(Arc::new(log))),
@@ -271,7 +273,8 @@ impl Feed {
         let Some(log) = state.log.clone() else { return };
         state.buffer.extend(log.offsets.iter().map(|log| log.end));
         let positions: Vec<_> = state.buffer.ends().enumerate().collect();
-        let (feed, epoch) = (Arc::downgrade(self), state.epoch);
+        let feed = Arc::downgrade(self);
+        let epoch = state.epoch;
         let thread = std::thread::Builder::new().name("sluice-stream".to_owned());
         let started = thread.spawn(move || {
             let stopped = match read(&feed, epoch, &log, &positions) {
@@ -292,7 +295,8 @@ impl Feed {
 
     /// Keeps the feed up to date, until it has no clients.
     async fn watch(self: Arc<Self>) {
-        let (mut used_at, mut described_at) = (Instant::now(), Instant::now());
+        let mut used_at = Instant::now();
+        let mut described_at = Instant::now();
         loop {
             sleep(CHECK_INTERVAL).await;
             self.shared.catch_up.close_idle_readers();
@@ -332,9 +336,12 @@ fn read(
 ) -> Result<(), KafkaError> {
     let mut reader = log.open_reader(FETCH_WAIT, Headroom::NEW)?;
     reader.assign(positions)?;
-    let (mut pause_end, mut max_bytes) = (Instant::now(), 1);
+    let mut pause_end = Instant::now();
+    let mut max_bytes = 1;
     loop {
-        let (mut batch, mut bytes, mut wait) = (Batch::default(), 0, POLL_WAIT);
+        let mut batch = Batch::default();
+        let mut bytes = 0;
+        let mut wait = POLL_WAIT;
         while bytes < max_bytes {
             match reader.poll(wait, Record::copy)? {
                 Some(LogEvent::Record(record)) => {
@@ -350,7 +357,8 @@ fn read(
         let Some(feed) = feed.upgrade() else {
             return Ok(());
         };
-        let (shared, fetched) = (&feed.shared, batch.records.len() as u64);
+        let shared = &feed.shared;
+        let fetched = batch.records.len() as u64;
         let buffer_bytes = shared.max_buffer_bytes();
         let woken = {
             let mut state = feed.state.lock();

@@ -84,7 +84,8 @@ impl Record {
                 encoded?
             }
         };
-        let (length, limit) = (json.len() as u64, max_bytes + max_bytes / 4 + 2 * self.size);
+        let length = json.len() as u64;
+        let limit = max_bytes + max_bytes / 4 + 2 * self.size;
         if let Some(bytes) = &cache.buffer_bytes
             && bytes.load(Ordering::Relaxed) + length <= limit
         {

@@ -54,7 +54,8 @@ impl TopicStreams {
         if spec.format.needs_schemas() && !self.0.kafka.has_schema_registry() {
             return Err(KafkaError::SchemaRegistryNotConfigured.into());
         }
-        let (mut feeds, mut positions) = (Vec::new(), Vec::new());
+        let mut feeds = Vec::new();
+        let mut positions = Vec::new();
         for (index, topic) in spec.selection.topics.iter().enumerate() {
             let feed = self.feed(topic, &spec.identity, spec.principal.as_ref())?;
             let description = feed.describe().await?;
@@ -87,7 +88,8 @@ impl TopicStreams {
             Start::Last(count) => {
                 let starts = Arc::new(Mutex::new(ends()));
                 let finder = StartFinder(spec.format, Arc::clone(&spec.filter), starts.clone());
-                let (topic, principal) = (log.topic.clone(), spec.principal.as_ref());
+                let topic = log.topic.clone();
+                let principal = spec.principal.as_ref();
                 let tail = &self.0.tail;
                 (tail.read_newest(topic, &spec.identity, principal, *count, finder, deadline))
                     .await?;

@@ -224,10 +224,13 @@ impl TopicStream {
                         idle_topics = 0;
                         Box::pin(self.catch_up()).await?;
                     }
-                    Available::Unchecked => match Box::pin(self.describe()).await {
-                        true => idle_topics = 0,
-                        false => idle_topics += 1,
-                    },
+                    Available::Unchecked => {
+                        if Box::pin(self.describe()).await {
+                            idle_topics = 0;
+                        } else {
+                            idle_topics += 1;
+                        }
+                    }
                 }
             } else if self.spec.stops_at_end && self.topics.iter().all(|t| t.checked.is_some()) {
                 self.has_ended = true;
@@ -294,9 +297,10 @@ impl TopicStream {
             return Ok(Available::Unchecked);
         };
         if let Some(stops) = &topic.stops {
-            return Ok(match self.positions(0).all(|at| at.1 >= stops[at.0]) {
-                true => Available::Nothing,
-                false => Available::InKafka(checked.clone(), stops.clone()),
+            return Ok(if self.positions(0).all(|at| at.1 >= stops[at.0]) {
+                Available::Nothing
+            } else {
+                Available::InKafka(checked.clone(), stops.clone())
             });
         }
         let positions = self.positions(self.first_partition);
@@ -317,7 +321,8 @@ impl TopicStream {
     /// Reads the next batch of the current topic from Kafka.
     async fn catch_up(&mut self) -> Result<(), KafkaError> {
         let feed = Arc::clone(&self.topics[self.current].feed);
-        let (shared, principal) = (&feed.shared, self.spec.principal.as_ref());
+        let shared = &feed.shared;
+        let principal = self.spec.principal.as_ref();
         let _counted = shared.catching_up.clone().force_reserve(1);
         let permit = shared.catch_up.acquire(principal).await;
         // Another client may have put the records into the buffer meanwhile.
@@ -329,7 +334,8 @@ impl TopicStream {
             }
             Available::Nothing | Available::Unchecked => return Ok(()),
         };
-        let (epoch, stops) = (description.epoch, self.spec.stops_at_end);
+        let epoch = description.epoch;
+        let stops = self.spec.stops_at_end;
         let from = self.positions(0);
         let from: Vec<_> = from.filter(|at| !stops || at.1 < until[at.0]).collect();
         let reading = permit.read(shared, description, from.clone(), until.clone());
@@ -339,9 +345,10 @@ impl TopicStream {
             return Ok(());
         };
         let empty_reads = &mut self.topics[self.current].empty_reads;
-        *empty_reads = match batch.ends == from {
-            true => *empty_reads + 1,
-            false => 0,
+        *empty_reads = if batch.ends == from {
+            *empty_reads + 1
+        } else {
+            0
         };
         if *empty_reads >= MAX_EMPTY_READS {
             return Err(KafkaError::KafkaTimeout);
@@ -366,7 +373,8 @@ impl TopicStream {
     /// If that lasts, the feed ends its streams.
     async fn describe(&mut self) -> bool {
         self.topics[self.current].checked = None;
-        let (feed, mut confirmed) = (Arc::clone(&self.topics[self.current].feed), Vec::new());
+        let feed = Arc::clone(&self.topics[self.current].feed);
+        let mut confirmed = Vec::new();
         while let Ok(description) = feed.describe().await {
             let beyond = self.beyond_end(self.current, &description);
             if beyond.iter().all(|partition| confirmed.contains(partition)) {
@@ -393,8 +401,10 @@ impl TopicStream {
 
     /// Moves the position in a topic into its log, and tells the client what it has missed.
     fn check_position(&mut self, index: usize, description: Description) {
-        let (log, position) = (&description.log, self.cursor.position(index));
-        let (id, count) = (topic_id(log), log.offsets.len());
+        let log = &description.log;
+        let position = self.cursor.position(index);
+        let id = topic_id(log);
+        let count = log.offsets.len();
         let is_recreated = match (position.topic_id, id) {
             (0, _) | (_, 0) => {
                 let mut offsets = position.offsets.iter().zip(&log.offsets);
@@ -445,9 +455,11 @@ impl TopicStream {
 
     /// Filters and encodes the first records of the batch. Returns `None` if it has dropped the batch.
     async fn convert(&mut self) -> Result<Option<Step>, KafkaError> {
-        let (feed, spent) = (&self.topics[self.current].feed, self.inline.spent());
+        let feed = &self.topics[self.current].feed;
+        let spent = self.inline.spent();
         let size = self.step_size();
-        let (records, inline) = (self.batch.records.iter(), &mut self.inline);
+        let records = self.batch.records.iter();
+        let inline = &mut self.inline;
         let converted = match self.awaited_bytes.take() {
             Some(bytes) => Err(Stop::Bytes(bytes)),
             None => Step::convert(records, feed, &self.spec, &self.schemas, size, inline),
@@ -467,14 +479,18 @@ impl TopicStream {
             drop(share.hold(bytes).await);
             return Ok(None);
         }
-        let (feed, spec) = (&self.topics[self.current].feed, Arc::clone(&self.spec));
-        let (feed, size, mut bytes) = (Arc::clone(feed), self.step_size(), 0);
+        let feed = &self.topics[self.current].feed;
+        let spec = Arc::clone(&self.spec);
+        let feed = Arc::clone(feed);
+        let size = self.step_size();
+        let mut bytes = 0;
         let records = self.batch.records.iter().take_while(|record| {
             bytes += record.size;
             bytes - record.size < size.max_bytes
         });
         let records: Vec<_> = records.cloned().collect();
-        let (format, schemas) = (spec.format, &self.schemas);
+        let format = spec.format;
+        let schemas = &self.schemas;
         let borrowed = records.iter().map(|it| it.borrow(feed.topic.as_str()));
         let schemas = PayloadWriter { format, schemas }.schemas_of(borrowed);
         let convert = move |it: &mut Allowance| {
@@ -507,7 +523,8 @@ impl TopicStream {
         if self.batch.held.is_some() {
             return Ok(());
         }
-        (self.batch, self.awaited_bytes) = (Batch::default(), None);
+        self.batch = Batch::default();
+        self.awaited_bytes = None;
         topic.feed.state.lock().buffer.rewind(&topic.subscriber);
         Err((share, bytes))
     }
@@ -519,7 +536,8 @@ impl TopicStream {
         step: Step,
         writer: &mut impl EventWriter,
     ) -> (bool, Option<SchemaId>) {
-        let (mut has_written, mut missing) = (false, step.missing);
+        let mut has_written = false;
+        let mut missing = step.missing;
         self.finish_batch();
         for mut json in step.json {
             if let Some(uncounted) = json {
@@ -531,7 +549,8 @@ impl TopicStream {
                 let in_flight = &self.topics[self.current].feed.shared.in_flight;
                 json = in_flight.count(uncounted, self.spec.principal.as_ref(), hold);
                 if json.is_none() {
-                    (self.awaited_bytes, missing) = (Some(length), None);
+                    self.awaited_bytes = Some(length);
+                    missing = None;
                     break;
                 }
             }
@@ -542,7 +561,8 @@ impl TopicStream {
             self.finish_batch();
             if let Some(json) = json {
                 writer.record(self.cursor.text(), &json);
-                (has_written, self.has_moved) = (true, false);
+                has_written = true;
+                self.has_moved = false;
             }
         }
         if has_written {

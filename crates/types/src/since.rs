@@ -46,9 +46,10 @@ impl<const VERSION: u8> Since<VERSION> {
         T: Deserialize<'de> + Default,
         D: Deserializer<'de>,
     {
-        match CURRENT.get() < VERSION {
-            true => Ok(T::default()),
-            false => T::deserialize(deserializer),
+        if CURRENT.get() < VERSION {
+            Ok(T::default())
+        } else {
+            T::deserialize(deserializer)
         }
     }
 

@@ -134,13 +134,15 @@ impl PortConnections {
         descriptor: u64,
         serve: impl FnOnce(ConnectionUse) -> F,
     ) -> LocalBoxFuture<'static, Option<F::Output>> {
-        let (port, capacity) = (&self.0, Capacity::of_process());
+        let port = &self.0;
+        let capacity = Capacity::of_process();
         let is_counted = port.files_per_request > 0;
         // A new descriptor has the lowest free number, so all below it are in use.
         if is_counted && descriptor >= capacity.open_files().limit() {
             self.close_unused(capacity.step() / 4);
         }
-        let (places, memory) = (port.places.clone(), port.memory.clone());
+        let places = port.places.clone();
+        let memory = port.memory.clone();
         let usage = ConnectionUse::new(address, places, port.files_per_request, memory);
         let (handle, registration) = AbortHandle::new_pair();
         let mut table = port.table.lock();
@@ -226,7 +228,8 @@ impl ConnectionTable {
         candidates
             .sort_unstable_by_key(|(number, it)| (it.has_backlog, Reverse((it.used_at, *number))));
         // Each connection with its weight and that of those that its client keeps longer.
-        let (mut ranked, mut by_client) = (Vec::new(), HashMap::new());
+        let mut ranked = Vec::new();
+        let mut by_client = HashMap::new();
         for (number, it) in &candidates {
             let sum = by_client.entry(&it.client).or_insert(0);
             *sum += weight(it);

@@ -76,7 +76,9 @@ impl App {
     pub async fn start(config: Config, options: Options) -> Result<RunningNode, StartError> {
         let listeners = Listeners::open(&config, options.shares_addresses)?;
         let (http, admin, internal) = listeners.addresses()?;
-        let (clock, metrics, tasks) = (options.clock, Registry::new(), Tasks::default());
+        let clock = options.clock;
+        let metrics = Registry::new();
+        let tasks = Tasks::default();
         capacity::register(&metrics)?;
         telemetry::register(&metrics)?;
         let access = AccessControl::start(
@@ -123,12 +125,14 @@ impl App {
         )?);
         let (servers, peer_server) = serve_ports(&state, listeners, &security, &limits)?;
 
-        let (ownership, pending_acks) = (state.ownership.clone(), state.pending_acks.clone());
+        let ownership = state.ownership.clone();
+        let pending_acks = state.pending_acks.clone();
         state.tasks.spawn("lost_responses", async move {
             let lose_responses = |node: &_| pending_acks.lose_responses_through(node);
             ownership.watch_deaths(lose_responses).await;
         });
-        let (reload, peers_at_start) = (options.reload, state.config.cluster.peers.clone());
+        let reload = options.reload;
+        let peers_at_start = state.config.cluster.peers.clone();
         let contacts = move || {
             let peers = reload().map_or_else(|| peers_at_start.clone(), |now| now.cluster.peers);
             peers.iter().map(ToString::to_string).collect()
@@ -159,7 +163,8 @@ async fn open_member(
     let transport = HttpTransport::new(PeerCredentials::of(cluster), security.peers.clone());
     let transport = Arc::new(transport.map_err(StateError::Peers)?);
     // Heartbeats compare the clocks of the machines.
-    let (health, clock) = (Arc::clone(health), Arc::new(SystemClock));
+    let health = Arc::clone(health);
+    let clock = Arc::new(SystemClock);
     Ok(ClusterMember::open(cluster, data_dir, node, transport, health, clock).await?)
 }
 
@@ -170,10 +175,8 @@ fn serve_ports(
     security: &PortSecurity,
     max: &NodeLimits,
 ) -> Result<([ServerHandle; 2], Option<ServerHandle>), StartError> {
-    let (ports, settings) = (
-        ConnectionMetrics::register(&state.metrics)?,
-        &state.config.http,
-    );
+    let ports = ConnectionMetrics::register(&state.metrics)?;
+    let settings = &state.config.http;
     let limits = &state.config.limits;
     let run = |task, server: std::io::Result<Server>| {
         let server = server.map_err(StartError::Serve)?;
@@ -196,10 +199,8 @@ fn serve_ports(
     };
     // In a cluster, a request may need a second connection to be forwarded.
     let files = 1 + u64::from(listeners.internal.is_some());
-    let (client_bytes, peer_bytes) = (
-        limits.client_connection_bytes(),
-        limits.peer_connection_bytes(),
-    );
+    let client_bytes = limits.client_connection_bytes();
+    let peer_bytes = limits.peer_connection_bytes();
     let of_clients = ports.port("client", max.connections, max.streams, files, client_bytes);
     let mut shared_ports = vec![of_clients.clone()];
     let client = serve(
@@ -220,10 +221,8 @@ fn serve_ports(
         port_handler(PortKind::Admin),
     );
     let peer = listeners.internal.map(|listener| {
-        let (state, of_peers) = (
-            Arc::clone(state),
-            ports.port("peer", max.connections, 0, 1, peer_bytes),
-        );
+        let state = Arc::clone(state);
+        let of_peers = ports.port("peer", max.connections, 0, 1, peer_bytes);
         shared_ports.push(of_peers.clone());
         serve(
             vec![listener],

@@ -67,7 +67,8 @@ impl RunningNode {
     /// ```
     /// If no other node can take over sessions, the node does not wait for `drain.linger`.
     pub async fn shutdown(self) {
-        let (state, drain) = (&self.state, &self.state.config.drain);
+        let state = &self.state;
+        let drain = &self.state.config.drain;
         let deadline = Deadline::after(drain.timeout);
         tracing::info!(
             timeout = ?drain.timeout,
@@ -157,7 +158,8 @@ impl RunningNode {
     /// Hands all sessions over to other nodes, then gives up the vote. If the handover takes long,
     /// it goes on while the vote is given up.
     async fn hand_over_all(&self, agent: &NodeAgent, deadline: Instant) {
-        let (state, name) = (&self.state, agent.status().node.name);
+        let state = &self.state;
+        let name = agent.status().node.name;
         let handover_time = deadline.saturating_duration_since(Instant::now());
         let demotion_at = deadline - handover_time.mul_f64(1.0 - HANDOVER_BEFORE_DEMOTION);
         let (handed_over, is_handed_over) = oneshot::channel();
@@ -231,7 +233,8 @@ mod tests {
         let kafka = "SLUICE_KAFKA__BOOTSTRAP_SERVERS".to_owned();
         let env = Env::from([(kafka, "127.0.0.1:1".to_owned())]);
         let config = Config::parse("", &env, &Flags::default()).unwrap();
-        let (cluster, data_dir) = (config.cluster, tempfile::tempdir().unwrap());
+        let cluster = config.cluster;
+        let data_dir = tempfile::tempdir().unwrap();
         let name = cluster.node_name.clone();
         let node_info = NodeInfo {
             name: name.clone(),
@@ -263,7 +266,8 @@ mod tests {
         let mut joined = member.has_joined();
         assert!(joined.wait_for(|joined| *joined).await.is_ok());
 
-        let (registry, agent) = (member.registry(), &member.membership().unwrap().agent);
+        let registry = member.registry();
+        let agent = &member.membership().unwrap().agent;
         let node = registry.node(&name).unwrap();
         let death = Command::ChangeNode {
             node: node.id,

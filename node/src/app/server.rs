@@ -57,7 +57,8 @@ pub(super) fn serve(
     acceptor: &Acceptor,
     new_handler: impl Fn() -> PortHandler + Clone + Send + 'static,
 ) -> io::Result<Server> {
-    let (keep_alive, header_timeout) = (settings.keep_alive, settings.header_timeout);
+    let keep_alive = settings.keep_alive;
+    let header_timeout = settings.header_timeout;
     let mut server = Server::build()
         .workers(workers)
         .max_concurrent_connections(connections.max().div_ceil(workers))
@@ -66,12 +67,14 @@ pub(super) fn serve(
     let shutdown = server.graceful_shutdown_signal();
     for listener in listeners {
         let new_handler = new_handler.clone();
-        let (connections, acceptor) = (connections.clone(), acceptor.clone());
+        let connections = connections.clone();
+        let acceptor = acceptor.clone();
         let shutdown = shutdown.clone();
         server = server.listen("http", listener, move || {
             let handler = new_handler();
             let expect_handler = Rc::clone(&handler);
-            let (connections, shutdown) = (connections.clone(), shutdown.clone());
+            let connections = connections.clone();
+            let shutdown = shutdown.clone();
             let http = HttpService::<Connection, _, BoxBody>::build()
                 // Idle connections end at once when the server stops.
                 .graceful_shutdown_signal(move || {

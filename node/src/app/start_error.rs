@@ -51,9 +51,10 @@ impl StartError {
     pub(crate) fn report(&self) -> u8 {
         let cause = std::error::Error::source(self).map(ToString::to_string);
         tracing::error!(error = %self, cause, "the node cannot start");
-        match self.is_volume_error() {
-            true => EXIT_VOLUME,
-            false => EXIT_INTERNAL,
+        if self.is_volume_error() {
+            EXIT_VOLUME
+        } else {
+            EXIT_INTERNAL
         }
     }
 

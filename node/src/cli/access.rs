@@ -127,7 +127,8 @@ fn is_accepted(key: &ApiKey, entry: &str, now: Timestamp) -> bool {
 fn principal_lines(name: &PrincipalName, entry: &str, roles: &[RoleName]) -> String {
     let section = section_header("principal", name.as_str());
     let roles: Vec<&str> = roles.iter().map(RoleName::as_str).collect();
-    let (keys, roles) = (Value::from(vec![entry]), Value::from(roles));
+    let keys = Value::from(vec![entry]);
+    let roles = Value::from(roles);
     format!("\n{section}\nkeys = {keys}\nroles = {roles}\n")
 }
 
@@ -141,14 +142,16 @@ pub(crate) fn run_access(command: &AccessCommand) -> Result<ExitCode, ExitCode> 
 
 /// Checks what a node would notice only when a webhook arrives, and prints the warnings.
 fn check(file: &Path, rules: &Rules) -> ExitCode {
-    let (mut warnings, mut mistakes) = (rules.warnings(), Vec::new());
+    let mut warnings = rules.warnings();
+    let mut mistakes = Vec::new();
     for (identity, signing) in rules.signers() {
         let name = &identity.principal().name;
         if let Err(error) = read_secrets(signing) {
             // The file may exist only where the nodes run.
-            let found = match signing.secret_file.exists() {
-                true => &mut mistakes,
-                false => &mut warnings,
+            let found = if signing.secret_file.exists() {
+                &mut mistakes
+            } else {
+                &mut warnings
             };
             found.push(format!("principal.{name}.secret_file: {error}"));
         }
@@ -310,9 +313,10 @@ fn remedy(roles: &[RoleName], name: &PrincipalName, right: &Right) -> String {
         .map(|role| section_header("role", role.as_str()));
     let sections: Vec<String> = sections.collect();
     let sections = sections.join(" or ");
-    match is_list {
-        true => format!("add {value} to {key} in {sections}"),
-        false => format!("set {key} = {value} in {sections}"),
+    if is_list {
+        format!("add {value} to {key} in {sections}")
+    } else {
+        format!("set {key} = {value} in {sections}")
     }
 }
 
@@ -396,7 +400,8 @@ deny = ["payments.cards"]
     #[test]
     fn the_printed_lines_make_the_key_valid() {
         let key = ApiKey::generate().unwrap();
-        let (name, role) = ("corp/alice".parse().unwrap(), "reader".parse().unwrap());
+        let name = "corp/alice".parse().unwrap();
+        let role = "reader".parse().unwrap();
         let lines = principal_lines(&name, &list_entry(&key, Some("1970-01-03")), &[role]);
         let rules = Rules::parse(&format!("[role.reader]\nread = [\"orders\"]\n{lines}")).unwrap();
         let identity = rules.identify_key(key.reveal(), Timestamp::from_millis(0));

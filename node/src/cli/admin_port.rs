@@ -122,9 +122,10 @@ impl AdminPort {
     }
 
     fn client(&self) -> Result<Client, String> {
-        let url = match self.url.contains("://") {
-            true => Url::parse(&self.url),
-            false => Url::parse(&format!("http://{}", self.url)),
+        let url = if self.url.contains("://") {
+            Url::parse(&self.url)
+        } else {
+            Url::parse(&format!("http://{}", self.url))
         };
         Ok(Client {
             url: url.map_err(|error| format!("--url is not valid: {error}"))?,
@@ -152,7 +153,8 @@ impl AdminPort {
         if let (Some(certificate), Some(key)) = (&self.cert_file, &self.key_file) {
             let pem = [read_file(certificate)?, read_file(key)?].concat();
             let identity = Identity::from_pem(&pem).map_err(|error| {
-                let (certificate, key) = (certificate.display(), key.display());
+                let certificate = certificate.display();
+                let key = key.display();
                 format!(
                     "{certificate} and {key} cannot be used: {}",
                     root_cause(&error)
@@ -231,10 +233,10 @@ impl Client {
     /// Prints a response as JSON if that was asked for, and otherwise the text for people.
     pub(super) fn print(&self, response: &Value, text: &str) {
         show_progress("");
-        match self.prints_json {
-            true if response.is_null() => {}
-            true => print_stdout(format_args!("{response}\n")),
-            false => print_stdout(text),
+        if !self.prints_json {
+            print_stdout(text);
+        } else if !response.is_null() {
+            print_stdout(format_args!("{response}\n"));
         }
     }
 

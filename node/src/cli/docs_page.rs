@@ -17,9 +17,10 @@ fn without_repeated_options(help: &str, page: &str) -> String {
     let is_option = |line: &&str| line.trim().is_empty() || line.starts_with(' ');
     let lines = rest.split_inclusive('\n').take_while(is_option);
     let (shared, end) = rest.split_at(lines.map(str::len).sum());
-    match page.contains(shared.trim_end()) {
-        true => format!("{own}Connection and output: as in sluice status\n\n{end}"),
-        false => help.to_owned(),
+    if page.contains(shared.trim_end()) {
+        format!("{own}Connection and output: as in sluice status\n\n{end}")
+    } else {
+        help.to_owned()
     }
 }
 

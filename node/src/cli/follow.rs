@@ -197,7 +197,8 @@ fn print_line(
         None if client.prints_json => args.json_line(text),
         None => {
             let [key, value] = [line.key, line.value].map(|it| it.map_or("null", RawValue::get));
-            let (partition, offset) = (line.partition.unwrap_or(0), line.offset.unwrap_or(0));
+            let partition = line.partition.unwrap_or(0);
+            let offset = line.offset.unwrap_or(0);
             let encoding = line
                 .value_encoding
                 .map_or(String::new(), |it| format!(" ({it})"));

@@ -67,8 +67,10 @@ async fn list(client: &Client) -> Result<(), Failure> {
         ("BEHIND", "lag_ms"),
         ("TOPICS", "topics"),
     ];
-    let (groups, total) = (items(&page["groups"]), &page["total"]);
-    let (text, shown) = (table(groups, columns), groups.len());
+    let groups = items(&page["groups"]);
+    let total = &page["total"];
+    let text = table(groups, columns);
+    let shown = groups.len();
     client.print(&page, &format!("{text}\n{shown} of {total} groups\n"));
     Ok(())
 }
@@ -112,7 +114,8 @@ async fn show(client: &Client, id: &str) -> Result<(), Failure> {
 
 /// Sends the offsets that the preview has shown.
 async fn move_group(client: &Client, args: &MoveArgs) -> Result<(), Failure> {
-    let (group, topic) = (args.group.as_str(), args.topic.as_str());
+    let group = args.group.as_str();
+    let topic = args.topic.as_str();
     let path = ["api", "groups", group, "seek"];
     let query = parameters(json!({
         "topic": topic, "partition": args.partition, "to": args.to, "offset": args.offset,
@@ -121,7 +124,8 @@ async fn move_group(client: &Client, args: &MoveArgs) -> Result<(), Failure> {
     let preview = client.call(client.get(&path).query(&query)).await?;
     let moves = items(&preview["partitions"]);
     let sum = |field: &str| -> u64 { moves.iter().filter_map(|it| it[field].as_u64()).sum() };
-    let (skipped, repeated) = (sum("skipped"), sum("repeated"));
+    let skipped = sum("skipped");
+    let repeated = sum("repeated");
     let [partition, from, to, skips, repeats] = [
         ("PARTITION", "partition"),
         ("FROM", "from"),

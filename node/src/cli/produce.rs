@@ -159,7 +159,8 @@ async fn write(
     if records.is_empty() {
         return Ok(());
     }
-    let (body, mut retries) = (json!({"records": records}), 0..MAX_RETRIES);
+    let body = json!({"records": records});
+    let mut retries = 0..MAX_RETRIES;
     let response = loop {
         let request = client.post(&["api", "topics", topic.as_str(), "produce"]);
         let request = request.query(&[("key_format", "string"), ("value_format", "string")]);

@@ -92,7 +92,8 @@ pub(crate) fn volume_and_member(config: &Config) -> Result<(&Path, RaftMember), 
              and would form a cluster of their own. Add it to cluster.peers on all nodes first"
         ));
     }
-    let (name, address) = (config.cluster.node_name.to_string(), address.to_string());
+    let name = config.cluster.node_name.to_string();
+    let address = address.to_string();
     Ok((data_dir, RaftMember { name, address }))
 }
 

@@ -128,9 +128,10 @@ pub(crate) fn align<const COLUMNS: usize>(
     for row in &rows {
         let mut line = String::new();
         for ((cell, width), column) in row.iter().zip(widths).zip(0..) {
-            line += &match numeric.contains(&column) {
-                true => format!("{cell:>width$}  "),
-                false => format!("{cell:<width$}  "),
+            line += &if numeric.contains(&column) {
+                format!("{cell:>width$}  ")
+            } else {
+                format!("{cell:<width$}  ")
             };
         }
         table += &printable(line.trim_end());

@@ -149,9 +149,10 @@ fn demotion_state(status: &ConsensusStatus, name: &NodeName, registry: &Registry
         let is_other = node.raft_id != status.raft_id;
         is_other && node.state == NodeState::Alive && status.members.contains_key(&node.raft_id)
     });
-    match drains && has_other_voter {
-        true => DemotionState::Pending,
-        false => DemotionState::Impossible,
+    if drains && has_other_voter {
+        DemotionState::Pending
+    } else {
+        DemotionState::Impossible
     }
 }
 

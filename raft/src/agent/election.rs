@@ -45,10 +45,7 @@ impl NodeAgent {
             };
             let (has_pre_votes, is_leader_gone) =
                 tokio::join!(pre_vote, self.is_leader_gone(&leader_status));
-            gone_checks = match is_leader_gone {
-                true => gone_checks + 1,
-                false => 0,
-            };
+            gone_checks = if is_leader_gone { gone_checks + 1 } else { 0 };
             let is_returning_leader = || {
                 leader_status == LeaderStatus::Unknown && self.consensus.take_led_before_restart()
             };

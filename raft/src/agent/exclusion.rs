@@ -70,9 +70,10 @@ impl NodeAgent {
         };
         if is_excluded != was_excluded {
             self.is_excluded.send_replace(is_excluded);
-            match is_excluded {
-                true => tracing::warn!("excluded: other nodes reach kafka, and this one does not"),
-                false => tracing::info!("no longer excluded"),
+            if is_excluded {
+                tracing::warn!("excluded: other nodes reach kafka, and this one does not")
+            } else {
+                tracing::info!("no longer excluded")
             }
         }
     }

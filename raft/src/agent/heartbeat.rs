@@ -195,12 +195,12 @@ impl NodeAgent {
         let consensus = &self.consensus;
         let mut awaited_sessions = self.options.heartbeat_source.awaited_sessions();
         awaited_sessions.truncate(MAX_AWAITED_SESSIONS);
-        let longest_idle = match self.wants_longest_idle.load(Ordering::Relaxed) {
-            true => self
-                .options
+        let longest_idle = if self.wants_longest_idle.load(Ordering::Relaxed) {
+            self.options
                 .heartbeat_source
-                .longest_idle(MAX_IDLE_SESSIONS),
-            false => Vec::new(),
+                .longest_idle(MAX_IDLE_SESSIONS)
+        } else {
+            Vec::new()
         };
         let heartbeat = Heartbeat {
             node: node.clone(),

@@ -96,7 +96,8 @@ impl HeartbeatReceiver {
         view: LeaderView,
         monotonic_clock: Arc<dyn MonotonicClock>,
     ) -> TermGuard<'_> {
-        let (term_number, guard_key) = (view.term_number(), Arc::new(()));
+        let term_number = view.term_number();
+        let guard_key = Arc::new(());
         *self.active_term.lock() = Some(ActiveTerm {
             view,
             monotonic_clock,

@@ -90,9 +90,11 @@ impl LeaderLoop {
     /// Returns the leader's state at the beginning of the term.
     fn new_view(&self, last_led_term: u64, term_number: u64) -> LeaderView {
         let previous_leader = self.previous_leader(last_led_term, term_number);
-        let (name, now) = (self.name.clone(), self.monotonic_clock.now());
-        let (timing, failover_rate, rebalance_policy) =
-            (self.timing, self.failover_rate, self.rebalance_policy);
+        let name = self.name.clone();
+        let now = self.monotonic_clock.now();
+        let timing = self.timing;
+        let failover_rate = self.failover_rate;
+        let rebalance_policy = self.rebalance_policy;
         LeaderView::new(
             term_number,
             name,

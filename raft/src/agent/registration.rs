@@ -197,15 +197,14 @@ impl NodeAgent {
     /// Returns whether a running member does not reach this process yet. A registered node is given
     /// sessions, and that member could not forward requests to it.
     async fn waits_to_be_reached(&self, unreached: &mut Unreached) -> bool {
-        let (status, address) = (self.consensus.status(), &self.consensus.member.address);
+        let status = self.consensus.status();
+        let address = &self.consensus.member.address;
         let deadline = Instant::now() + CALL_BACK_TIMEOUT;
         let mut asking = Vec::new();
         for (id, member) in status.members.iter().filter(|it| *it.0 != status.raft_id) {
             let address = address.clone();
-            let (client, body) = (
-                &self.consensus.raft_client,
-                RequestBody::CallBack { address },
-            );
+            let client = &self.consensus.raft_client;
+            let body = RequestBody::CallBack { address };
             asking.push(async move {
                 match client
                     .send_request(&member.address, Some(*id), body, deadline)
@@ -269,12 +268,12 @@ impl NodeAgent {
             .get(&registered.id)
             .map_or(0, |seen| seen.lease_ms);
         let lease = Duration::from_millis(lease.into());
-        match is_reachable {
-            true => NameHolder::Reachable,
-            false if lease + MAX_HEARTBEAT_AGE >= self.options.timing.lease_duration => {
-                NameHolder::RecentlyHeard
-            }
-            false => NameHolder::Unreachable,
+        if is_reachable {
+            NameHolder::Reachable
+        } else if lease + MAX_HEARTBEAT_AGE >= self.options.timing.lease_duration {
+            NameHolder::RecentlyHeard
+        } else {
+            NameHolder::Unreachable
         }
     }
 
@@ -307,7 +306,8 @@ impl NodeAgent {
             is_news
         });
         if is_news {
-            let (name, address) = (&registered.id.name, &registered.address);
+            let name = &registered.id.name;
+            let address = &registered.address;
             tracing::error!(%name, %address, "another process uses this node's name");
             self.transfer_leadership(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT)
                 .await;
@@ -323,7 +323,8 @@ mod tests {
     /// Checks the result for each of these observations, which are one second apart.
     #[track_caller]
     fn assert_availability(seen: &[(NameHolder, NameAvailability)]) {
-        let (mut history, start) = (NameHolderHistory::default(), Instant::now());
+        let mut history = NameHolderHistory::default();
+        let start = Instant::now();
         for (second, (holder, expected)) in (0..).zip(seen) {
             let now = start + Duration::from_secs(second);
             assert_eq!(
@@ -342,10 +343,8 @@ mod tests {
 
     #[test]
     fn a_process_that_was_heard_a_moment_ago_may_have_ended() {
-        let (heard, free) = (
-            (NameHolder::RecentlyHeard, NameAvailability::Unclear),
-            (NameHolder::Unreachable, NameAvailability::Free),
-        );
+        let heard = (NameHolder::RecentlyHeard, NameAvailability::Unclear);
+        let free = (NameHolder::Unreachable, NameAvailability::Free);
         assert_availability(&[heard, free]);
         assert_availability(&[
             heard,

@@ -437,12 +437,13 @@ impl MemberObservations {
         let (silent, reasons): (BTreeSet<String>, Vec<String>) = replies.filter_map(why).unzip();
         if !silent.is_empty() && silent != self.logged_unreachable {
             let silent = reasons.join("; ");
-            match is_in_cluster {
-                true => tracing::warn!(
+            if is_in_cluster {
+                tracing::warn!(
                     silent,
                     "no majority: start the missing nodes, with their volumes"
-                ),
-                false => tracing::info!(silent, "waiting for other nodes"),
+                )
+            } else {
+                tracing::info!(silent, "waiting for other nodes")
             }
         }
         self.logged_unreachable = silent;

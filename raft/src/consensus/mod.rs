@@ -169,7 +169,8 @@ impl Consensus {
         let raft_client = RaftClient::new(options.transport, identity.clone());
         let raft_id = identity.raft_id();
         let mut log = volume.log;
-        let (member, name) = (&options.member, &options.cluster_name);
+        let member = &options.member;
+        let name = &options.cluster_name;
         duplicate_volume::check(&raft_client, raft_id, member, name, &mut log, &mut machine)
             .await?;
         let led_before_restart = demote_to_follower(&mut log, raft_id).await?;
@@ -306,7 +307,8 @@ impl Consensus {
     /// Counts new leaders and new snapshots until Raft has stopped. Never returns.
     pub(crate) async fn count_raft_events(&self) {
         let mut metrics = self.raft.metrics();
-        let (mut leader, mut snapshot) = (None, metrics.borrow().snapshot);
+        let mut leader = None;
+        let mut snapshot = metrics.borrow().snapshot;
         loop {
             {
                 let now = metrics.borrow_and_update();

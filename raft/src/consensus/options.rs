@@ -136,9 +136,10 @@ impl ConsensusTiming {
     /// votes.
     pub(super) fn openraft_config(&self, ordinal: u64) -> Result<Config, ConsensusError> {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let begin = match self.is_deterministic {
-            true => self.leader_lease(ordinal) - Duration::from_millis(1),
-            false => self.election_slot(ordinal).0,
+        let begin = if self.is_deterministic {
+            self.leader_lease(ordinal) - Duration::from_millis(1)
+        } else {
+            self.election_slot(ordinal).0
         };
         let config = Config {
             cluster_name: "sluice".to_owned(),

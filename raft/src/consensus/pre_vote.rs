@@ -109,12 +109,11 @@ impl LastLeaderContact {
     /// Returns whether this member would vote for another: it has had no recent contact with a
     /// leader, and is not itself a leader that a majority follows.
     pub(crate) fn would_vote(&self, leader_handle: &LeaderHandle) -> bool {
-        match leader_handle.is_leader() {
-            true => {
-                leader_handle.is_stepping_down()
-                    || !leader_handle.was_confirmed_within(self.leader_lease)
-            }
-            false => self.age().is_none_or(|age| age >= self.leader_lease),
+        if leader_handle.is_leader() {
+            leader_handle.is_stepping_down()
+                || !leader_handle.was_confirmed_within(self.leader_lease)
+        } else {
+            self.age().is_none_or(|age| age >= self.leader_lease)
         }
     }
 }

@@ -208,9 +208,10 @@ impl Registry {
 
     fn recover(&mut self, generation: u32, at: Timestamp) -> CommandOutcome {
         if generation <= self.generation {
-            return match generation == self.generation {
-                true => CommandOutcome::ClusterChanged,
-                false => CommandOutcome::Stale,
+            return if generation == self.generation {
+                CommandOutcome::ClusterChanged
+            } else {
+                CommandOutcome::Stale
             };
         }
         self.generation = generation;

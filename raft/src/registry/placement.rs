@@ -353,10 +353,8 @@ pub fn plan_rebalance(loads: &ClusterLoad, policy: RebalancePolicy) -> Vec<Rebal
         }
         ready[source_index].sessions -= 1;
         ready[destination_index].sessions += 1;
-        let (from, to) = (
-            ready[source_index].node.clone(),
-            ready[destination_index].node.clone(),
-        );
+        let from = ready[source_index].node.clone();
+        let to = ready[destination_index].node.clone();
         match steps.iter_mut().find(|s| s.from == from && s.to == to) {
             Some(step) => step.count += 1,
             None => steps.push(RebalanceStep { from, to, count: 1 }),

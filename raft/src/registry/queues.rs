@@ -119,7 +119,8 @@ impl QueueTable {
                 QueueOutcome::LimitReached
             }
             QueueStatus::Missing => {
-                let (status, creator) = (QueueStatus::Active(spec), principal);
+                let status = QueueStatus::Active(spec);
+                let creator = principal;
                 self.change(
                     name,
                     QueueEntry {

@@ -56,7 +56,8 @@ impl SessionTable {
         if shared.epoch != claim.epoch {
             return None;
         }
-        let (before, was_active) = (shared.owner.clone(), shared.is_active());
+        let before = shared.owner.clone();
+        let was_active = shared.is_active();
         let session = Arc::make_mut(shared);
         if !change(session) {
             return None;

@@ -25,16 +25,14 @@ pub struct DiskSpace {
 impl DiskSpace {
     /// Measures the volume that contains a Raft member's data directory. May block, like any disk
     /// access.
+    #[allow(
+        clippy::useless_conversion,
+        reason = "the types of `statvfs` are smaller on other systems"
+    )]
     pub(crate) fn of(dir: &Path) -> io::Result<Self> {
         let volume = statvfs(dir)?;
-        #[allow(
-            clippy::useless_conversion,
-            reason = "these types are smaller on other systems"
-        )]
-        let (blocks, size) = (
-            u64::from(volume.blocks_available()),
-            u64::from(volume.fragment_size()),
-        );
+        let blocks = u64::from(volume.blocks_available());
+        let size = u64::from(volume.fragment_size());
         Ok(Self {
             free_bytes: blocks.saturating_mul(size),
             needed_bytes: used_bytes(dir)?.max(MIN_NEEDED_BYTES),

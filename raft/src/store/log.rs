@@ -126,9 +126,10 @@ impl LogStore {
         if self.inner.jobs.send(job).await.is_err() {
             return Err(self.inner.failure_reporter.report("write", &reason));
         }
-        let response = match self.blocks_runtime {
-            true => futures::executor::block_on(tokio::task::unconstrained(response)),
-            false => response.await,
+        let response = if self.blocks_runtime {
+            futures::executor::block_on(tokio::task::unconstrained(response))
+        } else {
+            response.await
         };
         response.unwrap_or_else(|_| Err(self.inner.failure_reporter.report("write", &reason)))
     }

@@ -24,7 +24,8 @@ async fn step(client: &KafkaHttpClient, topic: &str, value: String) -> Result<()
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let arguments: Vec<String> = std::env::args().collect();
-    let (mut client, topic) = (KafkaHttpClient::new(&arguments[1]), &arguments[2]);
+    let mut client = KafkaHttpClient::new(&arguments[1]);
+    let topic = &arguments[2];
     let settings = CreateConsumerParams {
         name: "one".to_owned(),
         format: "json".to_owned(),

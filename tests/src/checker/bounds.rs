@@ -60,7 +60,8 @@ impl ResumeBounds {
     /// this time. Commits that were confirmed by then remain. A confirmed seek of the session
     /// itself is valid until the next commit.
     pub(super) fn lowest_resume(&self, session: &str, at: Duration) -> i64 {
-        let (mut committed, mut active_seek) = (self.lowest, None::<i64>);
+        let mut committed = self.lowest;
+        let mut active_seek = None::<i64>;
         // The sessions that have sought since their last commit, and whether the seek was
         // confirmed. Their next commit may be lower than the last one.
         let mut sought = BTreeMap::<&str, bool>::new();

@@ -138,7 +138,8 @@ impl PartitionCheck {
                     return;
                 }
                 if let Some(pair) = offsets.windows(2).find(|pair| pair[1] != pair[0] + 1) {
-                    let (before, came) = (pair[0], pair[1]);
+                    let before = pair[0];
+                    let came = pair[1];
                     let disorder = ViolationKind::OutOfOrder {
                         partition,
                         before,
@@ -195,7 +196,8 @@ impl PartitionCheck {
         first_record: &FirstRecord<'_>,
         contract: &Contract,
     ) -> Option<ViolationKind> {
-        let (partition, came) = (first_record.partition, first_record.offset);
+        let partition = first_record.partition;
+        let came = first_record.offset;
         let Event { session, ended, .. } = first_record.event;
         let reading = self.client_positions.get(session).copied();
         let mut ceiling = self.bounds.highest_resume(*ended);
@@ -224,7 +226,8 @@ impl PartitionCheck {
                 contract,
             );
         };
-        let (expected, held) = (reading.next, reading.generation == first_record.generation);
+        let expected = reading.next;
+        let held = reading.generation == first_record.generation;
         if came == expected {
             return None;
         }
@@ -293,11 +296,13 @@ impl PartitionCheck {
         contract: &Contract,
     ) -> Option<ViolationKind> {
         // An owner that was frozen may continue from its old position.
-        let since = match contract.repeats.allows_two_owners(before) && !first_record.has_cursor {
-            true => since.saturating_sub(MAX_OWNER_ABSENCE),
-            false => since,
+        let since = if contract.repeats.allows_two_owners(before) && !first_record.has_cursor {
+            since.saturating_sub(MAX_OWNER_ABSENCE)
+        } else {
+            since
         };
-        let (partition, came) = (first_record.partition, first_record.offset);
+        let partition = first_record.partition;
+        let came = first_record.offset;
         let floor = self
             .bounds
             .lowest_resume(&first_record.event.session, since);

@@ -21,7 +21,8 @@ pub struct Fairness {
 /// A record of the backlog proves that its partition had one since the session's generation began.
 pub(super) fn check_fairness(history: &History, fairness: &Fairness) -> Vec<Violation> {
     let mut delivered = BTreeMap::<(&str, i64), BTreeMap<i32, usize>>::new();
-    let (mut violations, mut reported) = (Vec::new(), BTreeSet::new());
+    let mut violations = Vec::new();
+    let mut reported = BTreeSet::new();
     for event in &history.events {
         let EventKind::Poll {
             generation,

@@ -201,7 +201,8 @@ impl HistoryChecker {
         committed: &OffsetsByPartition,
     ) -> Option<String> {
         let observations = self.observations();
-        let (history, requests) = (&observations.history, &observations.requests);
+        let history = &observations.history;
+        let requests = &observations.requests;
         let violations = check_history(history, requests, contract, ends, committed);
         if violations.is_empty() {
             return None;
@@ -232,7 +233,8 @@ impl HistoryChecker {
 }
 
 fn format_event(event: &Event) -> String {
-    let (began, ended) = (event.began.as_secs_f64(), event.ended.as_secs_f64());
+    let began = event.began.as_secs_f64();
+    let ended = event.ended.as_secs_f64();
     let what = match &event.kind {
         EventKind::Poll {
             has_cursor: after,

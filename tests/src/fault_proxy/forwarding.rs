@@ -28,10 +28,11 @@ pub(crate) fn forward(
         (now.resets, now.accepts_connections)
     };
     async move {
-        match accepts {
-            true => forward_until(client, state, resets).await,
+        if accepts {
+            forward_until(client, state, resets).await
+        } else {
             // The connection was made just before the proxy began to refuse connections.
-            false => drop(client.set_zero_linger()),
+            drop(client.set_zero_linger())
         }
     }
 }

@@ -118,7 +118,8 @@ async fn refuse_refuses_until_healed() {
 #[tokio::test]
 async fn a_cut_client_is_reset_and_the_others_stay_connected() {
     let proxy = echo().await;
-    let (mut cut, mut other) = (connect(&proxy).await, connect(&proxy).await);
+    let mut cut = connect(&proxy).await;
+    let mut other = connect(&proxy).await;
     for (stream, text) in [(&mut cut, "I am a"), (&mut other, "I am b")] {
         send(stream, text).await;
         expect_echo(stream, text).await;

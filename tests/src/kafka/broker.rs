@@ -91,15 +91,17 @@ impl Broker {
         let text =
             settings::server_properties(broker.id, &broker.listeners, common, &broker.file("data"));
         local_settings::write(broker.run.path(), &text)?;
-        match common.zookeeper {
-            true => broker.zookeeper = Some(broker.launch_zookeeper()?),
-            false => broker.format_data()?,
+        if common.zookeeper {
+            broker.zookeeper = Some(broker.launch_zookeeper()?);
+        } else {
+            broker.format_data()?
         }
         Ok(broker)
     }
 
     fn launch_zookeeper(&self) -> Result<ChildProcess, Error> {
-        let (data, settings) = (self.file("zookeeper"), self.file("zookeeper.properties"));
+        let data = self.file("zookeeper");
+        let settings = self.file("zookeeper.properties");
         let text = format!(
             "clientPortAddress=127.0.0.1\nclientPort={}\ndataDir={}\nadmin.enableServer=false\n\
              forceSync=no\npreAllocSize=1024\n",
@@ -110,7 +112,8 @@ impl Broker {
         let main = "org.apache.zookeeper.server.ZooKeeperServerMain";
         let mut arguments = self.jars.arguments(64, main);
         arguments.push(settings.into_os_string());
-        let (java, log) = (self.jars.java(), self.file("zookeeper.log"));
+        let java = self.jars.java();
+        let log = self.file("zookeeper.log");
         ChildProcess::spawn("ZooKeeper", java, arguments, &log, Some(&data), |_| {})
     }
 

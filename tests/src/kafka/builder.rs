@@ -200,7 +200,8 @@ impl TestKafkaBuilder {
             setups.push(ports.into_setup(id, heap_mib).await?);
         }
         let prepared = setups.into_iter().map(|setup| {
-            let (common, jars) = (common.clone(), jars.clone());
+            let common = common.clone();
+            let jars = jars.clone();
             run_blocking(move || {
                 let broker = Broker::prepare(setup, &common, jars)?;
                 broker.launch()?;

@@ -27,7 +27,8 @@ impl JavaProgram {
     /// # Errors
     /// If there is no JDK, or if the program has an error.
     pub async fn compile(main: &str, source: &str) -> Result<Self, Error> {
-        let (main, source) = (main.to_owned(), source.to_owned());
+        let main = main.to_owned();
+        let source = source.to_owned();
         run_blocking(move || {
             let jars = default_jars()?;
             let classes = RunDir::create("java")?;

@@ -98,9 +98,10 @@ impl TestKafka {
             let lags = partitions(&current).any(|(_, partition)| {
                 partition.replica_nodes.contains(&id) && !partition.isr_nodes.contains(&id)
             });
-            match lags || leaders(&own) != leaders(&current) {
-                true => Err(not_yet(format!("broker {id} has caught up"))),
-                false => Ok(()),
+            if lags || leaders(&own) != leaders(&current) {
+                Err(not_yet(format!("broker {id} has caught up")))
+            } else {
+                Ok(())
             }
         })
         .await;

@@ -71,7 +71,8 @@ impl TestKafka {
 /// a Produce request.
 pub(super) fn not_leader(mut request: Bytes) -> Result<Bytes, ProtocolError> {
     let mut start = request.clone();
-    let (key, version) = (start.get_i16(), start.get_i16());
+    let key = start.get_i16();
+    let version = start.get_i16();
     let header = RequestHeaderData::read(&mut request, request_header_version(key, version))?;
     let refuse = |topic: TopicProduceData| {
         let partitions = topic.partition_data.iter().map(|partition| {

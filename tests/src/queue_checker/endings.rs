@@ -40,7 +40,8 @@ pub fn unfinished_messages(history: &QueueHistory, records: &QueueRecords) -> BT
 pub fn delayed_messages(history: &QueueHistory) -> RangeInclusive<usize> {
     let release = WorkerActionKind::Release(LONG_DELAY);
     let is_certain = |delivery: &&ObservedDelivery| delivery.has_confirmed(release);
-    let (mut least, mut most) = (0, 0);
+    let mut least = 0;
+    let mut most = 0;
     for deliveries in history.by_message().values() {
         let may_be_done = may_have(deliveries, WorkerActionKind::Ack);
         least += usize::from(!may_be_done && deliveries.iter().any(is_certain));

@@ -13,13 +13,15 @@ pub(super) fn check(
     records: &QueueRecords,
     max_deliveries: u32,
 ) -> Vec<QueueViolation> {
-    let (messages, mut last_of_key) = (history.by_message(), BTreeMap::new());
+    let messages = history.by_message();
+    let mut last_of_key = BTreeMap::new();
     let deliveries_of = |id| messages.get(&id).map_or(&[][..], Vec::as_slice);
     let keyed = records.written.iter().filter(|record| record.key.is_some());
     let violations = keyed.filter_map(|record| {
         let id = (record.partition, record.offset);
         let previous = last_of_key.insert((record.partition, &record.key), id)?;
-        let (first, earlier) = (deliveries_of(id).first()?, deliveries_of(previous));
+        let first = deliveries_of(id).first()?;
+        let earlier = deliveries_of(previous);
         let may_have_ended =
             |it: &&ObservedDelivery| earliest_end(it, max_deliveries) < first.ended;
         let comes_later = |it: &&ObservedDelivery| it.began > first.ended;

@@ -44,18 +44,16 @@ impl MessageReservation {
         let mut is_over = false;
         let mut reservations = Vec::new();
         for action in &delivery.actions {
-            let held_until = match is_over {
-                true => Duration::ZERO,
-                false => until,
-            };
+            let held_until = if is_over { Duration::ZERO } else { until };
             on_action(action, held_until);
             let is_confirmed = action.result == Some(ReceiptOutcome::Confirmed);
             let is_last = delivery.message.delivery_count >= max_deliveries;
             let (end, reason) = match action.kind {
                 WorkerActionKind::Extend(time) => {
-                    until = match is_confirmed && !is_over {
-                        true => action.began + time,
-                        false => until.min(action.began + time),
+                    until = if is_confirmed && !is_over {
+                        action.began + time
+                    } else {
+                        until.min(action.began + time)
                     };
                     continue;
                 }

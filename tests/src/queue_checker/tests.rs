@@ -262,7 +262,8 @@ fn no_fault_takes_a_message_away() {
 fn a_message_waits_for_the_previous_one_with_its_key() {
     let expect = |before: QueueHistoryBuilder, key: &str, is_right: bool| {
         let next = before.deliver_message(5, 6, |it| (it.offset, it.delivery_count) = (1, 1));
-        let (first, key) = (record(&[]), Some(key.into()));
+        let first = record(&[]);
+        let key = Some(key.into());
         let written = vec![
             first.clone(),
             StoredRecord {

@@ -129,7 +129,8 @@ impl QueueWorkload {
         let topic = unique("jobs");
         let created = kafka.create_topic(&topic, PARTITIONS).await;
         created.expect("Kafka creates the topic");
-        let (keys, producer) = (Arc::clone(&schemas), kafka.producer("zstd"));
+        let keys = Arc::clone(&schemas);
+        let producer = kafka.producer("zstd");
         let record = move |partition, number| record(&keys, partition, number);
         let producer = Producer::start_with(producer, &topic, PARTITIONS, WRITE_INTERVAL, record);
         let client = access.client(PRINCIPALS[0], &cluster.client(0));
@@ -143,7 +144,8 @@ impl QueueWorkload {
         let mode = watch::Sender::new(WorkerMode::Mixed);
         let workers = (0..workers).map(|number| {
             let name = format!("worker-{number}");
-            let (nodes, key) = (cluster.entry_nodes(), access.key(PRINCIPALS[number % 2]));
+            let nodes = cluster.entry_nodes();
+            let key = access.key(PRINCIPALS[number % 2]);
             let worker = QueueWorker::new(name, key, &queue, nodes, &recorder, rng.fork());
             tokio::spawn(worker.run(mode.subscribe()))
         });
@@ -255,9 +257,10 @@ impl QueueWorkload {
                 )
             });
             let is_quiet = self.now() > last_delivery + QUIET_TIME;
-            match left.is_empty() && is_quiet {
-                true => Ok(()),
-                false => Err(format!("unfinished: {left:?}")),
+            if left.is_empty() && is_quiet {
+                Ok(())
+            } else {
+                Err(format!("unfinished: {left:?}"))
             }
         });
         let finished = finished.await;

@@ -85,7 +85,8 @@ impl PushWorkload {
             }
         });
         let cluster = cluster.env("SLUICE_PUSH__ALLOWED_URLS", endpoint.url());
-        let (cluster, topic) = (cluster.start().await, unique("jobs"));
+        let cluster = cluster.start().await;
+        let topic = unique("jobs");
         let created = kafka.create_topic(&topic, PARTITIONS).await;
         created.expect("Kafka creates the topic");
         let queue = TestQueue::new(&cluster.client(0), &[&topic]);
@@ -224,7 +225,8 @@ impl PushWorkload {
         assert!(most_open <= CONCURRENCY, "{most_open} requests at a time");
         self.queue.delete().await.expect(204);
         let most = attempts.values().map(Vec::len).max().unwrap_or(0);
-        let (messages, letters) = (written.len(), letters.len());
+        let messages = written.len();
+        let letters = letters.len();
         eprintln!("{messages} messages, {letters} dead letters, at most {most} attempts");
     }
 }

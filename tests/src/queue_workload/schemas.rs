@@ -33,7 +33,8 @@ impl KeySchemas {
 
     /// Gives new keys a schema that no node knows yet.
     pub(super) async fn change(&self) {
-        let (registry, subject) = (TestSchemaRegistry::shared().await, unique("keys"));
+        let registry = TestSchemaRegistry::shared().await;
+        let subject = unique("keys");
         let schema = json!({"type": "string", "subject": subject});
         let id = registry.register(&subject, &schema).await;
         self.id.store(id, Ordering::Relaxed);

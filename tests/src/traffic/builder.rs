@@ -53,7 +53,8 @@ impl<'a> TrafficBuilder<'a> {
     /// Sets how many members send the cursor of the last response with each poll, and how many do
     /// not. The default is 2 of each.
     pub fn members(mut self, with_cursor: usize, without: usize) -> Self {
-        (self.with_cursor, self.without) = (with_cursor, without);
+        self.with_cursor = with_cursor;
+        self.without = without;
         self
     }
 

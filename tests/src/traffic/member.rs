@@ -243,7 +243,8 @@ impl TrafficMember {
         let mut unconfirmed = requested;
         unconfirmed.retain(|partition, _| !done.contains_key(partition));
         if !unconfirmed.is_empty() && (!is_confirmed || generation != self.generation) {
-            let (offsets, sure) = (unconfirmed, false);
+            let offsets = unconfirmed;
+            let sure = false;
             self.record_event(
                 began,
                 EventKind::Commit {

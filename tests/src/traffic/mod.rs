@@ -244,7 +244,8 @@ impl Traffic {
         let spec = json!({"group_id": self.group, "topics": [self.topic],
                           "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});
         while !is_done() {
-            let (nodes, id) = (cluster.entry_nodes(), unique("visitor"));
+            let nodes = cluster.entry_nodes();
+            let id = unique("visitor");
             let mut visitor =
                 TrafficMember::new(&self.checker, nodes, &self.topic, &id, rng.fork());
             visitor.subscribe(&spec).await;

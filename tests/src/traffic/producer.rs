@@ -51,7 +51,8 @@ impl Producer {
         let nothing = (0..partitions).map(|partition| (partition, 0));
         let written = Arc::new(Mutex::new(nothing.collect::<OffsetsByPartition>()));
         let is_running = watch::Sender::new(true);
-        let (acknowledged, running) = (written.clone(), is_running.subscribe());
+        let acknowledged = written.clone();
+        let running = is_running.subscribe();
         let (end, ended) = watch::channel(false);
         tokio::spawn(async move {
             let mut ticks = interval(write_interval);

@@ -73,7 +73,8 @@ async fn a_key_is_accepted_in_every_form() {
     let rules = format!("[principal.billing]\nkeys = [\"{}\"]", KeyHash::of(&key));
     let node = NodeWithAccessFile::without_kafka(&rules).await;
     let basic = format!("Basic {}", STANDARD.encode(format!("anybody:{key}")));
-    let (bearer, key) = (bearer(&key), key.as_str());
+    let bearer = bearer(&key);
+    let key = key.as_str();
     for (name, value) in [
         ("authorization", bearer.as_str()),
         ("authorization", key),
@@ -119,7 +120,8 @@ async fn a_sidecar_names_the_client_and_others_cannot() {
 
 #[tokio::test]
 async fn a_key_counts_before_the_name_in_a_client_certificate() {
-    let (files, key) = (PortFiles::create(&TestCa::new()), unique("key"));
+    let files = PortFiles::create(&TestCa::new());
+    let key = unique("key");
     let rules = format!(
         "[principal.billing]\nkeys = ['{}']\n[certificate.a]\nname = 'dns'\nunder = 'example.com'",
         KeyHash::of(&key)
@@ -151,10 +153,8 @@ async fn a_key_counts_before_the_name_in_a_client_certificate() {
 
 #[tokio::test]
 async fn a_common_name_and_an_issuer_with_keys_at_another_address_identify_principals() {
-    let (files, issuer) = (
-        PortFiles::create(&TestCa::new()),
-        TestTokenIssuer::start().await.unwrap(),
-    );
+    let files = PortFiles::create(&TestCa::new());
+    let issuer = TestTokenIssuer::start().await.unwrap();
     let rules = format!(
         "[certificate.tills]\nname = 'cn'\n[issuer.pool]\nurl = 'https://id.invalid'\n\
          keys_url = '{}/keys'\naudience = ['web', 'batch']\naudience_claim = 'client_id'",
@@ -179,7 +179,8 @@ async fn a_common_name_and_an_issuer_with_keys_at_another_address_identify_princ
 
 /// The rules for the tokens of an issuer. `corp/billing` has a key, too.
 fn token_rules(issuer: &TestTokenIssuer, key: &str) -> String {
-    let (url, hash) = (issuer.url(), KeyHash::of(key));
+    let url = issuer.url();
+    let hash = KeyHash::of(key);
     format!(
         r#"
         [issuer.corp]
@@ -223,7 +224,8 @@ impl SessionClient<'_> {
 
 #[tokio::test]
 async fn a_session_outlives_the_tokens_of_its_client_and_the_keys_of_their_issuer() {
-    let (issuer, key) = (TestTokenIssuer::start().await.unwrap(), unique("key"));
+    let issuer = TestTokenIssuer::start().await.unwrap();
+    let key = unique("key");
     let kafka = TestKafka::shared().await;
     let builder = TestNode::builder().kafka(kafka);
     let node = NodeWithAccessFile::start(builder, &token_rules(&issuer, &key)).await;

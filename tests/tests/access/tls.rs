@@ -34,8 +34,10 @@ async fn is_served(client: &ApiClient) -> bool {
 /// Kubernetes renews mounted files by replacing a link to the folder that they are in.
 #[tokio::test]
 async fn a_certificate_is_renewed_while_the_node_runs() {
-    let (old_ca, new_ca) = (TestCa::new(), TestCa::new());
-    let (old, new) = (PortFiles::create(&old_ca), PortFiles::create(&new_ca));
+    let old_ca = TestCa::new();
+    let new_ca = TestCa::new();
+    let old = PortFiles::create(&old_ca);
+    let new = PortFiles::create(&new_ca);
     let mounted = old.path("mounted");
     symlink(old.path(""), &mounted).unwrap();
     let node = TestNode::builder()
@@ -52,7 +54,8 @@ async fn a_certificate_is_renewed_while_the_node_runs() {
         .await;
     let url = node.url().replace("http:", "https:");
     let client = |ca: &TestCa| ApiClient::with_tls(&url, ca.client(None));
-    let (open, next) = (client(&old_ca), client(&new_ca));
+    let open = client(&old_ca);
+    let next = client(&new_ca);
     assert!(is_served(&open).await && !is_served(&next).await);
 
     let replacement = old.path("replacement");
@@ -67,7 +70,8 @@ async fn a_certificate_is_renewed_while_the_node_runs() {
 #[tokio::test]
 async fn the_status_is_read_over_tls_with_a_client_certificate() {
     let ca = TestCa::new();
-    let (files, operator) = (PortFiles::create(&ca), PortFiles::create(&ca));
+    let files = PortFiles::create(&ca);
+    let operator = PortFiles::create(&ca);
     let node = TestNode::builder()
         .bootstrap(NO_KAFKA)
         .tls(&files)
@@ -109,7 +113,8 @@ fn with_cluster_tls(
 
 /// Subscribes at a node, and reads the session through all nodes.
 async fn read_through_all_nodes(cluster: &TestCluster) {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
     kafka.fill(&topic, 3, 10).await.unwrap();
     let spec = json!({"group_id": unique("group"), "topics": [topic],
@@ -125,7 +130,8 @@ async fn read_through_all_nodes(cluster: &TestCluster) {
 
 #[tokio::test]
 async fn nodes_serve_each_other_over_tls_and_nobody_without_a_certificate() {
-    let (ca, foreign_ca) = (TestCa::new(), TestCa::new());
+    let ca = TestCa::new();
+    let foreign_ca = TestCa::new();
     let files = PortFiles::create(&ca);
     let builder = TestCluster::builder(TestKafka::shared().await.bootstrap());
     let builder = (0..3).fold(builder, |builder, node| {

@@ -101,7 +101,8 @@ struct RegistryWriteFixture {
 impl RegistryWriteFixture {
     async fn start() -> Self {
         let kafka = TestKafka::shared().await;
-        let (topic, group) = (unique("orders"), unique("group"));
+        let topic = unique("orders");
+        let group = unique("group");
         kafka.create_topic(&topic, 2).await.unwrap();
         let topic: TopicName = topic.parse().unwrap();
         let record = SessionMetadata {
@@ -127,7 +128,8 @@ impl RegistryWriteFixture {
             has_embedded_broker: false,
         };
         let metrics = prometheus::Registry::new();
-        let (users, clock) = (Arc::new(NoKafkaUsers), Arc::new(SystemClock));
+        let users = Arc::new(NoKafkaUsers);
+        let clock = Arc::new(SystemClock);
         let cluster = Kafka::start(config, users, &metrics).unwrap();
         let config = SessionsConfig {
             max_sessions: 10,

@@ -35,7 +35,8 @@ async fn wait_until_ready(node: &TestNode) {
 async fn a_poll_with_the_cursor_from_before_the_restart_repeats_what_was_not_confirmed() {
     let kafka = TestKafka::shared().await;
     let node = start(kafka).await;
-    let (topic, group) = (unique("orders"), unique("group"));
+    let topic = unique("orders");
+    let group = unique("group");
     kafka.create_topic(&topic, 1).await.unwrap();
     kafka.fill(&topic, 30, 0).await.unwrap();
     let spec = json!({"group_id": group, "topics": [topic], "auto_offset_reset": "earliest"});

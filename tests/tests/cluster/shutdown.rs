@@ -55,7 +55,8 @@ async fn start_long_poll(client: &ApiClient, id: &str) -> JoinHandle<ApiResult> 
     // Only a waiting poll keeps the idle time at zero.
     let idle = async || client.describe(id).await.expect(200)["idle_ms"].clone();
     eventually(DEADLINE, "the session is idle", async || idle().await != 0).await;
-    let (poller, id) = (client.clone(), id.to_owned());
+    let poller = client.clone();
+    let id = id.to_owned();
     let poll = tokio::spawn(async move {
         let body = json!({"timeout_ms": 120_000});
         poller.consume(&id, body).await
@@ -80,7 +81,9 @@ async fn polls_return_empty_groups_are_left_and_the_node_ends_with_0() {
     let kafka = TestKafka::shared().await;
     let node = start(kafka).await;
     let client = node.client();
-    let (topic, mut groups, mut polls) = (new_topic(kafka, 1).await, Vec::new(), Vec::new());
+    let topic = new_topic(kafka, 1).await;
+    let mut groups = Vec::new();
+    let mut polls = Vec::new();
     for _ in 0..5 {
         let group = unique("group");
         let session = subscribe(&client, &group, &topic).await;
@@ -110,7 +113,9 @@ async fn polls_return_empty_groups_are_left_and_the_node_ends_with_0() {
 async fn a_stopping_node_commits_acknowledged_records_and_not_the_latest_response() {
     let kafka = TestKafka::shared().await;
     let node = start(kafka).await;
-    let (client, topic, group) = (node.client(), new_topic(kafka, 1).await, unique("group"));
+    let client = node.client();
+    let topic = new_topic(kafka, 1).await;
+    let group = unique("group");
     kafka.fill(&topic, 30, 0).await.unwrap();
     let session = subscribe(&client, &group, &topic).await;
     let id = session.str_field("consumer_id");
@@ -131,8 +136,10 @@ async fn a_stopping_node_commits_acknowledged_records_and_not_the_latest_respons
 #[ignore = "a variant of a faster test: make soak"]
 async fn a_member_elsewhere_gets_the_partitions_of_a_node_that_ends() {
     let kafka = TestKafka::shared().await;
-    let (node, other) = (start(kafka).await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let node = start(kafka).await;
+    let other = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     subscribe(&node.client(), &group, &topic).await;
     let client = other.client();
     let spec = json!({"group_id": group, "topics": [topic], "auto_offset_reset": "earliest"});
@@ -156,7 +163,8 @@ async fn a_member_elsewhere_gets_the_partitions_of_a_node_that_ends() {
 async fn a_stopping_node_takes_no_new_sessions_and_ends_at_once_after_a_second_ctrl_c() {
     let kafka = TestKafka::start().await;
     let node = start(&kafka).await;
-    let (client, topic) = (node.client(), new_topic(&kafka, 1).await);
+    let client = node.client();
+    let topic = new_topic(&kafka, 1).await;
     subscribe(&client, &unique("group"), &topic).await;
     // The session cannot end without Kafka, so the node needs a while to stop.
     kafka.freeze().unwrap();
@@ -205,7 +213,8 @@ async fn a_node_ends_in_time_although_kafka_is_gone() {
 async fn check_exit_without_kafka(stop_kafka: impl Fn(&TestKafka)) {
     let kafka = TestKafka::start().await;
     let node = start(&kafka).await;
-    let (client, topic) = (node.client(), new_topic(&kafka, 1).await);
+    let client = node.client();
+    let topic = new_topic(&kafka, 1).await;
     kafka.fill(&topic, 10, 0).await.unwrap();
     let mut session_ids = Vec::new();
     for _ in 0..5 {
@@ -256,7 +265,8 @@ async fn signals_of_other_meanings_end_no_node_and_a_closed_terminal_stops_it_gr
     // If the tests run under `nohup`, the node would inherit that SIGHUP is ignored.
     let with_sighup = r#"exec env --default-signal=HUP "$0" "$@""#;
     let node = node_builder(kafka).setup(with_sighup).start().await;
-    let (client, group) = (node.client(), unique("group"));
+    let client = node.client();
+    let group = unique("group");
     subscribe(&client, &group, &new_topic(kafka, 1).await).await;
     for signal in [Signal::SIGUSR1, Signal::SIGUSR2] {
         node.signal(signal);

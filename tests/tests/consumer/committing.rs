@@ -13,7 +13,8 @@ use super::*;
 #[tokio::test]
 async fn another_consumer_resumes_where_the_group_has_committed() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..5).await;
     let first = group_consumer(kafka, &topic, &group).build().await.unwrap();
     read(&first, 5).await;
@@ -33,7 +34,8 @@ async fn another_consumer_resumes_where_the_group_has_committed() {
 #[tokio::test]
 async fn after_a_transaction_the_end_of_the_log_is_committed() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     let records = (0..3).map(|value: i64| TestRecord::value(value.to_string()));
     let written = kafka.produce_in_transaction(&topic, records, true).await;
     written.unwrap();
@@ -48,7 +50,8 @@ async fn after_a_transaction_the_end_of_the_log_is_committed() {
 #[tokio::test]
 async fn processed_records_are_committed_after_the_interval() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..3).await;
     let consumer = group_consumer(kafka, &topic, &group)
         .auto_commit(true)
@@ -72,7 +75,8 @@ async fn processed_records_are_committed_after_the_interval() {
 #[tokio::test]
 async fn closing_makes_a_final_commit_and_leaves_the_group() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 2).await, unique("group"));
+    let topic = topic(kafka, 2).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..4).await;
     let consumer = group_consumer(kafka, &topic, &group)
         .auto_commit(true)
@@ -90,7 +94,8 @@ async fn closing_makes_a_final_commit_and_leaves_the_group() {
 #[tokio::test]
 async fn without_auto_commit_closing_commits_nothing() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..4).await;
     let consumer = group_consumer(kafka, &topic, &group).build().await.unwrap();
     read(&consumer, 4).await;
@@ -101,7 +106,8 @@ async fn without_auto_commit_closing_commits_nothing() {
 #[tokio::test]
 async fn a_dropped_consumer_leaves_the_group_without_its_latest_records() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..4).await;
     let consumer = group_consumer(kafka, &topic, &group)
         .auto_commit(true)
@@ -123,7 +129,8 @@ async fn a_dropped_consumer_leaves_the_group_without_its_latest_records() {
 #[tokio::test]
 async fn a_commit_contains_only_changed_offsets() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 2).await, unique("group"));
+    let topic = topic(kafka, 2).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..3).await;
     produce(kafka, &topic, 1, 0..3).await;
     let consumer = group_consumer(kafka, &topic, &group).build().await.unwrap();
@@ -162,7 +169,8 @@ async fn without_a_group_all_is_read_and_a_commit_is_refused() {
 async fn members_share_the_partitions_and_hand_them_over_without_being_polled() {
     let kafka = TestKafka::shared().await;
     for strategy in ["cooperative-sticky", "range"] {
-        let (topic, group) = (topic(kafka, 4).await, unique("group"));
+        let topic = topic(kafka, 4).await;
+        let group = unique("group");
         // 5 MB per partition is more than the buffer holds, so fetching is paused when the
         // partitions move.
         kafka.fill(&topic, 4000, 5000).await.unwrap();
@@ -205,7 +213,8 @@ async fn members_share_the_partitions_and_hand_them_over_without_being_polled() 
 #[tokio::test]
 async fn a_fenced_consumer_returns_an_error() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..3).await;
     let member = || {
         let named = group_consumer(kafka, &topic, &group).property("group.instance.id", "one");
@@ -241,7 +250,8 @@ async fn a_fenced_consumer_returns_an_error() {
 async fn a_commit_whose_response_was_lost_is_not_reported_as_failed() {
     let kafka = TestKafka::builder().through_proxy().start().await;
     let proxy = kafka.brokers()[0].proxy().expect("the broker has a proxy");
-    let (topic, group) = (topic(&kafka, 1).await, unique("group"));
+    let topic = topic(&kafka, 1).await;
+    let group = unique("group");
     produce(&kafka, &topic, 0, 0..3).await;
     let consumer = group_consumer(&kafka, &topic, &group)
         .bootstrap_servers(kafka.proxied_bootstrap())

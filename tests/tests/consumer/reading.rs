@@ -137,7 +137,8 @@ async fn a_partition_whose_buffer_was_full_continues_without_a_gap() {
         assert!(!more.is_empty());
         records.extend(more);
     }
-    let (topic, first) = (name(&topic), partition(0));
+    let topic = name(&topic);
+    let first = partition(0);
     let mut next = consumer.position(&topic, first).await.unwrap();
     while next < offset(2000) {
         let records = read(&consumer, 1).await;
@@ -150,7 +151,8 @@ async fn a_partition_whose_buffer_was_full_continues_without_a_gap() {
 #[tokio::test]
 async fn several_topics_are_read() {
     let kafka = TestKafka::shared().await;
-    let (one, two) = (topic(kafka, 1).await, topic(kafka, 2).await);
+    let one = topic(kafka, 1).await;
+    let two = topic(kafka, 2).await;
     let consumer = group_consumer(kafka, &one, &unique("group"))
         .topics([&one, &two])
         .build()
@@ -201,7 +203,8 @@ async fn a_poll_that_is_dropped_loses_nothing() {
 #[tokio::test]
 async fn without_a_broker_polls_fail_and_with_it_they_go_on() {
     let kafka = TestKafka::start().await;
-    let (topic, group) = (topic(&kafka, 1).await, unique("group"));
+    let topic = topic(&kafka, 1).await;
+    let group = unique("group");
     produce(&kafka, &topic, 0, 0..2).await;
     let builder = group_consumer(&kafka, &topic, &group);
     let consumer = builder.clone().build().await.unwrap();

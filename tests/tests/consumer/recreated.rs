@@ -24,7 +24,8 @@ async fn read_from_beginning(consumer: &Consumer, count: i64) {
 #[tokio::test]
 async fn a_topic_that_was_created_again_is_read_from_its_beginning() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..5).await;
     let member = group_consumer(kafka, &topic, &group).build().await.unwrap();
     let alone = consumer_of(kafka, &topic).build().await.unwrap();
@@ -47,7 +48,8 @@ async fn a_topic_that_is_created_again_during_the_join_is_read_from_its_beginnin
     // The delay keeps the consumer in its join while the topic is replaced.
     let kafka = TestKafka::builder().initial_rebalance_delay(Duration::from_secs(3));
     let kafka = kafka.start().await;
-    let (topic, group) = (topic(&kafka, 1).await, unique("group"));
+    let topic = topic(&kafka, 1).await;
+    let group = unique("group");
     let builder = group_consumer(&kafka, &topic, &group).auto_offset_reset(OffsetReset::Latest);
     let recreate_during_join = async {
         eventually(DEADLINE, "the consumer is joining", async || {
@@ -98,7 +100,8 @@ async fn a_new_topic_is_read_even_if_the_first_search_for_its_partitions_fails()
 #[tokio::test]
 async fn without_a_group_the_other_topics_continue_at_their_positions() {
     let kafka = TestKafka::shared().await;
-    let (replaced, other) = (topic(kafka, 1).await, topic(kafka, 1).await);
+    let replaced = topic(kafka, 1).await;
+    let other = topic(kafka, 1).await;
     let builder = consumer_of(kafka, &replaced).topics([&replaced, &other]);
     let builder = builder.auto_offset_reset(OffsetReset::Latest);
     let consumer = builder.build().await.unwrap();
@@ -123,7 +126,8 @@ async fn without_a_group_the_other_topics_continue_at_their_positions() {
 #[tokio::test]
 async fn a_committed_position_of_the_old_topic_does_not_count_in_the_new_one() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..5).await;
     kafka.commit(&group, &topic, [(0, 0)]).await.unwrap();
     // With this policy, the consumer commits no start of its own in the new topic.
@@ -149,7 +153,8 @@ async fn a_committed_position_of_the_old_topic_does_not_count_in_the_new_one() {
 #[tokio::test]
 async fn a_consumer_that_is_closed_before_it_notices_makes_its_group_skip_nothing() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 1).await, unique("group"));
+    let topic = topic(kafka, 1).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..5).await;
     let first = group_consumer(kafka, &topic, &group).build().await.unwrap();
     read(&first, 5).await;

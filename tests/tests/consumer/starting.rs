@@ -47,7 +47,8 @@ async fn without_a_commit_latest_reads_what_comes() {
 #[tokio::test]
 async fn without_a_commit_none_is_an_error_that_names_the_partitions() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 3).await, unique("group"));
+    let topic = topic(kafka, 3).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..3).await;
     produce(kafka, &topic, 1, 0..3).await;
     kafka.commit(&group, &topic, [(1, 1)]).await.unwrap();
@@ -83,7 +84,8 @@ async fn a_seek_outside_the_log_follows_the_reset() {
     let topic = topic(kafka, 1).await;
     produce(kafka, &topic, 0, 0..5).await;
     kafka.delete_records(&topic, 0, 2).await.unwrap();
-    let (named, first) = (name(&topic), partition(0));
+    let named = name(&topic);
+    let first = partition(0);
     let consumer = consumer_of(kafka, &topic).build().await.unwrap();
     consumer.seek(&named, first, offset(0)).await.unwrap();
     assert_eq!(
@@ -92,7 +94,8 @@ async fn a_seek_outside_the_log_follows_the_reset() {
     );
     consumer.close().await.unwrap();
 
-    let (group, strict) = (unique("group"), OffsetReset::None);
+    let group = unique("group");
+    let strict = OffsetReset::None;
     kafka.commit(&group, &topic, [(0, 3)]).await.unwrap();
     let consumer = group_consumer(kafka, &topic, &group)
         .auto_offset_reset(strict)
@@ -145,7 +148,8 @@ async fn a_record_that_failed_is_sought_and_read_again() {
 #[tokio::test]
 async fn the_position_is_what_the_next_poll_returns() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(kafka, 2).await, unique("group"));
+    let topic = topic(kafka, 2).await;
+    let group = unique("group");
     produce(kafka, &topic, 0, 0..5).await;
     kafka.commit(&group, &topic, [(0, 1)]).await.unwrap();
     let consumer = group_consumer(kafka, &topic, &group)
@@ -153,7 +157,9 @@ async fn the_position_is_what_the_next_poll_returns() {
         .build()
         .await
         .unwrap();
-    let (named, first, other) = (name(&topic), partition(0), partition(1));
+    let named = name(&topic);
+    let first = partition(0);
+    let other = partition(1);
     assert_eq!(consumer.position(&named, first).await, Ok(offset(1)));
     assert_eq!(consumer.position(&named, other).await, Ok(offset(0)));
     assert_eq!(
@@ -173,7 +179,8 @@ async fn new_partitions_are_read_from_their_beginning() {
     let build = |builder: ConsumerBuilder| builder.auto_offset_reset(OffsetReset::Latest).build();
     let grouped = build(group_consumer(kafka, &topic, &unique("group")));
     let (grouped, alone) = tokio::join!(grouped, build(consumer_of(kafka, &topic)));
-    let (grouped, alone) = (grouped.unwrap(), alone.unwrap());
+    let grouped = grouped.unwrap();
+    let alone = alone.unwrap();
     kafka.add_partitions(&topic, 2).await.unwrap();
     produce(kafka, &topic, 1, 0..2).await;
     produce(kafka, &topic, 0, 0..1).await;
@@ -194,7 +201,8 @@ async fn new_partitions_are_read_from_their_beginning() {
 #[tokio::test]
 async fn missing_topics_are_named() {
     let kafka = TestKafka::shared().await;
-    let (there, missing) = (topic(kafka, 1).await, unique("missing"));
+    let there = topic(kafka, 1).await;
+    let missing = unique("missing");
     let group = unique("group");
     let built = group_consumer(kafka, &there, &group)
         .topics([&there, &missing])

@@ -17,8 +17,10 @@ async fn copies(consumer: &Consumer, output: &str) -> Vec<TransactionRecord> {
 
 #[tokio::test]
 async fn output_and_offsets_are_committed_together_or_not_at_all() {
-    let (kafka, group) = (TestKafka::shared().await, unique("g"));
-    let (input, output) = (topic(kafka, 1).await, topic(kafka, 1).await);
+    let kafka = TestKafka::shared().await;
+    let group = unique("g");
+    let input = topic(kafka, 1).await;
+    let output = topic(kafka, 1).await;
     kafka
         .produce(&input, ["a", "b", "c"].map(TestRecord::value))
         .await

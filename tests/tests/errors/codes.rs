@@ -45,7 +45,8 @@ fn collect_expected(source: &str, found: &mut BTreeSet<(u16, String)>) {
 fn every_code_is_provoked_by_a_test() {
     let provoked = expected_by_tests();
     for info in Code::ALL.map(Code::info) {
-        let (code, status) = (info.code, info.status.as_u16());
+        let code = info.code;
+        let status = info.status.as_u16();
         let is_provoked = provoked.contains(&(status, code.to_owned()));
         let is_fault = UNTESTED_CODES.contains(&code);
         assert!(

@@ -59,9 +59,10 @@ async fn a_path_refuses_other_methods_and_lists_its_own() {
                 let head = method == Method::HEAD;
                 let refused = client.call(method, path, ()).await;
                 // The response to a HEAD request has no body to check.
-                let refused = match head {
-                    true => refused.expect(405),
-                    false => refused.expect_problem(405, "method_not_allowed"),
+                let refused = if head {
+                    refused.expect(405)
+                } else {
+                    refused.expect_problem(405, "method_not_allowed")
                 };
                 let listed = refused.header("allow").expect("a 405 has an allow header");
                 let listed: BTreeSet<&str> = listed.split(", ").collect();
@@ -181,7 +182,8 @@ async fn every_problem_has_the_members_that_it_must_have() {
     ];
     for response in responses {
         let response = response.response();
-        let (status, code) = (response.status, response.str_field("code").to_owned());
+        let status = response.status;
+        let code = response.str_field("code").to_owned();
         assert_eq!(response["status"], status, "{code}");
         assert_eq!(
             response.str_field("type"),

@@ -24,8 +24,10 @@ async fn a_post_without_a_body_is_served_over_http_1_0_and_http_2_is_logged() {
 
 #[tokio::test]
 async fn the_timeout_of_envoy_ends_quiet_polls() {
-    let (topic, id) = (TestTopic::create(1).await, unique("c"));
-    let (client, name) = (topic.client(), topic.name());
+    let topic = TestTopic::create(1).await;
+    let id = unique("c");
+    let client = topic.client();
+    let name = topic.name();
     let spec = json!({"consumer_id": id, "group_id": id, "topics": [name]});
     let subscribing = client.call(Method::POST, "/api/consumers/subscribe", spec);
     subscribing.await.expect(200);

@@ -43,7 +43,9 @@ async fn wait_until_assigned(member: &BaseConsumer) {
 async fn another_strategy_in_the_group_is_reported_with_the_field_to_set() {
     let client = client().await;
     let kafka = TestKafka::shared().await;
-    let (topic, group, id) = (topic(1).await, unique("g"), unique("c"));
+    let topic = topic(1).await;
+    let group = unique("g");
+    let id = unique("c");
     let member = native_member(
         kafka,
         &group,
@@ -72,7 +74,8 @@ async fn another_strategy_in_the_group_is_reported_with_the_field_to_set() {
 async fn a_manual_session_cannot_commit_beside_members() {
     let client = client().await;
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(1).await, unique("g"));
+    let topic = topic(1).await;
+    let group = unique("g");
     let manual = session(&client, &group, &topic).await;
     let assign = client.assign(&manual, json!({"topics": {&topic: [0]}}));
     assign.await.expect(200);
@@ -91,7 +94,8 @@ async fn a_manual_session_cannot_commit_beside_members() {
 async fn a_commit_that_meets_a_lasting_rebalance_ends_at_its_deadline() {
     let client = client().await;
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(2).await, unique("g"));
+    let topic = topic(2).await;
+    let group = unique("g");
     let member = native_member(
         kafka,
         &group,
@@ -155,7 +159,8 @@ async fn commit_within(client: &ApiClient, id: &str, topic: &str, time: &str) ->
 async fn a_session_that_is_being_reopened_is_503_and_not_404() {
     let client = client().await;
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (topic(1).await, unique("g"));
+    let topic = topic(1).await;
+    let group = unique("g");
     let id = session(&client, &group, &topic).await;
     // A member with the session's id fences the session. The session is reopened, each time with a
     // longer delay.

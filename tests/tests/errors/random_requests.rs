@@ -271,12 +271,12 @@ impl RandomRequest {
     /// Returns the request as bytes, for this session and topic.
     pub(crate) fn to_bytes(&self, id: &str, topic: &str) -> Vec<u8> {
         let body = String::from_utf8_lossy(&self.body);
-        let body = match body.contains(['\u{fffd}']) {
-            true => self.body.clone(),
-            false => body
-                .replace(TOPIC_PLACEHOLDER, topic)
+        let body = if body.contains(['\u{fffd}']) {
+            self.body.clone()
+        } else {
+            body.replace(TOPIC_PLACEHOLDER, topic)
                 .replace(ID_PLACEHOLDER, id)
-                .into_bytes(),
+                .into_bytes()
         };
         // Without the session, the other requests would test nothing.
         let path = match self.method.as_str() {

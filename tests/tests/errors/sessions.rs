@@ -10,8 +10,11 @@ use crate::errors::{DEADLINE, assert_retry_after, client, session, topic, wait_u
 #[tokio::test]
 async fn a_missing_topic_is_named_and_nothing_is_left_behind() {
     let client = client().await;
-    let (there, group, id) = (topic(1).await, unique("g"), unique("c"));
-    let (gone, away) = (unique("gone"), unique("away"));
+    let there = topic(1).await;
+    let group = unique("g");
+    let id = unique("c");
+    let gone = unique("gone");
+    let away = unique("away");
     let refused = client
         .subscribe(json!({"group_id": group, "topics": [there, gone, away], "consumer_id": id}))
         .await
@@ -29,7 +32,8 @@ async fn a_missing_topic_is_named_and_nothing_is_left_behind() {
 #[tokio::test]
 async fn a_partition_that_is_not_there_is_named() {
     let client = client().await;
-    let (topic, missing) = (topic(2).await, unique("gone"));
+    let topic = topic(2).await;
+    let missing = unique("gone");
     let id = session(&client, &unique("g"), &topic).await;
     let refused = client.assign(&id, json!({"topics": {&topic: [0, 2, 7]}}));
     let refused = refused.await.expect_problem(404, "partition_not_found");
@@ -70,8 +74,10 @@ async fn every_request_to_a_deleted_session_is_404() {
 #[tokio::test]
 async fn a_subscribe_with_another_specification_of_an_id_is_refused() {
     let client = client().await;
-    let (one, other) = (topic(1).await, topic(1).await);
-    let (group, id) = (unique("g"), unique("c"));
+    let one = topic(1).await;
+    let other = topic(1).await;
+    let group = unique("g");
+    let id = unique("c");
     let first = json!({"group_id": group, "topics": [one, other], "consumer_id": id});
     client.subscribe(&first).await.expect(200);
     for (field, value) in [
@@ -107,7 +113,8 @@ async fn a_subscribe_with_another_specification_of_an_id_is_refused() {
 #[tokio::test]
 async fn what_a_session_does_not_hold_it_cannot_seek_or_commit() {
     let client = client().await;
-    let (held, foreign) = (topic(1).await, topic(2).await);
+    let held = topic(1).await;
+    let foreign = topic(2).await;
     let kafka = TestKafka::shared().await;
     kafka.fill(&held, 5, 0).await.unwrap();
     let group = unique("g");
@@ -151,7 +158,8 @@ async fn a_full_node_says_so_until_a_session_has_ended() {
         .start()
         .await;
     let client = node.client();
-    let (topic, third) = (topic(1).await, unique("g"));
+    let topic = topic(1).await;
+    let third = unique("g");
     let first = session(&client, &unique("g"), &topic).await;
     session(&client, &unique("g"), &topic).await;
     let body = json!({"group_id": third, "topics": [topic], "consumer_id": "third"});
@@ -184,7 +192,9 @@ async fn avro_needs_a_schema_registry() {
 async fn without_a_reset_policy_a_group_must_have_committed() {
     let client = client().await;
     let kafka = TestKafka::shared().await;
-    let (topic, group, id) = (topic(2).await, unique("g"), unique("c"));
+    let topic = topic(2).await;
+    let group = unique("g");
+    let id = unique("c");
     kafka.fill(&topic, 20, 0).await.unwrap();
     kafka.commit(&group, &topic, [(1, 4)]).await.unwrap();
     let body = json!({"group_id": group, "topics": [topic], "auto_offset_reset": "none",

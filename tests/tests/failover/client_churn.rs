@@ -24,7 +24,8 @@ async fn run_client_churn(kafka: &TestKafka, cluster: TestCluster, leave_timeout
     let groups: Vec<String> = (0..4).map(|_| unique("group")).collect();
     let is_running = Arc::new(AtomicBool::new(true));
     let clients = (0..8).map(|number: usize| {
-        let (cluster, is_running) = (cluster.clone(), is_running.clone());
+        let cluster = cluster.clone();
+        let is_running = is_running.clone();
         let spec = json!({"group_id": groups[number % 4], "topics": [topic]});
         tokio::spawn(async move {
             let mut done = 0;

@@ -151,7 +151,8 @@ async fn a_long_poll_through_a_draining_node_gets_a_response() {
     let owner = cluster.owner(&id).await.unwrap();
     let entry = (owner + 1) % 3;
     let polling = tokio::spawn({
-        let (client, id) = (cluster.client(entry), id.clone());
+        let client = cluster.client(entry);
+        let id = id.clone();
         async move { client.consume(&id, json!({"timeout_ms": 60_000})).await }
     });
     eventually(DEADLINE, "the poll waits", async || {
@@ -209,7 +210,8 @@ async fn a_poll_of_a_disconnected_client_loses_no_record_during_a_drain() {
     let session = cluster.client(0).subscribe(spec).await.expect(200);
     let id = session.str_field("consumer_id");
     let record = |n: i32| TestRecord::value(n.to_string()).partition(0);
-    let (mut came, mut written) = (Vec::new(), 0);
+    let mut came = Vec::new();
+    let mut written = 0;
     for _ in 0..3 {
         let owner = cluster.owner(id).await.unwrap();
         let entry = (owner + 1) % 3;

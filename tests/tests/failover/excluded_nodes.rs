@@ -64,8 +64,10 @@ async fn the_others_do_the_work_of_a_node_without_kafka_until_it_is_back() {
     let endpoint = TestEndpoint::start(|_| 200.into());
     let cluster = kafka.cluster_with_proxied_first_node();
     let cluster = cluster.env("SLUICE_PUSH__ALLOWED_URLS", endpoint.url());
-    let (cluster, topic) = (cluster.start().await, unique("orders"));
-    let (client, healthy) = (cluster.client(0), cluster.client(1));
+    let cluster = cluster.start().await;
+    let topic = unique("orders");
+    let client = cluster.client(0);
+    let healthy = cluster.client(1);
     kafka.create_topic(&topic, 1).await.unwrap();
     let assigned = assigned_session(&cluster, &topic).await;
     push_from_first_node(&healthy, &topic, &endpoint).await;

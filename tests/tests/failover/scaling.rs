@@ -62,7 +62,8 @@ async fn no_request_to_the_first_node_fails_while_a_stateful_set_is_scaled() {
     let cluster = cluster.initial_nodes(3).same_peers().start().await;
     let topic = TestTopic::create_for_node(cluster.node(0), 3, &[]).await;
     kafka.fill(topic.name(), 60_000, 100).await.unwrap();
-    let (mut readers, mut responses) = (Vec::new(), Vec::new());
+    let mut readers = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..10 {
         let (sender, receiver) = watch::channel(());
         readers.push(read_without_gaps(topic.subscribe(json!({})).await, sender));

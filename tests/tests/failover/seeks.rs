@@ -26,7 +26,8 @@ impl<'a> SeekSession<'a> {
         partitions: i32,
         options: Value,
     ) -> Self {
-        let (topic, group) = (unique("orders"), unique("group"));
+        let topic = unique("orders");
+        let group = unique("group");
         kafka.create_topic(&topic, partitions).await.unwrap();
         let records = u64::try_from(partitions).unwrap() * 100;
         kafka.fill(&topic, records, 0).await.unwrap();

@@ -18,7 +18,8 @@ struct SessionPair {
 
 impl SessionPair {
     async fn subscribe(cluster: &TestCluster, kafka: &TestKafka, timeout_ms: u64) -> Self {
-        let (topic, group) = (unique("orders"), unique("group"));
+        let topic = unique("orders");
+        let group = unique("group");
         kafka.create_topic(&topic, 4).await.unwrap();
         let leader = cluster.leader().await;
         let spec = |id: &str, timeout_ms: u64| {
@@ -26,7 +27,8 @@ impl SessionPair {
                    "session_timeout_ms": timeout_ms})
         };
         let owner = (leader + 1) % 3;
-        let (first, second) = (unique("first"), unique("second"));
+        let first = unique("first");
+        let second = unique("second");
         // Each session is placed on the node that receives its subscribe, because all nodes have
         // the same number of sessions. The second one is on the leader, so that it is not lost with
         // the first.

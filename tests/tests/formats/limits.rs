@@ -39,7 +39,8 @@ async fn register_items(topic: &TestTopic, field: Value) -> u32 {
 #[tokio::test]
 async fn a_write_that_can_never_fit_is_refused_with_its_limit() {
     let (_node, topic) = start_node().await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     let field = json!({"name": "a", "type": "string", "default": "x".repeat(1_000)});
     let id = register_items(&topic, field).await;
     let record = |item: Value, count| json!({"value": vec![item; count]});
@@ -79,7 +80,9 @@ async fn a_write_that_can_never_fit_is_refused_with_its_limit() {
 async fn every_api_filters_and_returns_records_whose_json_exceeds_the_budget() {
     const ITEMS: usize = 24_576;
     let (_node, topic) = start_node().await;
-    let (client, name, field) = (topic.client(), topic.name(), "n".repeat(100));
+    let client = topic.client();
+    let name = topic.name();
+    let field = "n".repeat(100);
     let id = register_items(&topic, json!({"name": field, "type": "int"})).await;
     // The JSON of a large one has 2.6 MB.
     let record = |count: &[u8], items: usize, number: u8| {
@@ -98,7 +101,8 @@ async fn every_api_filters_and_returns_records_whose_json_exceeds_the_budget() {
     let pointer = format!("/0/{field}");
     let options = json!({"value_format": "avro", "filter": {"value": {pointer.as_str(): "1"}}});
     let session = client.subscribe(topic.subscribe_body(&options)).await;
-    let (session, mut records) = (session.expect(200), Vec::new());
+    let session = session.expect(200);
+    let mut records = Vec::new();
     while records.len() < 3 {
         let polled = client.consume(
             session.str_field("consumer_id"),
@@ -138,10 +142,8 @@ async fn every_api_filters_and_returns_records_whose_json_exceeds_the_budget() {
 
 #[tokio::test]
 async fn a_record_beyond_the_limits_passes_the_filter_of_a_client_but_not_of_a_role() {
-    let (kafka, registry) = (
-        TestKafka::shared().await,
-        TestSchemaRegistry::shared().await,
-    );
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
     let rules = "[role.all]\nread = ['*']\ngroups = ['*']\n\
                  [role.some]\ngroups = ['*']\n\
                  [[role.some.read_where]]\ntopics = ['*']\nvalue.'/a' = '1'";
@@ -170,7 +172,8 @@ async fn a_record_beyond_the_limits_passes_the_filter_of_a_client_but_not_of_a_r
         };
         let body = json!({"group_id": unique("group"), "topics": [topic], "value_format": "auto",
                           "auto_offset_reset": "earliest", "filter": {"value": {"/a": "1"}}});
-        let (session, mut polled) = (client.subscribe(body).await.expect(200), Vec::new());
+        let session = client.subscribe(body).await.expect(200);
+        let mut polled = Vec::new();
         while polled.len() < expected.len() {
             let poll = client.consume(
                 session.str_field("consumer_id"),

@@ -200,7 +200,8 @@ async fn a_header_name_that_is_not_text_breaks_nothing() {
 #[tokio::test]
 async fn aborted_transactions_are_hidden_unless_asked_for() {
     let topic = TestTopic::create(1).await;
-    let (kafka, name) = (topic.kafka(), topic.name());
+    let kafka = topic.kafka();
+    let name = topic.name();
     for (value, commit) in [("kept", true), ("gone", false), ("kept too", true)] {
         let records = [TestRecord::value(value)];
         let written = kafka.produce_in_transaction(name, records, commit).await;

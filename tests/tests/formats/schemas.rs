@@ -63,8 +63,10 @@ fn all(records: &[Value], member: &str) -> Value {
 
 #[tokio::test]
 async fn every_api_reads_a_topic_that_has_changed_its_format() {
-    let (client, kafka) = (node().await.client(), TestKafka::shared().await);
-    let (topic, other) = (create_topic("orders").await, create_topic("money").await);
+    let client = node().await.client();
+    let kafka = TestKafka::shared().await;
+    let topic = create_topic("orders").await;
+    let other = create_topic("money").await;
     let money = unique("common/money");
     let query = [("value_format", "protobuf"), ("value_schema", &money)];
     let written = register(&client, &other, &query, json!({"schema": MONEY}), json!({}));
@@ -83,7 +85,8 @@ async fn every_api_reads_a_topic_that_has_changed_its_format() {
         ("json_schema", json!({"properties": {"n": {"minimum": 1}}})),
         ("avro", json!({"type": "map", "values": "int"})),
     ] {
-        let (subject, schema) = (unique(format), json!({"schema": schema.to_string()}));
+        let subject = unique(format);
+        let schema = json!({"schema": schema.to_string()});
         let query = [("value_format", format), ("value_schema", &subject)];
         let written = register(&client, &topic, &query, schema, json!({"n": 1}));
         written.await.expect(200);
@@ -150,8 +153,10 @@ async fn every_api_reads_a_topic_that_has_changed_its_format() {
 
 #[tokio::test]
 async fn schemas_are_registered_once_looked_up_and_enforced() {
-    let (client, topic) = (node().await.client(), create_topic("orders").await);
-    let (subject, query) = (format!("{topic}-value"), [("value_format", "protobuf")]);
+    let client = node().await.client();
+    let topic = create_topic("orders").await;
+    let subject = format!("{topic}-value");
+    let query = [("value_format", "protobuf")];
     let write = async |schema: &str, value| {
         register(&client, &topic, &query, json!({"schema": schema}), value).await
     };
@@ -198,13 +203,13 @@ async fn schemas_are_registered_once_looked_up_and_enforced() {
 
 #[tokio::test]
 async fn records_with_ids_in_headers_are_read_and_copied() {
-    let (client, kafka) = (node().await.client(), TestKafka::shared().await);
-    let (topic, registry) = (
-        create_topic("orders").await,
-        TestSchemaRegistry::shared().await,
-    );
+    let client = node().await.client();
+    let kafka = TestKafka::shared().await;
+    let topic = create_topic("orders").await;
+    let registry = TestSchemaRegistry::shared().await;
     // The same content twice, so that the global id differs from the id.
-    let (subject, schema) = (unique("longs"), json!({"type": "long", "doc": topic}));
+    let subject = unique("longs");
+    let schema = json!({"type": "long", "doc": topic});
     registry.register(&unique("longs"), &schema).await;
     registry.register(&subject, &schema).await;
     let global_id = registry.global_id(&subject).await.to_be_bytes();
@@ -225,7 +230,8 @@ async fn records_with_ids_in_headers_are_read_and_copied() {
     let read = messages(&client, &topic, "value_format=auto").await;
     assert_eq!(all(&read, "value"), json!([7, 8, {}, "/w=="]));
 
-    let (in_batch, one_by_one) = (create_topic("copy").await, create_topic("copy").await);
+    let in_batch = create_topic("copy").await;
+    let one_by_one = create_topic("copy").await;
     let mut read = messages(&client, &topic, "value_format=string").await;
     for message in &mut read {
         let members = message.as_object_mut().unwrap();
@@ -236,7 +242,8 @@ async fn records_with_ids_in_headers_are_read_and_copied() {
                 || name == "value"
         });
         let mut body = message.clone();
-        (body["topic"], body["value_format"]) = (json!(one_by_one), json!("string"));
+        body["topic"] = json!(one_by_one);
+        body["value_format"] = json!("string");
         client
             .call(Method::POST, "/produce", body)
             .await
@@ -258,12 +265,11 @@ async fn records_with_ids_in_headers_are_read_and_copied() {
 
 #[tokio::test]
 async fn a_session_keeps_its_format_when_its_node_is_killed() {
-    let (kafka, registry) = (
-        TestKafka::shared().await,
-        TestSchemaRegistry::shared().await,
-    );
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
     let cluster = TestCluster::builder(kafka.bootstrap()).env(URL_VARIABLE, registry.url());
-    let (cluster, topic) = (cluster.start().await, create_topic("orders").await);
+    let cluster = cluster.start().await;
+    let topic = create_topic("orders").await;
     let body = json!({"group_id": unique("group"), "topics": [topic], "auto_offset_reset": "earliest",
         "value_format": "protobuf", "protobuf_defaults": true});
     let session = cluster.client(0).subscribe(body).await.expect(200);
@@ -291,10 +297,8 @@ async fn registering_and_looking_up_need_their_rights() {
         [role.auditor]
         view_schemas = ["*"]"#;
     let access = AccessFile::create(&["owner", "writer", "auditor"], rules).unwrap();
-    let (kafka, registry) = (
-        TestKafka::shared().await,
-        TestSchemaRegistry::shared().await,
-    );
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
     let node = TestNode::builder().kafka(kafka).access(&access);
     let node = node.env(URL_VARIABLE, registry.url()).start().await;
     let [owner, writer, auditor] =
@@ -312,10 +316,8 @@ async fn registering_and_looking_up_need_their_rights() {
             .expect_problem(403, "access_denied");
         assert_eq!(refused["missing"], json!([{"register_schemas": subject}]));
     }
-    let (query, records) = (
-        [("value_format", "protobuf")],
-        json!({"records": [{"value": {}}]}),
-    );
+    let query = [("value_format", "protobuf")];
+    let records = json!({"records": [{"value": {}}]});
     writer.produce(&topic, &query, records).await.expect(200);
 
     let id = look_up(&owner, &subject).await.expect(200)["id"].to_string();

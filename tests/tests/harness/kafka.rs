@@ -86,7 +86,8 @@ async fn records_of_an_aborted_transaction_take_offsets_but_are_not_read() {
 
 #[tokio::test]
 async fn a_topic_is_read_although_the_broker_does_not_know_it_at_first() {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     let creating = async {
         assert_eq!(kafka.partition_count(&topic).await.unwrap(), 0);
         kafka.create_topic(&topic, 1).await.unwrap();
@@ -121,7 +122,8 @@ async fn a_topic_is_filled_grown_trimmed_and_deleted() {
 #[tokio::test]
 async fn members_commits_and_lag_of_a_group_are_seen() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (unique("orders"), unique("group"));
+    let topic = unique("orders");
+    let group = unique("group");
     kafka.create_topic(&topic, 2).await.unwrap();
     kafka.fill(&topic, 10, 0).await.unwrap();
     assert_eq!(kafka.group(&group).await.unwrap(), None);

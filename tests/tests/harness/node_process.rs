@@ -109,7 +109,8 @@ async fn a_node_that_refuses_its_configuration_is_run_to_its_end() {
 async fn a_dropped_node_is_dead() {
     let (_folder, node) = node_from_script(LISTENING_SCRIPT);
     let node = node.start().await;
-    let (pid, folder) = (node.pid(), node.folder().to_owned());
+    let pid = node.pid();
+    let folder = node.folder().to_owned();
     drop(node);
     assert!(!folder.exists());
     // The process id may exist until the watchdog has ended, but the program no longer runs.

@@ -21,8 +21,10 @@ async fn the_root_says_what_this_is_and_where_to_go_on() {
 
 #[tokio::test]
 async fn topics_are_listed_by_name_without_those_of_kafka_itself() {
-    let (kafka, client) = (TestKafka::shared().await, TestNode::shared().await.client());
-    let (long, short) = ("t".repeat(240), unique("b"));
+    let kafka = TestKafka::shared().await;
+    let client = TestNode::shared().await.client();
+    let long = "t".repeat(240);
+    let short = unique("b");
     for (topic, partitions) in [(&long, 1), (&short, 3)] {
         if kafka.partition_count(topic).await.unwrap() == 0 {
             kafka.create_topic(topic, partitions).await.unwrap();

@@ -129,7 +129,9 @@ async fn one_unreadable_message_leaves_the_response_readable() {
 #[tokio::test]
 async fn what_was_delivered_is_committed_within_a_second() {
     let topic = TestTopic::create(1).await;
-    let (kafka, name, group) = (topic.kafka(), topic.name(), unique("group"));
+    let kafka = topic.kafka();
+    let name = topic.name();
+    let group = unique("group");
     kafka.fill(name, 10, 0).await.unwrap();
     for end in [4, 8] {
         let body = json!({"topic": name, "group_id": group, "max_messages": 4, "timeout": 60});
@@ -152,7 +154,9 @@ async fn what_was_delivered_is_committed_within_a_second() {
 #[tokio::test]
 async fn after_a_transaction_the_end_of_the_log_is_committed() {
     let topic = TestTopic::create(1).await;
-    let (kafka, name, group) = (topic.kafka(), topic.name(), unique("group"));
+    let kafka = topic.kafka();
+    let name = topic.name();
+    let group = unique("group");
     let records = (0..3).map(|n| TestRecord::value(n.to_string()));
     let written = kafka.produce_in_transaction(name, records, true).await;
     written.unwrap();
@@ -171,7 +175,9 @@ async fn after_a_transaction_the_end_of_the_log_is_committed() {
 #[tokio::test]
 async fn the_next_call_gets_the_messages_of_one_whose_client_has_gone() {
     let topic = TestTopic::create(1).await;
-    let (kafka, client, name) = (topic.kafka(), topic.client(), topic.name());
+    let kafka = topic.kafka();
+    let client = topic.client();
+    let name = topic.name();
     let group = unique("group");
     let body = json!({"topic": name, "group_id": group, "max_messages": 500, "timeout": 30});
     // The session exists, but has read nothing yet.
@@ -198,7 +204,9 @@ async fn the_next_call_gets_the_messages_of_one_whose_client_has_gone() {
 #[tokio::test]
 async fn the_messages_of_a_broken_response_come_with_the_next_and_are_not_committed_before() {
     let topic = TestTopic::create_with(1, &[("max.message.bytes", "10000000")]).await;
-    let (kafka, client, name) = (topic.kafka(), topic.client(), topic.name());
+    let kafka = topic.kafka();
+    let client = topic.client();
+    let name = topic.name();
     let group = unique("group");
     // The first message is larger than all network buffers.
     topic

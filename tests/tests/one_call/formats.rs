@@ -9,7 +9,8 @@ use crate::one_call::{DEADLINE, consume, messages};
 #[tokio::test]
 async fn keys_and_values_are_written_and_read_in_the_format_of_the_request() {
     let topic = TestTopic::create(1).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     for body in [
         json!({"topic": name, "value": {"n": 1}, "key": "k"}),
         json!({"topic": name, "value": "text", "value_format": "string", "key": [7],
@@ -91,7 +92,8 @@ async fn keys_and_values_are_written_and_read_in_the_format_of_the_request() {
 #[tokio::test]
 async fn a_key_format_gives_the_same_bytes_and_partition_as_in_the_batch_api() {
     let topic = TestTopic::create(8).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     for format in ["string", "json", "binary"] {
         let one = json!({"topic": name, "key": "a2V5", "key_format": format, "value": format});
         client.call(Method::POST, "/produce", one).await.expect(200);

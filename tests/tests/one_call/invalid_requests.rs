@@ -71,8 +71,10 @@ async fn all_errors_are_reported_at_once() {
 
 #[tokio::test]
 async fn a_missing_topic_leaves_nothing_behind() {
-    let (kafka, client) = (TestKafka::shared().await, TestNode::shared().await.client());
-    let (topic, group) = (unique("missing"), unique("group"));
+    let kafka = TestKafka::shared().await;
+    let client = TestNode::shared().await.client();
+    let topic = unique("missing");
+    let group = unique("group");
     let body = json!({"topic": topic, "group_id": group});
     let refused = consume(&client, body).await;
     let refused = refused.expect_problem(404, "topic_not_found");
@@ -98,7 +100,9 @@ async fn a_missing_topic_leaves_nothing_behind() {
 #[tokio::test]
 async fn a_topic_that_was_deleted_is_missing_until_it_comes_again() {
     let topic = TestTopic::create(1).await;
-    let (kafka, client, name) = (topic.kafka(), topic.client(), topic.name());
+    let kafka = topic.kafka();
+    let client = topic.client();
+    let name = topic.name();
     let body = json!({"topic": name, "timeout": 0.1});
     assert!(messages(&consume(client, &body).await.expect(200)).is_empty());
     kafka.delete_topic(name).await.unwrap();
@@ -122,8 +126,10 @@ async fn a_topic_that_was_deleted_is_missing_until_it_comes_again() {
 /// them read another topic.
 #[tokio::test]
 async fn no_client_can_use_or_create_a_session_with_the_id_of_these_calls() {
-    let (topic, other) = (TestTopic::create(1).await, TestTopic::create(1).await);
-    let (client, group) = (topic.client(), unique("group"));
+    let topic = TestTopic::create(1).await;
+    let other = TestTopic::create(1).await;
+    let client = topic.client();
+    let group = unique("group");
     let body = json!({"topic": topic.name(), "group_id": group, "timeout": 0.1});
     consume(client, &body).await.expect(200);
     let admin = TestNode::shared().await.admin();

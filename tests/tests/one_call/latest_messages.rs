@@ -46,7 +46,8 @@ fn expected_latest(read: &[StoredRecord], limit: usize) -> Vec<(i64, i64)> {
 #[tokio::test]
 async fn the_latest_of_many_messages_are_found_at_once() {
     let topic = TestTopic::create(12).await;
-    let (kafka, name) = (topic.kafka(), topic.name());
+    let kafka = topic.kafka();
+    let name = topic.name();
     kafka.fill(name, 300_000, 0).await.unwrap();
     let all = kafka.read_all(name).await.unwrap();
     assert_eq!(all.len(), 300_000);
@@ -68,7 +69,8 @@ async fn the_latest_of_many_messages_are_found_at_once() {
 #[tokio::test]
 async fn the_latest_messages_are_sorted_by_timestamp() {
     let topic = TestTopic::create(3).await;
-    let (kafka, name) = (topic.kafka(), topic.name());
+    let kafka = topic.kafka();
+    let name = topic.name();
     let begin = 1_704_537_600_000;
     // One partition has far more recent records than the others, and one has none.
     let records = (0..400).map(|number| {
@@ -106,7 +108,8 @@ async fn the_latest_messages_are_sorted_by_timestamp() {
 #[tokio::test]
 async fn offsets_without_messages_are_not_waited_for() {
     let topic = TestTopic::create(2).await;
-    let (kafka, name) = (topic.kafka(), topic.name());
+    let kafka = topic.kafka();
+    let name = topic.name();
     let some = |from: i64, partition: i32| {
         (from..from + 20).map(move |n| TestRecord::value(n.to_string()).partition(partition))
     };
@@ -189,7 +192,8 @@ async fn many_readers_at_once_are_served_or_refused_with_429() {
     let kafka = TestKafka::shared().await;
     let node = TestNode::builder().kafka(kafka).start().await;
     let topic = TestTopic::create_for_node(&node, 5, &[]).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     topic.kafka().fill(name, 1_000, 100).await.unwrap();
     let path = format!("/messages/{name}?limit=100");
     let looking = (0..60).map(|_| client.call(Method::GET, &path, ()));

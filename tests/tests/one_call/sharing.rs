@@ -101,12 +101,14 @@ async fn members_that_come_and_go_cost_the_calls_no_message_and_repeat_none() {
     const EACH: u64 = 400;
     let kafka = TestKafka::shared().await;
     let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
-    let (topic, group) = (unique("topic"), unique("group"));
+    let topic = unique("topic");
+    let group = unique("group");
     kafka.create_topic(&topic, 4).await.unwrap();
     let all = usize::try_from(ROUNDS * 2 * EACH).unwrap();
     let clients: Vec<ApiClient> = [0, 1, 2].map(|number| cluster.client(number)).into();
     let reading = tokio::spawn({
-        let (topic, group) = (topic.clone(), group.clone());
+        let topic = topic.clone();
+        let group = group.clone();
         async move { read_all_in_group(&clients, &topic, &group, all, 20).await }
     });
     for _ in 0..ROUNDS {
@@ -129,7 +131,8 @@ async fn members_that_come_and_go_cost_the_calls_no_message_and_repeat_none() {
 async fn a_call_gathers_until_no_more_comes_or_it_has_enough() {
     // The fetches for several partitions can be further apart than a call waits.
     let topic = TestTopic::create(1).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     topic.kafka().fill(name, 30, 0).await.unwrap();
     let begun = Instant::now();
     let all = json!({"topic": name, "max_messages": 1000, "timeout": 60});
@@ -157,7 +160,8 @@ async fn a_call_gathers_until_no_more_comes_or_it_has_enough() {
 #[tokio::test]
 async fn without_messages_a_call_ends_empty_when_its_time_is_up() {
     let topic = TestTopic::create(1).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     // The time of the join must not count.
     consume(client, json!({"topic": name, "timeout": 0}))
         .await
@@ -175,7 +179,8 @@ async fn without_messages_a_call_ends_empty_when_its_time_is_up() {
 
 #[tokio::test]
 async fn groups_and_topics_have_a_session_each_and_it_begins_at_the_oldest() {
-    let (one, other) = (TestTopic::create(1).await, TestTopic::create(1).await);
+    let one = TestTopic::create(1).await;
+    let other = TestTopic::create(1).await;
     one.kafka().fill(one.name(), 3, 0).await.unwrap();
     one.kafka().fill(other.name(), 2, 0).await.unwrap();
     let group = unique("group");

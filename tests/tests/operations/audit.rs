@@ -69,7 +69,8 @@ async fn every_request_is_recorded_once_on_the_node_that_got_it() {
         .start()
         .await;
     let topic = topic(0).await;
-    let (value, header) = (unique("secret-value"), unique("secret-header"));
+    let value = unique("secret-value");
+    let header = unique("secret-header");
     let client = |principal, number| access.client(principal, &cluster.client(number));
     let id = subscribe(&client(BILLING, 0), &topic).await;
     let messages = format!("/messages/{topic}");
@@ -78,7 +79,8 @@ async fn every_request_is_recorded_once_on_the_node_that_got_it() {
     let mut expected: Vec<(usize, ApiResponse, &str, &str)> = Vec::new();
     let mut cursors = Vec::new();
     for number in 0..3 {
-        let (billing, shop) = (client(BILLING, number), client(SHOP, number));
+        let billing = client(BILLING, number);
+        let shop = client(SHOP, number);
         let records = json!({"records": [{"value": value, "headers": {"h": header}}]});
         billing.produce(&topic, &[], records).await.expect(200);
         let poll = json!({"timeout_ms": 30_000});
@@ -159,7 +161,8 @@ async fn reading_and_writing_is_joined_and_written_before_the_node_ends() {
         .env("SLUICE_AUDIT__INTERVAL", "1h")
         .start()
         .await;
-    let (client, topic) = (node.client(), topic(0).await);
+    let client = node.client();
+    let topic = topic(0).await;
     let body = json!({"group_id": unique("g"), "topics": [topic]});
     let subscribed = client.subscribe(body).await.expect(200);
     let id = subscribed.str_field("consumer_id");
@@ -281,11 +284,10 @@ async fn observed_rules_serve_everybody_and_record_what_they_would_refuse() {
         .env("SLUICE_AUDIT__INTERVAL", "1s")
         .start()
         .await;
-    let (client, topic) = (node.client(), topic(1).await);
-    let (shop, wrong) = (
-        access.client(SHOP, &client),
-        client.clone().with_key("sluice_wrong"),
-    );
+    let client = node.client();
+    let topic = topic(1).await;
+    let shop = access.client(SHOP, &client);
+    let wrong = client.clone().with_key("sluice_wrong");
     let path = format!("/messages/{topic}");
     for client in [&shop, &wrong, &client] {
         client.call(Method::GET, &path, ()).await.expect(200);

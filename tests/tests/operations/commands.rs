@@ -153,7 +153,9 @@ async fn a_record_that_clients_name_is_found_and_skipped() {
     viewer.expect("topics list", 0, "that you may read").await;
     let shell = Shell(&node, Some(access.key("operator")));
     let [app, twin] = ["app", "twin"].map(|it| access.client(it, &node.client()));
-    let (group, other, topic) = (unique("g"), topic(20).await, topic(20).await);
+    let group = unique("g");
+    let other = topic(20).await;
+    let topic = topic(20).await;
     let close = |id: &str, topic: &str| {
         format!("/api/consumers/{id}?failed_topic={topic}&failed_partition=0&failed_offset=7")
     };
@@ -196,7 +198,8 @@ async fn a_record_that_clients_name_is_found_and_skipped() {
     shell.expect(&mistyped, 1, "group_not_found").await;
     shell.expect(&(mistyped + " --create"), 0, "moved").await;
     // Only Kafka knows of this group, as of one whose sessions have ended days ago.
-    let (show_new, its_offsets) = (show.replace(&group, &new), format!("{topic} 0 8 20 12"));
+    let show_new = show.replace(&group, &new);
+    let its_offsets = format!("{topic} 0 8 20 12");
     shell.expect(&show_new, 0, &its_offsets).await;
     shell.expect(&skip, 0, "0 7 8 1 0 moved").await;
     shell.expect("status --wait 50s", 0, "is healthy").await;

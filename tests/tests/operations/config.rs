@@ -203,10 +203,8 @@ async fn accepts_body_of(client: &ApiClient, bytes: usize) -> bool {
 #[tokio::test]
 async fn the_environment_wins_over_the_file_and_flags_over_both() {
     let kafka = TestKafka::shared().await;
-    let (by_file, by_flag) = (
-        ReservedPort::reserve().unwrap(),
-        ReservedPort::reserve().unwrap(),
-    );
+    let by_file = ReservedPort::reserve().unwrap();
+    let by_flag = ReservedPort::reserve().unwrap();
     let file = format!(
         "[http]\nbind = [\"{}\"]\n[admin]\nbind = \"{}\"\n[limits]\nbody_bytes = \"2KiB\"\n\
          sessions_per_node = 1\n[cluster]\nnode_name = \"of-the-file\"\n\
@@ -250,7 +248,8 @@ async fn kafka_s_own_variable_is_enough() {
         .env("KAFKA_BOOTSTRAP_SERVERS", kafka.bootstrap())
         .start()
         .await;
-    let (client, topic) = (node.client(), unique("orders"));
+    let client = node.client();
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
     let body = json!({"group_id": unique("g"), "topics": [topic]});
     client.subscribe(body).await.expect(200);

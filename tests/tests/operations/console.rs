@@ -70,7 +70,8 @@ async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
         }
         sessions.push((id, owner));
     };
-    let (entry, third) = ((owner + 1) % 3, (owner + 2) % 3);
+    let entry = (owner + 1) % 3;
+    let third = (owner + 2) % 3;
     let path = format!("/api/consumers/{ended}");
     let polled = client("app", entry)
         .consume(&ended, json!({"max_records": 2}))
@@ -143,8 +144,10 @@ async fn an_operator_ends_any_session_and_the_reason_outlives_its_owner() {
 async fn a_group_has_lag_while_it_does_not_commit_and_after_its_session_has_expired() {
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     let node = node.env("SLUICE_METRICS__LAG_INTERVAL", "1s").start().await;
-    let (client, admin) = (node.client(), node.admin());
-    let (topic, group) = (topic(50).await, unique("g"));
+    let client = node.client();
+    let admin = node.admin();
+    let topic = topic(50).await;
+    let group = unique("g");
     let body = json!({
         "consumer_id": "short", "group_id": group, "topics": [topic],
         "auto_offset_reset": "earliest", "session_timeout_ms": 5_000,
@@ -191,7 +194,8 @@ async fn a_group_has_lag_while_it_does_not_commit_and_after_its_session_has_expi
 
 #[tokio::test]
 async fn a_session_behind_an_open_transaction_is_reported_until_that_ends() {
-    let (node, topic) = (node().await, topic(0).await);
+    let node = node().await;
+    let topic = topic(0).await;
     let mut config = TestKafka::shared().await.client_config();
     let transactional_id = unique("open");
     config.set("transactional.id", &transactional_id);
@@ -202,7 +206,8 @@ async fn a_session_behind_an_open_transaction_is_reported_until_that_ends() {
     let record = BaseRecord::<(), str>::to(&topic).payload("held back");
     assert!(producer.send(record).is_ok());
     producer.flush(DEADLINE).unwrap();
-    let (client, admin) = (node.client(), node.admin());
+    let client = node.client();
+    let admin = node.admin();
     let id = subscribe(&client, &unique("g"), &topic).await;
     let path = format!("/api/consumers/{id}");
     let diagnosis = |it: &Value| it["consumer"]["live"]["diagnosis"].clone();
@@ -218,10 +223,8 @@ async fn a_session_behind_an_open_transaction_is_reported_until_that_ends() {
     let shell = Shell(node, None);
     let named = format!("A transaction of the producer {transactional_id} has been open");
     shell.wait_for("status", &named).await;
-    let (show, held) = (
-        format!("topics show {topic}"),
-        format!(" 1 {transactional_id}"),
-    );
+    let show = format!("topics show {topic}");
+    let held = format!(" 1 {transactional_id}");
     assert!(shell.expect(&show, 0, &held).await.contains("retention.ms"));
     producer.commit_transaction(DEADLINE).unwrap();
     let polled = client.consume(&id, json!({})).await;
@@ -234,8 +237,10 @@ async fn a_session_behind_an_open_transaction_is_reported_until_that_ends() {
 
 #[tokio::test]
 async fn a_group_shows_its_sessions_and_its_native_members() {
-    let (kafka, node) = (TestKafka::shared().await, node().await);
-    let (topic, group) = (unique("orders"), unique("a/b %2F+"));
+    let kafka = TestKafka::shared().await;
+    let node = node().await;
+    let topic = unique("orders");
+    let group = unique("a/b %2F+");
     kafka.create_topic(&topic, 2).await.unwrap();
     let _native = NativeMember::join(kafka, &group, &topic, "cooperative-sticky");
     let id = subscribe(&node.client(), &group, &topic).await;
@@ -267,7 +272,9 @@ async fn a_group_shows_its_sessions_and_its_native_members() {
 #[tokio::test]
 async fn sessions_are_filtered_sorted_and_paged_and_queues_are_listed() {
     let node = node().await;
-    let (client, admin, group) = (node.client(), node.admin(), unique("g"));
+    let client = node.client();
+    let admin = node.admin();
+    let group = unique("g");
     let mut sessions = Vec::new();
     for (number, records) in [2, 9, 5].into_iter().enumerate() {
         let topic = topic(records).await;
@@ -336,7 +343,8 @@ async fn the_demo_has_sessions_and_groups_to_look_at() {
 
 #[tokio::test]
 async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configured() {
-    let (kafka, topic) = (TestKafka::shared().await, topic(1).await);
+    let kafka = TestKafka::shared().await;
+    let topic = topic(1).await;
     for (is_configured, status) in [(false, 403), (true, 200)] {
         let node = TestNode::builder()
             .kafka(kafka)
@@ -344,11 +352,10 @@ async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configur
             .env("SLUICE_ADMIN__ANYONE_USES_RECORDS", is_configured)
             .start()
             .await;
-        let (admin, records) = (node.admin(), json!({"records": [{"value": 1}]}));
-        let (read, write) = (
-            format!("/messages/{topic}"),
-            format!("/api/topics/{topic}/produce"),
-        );
+        let admin = node.admin();
+        let records = json!({"records": [{"value": 1}]});
+        let read = format!("/messages/{topic}");
+        let write = format!("/api/topics/{topic}/produce");
         admin.call(Method::GET, &read, ()).await.expect(status);
         admin
             .call(Method::POST, &write, &records)
@@ -366,7 +373,8 @@ async fn an_admin_port_that_others_reach_serves_records_only_if_that_is_configur
 async fn the_filter_of_a_role_applies_on_the_admin_port() {
     let rules = "[role.alice]\nadmin = 'read'\nread_where = [{ topics = ['*'], key = '{name}' }]";
     let access = AccessFile::create(&["alice"], rules).unwrap();
-    let (kafka, topic) = (TestKafka::shared().await, topic(0).await);
+    let kafka = TestKafka::shared().await;
+    let topic = topic(0).await;
     let records = [("bob", "foreign"), ("alice", "hers")];
     let records = records.map(|(key, value)| TestRecord::value(value).key(key));
     kafka.produce(&topic, records).await.unwrap();
@@ -391,7 +399,8 @@ async fn the_filter_of_a_role_applies_on_the_admin_port() {
 async fn streams_of_the_admin_port_end_with_the_admin_right() {
     let rules = |admin| format!("[role.alice]\nadmin = '{admin}'\nread = ['*']");
     let access = AccessFile::create(&["alice"], &rules("read")).unwrap();
-    let (kafka, topic) = (TestKafka::shared().await, topic(0).await);
+    let kafka = TestKafka::shared().await;
+    let topic = topic(0).await;
     let node = TestNode::builder().kafka(kafka).access(&access);
     let node = node.start().await;
     let alice = access.client("alice", &node.admin());

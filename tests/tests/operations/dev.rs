@@ -126,7 +126,8 @@ async fn members_of_a_group_share_its_partitions_and_inherit_them() {
         held.unwrap_or_default()
     };
     eventually(DEADLINE, "the members share three partitions", async || {
-        let (one, two) = (held(&first).await, held(&second).await);
+        let one = held(&first).await;
+        let two = held(&second).await;
         let fair = one.len() + two.len() == 3 && !one.is_empty() && !two.is_empty();
         let apart = one.iter().all(|partition| !two.contains(partition));
         (fair && apart).then_some(()).ok_or((one, two))

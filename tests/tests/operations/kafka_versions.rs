@@ -18,7 +18,8 @@ const DEADLINE: Duration = Duration::from_secs(60);
 #[ignore = "starts brokers of its own: make soak"]
 async fn sessions_producers_transactions_and_queues_work_on_kafka_2_8() {
     let kafka = TestKafka::builder().version("2.8.0").start().await;
-    let (topic, group) = (unique("orders"), unique("group"));
+    let topic = unique("orders");
+    let group = unique("group");
     kafka.create_topic(&topic, 1).await.unwrap();
     let endpoint = TestEndpoint::start(|_| 200.into());
     let node = TestNode::builder().env("SLUICE_PUSH__ALLOWED_URLS", endpoint.url());

@@ -63,12 +63,14 @@ async fn expect_live(node: &TestNode) {
 /// The hard limit is low too, as it may be in a container.
 #[tokio::test]
 async fn streams_and_connections_get_the_descriptors_that_sessions_do_not_use() {
-    let (kafka, topic) = (TestKafka::shared().await, topic(10).await);
+    let kafka = TestKafka::shared().await;
+    let topic = topic(10).await;
     let builder = TestNode::builder().kafka(kafka);
     // Only a lack of descriptors closes the idle connections.
     let builder = builder.env("SLUICE_HTTP__HEADER_TIMEOUT", "5min");
     let node = builder.setup("ulimit -n 1024").start().await;
-    let (client, path) = (node.client(), format!("/api/topics/{topic}/stream"));
+    let client = node.client();
+    let path = format!("/api/topics/{topic}/stream");
     let mut streams = Vec::new();
     let refused: Value = loop {
         let response = client.request(Method::GET, &path).send().await.unwrap();
@@ -107,7 +109,8 @@ async fn streams_and_connections_get_the_descriptors_that_sessions_do_not_use() 
         let subscribed = node.client().subscribe(&spec).await;
         Some(subscribed).filter(|it| it.status() != Some(429))
     });
-    let (subscribed, newcomer) = (subscribed.await.expect(200), node.client());
+    let subscribed = subscribed.await.expect(200);
+    let newcomer = node.client();
     let id = subscribed.str_field("consumer_id");
     let polled = newcomer.consume(id, json!({"timeout_ms": 60_000})).await;
     assert_eq!(polled.expect(200).records().len(), 10);
@@ -116,7 +119,8 @@ async fn streams_and_connections_get_the_descriptors_that_sessions_do_not_use() 
 
 #[tokio::test]
 async fn a_full_node_refuses_sessions_and_stays_live_when_kafka_grows() {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     kafka.create_topic(&topic, 30).await.unwrap();
     let proxy = RewritingProxy::start(kafka.bootstrap()).unwrap();
     let refresh = "SLUICE_KAFKA__CONSUMER__TOPIC_METADATA_REFRESH_INTERVAL_MS";
@@ -187,7 +191,8 @@ async fn a_full_node_refuses_sessions_and_stays_live_when_kafka_grows() {
 /// The leader gives most sessions of the lost node to the small one, because it has the fewest.
 #[tokio::test]
 async fn sessions_for_which_a_node_has_no_descriptors_go_to_another() {
-    let (kafka, topic) = (TestKafka::shared().await, topic(0).await);
+    let kafka = TestKafka::shared().await;
+    let topic = topic(0).await;
     let cluster = TestCluster::builder(kafka.bootstrap()).node_env(1, "FILES", 384);
     let cluster = cluster.setup("ulimit -n ${FILES:-4096}").start().await;
     let subscribe_all = async |client: ApiClient, name: &str, count| {
@@ -227,7 +232,8 @@ async fn sessions_for_which_a_node_has_no_descriptors_go_to_another() {
 /// A missing descriptor must not be taken for a failure of the volume.
 #[tokio::test]
 async fn a_snapshot_waits_for_a_descriptor() {
-    let (kafka, topic) = (TestKafka::shared().await, topic(10).await);
+    let kafka = TestKafka::shared().await;
+    let topic = topic(10).await;
     let builder = TestNode::builder().kafka(kafka);
     let builder = builder.env("SLUICE_CLUSTER__DATA_DIR", "registry");
     let node = builder

@@ -14,7 +14,8 @@ async fn every_line_is_an_object_in_the_agreed_form() {
     let kafka = TestKafka::shared().await;
     let node = TestNode::builder().kafka(kafka).start().await;
     let client = node.client();
-    let (topic, group) = (topic(3).await, unique("g"));
+    let topic = topic(3).await;
+    let group = unique("g");
     let id = subscribe(&client, &group, &topic).await;
     client
         .consume(&id, json!({"timeout_ms": 30_000}))
@@ -73,7 +74,8 @@ async fn a_request_is_found_by_its_id() {
             .json(&body);
         client.send(request).await
     };
-    let (ours, theirs) = (unique("refused"), unique("away"));
+    let ours = unique("refused");
+    let theirs = unique("away");
     let refused = send(&ours, Method::GET, "/api/consumers/some-one", Value::Null).await;
     refused.expect_problem(404, "consumer_not_found");
     let body = json!({"group_id": "g", "topics": ["t"], "consumer_id": "some-two"});
@@ -243,7 +245,8 @@ async fn node_with_full_log() -> TestNode {
         .setup(STALLED_LOG_READER)
         .start()
         .await;
-    let (client, admin) = (node.client(), node.admin());
+    let client = node.client();
+    let admin = node.admin();
     eventually(DEADLINE, "lines are dropped", async || {
         let refused = (0..200).map(|_| client.describe("nobody"));
         for reply in join_all(refused).await {

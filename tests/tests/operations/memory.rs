@@ -63,14 +63,12 @@ async fn write_large_bodies(client: &ApiClient, topic: &str) {
     let records = |record: Value| json!({"records": vec![record; 16]});
     let mut lines = GzEncoder::new(Vec::new(), flate2::Compression::fast());
     (0..16).for_each(|_| writeln!(lines, "\"{value}\"").unwrap());
-    let (gzip, v2, v3) = (
-        [
-            ("content-type", "application/x-ndjson"),
-            ("content-encoding", "gzip"),
-        ],
-        [("content-type", "application/vnd.kafka.json.v2+json")],
-        [("content-type", "application/json")],
-    );
+    let gzip = [
+        ("content-type", "application/x-ndjson"),
+        ("content-encoding", "gzip"),
+    ];
+    let v2 = [("content-type", "application/vnd.kafka.json.v2+json")];
+    let v3 = [("content-type", "application/json")];
     let paths = [
         format!("/api/topics/{topic}/produce?compression=lz4"),
         format!("/api/topics/{topic}/produce?compression=lz4&async=true"),
@@ -269,7 +267,8 @@ async fn read_slowly(client: &ApiClient, topic: &str, sessions: &[String]) -> Ve
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_worst_load_on_all_routes_at_once_fits_into_the_memory_of_the_node() {
     let (kafka, _) = tokio::join!(TestKafka::start(), TestSchemaRegistry::shared());
-    let (written, read) = (unique("written"), unique("read"));
+    let written = unique("written");
+    let read = unique("read");
     for topic in [&written, &read] {
         kafka.create_topic(topic, 1).await.unwrap();
     }
@@ -314,13 +313,15 @@ async fn the_worst_load_on_all_routes_at_once_fits_into_the_memory_of_the_node()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs many sessions: make soak"]
 async fn a_large_batch_that_many_sessions_fetch_at_once_fits_into_the_memory() {
-    let (kafka, topic) = (TestKafka::shared().await, unique("large"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("large");
     let settings = [("max.message.bytes", "10000000")];
     kafka.create_topic_with(&topic, 1, &settings).await.unwrap();
     let node = TestNode::builder().kafka(kafka);
     let node = node.env("SLUICE_LIMITS__MEMORY_BYTES", MEMORY_BYTES);
     let node = node.start().await;
-    let (client, empty) = (node.client(), node.rss_bytes());
+    let client = node.client();
+    let empty = node.rss_bytes();
     let sessions = subscribe(&client, &topic, 60).await;
     let record = TestRecord::value(vec![b'x'; 9_000_000]);
     kafka.produce(&topic, [record]).await.unwrap();
@@ -345,12 +346,14 @@ async fn all_sessions_of_a_full_node_advance_when_a_backlog_arrives_at_once() {
     const MAX_SESSIONS: usize = 240;
     const BATCH_RECORDS: usize = 90;
     const RECORDS: usize = 2 * BATCH_RECORDS;
-    let (kafka, topic) = (TestKafka::shared().await, unique("backlog"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("backlog");
     kafka.create_topic(&topic, 1).await.unwrap();
     let node = TestNode::builder().kafka(kafka);
     let node = node.env("SLUICE_LIMITS__MEMORY_BYTES", MEMORY_BYTES);
     let node = node.start().await;
-    let (client, empty) = (node.client(), node.rss_bytes());
+    let client = node.client();
+    let empty = node.rss_bytes();
     let sessions = subscribe(&client, &topic, MAX_SESSIONS).await;
     let records = (0..RECORDS).map(|_| TestRecord::value(vec![b'x'; 10_000]));
     let written = kafka.produce_in_batches(&topic, records, BATCH_RECORDS);
@@ -419,9 +422,11 @@ async fn a_search_for_costly_requests_finds_none_beyond_the_budgets() {
     const ROUNDS: usize = 150;
     /// The budgets for writes and for responses, and what the allocator keeps.
     const MAX_GROWTH: u64 = 128 << 20;
-    let (kafka, topic) = (TestKafka::shared().await, unique("fuzzed"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("fuzzed");
     kafka.create_topic(&topic, 1).await.unwrap();
-    let (node, mut random) = (start_node(kafka).await, SeededRng::from_env());
+    let node = start_node(kafka).await;
+    let mut random = SeededRng::from_env();
     let client = node.client();
     let record = json!({"key": "k", "value": {"a": 1}, "headers": {"a": "b"}});
     let offsets = json!({"offsets": {"t": {"0": 1}}});
@@ -471,10 +476,8 @@ async fn a_search_for_costly_requests_finds_none_beyond_the_budgets() {
         let path = register(&client, &topic, format, schema).await;
         seeds.push((path, json!({"records": [{"value": value}]})));
     }
-    let (newest, idle) = (
-        format!("/messages/{topic}?max_records=1&value_format=auto"),
-        node.rss_bytes(),
-    );
+    let newest = format!("/messages/{topic}?max_records=1&value_format=auto");
+    let idle = node.rss_bytes();
     for (path, seed) in seeds {
         let mut worst = (0, seed.clone());
         for _ in 0..ROUNDS {
@@ -493,7 +496,8 @@ async fn a_search_for_costly_requests_finds_none_beyond_the_budgets() {
             if sent.as_ref().is_ok_and(|it| it.status == 200) {
                 client.call(Method::GET, &newest, ()).await.expect(200);
             }
-            let (peak, is_bug) = (node.peak_rss_bytes(), sent.is_ok_and(|it| it.status == 500));
+            let peak = node.peak_rss_bytes();
+            let is_bug = sent.is_ok_and(|it| it.status == 500);
             assert!(
                 peak > 0 && !is_bug && peak < idle + MAX_GROWTH,
                 "{peak} bytes: {path} {text:.500}"

@@ -97,7 +97,8 @@ async fn what_sessions_do_is_counted() {
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     let node = node.env("SLUICE_METRICS__LAG_INTERVAL", "1s").start().await;
     let client = node.client();
-    let (topic, group) = (topic(10).await, unique("g"));
+    let topic = topic(10).await;
+    let group = unique("g");
     assert_eq!(metrics(&node).await.value("sluice_sessions"), 0.0);
 
     let id = subscribe(&client, &group, &topic).await;
@@ -310,7 +311,8 @@ async fn every_node_has_the_cluster_metrics() {
         .await;
         let described = metrics(node).await;
         for name in CLUSTER_METRICS {
-            let (helps, types) = (&described.helps, &described.types);
+            let helps = &described.helps;
+            let types = &described.types;
             assert!(helps.contains(name) && types.contains_key(name), "{name}");
         }
         let leads = if number == leader { 1.0 } else { 0.0 };
@@ -319,7 +321,8 @@ async fn every_node_has_the_cluster_metrics() {
         assert!(seen["sluice_raft_applied_index"] >= 1.0);
     }
     // The values are updated for each request.
-    let (dead, witness) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let witness = (leader + 2) % 3;
     cluster.kill(dead).await;
     for (number, deaths) in [(leader, 1.0), (witness, 0.0)] {
         eventually(DEADLINE, "the dead node is reported", async || {
@@ -337,7 +340,8 @@ async fn every_node_has_the_cluster_metrics() {
 async fn what_other_nodes_serve_and_take_over_is_counted() {
     let kafka = TestKafka::shared().await;
     let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
-    let (topic, group) = (topic(1).await, unique("g"));
+    let topic = topic(1).await;
+    let group = unique("g");
     let id = subscribe(&cluster.client(0), &group, &topic).await;
     let owner = cluster.owner(&id).await.expect("the session has an owner");
     let entry = (owner + 1) % 3;
@@ -389,7 +393,8 @@ async fn the_effect_of_compression_is_reported() {
                     "sluice_producer_{name}_bytes_total{{compression=\"zstd\"}}"
                 ))
             };
-            let (plain, sent) = (of("uncompressed"), of("sent"));
+            let plain = of("uncompressed");
+            let sent = of("sent");
             // The size of a JSON string includes its quotes.
             let is_so = plain == 50.0 * 7_002.0 && sent > 0.0 && sent < plain / 10.0;
             is_so.then_some(()).ok_or((plain, sent))

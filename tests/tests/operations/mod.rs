@@ -40,7 +40,8 @@ async fn node() -> &'static TestNode {
 }
 
 async fn topic(records: u64) -> String {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.expect("Kafka responds");
     kafka
         .fill(&topic, records, 10)

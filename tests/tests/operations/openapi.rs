@@ -35,7 +35,8 @@ async fn ports() -> [(ApiClient, Value); 2] {
         let document = client.call(Method::GET, "/openapi.json", ()).await;
         document.expect(200).json
     };
-    let (client, admin) = (node.client(), node.admin());
+    let client = node.client();
+    let admin = node.admin();
     let of_both = (described(&client).await, described(&admin).await);
     [(client, of_both.0), (admin, of_both.1)]
 }
@@ -57,9 +58,10 @@ async fn ask(client: &ApiClient, method: &str, path: &str) -> ApiResponse {
     let method: Method = method.parse().expect("the method is valid");
     let path = path.replace("{id}", "nobody").replace("{name}", "nobody");
     // A stream that has begun would not end.
-    let path = match path.ends_with("/stream") {
-        true => path + "?no_such_field=1",
-        false => path,
+    let path = if path.ends_with("/stream") {
+        path + "?no_such_field=1"
+    } else {
+        path
     };
     client
         .call(method, &path, json!({"no_such_field": 1}))
@@ -142,7 +144,8 @@ async fn send_example(
     (method, path): (&str, &str),
 ) -> ApiResponse {
     let operation = &document["paths"][path][method.to_lowercase()];
-    let (mut url, mut query) = (path.to_owned(), Vec::new());
+    let mut url = path.to_owned();
+    let mut query = Vec::new();
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
         let schema = resolve(document, &parameter["schema"]);
         let values = [&schema["example"], &schema["default"]];

@@ -54,7 +54,8 @@ fn assert_lines(lines: &[String], beginnings: &[&str]) {
 
 /// Opens sessions at once, as a takeover does, while the broker accepts 4 connections a second.
 async fn open_sessions_with_few_connections(count: usize) {
-    let (proxy, topic) = (proxy().await, topic(1).await);
+    let proxy = proxy().await;
+    let topic = topic(1).await;
     let node = TestNode::builder().bootstrap(&proxy.bootstrap());
     let node = node.start().await;
     let client = node.client();
@@ -75,7 +76,8 @@ async fn open_sessions_with_few_connections(count: usize) {
     join_all(reading).await;
     // A client has up to three connections. Each is tried five times in its first second, and then
     // once a second.
-    let (attempts, seconds) = (proxy.connection_attempts(), began.elapsed().as_secs());
+    let attempts = proxy.connection_attempts();
+    let seconds = began.elapsed().as_secs();
     println!("{count} sessions: {attempts} attempts in {seconds} s");
     assert!(attempts <= 3 * (count + 2) * (seconds as usize + 6));
 }
@@ -93,7 +95,9 @@ async fn many_sessions_open_although_a_broker_limits_new_connections() {
 
 #[tokio::test]
 async fn all_clients_find_a_broker_at_its_new_address() {
-    let (old, new, topic) = (proxy().await, proxy().await, topic(0).await);
+    let old = proxy().await;
+    let new = proxy().await;
+    let topic = topic(0).await;
     let bootstrap = FaultProxy::start(&old.bootstrap()).await.unwrap();
     let node = TestNode::builder().bootstrap(&bootstrap.address().to_string());
     let node = node.start().await;
@@ -107,10 +111,8 @@ async fn all_clients_find_a_broker_at_its_new_address() {
             client.produce(&topic, &[], body).await.status() == Some(200)
         })
         .await;
-        let (poll, latest) = (
-            format!("/api/consumers/{id}/consume"),
-            format!("/messages/{topic}"),
-        );
+        let poll = format!("/api/consumers/{id}/consume");
+        let latest = format!("/messages/{topic}");
         for (method, path, body) in [
             (Method::POST, poll, Some(json!({}))),
             (Method::GET, latest, None),
@@ -138,7 +140,8 @@ async fn all_clients_find_a_broker_at_its_new_address() {
 
 #[tokio::test]
 async fn new_clients_start_from_known_brokers_and_a_session_without_one_says_so() {
-    let (proxy, topic) = (proxy().await, topic(1).await);
+    let proxy = proxy().await;
+    let topic = topic(1).await;
     let bootstrap = FaultProxy::start(&proxy.bootstrap()).await.unwrap();
     let broker = FaultProxy::start(&proxy.bootstrap()).await.unwrap();
     let port = broker.address().port().into();
@@ -151,7 +154,8 @@ async fn new_clients_start_from_known_brokers_and_a_session_without_one_says_so(
     let node = TestNode::builder().bootstrap(&bootstrap.address().to_string());
     let node = node.env("SLUICE_KAFKA__TRANSACTION_PREFIX", unique("sluice"));
     let node = node.start().await;
-    let (client, id) = (node.client(), unique("c"));
+    let client = node.client();
+    let id = unique("c");
     let path = format!("/api/topics/{topic}");
     client.call(Method::GET, &path, ()).await.expect(200);
     bootstrap.refuse_connections().await;
@@ -196,7 +200,9 @@ async fn new_clients_start_from_known_brokers_and_a_session_without_one_says_so(
 #[tokio::test]
 async fn a_session_that_kafka_does_not_admit_gets_the_reason() {
     let kafka = TestKafka::builder().property("group.max.size", 1);
-    let (kafka, topic, group) = (kafka.start().await, unique("orders"), unique("g"));
+    let kafka = kafka.start().await;
+    let topic = unique("orders");
+    let group = unique("g");
     kafka.create_topic(&topic, 2).await.unwrap();
     let node = TestNode::builder().kafka(&kafka).start().await;
     let client = node.client();
@@ -217,10 +223,8 @@ async fn a_session_that_kafka_does_not_admit_gets_the_reason() {
 #[tokio::test]
 async fn a_kafka_without_idempotent_producers_is_named() {
     let proxy = proxy_with(&[(ApiKey::InitProducerId, -1)]).await;
-    let (node, topic) = (
-        TestNode::builder().bootstrap(&proxy.bootstrap()),
-        topic(0).await,
-    );
+    let node = TestNode::builder().bootstrap(&proxy.bootstrap());
+    let topic = topic(0).await;
     let node = node.start().await;
     let body = json!({"records": [{"value": 1}]});
     let refused = node.client().produce(&topic, &[], body).await;
@@ -232,7 +236,8 @@ async fn a_kafka_without_idempotent_producers_is_named() {
 async fn missing_transactions_and_static_members_are_named() {
     let proxy = proxy_with(&[(ApiKey::EndTxn, -1), (ApiKey::JoinGroup, 4)]).await;
     let builder = || TestNode::builder().bootstrap(&proxy.bootstrap());
-    let (node, topic) = (builder().start().await, topic(0).await);
+    let node = builder().start().await;
+    let topic = topic(0).await;
     let client = node.client();
     node.wait_for_log("static members (KIP-345)").await;
     let records = json!({"records": [{"topic": topic, "value": 1}]});
@@ -261,7 +266,8 @@ async fn the_check_names_missing_acls_and_settings_and_changes_nothing() {
     let kafka = kafka.property("transaction.state.log.replication.factor", 3);
     let kafka = kafka.start().await;
     kafka.create_topic("orders", 1).await.unwrap();
-    let (read, orders) = ([AclOperation::Read], Resource::Topic("orders"));
+    let read = [AclOperation::Read];
+    let orders = Resource::Topic("orders");
     kafka.allow("alice", &read, orders).await.unwrap();
     let check_as = async |user: &str, password: &str| {
         let config = format!(
@@ -323,7 +329,8 @@ async fn the_check_names_missing_acls_and_settings_and_changes_nothing() {
 
 #[tokio::test]
 async fn internal_topics_have_the_configured_prefix_and_are_hidden() {
-    let (kafka, topic) = (TestKafka::shared().await, topic(1).await);
+    let kafka = TestKafka::shared().await;
+    let topic = topic(1).await;
     let prefix = format!("own-{}.", std::process::id());
     let node = TestNode::builder().kafka(kafka);
     let node = node.env("SLUICE_KAFKA__INTERNAL_TOPIC_PREFIX", &prefix);

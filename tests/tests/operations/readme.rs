@@ -27,7 +27,9 @@ fn commands(page: &str, heading: &str) -> Vec<String> {
 
 /// Splits a command into words, as a shell does. Only single quotes are supported.
 fn split_words(command: &str) -> Vec<String> {
-    let (mut words, mut word, mut quoted) = (Vec::new(), String::new(), false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quoted = false;
     for c in command.chars() {
         match c {
             '\'' => quoted = !quoted,
@@ -48,7 +50,10 @@ async fn run_curl(client: &ApiClient, command: &str) -> ApiResponse {
     let words = split_words(command);
     let (program, words) = words.split_first().expect("a command has a name");
     assert_eq!(program, "curl", "{command}");
-    let (mut method, mut headers, mut body, mut path) = (None, Vec::new(), None, None);
+    let mut method = None;
+    let mut headers = Vec::new();
+    let mut body = None;
+    let mut path = None;
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let mut value = || words.next().expect("an option has a value").clone();
@@ -87,7 +92,8 @@ async fn run_section(page: &str, heading: &str) -> (Vec<String>, Vec<ApiResponse
     let commands = commands_in(page, heading);
     let node = dev::start().await;
     let client = node.client();
-    let (mut responses, mut cursor) = (Vec::new(), String::new());
+    let mut responses = Vec::new();
+    let mut cursor = String::new();
     for command in &commands {
         let response = run_curl(&client, &command.replace("CURSOR", &cursor)).await;
         assert!(
@@ -167,7 +173,8 @@ async fn the_queue_of_the_guide_delivers_a_message() {
     let [receive, acknowledge, describe] = &commands[..] else {
         panic!("the page has other steps than this test: {commands:#?}");
     };
-    let (topic, queue) = (TestTopic::create(1).await, unique("queue"));
+    let topic = TestTopic::create(1).await;
+    let queue = unique("queue");
     topic.write(0, 2).await;
     let run = async |command: &str| {
         let command = command.replace("/emails", &format!("/{queue}"));

@@ -87,7 +87,8 @@ fn counts(response: &ApiResponse) -> Value {
 
 #[tokio::test]
 async fn a_record_is_skipped_once_and_no_earlier_commit_brings_it_back() {
-    let (group, client) = (Group::new().await, node().await.client());
+    let group = Group::new().await;
+    let client = node().await.client();
     let id = group.subscribe(&client, json!({})).await;
     let (_, old) = poll(&client, &id, json!({})).await;
     let commit = async |offset| {
@@ -148,7 +149,8 @@ async fn a_move_creates_a_group_only_on_request() {
 
 #[tokio::test]
 async fn a_rewind_is_not_undone_by_auto_commit() {
-    let (group, client) = (Group::new().await, node().await.client());
+    let group = Group::new().await;
+    let client = node().await.client();
     let options = json!({"auto_commit": true, "auto_commit_interval_ms": 60_000});
     let id = group.subscribe(&client, options).await;
     let (_, first) = poll(&client, &id, json!({"max_records": 10})).await;
@@ -161,14 +163,16 @@ async fn a_rewind_is_not_undone_by_auto_commit() {
 
 #[tokio::test]
 async fn a_manually_assigned_session_is_moved_unless_it_shares_its_partition() {
-    let (group, client) = (Group::new().await, node().await.client());
+    let group = Group::new().await;
+    let client = node().await.client();
     let assign = async || {
         let id = group.subscribe(&client, json!({})).await;
         let assignment = json!({"topics": {&group.topic: [0]}});
         client.assign(&id, assignment).await.expect(200);
         id
     };
-    let (id, other) = (assign().await, assign().await);
+    let id = assign().await;
+    let other = assign().await;
     poll(&client, &id, json!({})).await;
     let refused = group.seek(json!({"offsets": group.at(3)})).await;
     let refused = refused.expect_problem(409, "group_has_members");
@@ -267,8 +271,10 @@ async fn a_move_that_a_late_commit_can_undo_is_not_reported_as_done() {
 
 #[tokio::test]
 async fn a_transaction_for_a_skipped_record_writes_nothing() {
-    let (group, client) = (Group::new().await, node().await.client());
-    let (id, output) = (group.subscribe(&client, json!({})).await, topic(0).await);
+    let group = Group::new().await;
+    let client = node().await.client();
+    let id = group.subscribe(&client, json!({})).await;
+    let output = topic(0).await;
     let transact = async |polled: &ApiResponse| {
         let body = json!({"cursor": polled["cursor"], "records": [{"topic": output, "value": 1}]});
         let path = format!("/api/consumers/{id}/transaction");
@@ -286,7 +292,8 @@ async fn a_transaction_for_a_skipped_record_writes_nothing() {
 
 #[tokio::test]
 async fn a_group_is_moved_when_its_native_members_have_left() {
-    let (group, kafka) = (Group::new().await, TestKafka::shared().await);
+    let group = Group::new().await;
+    let kafka = TestKafka::shared().await;
     let native = NativeMember::join(kafka, &group.id, &group.topic, "cooperative-sticky");
     eventually(DEADLINE, "the native member has joined", async || {
         !native.assigned_partitions().is_empty()
@@ -378,7 +385,8 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
         holders[1].and(holders[0])
     })
     .await;
-    let (entry, third) = ((owner + 1) % 3, (owner + 2) % 3);
+    let entry = (owner + 1) % 3;
+    let third = (owner + 2) % 3;
     group.admin = admin(entry);
 
     let preview = group.preview("to=2023-11-14T22:13:24Z").await.expect(200);
@@ -449,8 +457,10 @@ async fn a_move_reaches_sessions_on_any_node_and_outlives_their_owner() {
 
 #[tokio::test]
 async fn a_queue_shows_its_workers_and_the_dead_letters_that_are_left() {
-    let (node, topic) = (node().await, topic(4).await);
-    let (queue, admin) = (TestQueue::new(&node.client(), &[&topic]), node.admin());
+    let node = node().await;
+    let topic = topic(4).await;
+    let queue = TestQueue::new(&node.client(), &[&topic]);
+    let admin = node.admin();
     let get = async |what: &str| {
         let path = format!("{}/{what}", queue.path());
         admin.call(Method::GET, &path, ()).await.expect(200)
@@ -488,7 +498,8 @@ async fn a_queue_shows_its_workers_and_the_dead_letters_that_are_left() {
 
 #[tokio::test]
 async fn a_stream_is_listed_while_it_is_open() {
-    let (node, topic) = (node().await, topic(2).await);
+    let node = node().await;
+    let topic = topic(2).await;
     let path = format!("/api/topics/{topic}/stream?from=earliest");
     let stream = EventReader::open(node.client().request(Method::GET, &path)).await;
     let list = async || {

@@ -47,7 +47,8 @@ impl Collector {
     }
 
     async fn serve(self, mut connection: BufReader<TcpStream>) -> std::io::Result<()> {
-        let (mut line, mut body) = (String::new(), Vec::new());
+        let mut line = String::new();
+        let mut body = Vec::new();
         while connection.read_line(&mut line).await? > 2 {
             if let Some(length) = line.strip_prefix("content-length:") {
                 body.resize(length.trim().parse().unwrap(), 0);
@@ -75,7 +76,8 @@ impl Collector {
 
     /// Waits for spans with these names below the client's span, each the child of the one before.
     async fn path(&self, trace: u8, names: &[&str]) -> Vec<Span> {
-        let (trace, mut path) = (format!("{trace:032x}"), Vec::<Span>::new());
+        let trace = format!("{trace:032x}");
+        let mut path = Vec::<Span>::new();
         for name in names {
             let parent = path.last().map_or(CLIENT_SPAN, |span| &span.id);
             let find = async || {
@@ -140,7 +142,9 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
     let builder = TestCluster::builder(TestKafka::shared().await.bootstrap());
     let builder = builder.env(ENDPOINT, url);
     let cluster = builder.env("OTEL_BSP_SCHEDULE_DELAY", 20).start().await;
-    let (topic, id, client) = (topic(0).await, unique("session"), cluster.client(0));
+    let topic = topic(0).await;
+    let id = unique("session");
+    let client = cluster.client(0);
     let sampled = |trace| traceparent(trace, CLIENT_SPAN, 1);
 
     let own = traceparent(9, "0000000000000009", 1);
@@ -162,10 +166,8 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
         json!({"records": [{"value": 5}]}),
     )
     .await;
-    let (sent, written) = (
-        traceparent(1, &send.id, 1),
-        traceparent(2, &transaction.id, 1),
-    );
+    let sent = traceparent(1, &send.id, 1);
+    let written = traceparent(2, &transaction.id, 1);
     assert_eq!(
         stored_parents(&topic).await,
         [&*sent, &sent, &own, &written, &unsampled]
@@ -175,10 +177,8 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
                       "auto_offset_reset": "earliest"});
     client.subscribe(body).await.expect(200);
     let owner = eventually(DEADLINE, "an owner", async || cluster.owner(&id).await).await;
-    let (entry, path) = (
-        cluster.client((owner + 1) % 3),
-        format!("/api/consumers/{id}/consume"),
-    );
+    let entry = cluster.client((owner + 1) % 3);
+    let path = format!("/api/consumers/{id}/consume");
     let body = json!({"max_records": 1, "timeout_ms": 50_000});
     assert_eq!(
         post(&entry, &path, sampled(4), body).await.records().len(),
@@ -218,10 +218,8 @@ async fn a_trace_covers_entry_node_owner_and_kafka_and_is_linked_to_the_writers(
 #[tokio::test]
 async fn without_export_records_are_unchanged() {
     let topic = topic(0).await;
-    let (path, records) = (
-        format!("/api/topics/{topic}/produce"),
-        json!({"records": [{"value": 1}]}),
-    );
+    let path = format!("/api/topics/{topic}/produce");
+    let records = json!({"records": [{"value": 1}]});
     post(
         &node().await.client(),
         &path,

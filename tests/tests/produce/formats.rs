@@ -66,7 +66,8 @@ async fn binary_is_base64_of_any_bytes() {
     ]});
     let response = post(&client, &topic, query, body.to_string()).await;
     let response = response.expect(200);
-    let (base64, invalid) = (Some("invalid_base64"), Some("invalid_record"));
+    let base64 = Some("invalid_base64");
+    let invalid = Some("invalid_record");
     assert_eq!(
         error_codes(&response),
         [None, None, base64, base64, invalid]

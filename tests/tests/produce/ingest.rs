@@ -245,7 +245,8 @@ async fn senders_can_check_the_url_and_nothing_is_written() {
     }
     let with_body = client.call(Method::GET, &path, json!({"a": 1})).await;
     with_body.expect_problem(422, "invalid_field");
-    let (handshake, sender) = (client.request(Method::OPTIONS, &path), "events.example.com");
+    let handshake = client.request(Method::OPTIONS, &path);
+    let sender = "events.example.com";
     let handshake = handshake.header("webhook-request-origin", sender);
     let allowed = client.send(handshake).await.expect(200);
     assert_eq!(allowed.header("webhook-allowed-origin"), Some(sender));
@@ -296,10 +297,8 @@ fn sign(secret: &str, body: &[u8]) -> String {
 
 #[tokio::test]
 async fn a_repeated_signed_request_cannot_change_the_record_if_the_file_has_the_query() {
-    let (kafka, secret_file) = (
-        TestKafka::shared().await,
-        tempfile::NamedTempFile::new().unwrap(),
-    );
+    let kafka = TestKafka::shared().await;
+    let secret_file = tempfile::NamedTempFile::new().unwrap();
     let topic = create_topic(kafka, 1).await;
     let rules = |query: &str| {
         format!(
@@ -345,10 +344,8 @@ async fn a_repeated_signed_request_cannot_change_the_record_if_the_file_has_the_
         .access(&access)
         .start()
         .await;
-    let (client, body) = (
-        node.client(),
-        "{\"user\":\"al\",\"note\":\n{\"user\":\"bo\"}\n}",
-    );
+    let client = node.client();
+    let body = "{\"user\":\"al\",\"note\":\n{\"user\":\"bo\"}\n}";
     let signature = sign(SECRET, body.as_bytes());
     let signed = ("x-hub-signature-256", &*signature);
     let refused = ingest(&client, &topic, "key=bo", &[signed], body).await;
@@ -371,10 +368,8 @@ async fn a_repeated_signed_request_cannot_change_the_record_if_the_file_has_the_
 async fn a_signature_stands_in_for_a_key_but_only_to_ingest() {
     const SIGNATURE: &str = "x-hub-signature-256";
     let kafka = TestKafka::shared().await;
-    let (topic, secret_file) = (
-        create_topic(kafka, 1).await,
-        tempfile::NamedTempFile::new().unwrap(),
-    );
+    let topic = create_topic(kafka, 1).await;
+    let secret_file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&secret_file, SECRET).unwrap();
     let rules = format!(
         "[role.hooks]\nwrite = ['{topic}']\nread = ['{topic}']\nproduce = '10KiB/s'\n\
@@ -402,7 +397,8 @@ async fn a_signature_stands_in_for_a_key_but_only_to_ingest() {
     let forged = send("another secret", "", &vec![b'x'; 3 << 20]).await;
     forged.expect_problem(401, "unauthorized");
     let address = node.url().replace("http://", "");
-    let (mut socket, mut refusal) = (TcpStream::connect(address).await.unwrap(), String::new());
+    let mut socket = TcpStream::connect(address).await.unwrap();
+    let mut refusal = String::new();
     let head = format!(
         "POST /api/topics/{topic}/ingest HTTP/1.1\r\nhost: localhost\r\n{SIGNATURE}: 0\r\n\
          expect: 100-continue\r\ncontent-length: 4194305\r\n\r\n"

@@ -45,7 +45,8 @@ async fn create_topic(kafka: &TestKafka, partitions: i32) -> String {
 
 /// Creates a topic in the shared Kafka. Also returns this Kafka and a client of the shared node.
 async fn shared_topic(partitions: i32) -> (&'static TestKafka, ApiClient, String) {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
     (kafka, node.client(), create_topic(kafka, partitions).await)
 }
 

@@ -245,7 +245,8 @@ async fn accepted_records_are_written_before_sigterm_ends_the_node() {
     kafka.freeze().unwrap();
     let requests: Vec<_> = (1..=5)
         .map(|n| {
-            let (client, topic) = (client.clone(), topic.clone());
+            let client = client.clone();
+            let topic = topic.clone();
             let body = json!({"records": [{"value": n}, {"value": n}]});
             tokio::spawn(async move { client.produce(&topic, &[], body).await })
         })
@@ -373,7 +374,8 @@ async fn a_node_does_not_busy_wait_for_an_acknowledgement() {
     let node = node.start().await;
     let topic = create_topic(&kafka, 1).await;
     let write = || {
-        let (client, topic) = (node.client(), topic.clone());
+        let client = node.client();
+        let topic = topic.clone();
         let body = json!({"records": vec![json!({"value": 1}); 10]});
         tokio::spawn(async move { client.produce(&topic, &[], body).await })
     };

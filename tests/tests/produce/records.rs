@@ -151,7 +151,8 @@ async fn when_no_record_is_written_the_response_is_a_problem_by_cause() {
 
 #[tokio::test]
 async fn a_refusal_by_kafka_is_reported_for_the_record() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
     let topic = unique("small");
     let settings = [
         ("max.message.bytes", "2000"),
@@ -197,7 +198,8 @@ async fn a_missing_topic_is_reported_within_two_seconds() {
 
 #[tokio::test]
 async fn a_topic_that_comes_grows_or_goes_is_noticed() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
     let client = node.client();
     let name = unique("orders");
     let to = async |partition: i32| {

@@ -11,7 +11,8 @@ use crate::produce::{DEADLINE, entries, error_codes, read_all};
 
 /// Creates a topic with one partition and these settings, with a client of the shared node.
 async fn strict_topic(settings: &[(&str, &str)]) -> (&'static TestKafka, ApiClient, String) {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
     let topic = unique("strict");
     kafka.create_topic_with(&topic, 1, settings).await.unwrap();
     (kafka, node.client(), topic)
@@ -118,7 +119,9 @@ async fn bad_records_of_one_client_do_not_affect_other_clients() {
         .unwrap();
     let (end, ends) = watch::channel(false);
     let bad = (0..4).map(|_| {
-        let (client, topic, ends) = (node.client(), topic.clone(), ends.clone());
+        let client = node.client();
+        let topic = topic.clone();
+        let ends = ends.clone();
         tokio::spawn(async move {
             let mut refused = 0;
             while !*ends.borrow() {
@@ -133,7 +136,8 @@ async fn bad_records_of_one_client_do_not_affect_other_clients() {
     });
     let bad: Vec<_> = bad.collect();
     let good = (0..4).map(|writer| {
-        let (client, topic) = (node.client(), topic.clone());
+        let client = node.client();
+        let topic = topic.clone();
         tokio::spawn(async move {
             for n in 0..100 {
                 let record = |of: usize| json!({"value": [writer, n, of]});

@@ -21,7 +21,8 @@ async fn with_refusal<T>(proxy: &RewritingProxy, request: impl Future<Output = T
 async fn a_refused_batch_is_written_first_although_kafka_does_not_know_its_producer() {
     let kafka = TestKafka::shared().await;
     let (node, proxy) = node_behind_proxy().await;
-    let (client, topic) = (node.client(), create_topic(kafka, 1).await);
+    let client = node.client();
+    let topic = create_topic(kafka, 1).await;
     // Each record needs its own batch.
     let texts = ["a", "b"].map(|letter| letter.repeat(700_000));
     let values = texts.each_ref().map(|text| json!(text).to_string());
@@ -89,7 +90,9 @@ async fn a_refused_batch_is_written_first_after_records_were_deleted_or_the_prod
 async fn a_lost_response_and_a_new_epoch_write_no_record_twice() {
     let kafka = TestKafka::shared().await;
     let (node, proxy) = node_behind_proxy().await;
-    let (client, topic, compacted) = (node.client(), create_topic(kafka, 1).await, unique("keyed"));
+    let client = node.client();
+    let topic = create_topic(kafka, 1).await;
+    let compacted = unique("keyed");
     let created = kafka.create_topic_with(&compacted, 1, &[("cleanup.policy", "compact")]);
     created.await.unwrap();
     let record = |value: u8| json!({"records": [{"value": value}]});
@@ -128,7 +131,8 @@ async fn a_lost_response_and_a_new_epoch_write_no_record_twice() {
 #[tokio::test]
 async fn an_error_after_the_append_writes_no_record_twice() {
     const NOT_LEADER_OR_FOLLOWER: i16 = 6;
-    let (kafka, topic) = (TestKafka::shared().await, unique("keyed"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("keyed");
     let created = kafka.create_topic_with(&topic, 1, &[("cleanup.policy", "compact")]);
     created.await.unwrap();
     let (node, proxy) = node_behind_proxy().await;
@@ -179,7 +183,8 @@ async fn a_written_record_is_not_reported_as_failed_if_its_retry_is_refused() {
 async fn a_success_without_an_offset_is_not_reported_as_written_and_never_commits() {
     let kafka = TestKafka::shared().await;
     let (node, proxy) = node_behind_proxy().await;
-    let (client, topic) = (node.client(), create_topic(kafka, 1).await);
+    let client = node.client();
+    let topic = create_topic(kafka, 1).await;
     proxy.rewrite(|response: &mut ProduceResponseData| {
         response.responses[0].partition_responses[0].base_offset = -1;
     });

@@ -88,7 +88,8 @@ async fn a_release_with_a_delay_waits_for_it_and_uses_no_delivery() {
     let (topic, queue) = new_queue(1).await;
     topic.write(0, 1).await;
     let messages = queue.receive(json!({})).await;
-    let (released_at, delay) = (Instant::now(), Duration::from_millis(1_500));
+    let released_at = Instant::now();
+    let delay = Duration::from_millis(1_500);
     let options = json!({"delay_ms": 1_500});
     let released = queue.finish("release", &messages, options).await;
     assert_eq!(released, [Confirmed]);

@@ -178,8 +178,8 @@ async fn a_new_queue_gets_every_record_although_the_broker_does_not_know_the_top
     proxy.rewrite(move |response: &mut ListOffsetsResponseData| {
         let topics = response.topics.iter_mut().filter(|_| refusals > 0);
         for partition in topics.flat_map(|it| &mut it.partitions) {
-            (partition.error_code, partition.offset) =
-                (ErrorCode::UnknownTopicOrPartition.code(), -1);
+            partition.error_code = ErrorCode::UnknownTopicOrPartition.code();
+            partition.offset = -1;
         }
         refusals -= 1;
     });

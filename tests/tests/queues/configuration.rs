@@ -79,7 +79,8 @@ async fn workers_keep_their_messages_when_the_queue_is_changed() {
 
 #[tokio::test]
 async fn the_depth_leaves_out_a_topic_that_was_taken_out() {
-    let (kept, removed) = (TestTopic::create(1).await, TestTopic::create(1).await);
+    let kept = TestTopic::create(1).await;
+    let removed = TestTopic::create(1).await;
     let queue = TestQueue::new(kept.client(), &[kept.name(), removed.name()]);
     removed.write(0, 4).await;
     // One is done, one is available again, and two were never delivered.
@@ -272,7 +273,8 @@ async fn no_consumer_group_takes_the_name_of_a_queue_without_workers() {
 #[tokio::test]
 async fn the_topics_of_sluice_do_not_exist_for_clients() {
     let (topic, _) = new_queue(1).await;
-    let (client, own) = (topic.client(), unique("__sluice-deliveries-queue"));
+    let client = topic.client();
+    let own = unique("__sluice-deliveries-queue");
     topic.kafka().create_topic(&own, 1).await.unwrap();
     let queue = TestQueue::new(client, &[&own]);
     let post = |path, body| client.call(Method::POST, path, body);
@@ -343,7 +345,8 @@ async fn the_group_of_a_queue_has_its_first_unfinished_offset() {
 #[tokio::test]
 async fn a_delivery_log_of_a_later_version_stops_its_queue() {
     let (topic, queue) = new_queue(1).await;
-    let (kafka, log) = (topic.kafka(), log_topic(queue.name()));
+    let kafka = topic.kafka();
+    let log = log_topic(queue.name());
     kafka.create_topic(&log, 3).await.unwrap();
     let record = TestRecord::value([2, 0]).partition(0);
     kafka.produce(&log, [record]).await.unwrap();

@@ -43,7 +43,8 @@ async fn slow_workers_of_another_principal_use_up_no_delivery() {
         roles = ['billing']
     ";
     let access = AccessFile::create(&["billing"], rules).unwrap();
-    let (large, small) = (TestTopic::create(1).await, TestTopic::create(1).await);
+    let large = TestTopic::create(1).await;
+    let small = TestTopic::create(1).await;
     let kafka = large.kafka();
     kafka.fill(large.name(), 2, 900_000).await.unwrap();
     kafka.fill(small.name(), 30, 10_000).await.unwrap();

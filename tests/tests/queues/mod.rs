@@ -98,9 +98,10 @@ async fn wait_for_description(queue: &TestQueue, member: &str, value: impl Into<
     let reason = format!("{member} is {value}");
     eventually(DEADLINE, &reason, async || {
         let shown = queue.describe().await.response().json;
-        match shown[member] == value {
-            true => Ok(shown),
-            false => Err(shown),
+        if shown[member] == value {
+            Ok(shown)
+        } else {
+            Err(shown)
         }
     })
     .await

@@ -155,12 +155,11 @@ async fn workers_keep_their_messages_when_the_owner_stops() {
 async fn pass_waiting_messages(soon: i64, spread: Duration, late: i64) -> String {
     let (cluster, owner, queues) =
         start_configured(0, "none", |it| it.env("SLUICE_LIMITS__QUEUE_BYTES", "4MiB")).await;
-    let (kafka, body) = (
-        TestKafka::shared().await,
-        queues[0].receive_body(&json!({})),
-    );
+    let kafka = TestKafka::shared().await;
+    let body = queues[0].receive_body(&json!({}));
     let now = || SystemClock.now().as_millis();
-    let (start, spread) = (now(), spread.as_millis() as i64);
+    let start = now();
+    let spread = spread.as_millis() as i64;
     let due = |offset: i64| match offset {
         _ if offset < soon => start + spread / 2 + offset * 7_919 % (spread / 2),
         _ if offset < soon + late => start + 40_000_000,
@@ -219,10 +218,8 @@ async fn delayed_messages_survive_the_truncation_of_the_delivery_log() {
 #[ignore = "writes a million records: make soak"]
 async fn other_keys_flow_behind_a_million_blocked_messages_when_the_owner_is_killed() {
     let (cluster, owner, queues) = start_configured(0, "key", |cluster| cluster).await;
-    let (kafka, body) = (
-        TestKafka::shared().await,
-        queues[0].receive_body(&json!({})),
-    );
+    let kafka = TestKafka::shared().await;
+    let body = queues[0].receive_body(&json!({}));
     let write = async |key: &str, count: usize| {
         let records = std::iter::repeat_n(TestRecord::value("x".repeat(100)).key(key), count);
         let topic = body["topics"][0].as_str().unwrap();

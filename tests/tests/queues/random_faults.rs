@@ -60,9 +60,12 @@ async fn inject_fault(
     rng: &mut SeededRng,
 ) {
     let cluster = workload.cluster();
-    let (other, owner) = (*rng.choose(&[0, 1, 2]), workload.owner().await);
-    let (node, broker) = (*rng.choose(&[other, owner]), rng.choose(kafka.brokers()));
-    let (now, id) = (workload.now().as_secs_f64(), broker.id());
+    let other = *rng.choose(&[0, 1, 2]);
+    let owner = workload.owner().await;
+    let node = *rng.choose(&[other, owner]);
+    let broker = rng.choose(kafka.brokers());
+    let now = workload.now().as_secs_f64();
+    let id = broker.id();
     eprintln!("{now:9.3} s  {fault:?}: node {node}, broker {id}");
     let outage = async {
         match fault {

@@ -10,7 +10,8 @@ use super::{delivery_counts, new_queue, offsets, receive_during};
 #[tokio::test]
 async fn the_first_receive_creates_a_queue_that_begins_with_the_oldest_message() {
     let (topic, queue) = new_queue(1).await;
-    let (before, name) = (queue.describe().await, topic.name());
+    let before = queue.describe().await;
+    let name = topic.name();
     before.expect_problem(404, "queue_not_found");
     let records = [
         TestRecord::value("first").key("k").header("h", "1"),
@@ -51,7 +52,8 @@ async fn a_waiting_request_gets_a_response_as_soon_as_there_is_a_message() {
 
 #[tokio::test]
 async fn a_queue_delivers_the_messages_of_several_topics() {
-    let (topic, other) = (TestTopic::create(2).await, TestTopic::create(1).await);
+    let topic = TestTopic::create(2).await;
+    let other = TestTopic::create(1).await;
     let queue = TestQueue::new(topic.client(), &[topic.name(), other.name()]);
     topic.write(0, 2).await;
     topic.write(1, 1).await;
@@ -62,7 +64,8 @@ async fn a_queue_delivers_the_messages_of_several_topics() {
         .map(|message| (message.topic.as_str(), message.partition, message.offset))
         .collect();
     received.sort_unstable();
-    let (topic, other) = (topic.name(), other.name());
+    let topic = topic.name();
+    let other = other.name();
     let mut expected = [(topic, 0, 0), (topic, 0, 1), (topic, 1, 0), (other, 0, 0)];
     expected.sort_unstable();
     assert_eq!(received, expected);

@@ -104,7 +104,8 @@ async fn write(client: &ApiClient, topic: &str, start: Instant) {
 #[tokio::test]
 #[ignore = "takes three minutes: make soak"]
 async fn a_rolling_restart_of_the_brokers_repeats_no_job() {
-    let (kafka, topic) = (TestKafka::start_cluster(3).await, unique("jobs"));
+    let kafka = TestKafka::start_cluster(3).await;
+    let topic = unique("jobs");
     kafka.create_topic(&topic, 6).await.unwrap();
     let cluster = TestCluster::builder(kafka.bootstrap()).nodes(NODES);
     let cluster = cluster.start().await;

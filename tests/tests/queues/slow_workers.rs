@@ -44,7 +44,8 @@ async fn the_time_of_a_worker_is_not_over_before_it_has_received_its_response() 
 #[tokio::test]
 async fn workers_that_receive_slowly_leave_capacity_for_responses_of_sessions() {
     let topic = TestTopic::create(1).await;
-    let (kafka, name) = (topic.kafka(), topic.name());
+    let kafka = topic.kafka();
+    let name = topic.name();
     kafka.fill(name, 200, 100_000).await.unwrap();
     let node = TestNode::builder()
         .kafka(kafka)

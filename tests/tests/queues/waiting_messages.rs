@@ -47,7 +47,8 @@ async fn thousands_of_delayed_messages_do_not_stop_their_partition() {
 #[tokio::test]
 async fn delayed_records_hold_up_no_other_and_cost_no_delivery() {
     let (topic, queue) = new_queue(1).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     let record = |delay_ms| json!({"value": 1, "delay_ms": delay_ms});
     let at = |time| json!({"value": 1, "headers": {"sluice-deliver-at": time}});
     let too_long = json!({"records": [record(0), record(YEAR_MS + 1), at("tomorrow"), at("1800000000000000")]});

@@ -20,7 +20,8 @@ async fn an_instance_exists_from_its_creation_to_its_deletion() {
     topic
         .produce([TestRecord::value("{"), TestRecord::value("1")])
         .await;
-    let (client, settings) = (topic.client(), json!({"name": "a/b é%", "format": "json"}));
+    let client = topic.client();
+    let settings = json!({"name": "a/b é%", "format": "json"});
     let instance = Instance::create(client, settings.clone()).await;
     let group = format!("/consumers/{}", instance.group);
     expect_error(
@@ -118,7 +119,8 @@ async fn a_commit_fails_if_a_move_refuses_all_its_offsets_unless_they_are_below_
     assert_eq!(moved["complete"], true, "{}", moved.text);
 
     let last = |partition: i32| json!({"topic": topic.name(), "partition": partition, "offset": 2});
-    let (stale, mixed) = (json!([last(0)]), json!([last(0), last(1)]));
+    let stale = json!([last(0)]);
+    let mixed = json!([last(0), last(1)]);
     let refused = instance.post("/offsets", json!({"offsets": stale})).await;
     expect_error(refused, 500, 50002);
     let accepted = instance.post("/offsets", json!({"offsets": mixed})).await;
@@ -181,7 +183,9 @@ async fn the_settings_of_an_instance_decide_whether_a_commit_adds_one() {
 #[tokio::test]
 async fn a_subscription_changes_and_finds_topics_that_come_later() {
     let topic = TestTopic::create(1).await;
-    let (kafka, first, late) = (topic.kafka(), topic.name(), unique("late"));
+    let kafka = topic.kafka();
+    let first = topic.name();
+    let late = unique("late");
     let settings = json!({"auto.commit.enable": false, "auto.offset.reset": "latest"});
     let instance = Instance::create(topic.client(), settings).await;
     kafka
@@ -218,7 +222,9 @@ async fn a_subscription_changes_and_finds_topics_that_come_later() {
 
 #[tokio::test]
 async fn every_node_serves_an_instance_and_it_survives_its_owner() {
-    let (kafka, topic, group) = (TestKafka::shared().await, unique("orders"), unique("group"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
+    let group = unique("group");
     kafka.create_topic(&topic, 1).await.unwrap();
     let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
     let settings = json!({"auto.commit.enable": false, "consumer.request.timeout.ms": 200});
@@ -292,7 +298,8 @@ async fn another_assignment_keeps_the_positions_in_the_partitions_that_stay() {
 
 #[tokio::test]
 async fn every_change_of_what_an_instance_reads_applies_the_filter_of_its_role() {
-    let (kafka, prefix) = (TestKafka::shared().await, unique("filtered"));
+    let kafka = TestKafka::shared().await;
+    let prefix = unique("filtered");
     let topics = ["open", "a", "b", "c", "closed"].map(|name| format!("{prefix}.{name}"));
     for topic in &topics {
         kafka.create_topic(topic, 1).await.unwrap();

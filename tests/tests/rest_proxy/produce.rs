@@ -15,7 +15,8 @@ use super::{DEADLINE, Instance, expect_error, produce};
 #[tokio::test]
 async fn a_request_is_refused_as_a_whole_or_has_an_entry_for_each_record() {
     let topic = TestTopic::create_with(2, &[("max.message.bytes", "2000")]).await;
-    let (client, path) = (topic.client(), format!("/topics/{}", topic.name()));
+    let client = topic.client();
+    let path = format!("/topics/{}", topic.name());
     let good = json!({"key": "aw==", "value": "dg==", "partition": "1"});
     let refused = produce(
         client,
@@ -85,7 +86,8 @@ async fn a_key_lands_in_the_partition_that_the_replaced_server_chose() {
         let body = format!(r#"{{"records":[{{"key":{key},"value":"\u0076"}}]}}"#);
         produce(client, &path, format, body).await.expect(200)["offsets"][0]["partition"].clone()
     };
-    let (client, key) = (topic.client(), r#"{"name": "m\u00fcller"}"#);
+    let client = topic.client();
+    let key = r#"{"name": "m\u00fcller"}"#;
     let rewritten = json!(r#"{"name":"müller"}"#).to_string();
     assert_eq!(
         partition(client, "json", key).await,
@@ -109,10 +111,8 @@ async fn a_key_lands_in_the_partition_that_the_replaced_server_chose() {
 
 #[tokio::test]
 async fn schemas_come_in_the_request_or_by_id() {
-    let (kafka, registry) = (
-        TestKafka::shared().await,
-        TestSchemaRegistry::shared().await,
-    );
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
     let node = TestNode::builder()
         .kafka(kafka)
         .env("SLUICE_SCHEMA_REGISTRY__TIMEOUT", "25s")
@@ -149,7 +149,8 @@ async fn schemas_come_in_the_request_or_by_id() {
     let check = async |(format, schema, value, own_json): (&str, String, Value, Value)| {
         let topic = unique(format);
         kafka.create_topic(&topic, 1).await.unwrap();
-        let (path, records) = (format!("/topics/{topic}"), json!([{"value": value}]));
+        let path = format!("/topics/{topic}");
+        let records = json!([{"value": value}]);
         expect_error(
             produce(&client, &path, format, json!({"records": records})).await,
             422,
@@ -229,7 +230,8 @@ async fn schemas_come_in_the_request_or_by_id() {
     };
     futures::future::join_all(formats.map(check)).await;
 
-    let (topic, namespace) = (unique("named"), unique("shop").replace('-', "_"));
+    let topic = unique("named");
+    let namespace = unique("shop").replace('-', "_");
     kafka.create_topic(&topic, 1).await.unwrap();
     let schema = json!({"type": "record", "name": "Order", "namespace": namespace, "fields": []});
     for (mut part, number) in [
@@ -252,10 +254,8 @@ async fn schemas_come_in_the_request_or_by_id() {
 
 #[tokio::test]
 async fn in_place_of_karapace_records_have_its_json() {
-    let (kafka, registry) = (
-        TestKafka::shared().await,
-        TestSchemaRegistry::shared().await,
-    );
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
     let node = TestNode::builder()
         .kafka(kafka)
         .env("SLUICE_SCHEMA_REGISTRY__TIMEOUT", "25s")
@@ -268,7 +268,8 @@ async fn in_place_of_karapace_records_have_its_json() {
     ]});
     let protobuf = r#"syntax = "proto3"; message Order { int64 order_id = 1; }"#;
     let check = async |(format, schema): (&str, String)| {
-        let (topic, value) = (unique(format), json!({"order_id": 7}));
+        let topic = unique(format);
+        let value = json!({"order_id": 7});
         kafka.create_topic(&topic, 1).await.unwrap();
         let body = json!({"value_schema": schema, "records": [{"value": value}]});
         let written = produce(&client, &format!("/topics/{topic}"), format, body).await;

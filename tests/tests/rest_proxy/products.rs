@@ -26,10 +26,8 @@ async fn send(
 async fn fluent_bit_can_read_the_response_for_a_hundred_records() {
     let topic = TestTopic::create(1).await;
     let record = json!({"partition": 0, "key": "k", "value": {"@timestamp": 1.5, "log": "line"}});
-    let (path, body) = (
-        format!("/topics/{}", topic.name()),
-        json!({"records": vec![record; 100]}),
-    );
+    let path = format!("/topics/{}", topic.name());
+    let body = json!({"records": vec![record; 100]});
     let response = send(
         &topic,
         Method::POST,
@@ -71,10 +69,8 @@ async fn fleet_finds_its_topic_and_writes() {
     let topic = TestTopic::create(1).await;
     let topics = get(topic.client(), &format!("/topics/?topic={}", topic.name())).await;
     assert!(topics.as_array().unwrap().contains(&json!(topic.name())));
-    let (path, body) = (
-        format!("/topics/{}", topic.name()),
-        json!({"records": [{"value": {"name": "pack"}}]}),
-    );
+    let path = format!("/topics/{}", topic.name());
+    let body = json!({"records": [{"value": {"name": "pack"}}]});
     send(
         &topic,
         Method::POST,
@@ -92,13 +88,11 @@ async fn gerrit_seeks_right_after_it_has_subscribed() {
     topic
         .produce([sluice_tests::kafka::TestRecord::value("{}")])
         .await;
-    let (group, headers) = (
-        unique("gerrit"),
-        [(
-            "content-type",
-            "application/vnd.kafka.v2+json; charset=UTF-8",
-        )],
-    );
+    let group = unique("gerrit");
+    let headers = [(
+        "content-type",
+        "application/vnd.kafka.v2+json; charset=UTF-8",
+    )];
     let body = json!({"format": "json", "auto.offset.reset": "latest", "auto.commit.enable": "true", "consumer.request.timeout.ms": "1000"});
     let created = send(
         &topic,
@@ -111,10 +105,8 @@ async fn gerrit_seeks_right_after_it_has_subscribed() {
     .expect(200);
     let name = created.str_field("instance_id");
     assert_eq!(name.strip_prefix("rest-consumer-").map(str::len), Some(36));
-    let (client, path) = (
-        topic.client().clone(),
-        format!("/consumers/{group}/instances/{name}"),
-    );
+    let client = topic.client().clone();
+    let path = format!("/consumers/{group}/instances/{name}");
     let instance = Instance {
         client,
         group,

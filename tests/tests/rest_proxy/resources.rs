@@ -18,7 +18,8 @@ async fn cluster_path(client: &sluice_tests::ApiClient) -> String {
 #[tokio::test]
 async fn topics_and_brokers_are_described() {
     let topic = TestTopic::create_with(2, &[("retention.ms", "86400001")]).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     topic.write(1, 5).await;
     topic.kafka().delete_records(name, 1, 2).await.unwrap();
     let request = client
@@ -140,16 +141,13 @@ async fn groups_are_described_with_their_lag() {
 
 #[tokio::test]
 async fn topics_are_created_and_deleted_only_if_that_is_allowed() {
-    let (kafka, closed) = (TestKafka::shared().await, TestNode::shared().await.client());
-    let (topics, name) = (
-        format!("{}/topics", cluster_path(&closed).await),
-        unique("created"),
-    );
+    let kafka = TestKafka::shared().await;
+    let closed = TestNode::shared().await.client();
+    let topics = format!("{}/topics", cluster_path(&closed).await);
+    let name = unique("created");
     let mut body = json!({"topic_name": name, "partitions_count": 2, "configs": [{"name": "retention.ms", "value": "86400001"}]});
-    let (own, path) = (
-        json!({"topic": name, "partitions": 3}),
-        format!("{topics}/{name}"),
-    );
+    let own = json!({"topic": name, "partitions": 3});
+    let path = format!("{topics}/{name}");
     expect_error(closed.call(Method::POST, &topics, &body).await, 403, 40301);
     expect_error(closed.call(Method::DELETE, &path, ()).await, 403, 40301);
     closed

@@ -31,8 +31,10 @@ impl AssignmentSession {
 
     /// Does the same as [`start`](Self::start), with committed offsets of the group.
     async fn start_with_commits(reset: &str, committed: &[(i32, i64)]) -> Self {
-        let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-        let (topic, group) = (unique("orders"), unique("group"));
+        let kafka = TestKafka::shared().await;
+        let node = TestNode::shared().await;
+        let topic = unique("orders");
+        let group = unique("group");
         kafka.create_topic(&topic, 4).await.expect("a topic");
         kafka.fill(&topic, 40, 0).await.expect("records");
         if !committed.is_empty() {
@@ -140,7 +142,8 @@ async fn others_of_the_group_get_the_partitions_of_a_session_that_assigns_itself
 #[tokio::test]
 async fn commits_of_a_manual_session_are_taken_only_while_the_group_has_no_members() {
     let session = AssignmentSession::start("earliest").await;
-    let (client, id) = (&session.client, &session.id);
+    let client = &session.client;
+    let id = &session.id;
     session.assign(&[0, 1]).await;
     let commit = |offset| json!({"offsets": {&session.topic: {"0": offset}}});
     let committed = client.commit(id, commit(4)).await.expect(200);
@@ -173,7 +176,9 @@ async fn commits_of_a_manual_session_are_taken_only_while_the_group_has_no_membe
 #[tokio::test]
 async fn a_failed_commit_names_only_the_deleted_topic() {
     let session = AssignmentSession::start("earliest").await;
-    let (client, id, topic) = (&session.client, &session.id, &session.topic);
+    let client = &session.client;
+    let id = &session.id;
+    let topic = &session.topic;
     let gone = unique("events");
     session.kafka.create_topic(&gone, 2).await.unwrap();
     let both = json!({"topics": {topic: [0], &gone: [0, 1]}});
@@ -193,7 +198,8 @@ async fn a_failed_commit_names_only_the_deleted_topic() {
 #[tokio::test]
 async fn a_seek_outside_the_log_with_latest_goes_to_the_end_beside_other_members() {
     let session = AssignmentSession::start("latest").await;
-    let (client, id) = (&session.client, &session.id);
+    let client = &session.client;
+    let id = &session.id;
     session.assign(&[0]).await;
     let member = CursorReader::subscribe(client, session.spec()).await;
     let beyond = json!({"topic": session.topic, "partition": 0, "offset": 1_000_000});
@@ -215,7 +221,9 @@ async fn a_seek_outside_the_log_with_latest_goes_to_the_end_beside_other_members
 #[tokio::test]
 async fn unknown_topics_and_partitions_are_listed_and_nothing_changes() {
     let session = AssignmentSession::start("earliest").await;
-    let (client, id, topic) = (&session.client, &session.id, &session.topic);
+    let client = &session.client;
+    let id = &session.id;
+    let topic = &session.topic;
     let before = client.assignment(id).await.expect(200);
     let members = session.kafka.group(&session.group).await.unwrap();
     let unknown = unique("nowhere");
@@ -241,7 +249,9 @@ async fn unknown_topics_and_partitions_are_listed_and_nothing_changes() {
 #[tokio::test]
 async fn an_assignment_of_nothing_is_refused() {
     let session = AssignmentSession::start("earliest").await;
-    let (client, id, topic) = (&session.client, &session.id, &session.topic);
+    let client = &session.client;
+    let id = &session.id;
+    let topic = &session.topic;
     for body in [
         json!({"topics": {}}),
         json!({"topics": {topic: []}}),
@@ -260,7 +270,8 @@ async fn an_assignment_of_nothing_is_refused() {
 #[tokio::test]
 async fn a_later_assignment_replaces_the_one_before_under_another_generation() {
     let session = AssignmentSession::start("earliest").await;
-    let (client, id) = (&session.client, &session.id);
+    let client = &session.client;
+    let id = &session.id;
     let subscribed = client.assignment(id).await.expect(200);
     let mut generations = vec![subscribed["generation"].as_i64().unwrap()];
     for (index, partitions) in [[0, 1], [1, 2], [1, 2]].into_iter().enumerate() {
@@ -300,7 +311,8 @@ async fn a_later_assignment_replaces_the_one_before_under_another_generation() {
 #[tokio::test]
 async fn a_cursor_of_before_the_assignment_no_longer_counts() {
     let session = AssignmentSession::start("earliest").await;
-    let (client, id) = (&session.client, &session.id);
+    let client = &session.client;
+    let id = &session.id;
     let mut cursors = Vec::new();
     for _ in 0..3 {
         let polled = client
@@ -324,7 +336,8 @@ async fn a_cursor_of_before_the_assignment_no_longer_counts() {
 #[tokio::test]
 async fn a_manual_session_can_read_a_topic_that_it_never_subscribed_to() {
     let session = AssignmentSession::start("earliest").await;
-    let (client, id) = (&session.client, &session.id);
+    let client = &session.client;
+    let id = &session.id;
     let other = unique("other");
     session.kafka.create_topic(&other, 2).await.unwrap();
     let hello = TestRecord::value("hello").partition(1);

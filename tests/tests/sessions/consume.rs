@@ -249,7 +249,8 @@ async fn polls_that_race_lose_and_repeat_nothing() {
     const RECORDS: usize = 1_500;
     let topic = TestTopic::create(3).await;
     let session = topic.subscribe(json!({})).await;
-    let (count, superseded) = (Cell::new(0), Cell::new(0));
+    let count = Cell::new(0);
+    let superseded = Cell::new(0);
     let poller = async |mut rng: SeededRng| {
         let mut read = Vec::new();
         while count.get() < RECORDS {

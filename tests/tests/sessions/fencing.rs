@@ -12,7 +12,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fenced_session_rejoins_its_group_and_loses_nothing() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (unique("taken"), unique("group"));
+    let topic = unique("taken");
+    let group = unique("group");
     kafka.create_topic(&topic, 1).await.unwrap();
     check_fenced_session_rejoins(kafka, &topic, &group).await;
 }
@@ -22,7 +23,8 @@ async fn a_fenced_session_rejoins_its_group_and_loses_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fenced_session_rejoins_a_kip_848_group_too() {
     let kafka = TestKafka::shared().await;
-    let (topic, group) = (unique("taken"), unique("group"));
+    let topic = unique("taken");
+    let group = unique("group");
     let other_topic = unique("other");
     kafka.create_topic(&topic, 1).await.unwrap();
     kafka.create_topic(&other_topic, 1).await.unwrap();

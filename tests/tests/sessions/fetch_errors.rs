@@ -84,7 +84,8 @@ async fn read_while_fetches_fail(error: RDKafkaErrorCode) {
         .auto_offset_reset(OffsetReset::Earliest);
     let consumer = consumer.build().await.unwrap();
 
-    let (client, text) = (topic.client(), error.to_string());
+    let client = topic.client();
+    let text = error.to_string();
     let body = json!({"topic": topic.name(), "timeout_ms": 200});
     let latest = format!("/messages/{}", topic.name());
     let poll = async || session.consume(json!({"timeout_ms": 200})).await;
@@ -121,7 +122,8 @@ async fn a_failing_offset_lookup_is_named_too() {
             partition.error_code = error as i16;
         }
     });
-    let (client, text) = (topic.client(), error.to_string());
+    let client = topic.client();
+    let text = error.to_string();
     let target = json!({"topic": topic.name(), "timestamp": 1_704_537_600_000_i64});
     expect_unavailable(&topic, &text, async || session.seek(&target).await).await;
     let latest = format!("/messages/{}", topic.name());
@@ -159,7 +161,8 @@ async fn the_lag_behind_an_open_transaction_is_unknown_without_the_high_watermar
     kafka.open_transaction(topic.name()).await.unwrap();
     let group = unique("g");
     topic.subscribe(json!({"group_id": group})).await;
-    let (admin, path) = (node.admin(), format!("/api/groups/{group}"));
+    let admin = node.admin();
+    let path = format!("/api/groups/{group}");
     // Only the partition with the transaction is unknown.
     let has_lags = async |expected: [Option<i64>; 2]| {
         let result = admin.call(Method::GET, &path, ()).await;

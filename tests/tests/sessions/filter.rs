@@ -45,7 +45,8 @@ async fn filtered_records_move_cursor_position_and_commit() {
     assert_eq!(numbers(session.poll(first.clone()).await.records()), [1]);
     let mut response = session.poll(first).await;
     assert_eq!(numbers(response.records()), [1]);
-    let (mut rest, ends) = (Vec::new(), [(0, 12_003), (1, 1)].into());
+    let mut rest = Vec::new();
+    let ends = [(0, 12_003), (1, 1)].into();
     eventually(
         Duration::from_secs(60),
         "the end is committed",

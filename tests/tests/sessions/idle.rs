@@ -87,7 +87,8 @@ async fn idle_sessions_notice_a_rebalance_without_a_heartbeat() {
         json!({"assignment_strategy": "cooperative-sticky", "session_timeout_ms": 600_000});
     // Three of them stay idle. With fewer, the node would stop watching the groups.
     let sessions = join_all((0..5).map(|_| topic.subscribe(options.clone()))).await;
-    let (kafka, name) = (topic.kafka(), topic.name());
+    let kafka = topic.kafka();
+    let name = topic.name();
     wait_for_silence::<HeartbeatResponseData>(&proxy).await;
 
     let members = [
@@ -104,7 +105,8 @@ async fn idle_sessions_notice_a_rebalance_without_a_heartbeat() {
 #[tokio::test]
 #[ignore = "starts brokers of its own: make soak"]
 async fn an_idle_session_follows_its_partition_to_a_broker_that_it_has_not_used() {
-    let (kafka, topic) = (TestKafka::start_cluster(2).await, unique("topic"));
+    let kafka = TestKafka::start_cluster(2).await;
+    let topic = unique("topic");
     kafka.create_topic(&topic, 1).await.unwrap();
     let is_ours = |name: &str| name == topic;
     kafka.move_leaders(&kafka.brokers()[0], is_ours).await;
@@ -141,7 +143,8 @@ async fn time_to_read(
         }
     }));
     let natives = join_all(natives.iter().map(async |native| {
-        let (mut count, mut ticks) = (0, tokio::time::interval(Duration::from_millis(20)));
+        let mut count = 0;
+        let mut ticks = tokio::time::interval(Duration::from_millis(20));
         while count < 3 {
             assert!(since.elapsed() < DEADLINE, "a consumer gets no record");
             ticks.tick().await;
@@ -159,11 +162,13 @@ async fn time_to_read(
 #[tokio::test]
 #[ignore = "measures time: make soak"]
 async fn idle_sessions_and_native_consumers_read_after_leaders_have_moved() {
-    let (kafka, topic) = (TestKafka::start_cluster(3).await, "orders");
+    let kafka = TestKafka::start_cluster(3).await;
+    let topic = "orders";
     kafka.create_topic(topic, 3).await.unwrap();
     kafka.fill(topic, 3, 0).await.unwrap();
     let node = TestNode::builder().kafka(&kafka).start().await;
-    let (mut sessions, mut natives) = (Vec::new(), Vec::new());
+    let mut sessions = Vec::new();
+    let mut natives = Vec::new();
     for _ in 0..10 {
         let body = json!({"group_id": unique("group"), "topics": [topic],
                           "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});

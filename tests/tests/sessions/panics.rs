@@ -81,7 +81,8 @@ impl PanicTestNode {
         // Only a waiting poll keeps the idle time at zero.
         let idle = async || self.client.describe(id).await.expect(200)["idle_ms"].clone();
         eventually(DEADLINE, "the session is idle", async || idle().await != 0).await;
-        let (client, id) = (self.client.clone(), id.to_owned());
+        let client = self.client.clone();
+        let id = id.to_owned();
         let body = json!({"timeout_ms": 120_000});
         let poll = tokio::spawn(async move { client.consume(&id, body).await });
         eventually(DEADLINE, "the poll waits", async || idle().await == 0).await;
@@ -123,11 +124,13 @@ async fn a_panic_fails_the_sessions_own_poll_and_nobody_elses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_comes_back_by_itself_from_panic_after_panic() {
     let fixture = PanicTestNode::start(2).await;
-    let (client, topic) = (&fixture.client, &fixture.topic);
+    let client = &fixture.client;
+    let topic = &fixture.topic;
     let id = fixture.subscribe(&fixture.group).await;
     let first = client.describe(&id).await.expect(200);
     let members = fixture.kafka.group(&fixture.group).await.unwrap().unwrap();
-    let (mut reader, mut epochs) = (CursorReader::attach(client, &id), Vec::new());
+    let mut reader = CursorReader::attach(client, &id);
+    let mut epochs = Vec::new();
     for round in 0..4 {
         fixture.kafka.fill(topic, 10, 0).await.unwrap();
         let ends = fixture.kafka.end_offsets(topic).await.unwrap();
@@ -168,7 +171,9 @@ async fn a_session_comes_back_by_itself_from_panic_after_panic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_that_panics_keeps_its_member_in_a_kip_848_group() {
     let fixture = PanicTestNode::start(4).await;
-    let (client, kafka, topic) = (&fixture.client, fixture.kafka, &fixture.topic);
+    let client = &fixture.client;
+    let kafka = fixture.kafka;
+    let topic = &fixture.topic;
     let id = fixture.subscribe(&fixture.group).await;
     let alone = client.assignment(&id).await.expect(200);
     let native = NativeMember::join_with_consumer_protocol(kafka, &fixture.group, topic);

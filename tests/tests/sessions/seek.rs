@@ -174,7 +174,8 @@ async fn a_poll_that_waits_gets_what_was_sought() {
 
 #[tokio::test]
 async fn a_foreign_partition_refuses_the_whole_seek() {
-    let (topic, other) = (topic_with_records(2).await, topic_with_records(1).await);
+    let topic = topic_with_records(2).await;
+    let other = topic_with_records(1).await;
     let session = topic.subscribe(json!({})).await;
     session.read(20).await;
     let before = session.positions().await;
@@ -322,7 +323,8 @@ async fn a_seek_outside_the_log_with_latest_goes_to_the_log_end() {
 #[tokio::test]
 async fn a_seek_outside_the_log_without_a_policy_fails_after_the_other_records() {
     let topic = topic_with_records(2).await;
-    let (kafka, group) = (topic.kafka(), unique("group"));
+    let kafka = topic.kafka();
+    let group = unique("group");
     let start = [(0, 0), (1, 0)];
     kafka.commit(&group, topic.name(), start).await.unwrap();
     kafka.delete_records(topic.name(), 0, 3).await.unwrap();
@@ -358,7 +360,8 @@ async fn a_seek_outside_the_log_without_a_policy_fails_after_the_other_records()
 #[tokio::test]
 async fn without_a_policy_a_new_partition_fails_until_a_seek() {
     let topic = topic_with_records(1).await;
-    let (kafka, group) = (topic.kafka(), unique("group"));
+    let kafka = topic.kafka();
+    let group = unique("group");
     kafka.commit(&group, topic.name(), [(0, 8)]).await.unwrap();
     let options = json!({"auto_offset_reset": "none", "group_id": group});
     let session = topic.subscribe(options).await;

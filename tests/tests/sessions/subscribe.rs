@@ -36,7 +36,8 @@ async fn sessions(group: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn the_response_has_the_partitions_that_kafka_gave() {
-    let (orders, events) = (TestTopic::create(3).await, TestTopic::create(2).await);
+    let orders = TestTopic::create(3).await;
+    let events = TestTopic::create(2).await;
     let session = orders
         .subscribe(json!({"topics": [orders.name(), events.name()]}))
         .await;
@@ -60,7 +61,8 @@ async fn the_response_has_the_partitions_that_kafka_gave() {
 
 #[tokio::test]
 async fn the_same_specification_finds_the_running_session() {
-    let (orders, events) = (TestTopic::create(1).await, TestTopic::create(1).await);
+    let orders = TestTopic::create(1).await;
+    let events = TestTopic::create(1).await;
     let id = unique("consumer");
     let topics = [orders.name(), events.name()];
     let first = orders
@@ -86,7 +88,8 @@ async fn the_same_specification_finds_the_running_session() {
 
 #[tokio::test]
 async fn another_specification_for_the_id_of_a_running_session_is_refused() {
-    let (topic, other) = (TestTopic::create(1).await, TestTopic::create(1).await);
+    let topic = TestTopic::create(1).await;
+    let other = TestTopic::create(1).await;
     topic.write(0, 3).await;
     let id = unique("consumer");
     let first = topic.subscribe(json!({"consumer_id": id})).await;
@@ -153,7 +156,8 @@ async fn an_id_is_generated_if_none_is_given() {
 #[tokio::test]
 async fn missing_topics_are_listed_and_nothing_is_left_behind() {
     let topic = TestTopic::create(1).await;
-    let (group, id) = (unique("group"), unique("consumer"));
+    let group = unique("group");
+    let id = unique("consumer");
     // For few topics, the node requests the metadata of each one. For many topics, it requests the
     // metadata of all.
     for count in [2, 50] {
@@ -205,7 +209,8 @@ async fn a_topic_that_is_deleted_takes_no_other_with_it() {
 async fn reset_none_with_nothing_committed_leaves_nothing_behind() {
     let topic = TestTopic::create(2).await;
     topic.write(0, 5).await;
-    let (group, id) = (unique("group"), unique("consumer"));
+    let group = unique("group");
+    let id = unique("consumer");
     let none = json!({"group_id": group, "consumer_id": id, "auto_offset_reset": "none"});
     let subscribe = async || topic.client().subscribe(topic.subscribe_body(&none)).await;
     let problem = subscribe().await.expect_problem(422, "no_committed_offset");
@@ -272,7 +277,8 @@ async fn a_client_that_disconnects_during_a_subscribe_leaves_nothing_behind() {
         }
     }
     eventually(DEADLINE, "no session and no member is left", async || {
-        let (sessions, members) = (sessions(&group).await, members(&group).await);
+        let sessions = sessions(&group).await;
+        let members = members(&group).await;
         (sessions.is_empty() && members.is_empty())
             .then_some(())
             .ok_or((sessions, members))

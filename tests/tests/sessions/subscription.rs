@@ -9,8 +9,10 @@ use sluice_tests::{AccessFile, TestKafka, TestNode, TestTopic, eventually, uniqu
 
 #[tokio::test]
 async fn a_response_that_was_lost_before_a_change_of_topics_is_repeated() {
-    let (topic, other) = (TestTopic::create(1).await, TestTopic::create(1).await);
-    let (client, session) = (topic.client(), topic.subscribe(json!({})).await);
+    let topic = TestTopic::create(1).await;
+    let other = TestTopic::create(1).await;
+    let client = topic.client();
+    let session = topic.subscribe(json!({})).await;
     let path = format!("/api/consumers/{}/subscription", session.id());
     topic.write(0, 1).await;
     let first = session
@@ -59,7 +61,8 @@ async fn a_response_that_was_lost_before_a_change_of_topics_is_repeated() {
 
 #[tokio::test]
 async fn a_pattern_finds_new_topics_as_far_as_its_principal_may_read_them() {
-    let (kafka, prefix) = (TestKafka::shared().await, unique("pattern"));
+    let kafka = TestKafka::shared().await;
+    let prefix = unique("pattern");
     let rules = format!(
         "[role.alice]\ngroups = ['*']\nread = ['{prefix}.open']\n\
          read_where = [{{ topics = ['{prefix}.own'], key = '{{name}}' }}]"
@@ -111,7 +114,8 @@ async fn a_pattern_finds_new_topics_as_far_as_its_principal_may_read_them() {
 
 #[tokio::test]
 async fn a_new_topic_is_read_from_its_beginning_also_if_the_client_repeats_its_pattern() {
-    let (kafka, topic) = (TestKafka::shared().await, unique("late"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("late");
     let client = TestNode::shared().await.client();
     let body = json!({"consumer_id": topic, "group_id": topic, "topic_pattern": topic, "session_timeout_ms": 300_000});
     client.subscribe(body).await.expect(200);

@@ -39,7 +39,8 @@ async fn records_that_are_removed_while_a_client_reads_are_reported_too() {
     let (mut stream, _) = open(topic.client(), topic.name(), "from=earliest").await;
     let deleting = topic.kafka().delete_records(topic.name(), 0, 299);
     deleting.await.unwrap();
-    let (mut expected, mut gaps) = (0, 0);
+    let mut expected = 0;
+    let mut gaps = 0;
     while expected < 300 {
         let event = next(&mut stream).await;
         if event.name == "gap" {
@@ -47,7 +48,8 @@ async fn records_that_are_removed_while_a_client_reads_are_reported_too() {
                 (&event.data["from"], &event.data["to"]),
                 (&json!(expected), &json!(299))
             );
-            (expected, gaps) = (299, gaps + 1);
+            expected = 299;
+            gaps = gaps + 1;
         } else {
             assert_eq!(event.data["offset"], expected, "{}", event.name);
             expected += 1;
@@ -79,7 +81,8 @@ async fn a_topic_that_is_created_again_is_reported_and_read_from_its_beginning()
 #[tokio::test]
 async fn new_partitions_are_read_from_their_beginning() {
     let topic = TestTopic::create(1).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     let (all, start) = open(client, name, "").await;
     let (keyed, _) = open(client, name, "key=k").await;
     let (mut limited, _) = open(client, name, "partitions=0").await;
@@ -107,7 +110,8 @@ async fn a_cursor_with_more_partitions_than_the_topic_reads_those_that_it_has() 
         }
     });
     let node = TestNode::builder().bootstrap(&proxy.bootstrap());
-    let (node, after) = (node.start().await, format!("after={start}"));
+    let node = node.start().await;
+    let after = format!("after={start}");
     assert_eq!(export(&node.client(), topic.name(), &after).await, [0]);
     let (mut stream, _) = open(&node.client(), topic.name(), &after).await;
     assert_eq!(values(&mut stream, 1).await.0, [0]);

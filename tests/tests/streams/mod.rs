@@ -45,7 +45,8 @@ pub(crate) async fn next(stream: &mut EventReader) -> Event {
 
 /// Returns the values of the next records, and the cursor behind them.
 pub(crate) async fn values(stream: &mut EventReader, count: usize) -> (Vec<Value>, String) {
-    let (mut values, mut id) = (Vec::new(), None);
+    let mut values = Vec::new();
+    let mut id = None;
     while values.len() < count {
         let mut event = next(stream).await;
         assert_eq!(event.name, "", "{event:?}");

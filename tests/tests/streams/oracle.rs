@@ -50,7 +50,8 @@ struct Client {
 
 impl Client {
     fn new(index: u64, rng: SeededRng) -> Self {
-        let (key, tenth) = (index % KEYS, index / 8 % 10);
+        let key = index % KEYS;
+        let tenth = index / 8 % 10;
         let (query, wants): (_, Box<dyn Fn(u64) -> bool>) = match index % 8 {
             0 => (String::new(), Box::new(|_| true)),
             1 => (
@@ -110,7 +111,8 @@ impl Client {
         }
         assert_eq!(response.status(), 200, "{:?}", response.text().await);
         let most = *self.rng.choose(&[300, 10_000, 100_000, 2_000_000]);
-        let (mut left, mut unread) = (self.rng.below(most) as usize, String::new());
+        let mut left = self.rng.below(most) as usize;
+        let mut unread = String::new();
         while left > 0
             && !is_done(self)
             && let Ok(Ok(Some(chunk))) = timeout(SILENCE, response.chunk()).await
@@ -135,9 +137,10 @@ impl Client {
     /// Searches the text, because parsing it would take most of the test's time.
     fn take(&mut self, event: &str) {
         let after = |start: &str, end: char| event.rsplit_once(start)?.1.split(end).next();
-        let (name, id) = match self.is_ndjson {
-            true => (after("\"event\":\"", '"'), after("\"cursor\":\"", '"')),
-            false => (after("event: ", '\n'), after("id: ", '\n')),
+        let (name, id) = if self.is_ndjson {
+            (after("\"event\":\"", '"'), after("\"cursor\":\"", '"'))
+        } else {
+            (after("event: ", '\n'), after("id: ", '\n'))
         };
         match name {
             None => {
@@ -192,7 +195,9 @@ async fn check_oracle(
 ) {
     let topic = &unique("oracle");
     kafka.create_topic(topic, PARTITIONS as i32).await.unwrap();
-    let (written, total, has_faults) = (Written::default(), OnceCell::new(), Cell::new(true));
+    let written = Written::default();
+    let total = OnceCell::new();
+    let has_faults = Cell::new(true);
     let writing = async {
         while has_faults.get() {
             let turn = written.pause.lock().await;

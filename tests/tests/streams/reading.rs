@@ -9,7 +9,8 @@ use super::{export, next, number, open, request, values};
 
 #[tokio::test]
 async fn a_stream_begins_at_the_end_and_resumes_on_another_node() {
-    let (topic, other) = (TestTopic::create(2).await, TestTopic::create(1).await);
+    let topic = TestTopic::create(2).await;
+    let other = TestTopic::create(1).await;
     let both = format!("{},{}", topic.name(), other.name());
     topic.produce([number(0, 0)]).await;
     let (mut stream, start) = open(topic.client(), &both, "").await;
@@ -39,7 +40,8 @@ async fn a_stream_begins_at_the_end_and_resumes_on_another_node() {
 #[tokio::test]
 async fn a_stream_can_begin_anywhere_and_stop_at_the_end() {
     let topic = TestTopic::create(2).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     let record = |n: i64| {
         number(n as i32 % 2, n)
             .timestamp(n * 1000)
@@ -80,7 +82,8 @@ async fn a_stream_can_begin_anywhere_and_stop_at_the_end() {
 #[tokio::test]
 async fn records_that_are_filtered_out_move_the_cursor() {
     let topic = TestTopic::create(2).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     let (by_key, _) = open(client, name, "key=rare").await;
     let (by_header, _) = open(client, name, "header=kind=rare").await;
     topic.produce([number(0, 1), number(1, 2)]).await;
@@ -125,8 +128,10 @@ async fn the_response_is_not_held_back_and_repeats_the_id_of_the_client() {
 
 #[tokio::test]
 async fn bad_input_is_refused_before_the_stream_begins() {
-    let (topic, other) = (TestTopic::create(1).await, TestTopic::create(1).await);
-    let (client, name) = (topic.client(), topic.name());
+    let topic = TestTopic::create(1).await;
+    let other = TestTopic::create(1).await;
+    let client = topic.client();
+    let name = topic.name();
     let (_, foreign) = open(client, other.name(), "").await;
     for (query, field) in [
         (&*format!("after={foreign}"), "after"),

@@ -89,8 +89,10 @@ async fn a_principal_has_its_own_records_and_a_share_of_the_streams() {
     let node = node.env("SLUICE_LIMITS__STREAM_TOPICS", 2);
     let node = node.env("SLUICE_AUDIT__FILE", "stdout");
     let node = node.access(&access).start().await;
-    let (topic, other) = (TestTopic::create(1).await, TestTopic::create(1).await);
-    let (anonymous, name) = (node.client(), topic.name());
+    let topic = TestTopic::create(1).await;
+    let other = TestTopic::create(1).await;
+    let anonymous = node.client();
+    let name = topic.name();
     let [alice, bob] = ["alice", "bob"].map(|name| access.client(name, &anonymous));
 
     let ticket = alice.call(Method::POST, "/api/tickets", json!({})).await;
@@ -127,7 +129,8 @@ async fn a_principal_has_its_own_records_and_a_share_of_the_streams() {
 async fn a_node_that_stops_ends_its_streams_one_after_another() {
     let cluster = TestCluster::builder(TestKafka::shared().await.bootstrap());
     let cluster = cluster.env("SLUICE_DRAIN__LINGER", "4s").start().await;
-    let (topic, client) = (TestTopic::create(1).await, cluster.client(0));
+    let topic = TestTopic::create(1).await;
+    let client = cluster.client(0);
     let streams = join_all((0..40).map(|_| open(&client, topic.name(), ""))).await;
     cluster.terminate(0);
     let ends = streams.into_iter().map(|(stream, _)| async {

@@ -10,7 +10,8 @@ use super::{DEADLINE, transaction, values};
 
 #[tokio::test]
 async fn readers_continue_when_another_node_has_fenced_a_killed_one() {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
     let cluster = TestCluster::builder(kafka.bootstrap()).start().await;
     let victim = (cluster.leader().await + 1) % 3;

@@ -9,7 +9,8 @@ use super::{DEADLINE, expect_values, transaction, values};
 
 #[tokio::test]
 async fn records_for_several_topics_are_written_with_their_offsets() {
-    let (a, b) = (TestTopic::create(2).await, TestTopic::create(1).await);
+    let a = TestTopic::create(2).await;
+    let b = TestTopic::create(1).await;
     let body = json!({"records": [
         {"topic": a.name(), "partition": 1, "key": "k", "value": "AQI=", "timestamp": 5, "headers": {"h": "v"}},
         {"topic": b.name(), "value": "Yg=="},
@@ -41,16 +42,15 @@ async fn records_for_several_topics_are_written_with_their_offsets() {
 
 #[tokio::test]
 async fn each_topic_has_its_own_schema() {
-    let (kafka, registry) = (
-        TestKafka::shared().await,
-        TestSchemaRegistry::shared().await,
-    );
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
     let node = TestNode::builder().kafka(kafka);
     let node = node
         .env("SLUICE_SCHEMA_REGISTRY__URL", registry.url())
         .start()
         .await;
-    let (numbers, texts) = (unique("numbers"), unique("texts"));
+    let numbers = unique("numbers");
+    let texts = unique("texts");
     for (topic, schema) in [(&numbers, "long"), (&texts, "string")] {
         kafka.create_topic(topic, 1).await.unwrap();
         registry
@@ -77,7 +77,8 @@ async fn each_topic_has_its_own_schema() {
 #[tokio::test]
 async fn a_wrong_record_is_named_before_anything_is_sent() {
     let topic = TestTopic::create(1).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     let good = json!({"topic": name, "value": 1});
     for (wrong, status, code) in [
         (
@@ -153,7 +154,8 @@ async fn a_record_that_kafka_refuses_is_named_and_fails_no_other_request() {
 
 #[tokio::test]
 async fn a_topic_that_was_deleted_is_reported() {
-    let (kept, deleted) = (TestTopic::create(1).await, TestTopic::create(1).await);
+    let kept = TestTopic::create(1).await;
+    let deleted = TestTopic::create(1).await;
     let records =
         json!([{"topic": kept.name(), "value": 1}, {"topic": deleted.name(), "value": 1}]);
     let send = async || transaction(kept.client(), json!({"records": records})).await;
@@ -168,7 +170,8 @@ async fn a_topic_that_was_deleted_is_reported() {
 #[tokio::test]
 async fn an_idempotency_key_is_refused_with_the_alternative() {
     let topic = TestTopic::create(1).await;
-    let (client, name) = (topic.client(), topic.name());
+    let client = topic.client();
+    let name = topic.name();
     for (path, body) in [
         (
             "/api/transactions".to_owned(),

@@ -108,13 +108,15 @@ async fn two_clients_of_one_session_write_each_output_once() {
     let copying = Copying::start(json!({})).await;
     let start = Some(&copying.session.subscribe_response);
     // The responses overlap, and the longer one comes second.
-    let (short, long) = (copying.poll(start, 1).await, copying.poll(start, 3).await);
+    let short = copying.poll(start, 1).await;
+    let long = copying.poll(start, 3).await;
     assert_eq!(long.records().len(), 3);
     copying.copy(&short, "written").await;
     copying.copy(&long, "superseded").await;
 
     // Without `after`, each client gets other records. The later ones must not be committed first.
-    let (earlier, later) = (copying.poll(None, 1).await, copying.poll(None, 1).await);
+    let earlier = copying.poll(None, 1).await;
+    let later = copying.poll(None, 1).await;
     copying.copy(&later, "superseded").await;
     copying.copy(&earlier, "written").await;
     copying.expect(&["0", "1"], 2).await;
@@ -190,7 +192,8 @@ async fn what_could_break_the_promise_is_refused_with_the_setting() {
         (json!({}), "partitions that the group assigns"),
     ] {
         let copying = Copying::start(options.clone()).await;
-        let (client, id) = (copying.input.client(), copying.session.id());
+        let client = copying.input.client();
+        let id = copying.session.id();
         if options == json!({}) {
             let records = json!([{"topic": copying.output.name(), "value": 1}]);
             for cursor in [&copying.session.subscribe_response["cursor"], &json!("x")] {

@@ -201,7 +201,8 @@ async fn latest_skips_no_record_after_a_commit(kafka: &TestKafka, node: &TestNod
 
 async fn a_cached_coordinator_may_leave(kafka: &TestKafka, node: &TestNode) {
     let coordinator = choose_leaders(kafka).await;
-    let (client, admin) = (node.client(), node.admin());
+    let client = node.client();
+    let admin = node.admin();
     let read_offsets = async || {
         assert_eq!(write(&client, "first").await, "repeated");
         insist(async || admin.call(Method::GET, "/api/groups/input", ()).await).await;
@@ -239,7 +240,8 @@ async fn a_seek_needs_the_coordinator_but_not_every_broker() {
     let kafka = TestKafka::builder().brokers(3).single_controller();
     let kafka = kafka.through_proxy().start().await;
     kafka.create_topic("assigned", 1).await.unwrap();
-    let (brokers, node) = (kafka.brokers(), node_at(&kafka.brokers()[1]).await);
+    let brokers = kafka.brokers();
+    let node = node_at(&kafka.brokers()[1]).await;
     let client = node.client();
     subscribe(&client, "assigned").await;
     let stale = choose_leaders(&kafka).await;

@@ -279,7 +279,8 @@ impl Bank<'_> {
         self.wait_for_progress().await;
         cluster.restart(node).await;
 
-        let (node, broker) = (owner().await, coordinator().await);
+        let node = owner().await;
+        let broker = coordinator().await;
         cluster.freeze(node);
         broker.freeze();
         cluster.wait_until_moved("twins", node).await;

@@ -31,10 +31,10 @@ async fn last_sequence(client: &ApiClient, writer: &str) -> Value {
 
 #[tokio::test]
 async fn only_the_next_sequence_number_is_written() {
-    let (topic, writer) = (TestTopic::create(1).await, unique("writer"));
-    let (client, body) = (topic.client(), |sequence| {
-        numbered(&topic, &writer, sequence)
-    });
+    let topic = TestTopic::create(1).await;
+    let writer = unique("writer");
+    let client = topic.client();
+    let body = |sequence| numbered(&topic, &writer, sequence);
     assert_eq!(last_sequence(client, &writer).await, 0);
     for (sequence, expected) in [
         (1, "written"),
@@ -65,7 +65,8 @@ async fn only_the_next_sequence_number_is_written() {
 /// These nodes know nothing of each other, and keep nothing when they end.
 #[tokio::test]
 async fn kafka_alone_recognises_a_repetition() {
-    let (kafka, prefix) = (TestKafka::shared().await, unique("sluice"));
+    let kafka = TestKafka::shared().await;
+    let prefix = unique("sluice");
     let start = || {
         TestNode::builder()
             .kafka(kafka)
@@ -102,7 +103,8 @@ async fn kafka_alone_recognises_a_repetition() {
 async fn a_late_request_does_not_touch_the_next_transaction() {
     let (node, proxy) = node_behind_proxy().await;
     let topic = TestTopic::create_for_node(&node, 1, &[]).await;
-    let (client, mut sequence) = (topic.client(), 0);
+    let client = topic.client();
+    let mut sequence = 0;
     for requests in LATE_REQUESTS {
         with_late_request(&proxy, requests, async || {
             sequence += 1;
@@ -124,7 +126,8 @@ async fn a_write_does_not_wait_for_a_node_that_cannot_be_reached() {
     let cluster = cluster.start().await;
     // Both still reach the leader, so neither is declared dead.
     let leader = cluster.leader().await;
-    let (entry, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let entry = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     cluster.network().split(&[entry], &[other]);
     let client = cluster.client(entry);
     // Each node is preferred by some of these writers. Its repetitions would go there too.
@@ -137,10 +140,12 @@ async fn a_write_does_not_wait_for_a_node_that_cannot_be_reached() {
 
 #[tokio::test]
 async fn a_writer_begins_again_when_the_topic_of_the_writers_is_deleted() {
-    let (kafka, topic) = (TestKafka::start().await, unique("orders"));
+    let kafka = TestKafka::start().await;
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
     let node = TestNode::builder().kafka(&kafka).start().await;
-    let (client, writer) = (node.client(), unique("writer"));
+    let client = node.client();
+    let writer = unique("writer");
     let body = |value| json!({"writer": writer, "sequence": 1, "records": [{"topic": topic, "value": value}]});
     insist(async || transaction(&client, body(1)).await).await;
     kafka.delete_topic("__sluice-writers").await.unwrap();
@@ -158,7 +163,8 @@ async fn a_writer_begins_again_when_the_topic_of_the_writers_is_deleted() {
 async fn each_principal_has_its_own_writers_and_is_audited() {
     let rules = "[role.a]\nwrite = [\"*\"]\n[role.b]\nwrite = [\"*\"]";
     let access = AccessFile::create(&["a", "b"], rules).unwrap();
-    let (topic, writer) = (TestTopic::create(1).await, unique("writer"));
+    let topic = TestTopic::create(1).await;
+    let writer = unique("writer");
     let node = TestNode::builder().kafka(topic.kafka()).access(&access);
     let node = node.env("SLUICE_AUDIT__FILE", "audit.log").start().await;
     for principal in ["a", "b"] {

@@ -19,10 +19,8 @@ async fn a_second_rewind_returns_no_committed_record_while_the_first_one_fails()
     let subscribe = || session.wait_until_ready(ResumeFrom::Committed, test_deadline());
     assert!(subscribe().await.is_err());
     let _ = subscribe().await;
-    let (deadline, mut retries) = (
-        test_deadline(),
-        tokio::time::interval(Duration::from_millis(50)),
-    );
+    let deadline = test_deadline();
+    let mut retries = tokio::time::interval(Duration::from_millis(50));
     let response = loop {
         retries.tick().await;
         let request = PollRequest {

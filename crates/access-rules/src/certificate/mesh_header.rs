@@ -85,9 +85,10 @@ impl MeshHeader {
                     return None;
                 };
                 let mut names = CertificateNames::default();
-                let kind = match id.contains("://") {
-                    true => &mut names.uris,
-                    false => &mut names.dns,
+                let kind = if id.contains("://") {
+                    &mut names.uris
+                } else {
+                    &mut names.dns
                 };
                 kind.push((*id).to_owned());
                 Some(names)

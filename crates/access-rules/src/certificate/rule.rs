@@ -64,7 +64,8 @@ pub(crate) fn find_principal<'a>(
     rules: impl Iterator<Item = &'a CertificateRule>,
     names: &CertificateNames,
 ) -> Option<PrincipalName> {
-    let (mut matching, mut common) = (BTreeSet::new(), BTreeSet::new());
+    let mut matching = BTreeSet::new();
+    let mut common = BTreeSet::new();
     for CertificateRule { pattern, .. } in rules {
         match pattern {
             NamePattern::CommonNames(_) => common.extend(pattern.matching(names)),

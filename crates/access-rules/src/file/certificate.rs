@@ -91,9 +91,10 @@ fn pattern(kind: NameKind, under: &str) -> Result<NamePattern, &'static str> {
         NameKind::Dns | NameKind::CommonName => {
             let domain = under.trim_start_matches('.').to_ascii_lowercase();
             let is_domain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-            match !domain.is_empty() && domain.chars().all(is_domain) {
-                true => Ok(NamePattern::DnsUnder(domain)),
-                false => Err("the domain of the names, such as \"prod.example.com\""),
+            if !domain.is_empty() && domain.chars().all(is_domain) {
+                Ok(NamePattern::DnsUnder(domain))
+            } else {
+                Err("the domain of the names, such as \"prod.example.com\"")
             }
         }
     }

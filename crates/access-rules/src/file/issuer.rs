@@ -10,10 +10,11 @@ use crate::{InvalidUrl, Issuer, SecureUrl, TokenClaimPath};
 /// invalid.
 pub(super) fn parse(name: IssuerName, mut issuer: TableReader<'_>) -> Option<Issuer> {
     let example = "https://id.example.com";
-    let url = match issuer.has("keys_url") {
+    let url = if issuer.has("keys_url") {
         // Nothing is fetched from it.
-        true => issuer.required_text("url", example),
-        false => (issuer.required_text("url", example)).map(|url: SecureUrl| url.to_string()),
+        issuer.required_text("url", example)
+    } else {
+        (issuer.required_text("url", example)).map(|url: SecureUrl| url.to_string())
     };
     let keys_url = parse_keys_url(&mut issuer);
     if !issuer.has("audience") {

@@ -73,7 +73,8 @@ fn signing(principal: &mut TableReader<'_>) -> Option<Signing> {
             "applies only to signed webhooks, so it needs signature",
         );
     }
-    let (scheme, query) = (principal.text("signature"), principal.text("query"));
+    let scheme = principal.text("signature");
+    let query = principal.text("query");
     let secret_file = principal.value("secret_file", "an absolute path", |value| {
         Some(PathBuf::from(value.as_str()?)).filter(|path| path.is_absolute())
     });

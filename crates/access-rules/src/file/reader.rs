@@ -52,9 +52,10 @@ impl<'a> TableReader<'a> {
 
     /// Returns the full name of a key: `role.billing.read`.
     fn full_key(&self, key: &str) -> String {
-        match self.path.is_empty() {
-            true => key.to_owned(),
-            false => format!("{}.{key}", self.path),
+        if self.path.is_empty() {
+            key.to_owned()
+        } else {
+            format!("{}.{key}", self.path)
         }
     }
 
@@ -227,8 +228,9 @@ impl<'a> TableReader<'a> {
 
 /// Returns the end of a message about a wrong value.
 fn not_value(key: &str, value: &Value) -> String {
-    match SECRET_KEYS.contains(&key) {
-        true => String::new(),
-        false => format!(", not {value}"),
+    if SECRET_KEYS.contains(&key) {
+        String::new()
+    } else {
+        format!(", not {value}")
     }
 }

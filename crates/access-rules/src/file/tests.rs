@@ -292,10 +292,8 @@ fn the_header_of_a_sidecar_is_refused_from_anybody_else() {
         );
         found.map(|identity| identity.map(|identity| identity.principal().name.to_string()))
     };
-    let (header, billing) = (
-        "x-forwarded-client-cert",
-        "spiffe://prod.example.com/billing",
-    );
+    let header = "x-forwarded-client-cert";
+    let billing = "spiffe://prod.example.com/billing";
     let value = "By=spiffe://prod.example.com/sluice;URI=spiffe://prod.example.com/billing";
     assert_eq!(
         identify("10.0.0.1", header, value),
@@ -410,10 +408,8 @@ fn a_common_name_counts_if_no_other_name_does_and_as_long_as_its_rule_exists() {
         claims: Default::default(),
     };
     let validity = Default::default();
-    let (grant, now) = (
-        crate::Grant { sender, validity },
-        sluice_types::Timestamp::from_millis(0),
-    );
+    let grant = crate::Grant { sender, validity };
+    let now = sluice_types::Timestamp::from_millis(0);
     assert!(rules.renew(&grant, now).is_some());
     assert!(Rules::parse(dns).unwrap().renew(&grant, now).is_none());
 }

@@ -36,9 +36,10 @@ impl KeySet {
     pub fn parse(text: &[u8]) -> Result<Self, InvalidKeySet> {
         let document: Document = serde_json::from_slice(text).map_err(|_| InvalidKeySet)?;
         let keys: Vec<_> = document.keys.into_iter().filter_map(parse_key).collect();
-        match keys.is_empty() {
-            true => Err(InvalidKeySet),
-            false => Ok(Self(keys)),
+        if keys.is_empty() {
+            Err(InvalidKeySet)
+        } else {
+            Ok(Self(keys))
         }
     }
 
@@ -63,7 +64,8 @@ impl KeySet {
 
 impl PartialEq for KeySet {
     fn eq(&self, other: &Self) -> bool {
-        let (keys, others) = (self.0.iter(), other.0.iter());
+        let keys = self.0.iter();
+        let others = other.0.iter();
         keys.map(|key| &key.jwk).eq(others.map(|key| &key.jwk))
     }
 }

@@ -76,7 +76,8 @@ impl Verifier<Vec<u8>> for RingVerifier {
         let verified = match (self.parameters, self.key.kind()) {
             (Parameters::Rsa(parameters), DecodingKeyKind::RsaModulusExponent { n, e }) => {
                 // `ring` refuses leading zeros, with which some issuers write the modulus.
-                let (n, e) = (without_leading_zeros(n), without_leading_zeros(e));
+                let n = without_leading_zeros(n);
+                let e = without_leading_zeros(e);
                 RsaPublicKeyComponents { n, e }.verify(parameters, message, signature)
             }
             (Parameters::Curve(algorithm), DecodingKeyKind::SecretOrDer(key)) => {

@@ -55,7 +55,8 @@ impl Signer {
     fn jwk(&self, id: &str) -> Value {
         // The first byte says that both coordinates follow.
         let (x, y) = self.key.public_key().as_ref()[1..].split_at(32);
-        let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
+        let x = URL_SAFE_NO_PAD.encode(x);
+        let y = URL_SAFE_NO_PAD.encode(y);
         json!({"kty": "EC", "crv": "P-256", "kid": id, "x": x, "y": y})
     }
 
@@ -127,7 +128,8 @@ fn the_times_of_a_token_have_a_leeway_for_clocks() {
     let leeway = CLOCK_LEEWAY.as_secs() as i64;
     let check_at = |begin: i64, end: i64| {
         let mut times = claims();
-        (times["nbf"], times["exp"]) = (json!(begin), json!(end));
+        times["nbf"] = json!(begin);
+        times["exp"] = json!(end);
         check(&signer.token_with(&times), &keys).map(|_| ())
     };
     assert_eq!(check_at(NOW + leeway, NOW - leeway + 1), Ok(()));
@@ -138,7 +140,8 @@ fn the_times_of_a_token_have_a_leeway_for_clocks() {
 
 #[test]
 fn only_signatures_by_a_key_of_the_issuer_count() {
-    let (signer, other) = (Signer::new(), Signer::new());
+    let signer = Signer::new();
+    let other = Signer::new();
     let keys = key_set(&[signer.jwk("one")]);
     let token = signer.token_with(&claims());
     assert!(check(&token, &keys).is_ok());
@@ -168,8 +171,10 @@ fn only_signatures_by_a_key_of_the_issuer_count() {
 
 #[test]
 fn a_token_without_a_key_id_needs_an_issuer_with_one_key() {
-    let (signer, other) = (Signer::new(), Signer::new());
-    let (one, two) = (signer.jwk("one"), other.jwk("two"));
+    let signer = Signer::new();
+    let other = Signer::new();
+    let one = signer.jwk("one");
+    let two = other.jwk("two");
     let unnamed = signer.token(&json!({"alg": "ES256"}), &claims());
     assert!(check(&unnamed, &key_set(std::slice::from_ref(&one))).is_ok());
     let ambiguous = check(&unnamed, &key_set(&[one, two.clone()]));
@@ -181,7 +186,8 @@ fn a_token_without_a_key_id_needs_an_issuer_with_one_key() {
 #[test]
 fn keys_that_cannot_check_signatures_are_left_out() {
     let signer = Signer::new();
-    let (mut encryption, mut other_algorithm) = (signer.jwk("one"), signer.jwk("one"));
+    let mut encryption = signer.jwk("one");
+    let mut other_algorithm = signer.jwk("one");
     encryption["use"] = json!("enc");
     other_algorithm["alg"] = json!("RS256");
     let secret = json!({"kty": "oct", "kid": "one", "k": "c2VjcmV0", "alg": "HS256"});
@@ -223,9 +229,12 @@ fn rsa_signatures_are_checked() {
 /// issuer, and further sections.
 fn roles_of(settings: &str, mut claims: Value) -> Result<String, InvalidToken> {
     let file = format!("[role.a]\n[role.b]\n{ISSUER}{settings}");
-    let (rules, signer) = (Rules::parse(&file).unwrap(), Signer::new());
-    (claims["iss"], claims["exp"]) = (json!("https://id.example.com"), json!(NOW + 600));
-    let (token, keys) = (signer.token_with(&claims), key_set(&[signer.jwk("one")]));
+    let rules = Rules::parse(&file).unwrap();
+    let signer = Signer::new();
+    claims["iss"] = json!("https://id.example.com");
+    claims["exp"] = json!(NOW + 600);
+    let token = signer.token_with(&claims);
+    let keys = key_set(&[signer.jwk("one")]);
     let now = Timestamp::from_millis(NOW * 1000);
     let (identity, _) = rules.identify_token(&token, &rules.issuers()[0], &keys, now)?;
     let roles = rules.role_names(identity.principal());
@@ -245,7 +254,8 @@ fn the_audience_can_be_in_another_claim_and_further_claims_can_be_required() {
         ("verified", json!(false)),
     ] {
         let mut wrong = good.clone();
-        (wrong["aud"], wrong[claim]) = (json!("web"), value);
+        wrong["aud"] = json!("web");
+        wrong[claim] = value;
         let expected = Err(InvalidToken::WrongClaim(claim.to_owned()));
         assert_eq!(roles_of(cognito, wrong), expected);
     }
@@ -308,7 +318,8 @@ fn a_principal_with_a_star_gives_its_roles_to_all_names_that_begin_like_it() {
 
 #[test]
 fn a_key_can_have_padding_and_be_named_by_its_thumbprint() {
-    let (signer, other) = (Signer::new(), Signer::new());
+    let signer = Signer::new();
+    let other = Signer::new();
     let mut keys = [other.jwk("old"), signer.jwk("one")];
     for key in &mut keys {
         key["x5t"] = key["kid"].clone();

@@ -162,7 +162,8 @@ impl AuditLogInner {
     /// Writes the requests since the last summary.
     fn write_summary(&self) {
         let ended = self.summaries.lock().take(self.format.clock.now());
-        let (since, others) = (&timestamp_text(ended.since), ended.others);
+        let since = &timestamp_text(ended.since);
+        let others = ended.others;
         for (operation, counts) in &ended.counts {
             self.write(&SummaryLine {
                 since,
@@ -221,7 +222,8 @@ mod tests {
             interval: INTERVAL,
         };
         let node = "sluice-0".parse().unwrap();
-        let (clock, metrics) = (Arc::new(StoppedClock), Registry::new());
+        let clock = Arc::new(StoppedClock);
+        let metrics = Registry::new();
         let log = AuditLog::start(&settings, node, clock, &metrics, &Tasks::default());
         (log.unwrap(), metrics)
     }

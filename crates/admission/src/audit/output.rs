@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn a_file_that_was_moved_or_removed_is_created_again() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, moved) = (dir.path().join("audit.log"), dir.path().join("audit.log.1"));
+        let path = dir.path().join("audit.log");
+        let moved = dir.path().join("audit.log.1");
         let mut file = NamedFile::open(&path).unwrap();
         file.write_all(b"one\n").unwrap();
         fs::rename(&path, &moved).unwrap();

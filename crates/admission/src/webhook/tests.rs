@@ -80,7 +80,8 @@ struct Node {
 
 impl Node {
     fn new(mode: &str, now: i64) -> Self {
-        let (mut access, secret_file) = (AccessControl::for_tests(), NamedTempFile::new().unwrap());
+        let mut access = AccessControl::for_tests();
+        let secret_file = NamedTempFile::new().unwrap();
         access.clock = Arc::new(Seconds(now));
         let path = secret_file.path();
         let principals = VECTORS.map(|(name, ..)| {
@@ -128,9 +129,10 @@ fn a_signature_is_valid_for_its_body_within_five_minutes() {
     for age in [-301, -300, 0, 300, 301] {
         let node = Node::new("enforce", SIGNED_AT + age);
         for (scheme, headers, has_time) in VECTORS {
-            let expected = match has_time && age.abs() > 300 {
-                true => Err(InvalidCredential::SignatureTime.into()),
-                false => Ok(scheme.to_owned()),
+            let expected = if has_time && age.abs() > 300 {
+                Err(InvalidCredential::SignatureTime.into())
+            } else {
+                Ok(scheme.to_owned())
             };
             assert_eq!(node.sender(headers, BODY), expected, "{age}");
             assert_eq!(node.sender(headers, BODY.trim()), mismatch);

@@ -49,7 +49,8 @@ pub(super) fn of_node(state: &AppState, _: &AlertsQuery) -> Option<Vec<Alert>> {
 async fn list(request: &RequestContext, Query(query): Query<AlertQuery>) -> Result<Reply, Problem> {
     let (mut responses, silent) = ask_all(request, &AlertsQuery, of_node).await;
     // A node that has not joined its cluster is not among the nodes.
-    let (state, own) = (request.state(), request.state().identity.name());
+    let state = request.state();
+    let own = request.state().identity.name();
     if responses.iter().all(|(node, _)| *node != own) {
         responses.push((own, state.monitor.latest_alerts()));
     }

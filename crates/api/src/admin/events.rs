@@ -52,7 +52,8 @@ impl EventQuery {
             let kind: Value = json!(event.kind);
             kinds.split(',').any(|it| kind == it)
         };
-        let (consumer, group) = (event.consumer_id.as_ref(), event.group_id.as_ref());
+        let consumer = event.consumer_id.as_ref();
+        let group = event.group_id.as_ref();
         let since = self.since.as_ref().map_or(0, |since| since.0.get());
         usize::try_from(event.at).is_ok_and(|at| at >= since)
             && is_selected(self.consumer_id.as_ref(), consumer.map(|id| id.as_str()))
@@ -110,7 +111,8 @@ async fn open(
         .and_then(|id| id.parse::<i64>().ok());
     let since = resumed_at.map_or(0, |at| at.saturating_sub(OVERLAP_MS));
     let limit = resumed_at.map_or(query.limit.get(), |_| usize::MAX);
-    let (monitor, framing) = (request.state().monitor.clone(), request.framing());
+    let monitor = request.state().monitor.clone();
+    let framing = request.framing();
     let start = (monitor, query, 0, limit);
     Ok(stream::unfold(
         start,
@@ -124,7 +126,8 @@ async fn open(
                     let json = serde_json::to_vec(event).unwrap_or_default();
                     events.push(None, Some(&event.at.to_string()), &json);
                 }
-                (after, limit) = (last, usize::MAX);
+                after = last;
+                limit = usize::MAX;
             }
             Some((Ok(events), (monitor, query, after, limit)))
         },

@@ -84,7 +84,8 @@ async fn list(request: &RequestContext, Query(query): Query<GroupQuery>) -> Resu
         }
     }
     groups.sort_by_key(|group| Reverse(group.lag_records));
-    let (total, start) = (groups.len(), query.limit.start_of(query.page.as_ref()));
+    let total = groups.len();
+    let start = query.limit.start_of(query.page.as_ref());
     let page = groups.into_iter().skip(start).take(query.limit.get());
     Reply::json(&GroupList {
         groups: page.collect(),

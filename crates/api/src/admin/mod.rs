@@ -74,7 +74,8 @@ pub(crate) async fn ask_all<Q: PeerCall>(
 ) -> (Vec<(NodeName, Q::Response)>, Vec<NodeName>) {
     let nodes = request.state().monitor.registry().nodes();
     let asking = request.ask_nodes(&nodes, query, respond, RequestStep::AskNodesBriefly);
-    let (mut responses, mut silent) = (Vec::new(), Vec::new());
+    let mut responses = Vec::new();
+    let mut silent = Vec::new();
     for (node, response) in asking.await {
         match response {
             Some(response) => responses.push((node, response)),

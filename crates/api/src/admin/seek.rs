@@ -136,7 +136,8 @@ struct Preview(GroupId, PreviewQuery, SeekTarget);
 
 impl Input for Preview {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let (group, (query, errors)) = (group_in_path(request)?, request.query());
+        let group = group_in_path(request)?;
+        let (query, errors) = request.query();
         let query = Fields::<PreviewQuery>::from_query(query, errors).parse()?;
         let target = match (&query.to, &query.offset) {
             (Some(to), None) => to.0,
@@ -162,7 +163,8 @@ async fn require_group(
     group: &GroupId,
     topics: impl IntoIterator<Item = &TopicName>,
 ) -> Result<(), Problem> {
-    let (admin, recent) = (request.admin(), request.state().monitor.recent_groups());
+    let admin = request.admin();
+    let recent = request.state().monitor.recent_groups();
     let is_unknown = |topic: &&_| {
         !recent
             .get(group)
@@ -193,7 +195,8 @@ async fn require_group(
 }
 
 async fn preview(request: &RequestContext, input: Preview) -> Result<Reply, Problem> {
-    let (Preview(group, query, target), admin) = (input, request.admin());
+    let Preview(group, query, target) = input;
+    let admin = request.admin();
     if !query.create.is_some_and(|it| it.0) {
         require_group(request, &group, [&query.topic.0]).await?;
     }
@@ -291,10 +294,12 @@ struct GroupSeek {
 
 impl Input for GroupSeek {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let (group, body) = (group_in_path(request)?, request.read_required_json().await?);
+        let group = group_in_path(request)?;
+        let body = request.read_required_json().await?;
         let body = Fields::<GroupSeekRequest>::from_body(body, request.query_errors()).parse()?;
         let plain = |offsets: ByPartition<ApiOffset>| offsets.0.map(|_, offset| offset.0);
-        let (targets, from) = (plain(body.offsets), body.from.map(plain));
+        let targets = plain(body.offsets);
+        let from = body.from.map(plain);
         let from = from.unwrap_or_default();
         if targets.is_empty() {
             return Err(invalid_field("offsets", "must name at least one partition"));

@@ -140,7 +140,8 @@ pub(super) fn session_detail(state: &AppState, query: &SessionQuery) -> Option<S
 
 impl ListQuery {
     fn selects(&self, session: &Session, live: Option<&LiveSession>) -> bool {
-        let (spec, node) = (&session.spec, session.owner.name.as_str());
+        let spec = &session.spec;
+        let node = session.owner.name.as_str();
         let principal = spec.principal.as_ref().map(|by| by.name.as_str());
         let has_text = |Text(text): &Text<255>| {
             let address = live.and_then(|live| Some(live.client_address?.to_string()));
@@ -159,7 +160,8 @@ impl ListQuery {
 
 async fn list(request: &RequestContext, Query(query): Query<ListQuery>) -> Result<Reply, Problem> {
     let (responses, silent_nodes) = ask_all(request, &SessionsQuery, live_sessions).await;
-    let (mut by_node, mut nodes_without_kafka) = (HashMap::new(), Vec::new());
+    let mut by_node = HashMap::new();
+    let mut nodes_without_kafka = Vec::new();
     for (node, response) in responses {
         nodes_without_kafka.extend((!response.reaches_kafka).then(|| node.clone()));
         by_node.insert(node, HashMap::<_, _>::from_iter(response.sessions));
@@ -168,7 +170,8 @@ async fn list(request: &RequestContext, Query(query): Query<ListQuery>) -> Resul
     let sessions = request.state().monitor.registry();
     let sessions = sessions.list(group, None, usize::MAX);
     let cause_of = |live: Option<&LiveSession>| Some(live?.diagnosis.as_ref()?.cause);
-    let (mut rows, mut causes) = (Vec::new(), BTreeMap::new());
+    let mut rows = Vec::new();
+    let mut causes = BTreeMap::new();
     for session in &sessions {
         let live = by_node.get(&session.owner.name);
         let live = live.and_then(|of_node| of_node.get(&session.id));
@@ -181,7 +184,8 @@ async fn list(request: &RequestContext, Query(query): Query<ListQuery>) -> Resul
             }
         }
     }
-    let (total, order) = (rows.len(), query.sort.map_or(Order::Id, |order| order.0));
+    let total = rows.len();
+    let order = query.sort.map_or(Order::Id, |order| order.0);
     if let Some(ListCursor(after)) = &query.cursor {
         rows.retain(|(session, _)| session.id > *after);
     }
@@ -257,7 +261,8 @@ async fn inspect(
     }
     let owner = session.as_ref();
     let owner = owner.and_then(|it| monitor.registry().node(&it.owner.name));
-    let (query, step) = (SessionQuery(id), RequestStep::AskNodesBriefly);
+    let query = SessionQuery(id);
+    let step = RequestStep::AskNodesBriefly;
     let asking = request.ask_nodes(owner.as_slice(), &query, session_detail, step);
     let detail = asking.await.pop().and_then(|(_, response)| response?);
     let (live, partitions, requests) = match detail {
@@ -295,10 +300,8 @@ impl RoutedInput for AnySession<true> {
     type Target = SessionView;
 
     async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
-        let (deadline, routed) = (
-            request.times().work_deadline,
-            request.routed().for_operator(),
-        );
+        let deadline = request.times().work_deadline;
+        let routed = request.routed().for_operator();
         let ownership = &request.state().ownership;
         ownership.find_to_delete(&self.0, deadline, &routed).await
     }

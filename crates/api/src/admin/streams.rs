@@ -66,7 +66,8 @@ async fn list(
         search: query.search.map(|it| it.0).unwrap_or_default(),
     };
     let (responses, silent_nodes) = ask_all(request, &query, node_streams).await;
-    let (mut streams, mut total) = (Vec::new(), 0);
+    let mut streams = Vec::new();
+    let mut total = 0;
     for (_, (newest, count)) in responses {
         streams.extend(newest);
         total += count;

@@ -54,7 +54,8 @@ struct Check(Option<Challenge>);
 impl Input for Check {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         request.path_topic()?;
-        let ((query, mut errors), headers) = (request.query(), request.headers());
+        let (query, mut errors) = request.query();
+        let headers = request.headers();
         let has_length = headers.get(CONTENT_LENGTH).is_some_and(|it| it != "0");
         if has_length || headers.contains_key(TRANSFER_ENCODING) {
             // Its sender would take 200 to mean that the body is stored.

@@ -142,7 +142,8 @@ pub(super) struct Mapping {
 /// # Errors
 /// What is wrong with its parameters.
 pub fn check_ingest_query(signing: &Signing) -> Result<(), String> {
-    let (query, signatures) = (signing.query.as_deref(), signature_headers(signing.scheme));
+    let query = signing.query.as_deref();
+    let signatures = signature_headers(signing.scheme);
     let parsed = Mapping::parse(
         "",
         query,

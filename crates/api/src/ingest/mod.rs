@@ -111,13 +111,15 @@ impl Input for Ingest {
             errors,
         );
         let (body, buffered_bytes) = request.read_any_body().await?;
-        let (mut mapping, limits) = (mapping?, &request.state().config.limits);
+        let mut mapping = mapping?;
+        let limits = &request.state().config.limits;
         let token = mapping.validation_token.take();
         if let Some(challenge) = Challenge::find(token, request.headers(), &body)? {
             let content = Content::Challenge(challenge);
             return Ok(Self { topic, content });
         }
-        let (max_records, max_bytes) = (limits.produce_records, limits.body_bytes);
+        let max_records = limits.produce_records;
+        let max_bytes = limits.body_bytes;
         let compression = mapping.compression;
         let read_bytes = body.len().saturating_mul(mapping.passes());
         let parse = move || Records::parse(&body, mapping, max_records, max_bytes);
@@ -145,18 +147,21 @@ async fn ingest(request: &RequestContext, input: Ingest) -> Result<Reply, Proble
         Content::Challenge(challenge) => return Ok(challenge.echo()),
         Content::Records(body) => write(request, &input.topic, body).await?,
     };
-    let reply = match checks::is_from_slack(request.headers()) {
+    let reply = if checks::is_from_slack(request.headers()) {
         // Slack would show a body to the user of a command.
-        true => Reply::new("text/plain", ""),
-        false => Reply::json(&IngestResponse { written })?,
+        Reply::new("text/plain", "")
+    } else {
+        Reply::json(&IngestResponse { written })?
     };
     Ok(reply.with_record_count(written))
 }
 
 /// Writes the parts of a body, one after another. Returns the number of records.
 async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Result<usize, Problem> {
-    let (caller, deadline) = (request.caller(), request.times().work_deadline);
-    let (identity, principal) = (caller.kafka_identity(), caller.sharing_principal());
+    let caller = request.caller();
+    let deadline = request.times().work_deadline;
+    let identity = caller.kafka_identity();
+    let principal = caller.sharing_principal();
     let producers = request.producers(topic)?;
     let Body {
         first_part: mut records,
@@ -198,7 +203,8 @@ async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Resul
         let (next, after) = splitting
             .await
             .map_err(|error| tally.interrupt(error.into()))?;
-        (records, rest) = (next?, after);
+        records = next?;
+        rest = after;
         if records.is_empty() {
             break;
         }
@@ -258,7 +264,8 @@ impl Tally {
 
     /// Returns the error of a body whose next part cannot be sent.
     fn interrupt(&self, error: Error) -> Problem {
-        let (problem, written) = (Problem::from(error), self.written);
+        let problem = Problem::from(error);
+        let written = self.written;
         if written == 0 {
             return problem;
         }

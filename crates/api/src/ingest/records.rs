@@ -151,7 +151,8 @@ fn find_array(body: &Bytes, pointer: Option<&JsonPointer>) -> Result<Bytes, Prob
 fn take_item(rest: &mut Bytes) -> Option<Bytes> {
     let text = rest.trim_ascii_start().get(1..)?.trim_ascii_start();
     let item = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_slice(text)).ok()?;
-    let (start, length) = (rest.len() - text.len(), item.get().len());
+    let start = rest.len() - text.len();
+    let length = item.get().len();
     rest.advance(start);
     Some(rest.split_to(length))
 }

@@ -140,7 +140,8 @@ impl ConsumeParameters {
 
 /// Accepts `timeout_ms` as `timeout`, in seconds, which can have a fraction.
 fn parse_timeout_in_seconds(fields: &mut Fields<ConsumeOnceRequest>) {
-    let (name, millis) = ("timeout_ms", Timeout::RANGE);
+    let name = "timeout_ms";
+    let millis = Timeout::RANGE;
     if !fields.alias(name, "timeout") {
         return;
     }
@@ -229,7 +230,9 @@ impl RoutedInput for ConsumeOnce {
             let started_at = Instant::now();
             // Another call may have created the session meanwhile. Then others already read from
             // it, and its position must not change.
-            let (id, spec, from) = (self.id.clone(), self.spec.clone(), ResumeFrom::Position);
+            let id = self.id.clone();
+            let spec = self.spec.clone();
+            let from = ResumeFrom::Position;
             let ownership = &request.state().ownership;
             let deadlines = request.times().subscribe_deadlines();
             let subscribing = ownership.subscribe(id, spec, from, deadlines, request.routed());

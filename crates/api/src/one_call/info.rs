@@ -94,15 +94,17 @@ async fn health(request: &RequestContext, _: NoParameters) -> Result<Reply, Prob
     let now = state.clock.now().rfc3339();
     let response = Reply::json(&HealthResponse {
         kafka_connected: is_connected,
-        status: match is_connected {
-            true => HealthStatus::Healthy,
-            false => HealthStatus::Unhealthy,
+        status: if is_connected {
+            HealthStatus::Healthy
+        } else {
+            HealthStatus::Unhealthy
         },
         timestamp: now.map(|now| now.to_string()),
     })?;
-    Ok(match is_connected {
-        true => response,
-        false => response.unavailable(),
+    Ok(if is_connected {
+        response
+    } else {
+        response.unavailable()
     })
 }
 

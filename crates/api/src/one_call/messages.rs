@@ -101,10 +101,8 @@ impl Input for NewestMessages {
 }
 
 async fn messages(request: &RequestContext, input: NewestMessages) -> Result<Reply, Problem> {
-    let (deadline, topic_tail) = (
-        request.times().work_deadline,
-        request.topic_tail(&input.topic, &input.filter)?,
-    );
+    let deadline = request.times().work_deadline;
+    let topic_tail = request.topic_tail(&input.topic, &input.filter)?;
     let identity = request.caller().kafka_identity();
     let principal = request.caller().sharing_principal();
     let reading = topic_tail.read_newest(

@@ -141,7 +141,8 @@ async fn produce(request: &RequestContext, input: ProduceOne) -> Result<Reply, P
     let topic = input.message.topic.clone();
     let producers = request.producers(&topic)?;
     let identity = request.caller().kafka_identity();
-    let (message, body) = (input.message, input.buffered_bytes);
+    let message = input.message;
+    let body = input.buffered_bytes;
     let principal = request.caller().sharing_principal();
     let delivery = producers.enqueue(message, body, &identity, principal, deadline);
     match delivery.await?.outcomes(deadline).await.first() {

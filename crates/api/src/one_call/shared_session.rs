@@ -29,7 +29,8 @@ pub(super) fn shared_session(
     identity: &KafkaIdentity,
     strategy: AssignmentStrategy,
 ) -> (ConsumerId, SessionSpec) {
-    let (topic, group) = (&params.topic, &params.group_id);
+    let topic = &params.topic;
+    let group = &params.group_id;
     let user = identity.user.as_ref().map_or("", KafkaUserName::as_str);
     let principal = identity.principal.as_ref().map(PrincipalName::as_str);
     let parts = [user, group.as_str(), topic.as_str()].into_iter();

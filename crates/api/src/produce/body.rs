@@ -196,7 +196,8 @@ impl<'de> JsonVisitor<'de> for &mut ProduceBodyParser<'_> {
                 map.next_value_seed(AnyJson(RecordsParser(self)))?;
                 continue;
             }
-            let (name, text) = (name.into_owned(), map.next_value::<&RawValue>()?);
+            let name = name.into_owned();
+            let text = map.next_value::<&RawValue>()?;
             if !self.shape.members.contains(&name.as_str()) {
                 let known = [&["records"], self.shape.members].concat().join(", ");
                 self.add_error(
@@ -249,7 +250,8 @@ impl<'de> JsonVisitor<'de> for RecordsParser<'_, '_> {
         while count >= parser.max_records && seq.next_element::<IgnoredAny>()?.is_some() {
             count += 1;
         }
-        let (min_records, max_records) = (parser.shape.min_records, parser.max_records);
+        let min_records = parser.shape.min_records;
+        let max_records = parser.max_records;
         if !(min_records..=max_records).contains(&count) {
             parser.add_error(
                 "records",
@@ -257,7 +259,8 @@ impl<'de> JsonVisitor<'de> for RecordsParser<'_, '_> {
             );
         }
         if parser.header_count > ProduceRequest::MAX_HEADERS {
-            let (header_count, max_headers) = (parser.header_count, ProduceRequest::MAX_HEADERS);
+            let header_count = parser.header_count;
+            let max_headers = ProduceRequest::MAX_HEADERS;
             let message =
                 format!("must have at most {max_headers} headers in total, not {header_count}");
             parser.add_error("records", message);
@@ -328,8 +331,11 @@ impl RecordParser<'_, '_> {
 
 impl<'de> JsonVisitor<'de> for &mut RecordParser<'_, '_> {
     fn visit_object<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let (mut headers, mut binary_headers, mut delay) = (None, None, None);
-        let (has_topics, mut topic) = (self.body_parser.shape.has_topics, None);
+        let mut headers = None;
+        let mut binary_headers = None;
+        let mut delay = None;
+        let has_topics = self.body_parser.shape.has_topics;
+        let mut topic = None;
         while let Some(FieldName(name)) = map.next_key()? {
             match &*name {
                 "topic" if has_topics => topic = Some(map.next_value()?),

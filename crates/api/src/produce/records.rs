@@ -151,12 +151,14 @@ impl Input for Produce {
 }
 
 async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Problem> {
-    let (state, deadline) = (request.state(), request.times().work_deadline);
+    let state = request.state();
+    let deadline = request.times().work_deadline;
     let topic = input.records.topic.clone();
     let producers = request.producers(&topic)?;
     let identity = request.caller().kafka_identity();
     let principal = request.caller().sharing_principal();
-    let (mut records, body) = (input.records, input.buffered_bytes);
+    let mut records = input.records;
+    let body = input.buffered_bytes;
     input.new_schemas.register(request, &mut records).await?;
     if !records.is_async {
         let delivery = producers.enqueue(records, body, &identity, principal, deadline);

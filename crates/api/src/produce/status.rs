@@ -97,7 +97,8 @@ impl RoutedInput for StatusOf {
     type Target = NodeProcess;
 
     async fn find_target(&self, request: &mut RequestContext) -> Result<NodeProcess, Error> {
-        let (deadline, routed) = (request.times().work_deadline, request.routed());
+        let deadline = request.times().work_deadline;
+        let routed = request.routed();
         let ownership = &request.state().ownership;
         ownership
             .find_process(&self.0.node.name, deadline, routed)
@@ -120,7 +121,8 @@ async fn status(
     input: &StatusOf,
     process: &NodeProcess,
 ) -> Result<Reply, HandlerError> {
-    let (id, state) = (&input.0, request.state());
+    let id = &input.0;
+    let state = request.state();
     let status = match process {
         NodeProcess::Local => state.request_log.status(id.number, request.caller()),
         NodeProcess::DeclaredDead(_) | NodeProcess::Removed => None,
@@ -163,7 +165,8 @@ fn status_response(id: &LocalId, status: &RequestStatus) -> Result<Reply, Proble
         error: None,
     };
     if let RequestStatus::Finished(ended) = status {
-        let (outcomes, topic) = (&ended.outcomes, &ended.topic);
+        let outcomes = &ended.outcomes;
+        let topic = &ended.topic;
         let errors: Vec<&RecordError> = outcomes.iter().filter_map(|o| o.as_ref().err()).collect();
         response.status = ProduceStatus::Completed;
         response.failed = NonZeroUsize::new(errors.len());

@@ -110,8 +110,10 @@ impl TransactionRecords {
         request: &RequestContext,
     ) -> Result<Result<PreparedTransaction, sluice_kafka::Error>, Problem> {
         let transactions = request.transactions(&self.required_rights().write)?;
-        let (caller, deadline) = (request.caller(), request.times().work_deadline);
-        let (identity, principal) = (caller.kafka_identity(), caller.sharing_principal());
+        let caller = request.caller();
+        let deadline = request.times().work_deadline;
+        let identity = caller.kafka_identity();
+        let principal = caller.sharing_principal();
         let body = &self.buffered_bytes;
         Ok(transactions
             .prepare(&self.request, body, &identity, principal, deadline)
@@ -124,7 +126,8 @@ fn group_by_topic(
     query: TransactionQuery,
     errors: &mut FieldErrors,
 ) -> TransactionRequest {
-    let (mut topics, mut order) = (Vec::<ProduceRequest>::new(), Vec::new());
+    let mut topics = Vec::<ProduceRequest>::new();
+    let mut order = Vec::new();
     let key_schema = SchemaName::choose(query.key_schema, query.key_message_type);
     let value_schema = SchemaName::choose(query.value_schema, query.value_message_type);
     for (record, topic) in parsed.records.into_iter().zip(parsed.topics) {

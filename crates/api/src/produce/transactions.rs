@@ -284,10 +284,12 @@ async fn write_and_commit(
     session: &LocalSession,
 ) -> Result<Reply, HandlerError> {
     let input = &input.parameters;
-    let (session, deadline) = (session.handle(), request.times().work_deadline);
+    let session = session.handle();
+    let deadline = request.times().work_deadline;
     let result = match input.records.prepare(request).await? {
         Ok(records) => {
-            let (cursor, node) = (input.cursor.clone(), request.state().identity.node());
+            let cursor = input.cursor.clone();
+            let node = request.state().identity.node();
             let what = WriteAndCommit {
                 cursor,
                 records,
@@ -381,8 +383,10 @@ async fn describe_writer(
     input: &WriterInput,
     (): &(),
 ) -> Result<Reply, HandlerError> {
-    let (caller, deadline) = (request.caller(), request.times().work_deadline);
-    let (identity, principal) = (caller.kafka_identity(), caller.sharing_principal());
+    let caller = request.caller();
+    let deadline = request.times().work_deadline;
+    let identity = caller.kafka_identity();
+    let principal = caller.sharing_principal();
     let transactions = request.transactions(&[])?;
     let reading = transactions.last_sequence(&input.0, &identity, principal, deadline);
     let sequence = reading.await.map_err(Problem::from)?;

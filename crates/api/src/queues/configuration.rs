@@ -248,13 +248,15 @@ impl Input for ConfigureQueue {
 }
 
 async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Reply, Problem> {
-    let (name, deadline) = (&input.queue.name, request.times().work_deadline);
+    let name = &input.queue.name;
+    let deadline = request.times().work_deadline;
     let mut spec = input.spec;
     if let Some(push) = &mut spec.push {
         push::complete(request, push).await?;
     }
     start::resolve(request, name, &mut spec, input.mode).await?;
-    let (queues, spec) = (&request.state().queues, Arc::new(spec));
+    let queues = &request.state().queues;
+    let spec = Arc::new(spec);
     let known = queues
         .put(name, &spec, input.mode, request.caller(), deadline)
         .await?;
@@ -307,7 +309,8 @@ async fn delete(
     request: &RequestContext,
     ManagedQueue(queue): ManagedQueue,
 ) -> Result<Reply, Problem> {
-    let (queues, deadline) = (&request.state().queues, request.times().work_deadline);
+    let queues = &request.state().queues;
+    let deadline = request.times().work_deadline;
     queues
         .delete(&queue.name, request.caller(), deadline)
         .await?;

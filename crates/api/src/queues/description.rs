@@ -281,11 +281,14 @@ pub(super) async fn describe_queue(
     name: &GroupId,
     known: &KnownQueue,
 ) -> Result<Reply, Problem> {
-    let (state, spec, mut call) = (request.state(), &known.spec, request.call());
+    let state = request.state();
+    let spec = &known.spec;
+    let mut call = request.call();
     call.times = call
         .times
         .of_part(call.times.step_deadline(RequestStep::ReadQueueDepth));
-    let (operations, may_read) = (state.operations(), may_read(request, spec));
+    let operations = state.operations();
+    let may_read = may_read(request, spec);
     let push = async {
         spec.push.as_ref()?;
         let pushers = ask_pushers(request, Some(name), RequestStep::AskNodes).await;

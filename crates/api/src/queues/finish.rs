@@ -217,11 +217,12 @@ impl<const MIN: usize> Receipts<MIN> {
         let count = items
             .ok_or_else(|| must_be("an array of receipts", value))?
             .len();
-        match (MIN..=MAX_RECEIPTS).contains(&count) {
-            true => Ok(Self),
-            false => Err(format!(
+        if (MIN..=MAX_RECEIPTS).contains(&count) {
+            Ok(Self)
+        } else {
+            Err(format!(
                 "must have {MIN} to {MAX_RECEIPTS} receipts, not {count}"
-            )),
+            ))
         }
     }
 }
@@ -288,7 +289,8 @@ impl<Body: RequestType + Into<Action>> Input for Finish<Body> {
 
 /// What happens to a single message is in the response, and is not an error of the request.
 async fn finish<Body>(request: &RequestContext, input: Finish<Body>) -> Result<Reply, Problem> {
-    let (operations, queue) = (request.state().operations(), &input.queue.name);
+    let operations = request.state().operations();
+    let queue = &input.queue.name;
     let finish = commands::Finish(input.receipts.clone(), input.action.clone());
     let results = operations.finish(request.call(), queue, finish).await;
     Ok(Reply::json(&ReceiptResultsResponse { results })?.with_record_count(input.receipts.len()))

@@ -33,7 +33,8 @@ struct QueueList {
 }
 
 async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Problem> {
-    let (caller, deadline) = (request.caller(), request.times().work_deadline);
+    let caller = request.caller();
+    let deadline = request.times().work_deadline;
     let queues = request.state().queues.list(caller, deadline).await?;
     let listed = queues.iter().map(|(name, spec)| ListedQueue {
         queue: ApiQueueName(name.clone()),

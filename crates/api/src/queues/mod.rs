@@ -247,7 +247,8 @@ impl RequestedQueue {
 
     /// Returns the queue as it is now, if the access rules and Kafka allow the request.
     async fn find(&self, request: &RequestContext) -> Result<KnownQueue, Problem> {
-        let (queues, deadline) = (&request.state().queues, request.times().work_deadline);
+        let queues = &request.state().queues;
+        let deadline = request.times().work_deadline;
         Ok(queues
             .find(&self.name, self.access, request.caller(), deadline)
             .await?)
@@ -259,7 +260,8 @@ impl RequestedQueue {
         request: &RequestContext,
         command: impl FnOnce(&QueueSpec) -> C,
     ) -> Result<C::Output, Problem> {
-        let (known, operations) = (self.find(request).await?, request.state().operations());
+        let known = self.find(request).await?;
+        let operations = request.state().operations();
         Ok(operations
             .at_owner(request.call(), (&self.name, &known), command(&known.spec))
             .await?)

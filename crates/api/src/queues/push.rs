@@ -154,7 +154,8 @@ impl ApiPush {
 /// Checks a push against the configuration of this node, and adds who has sent it. Call it after
 /// the rights are checked, because its errors list URLs and the names of secrets.
 pub(super) async fn complete(request: &RequestContext, push: &mut PushSpec) -> Result<(), Problem> {
-    let (state, caller) = (request.state(), request.caller());
+    let state = request.state();
+    let caller = request.caller();
     push.principal = caller.principal().cloned();
     let checked = check_target(&state.config.push, state.access.rules().as_deref(), push).await;
     checked.map_err(|error| invalid_field(error.field, error.message))?;
@@ -299,6 +300,7 @@ pub(crate) async fn ask_pushers(
     queue: Option<&GroupId>,
     step: RequestStep,
 ) -> Vec<(NodeName, Option<PushStatuses>)> {
-    let (nodes, query) = (request.state().queues.nodes(), PushQuery(queue.cloned()));
+    let nodes = request.state().queues.nodes();
+    let query = PushQuery(queue.cloned());
     request.ask_nodes(&nodes, &query, node_pushers, step).await
 }

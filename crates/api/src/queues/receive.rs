@@ -198,7 +198,8 @@ impl Input for ReceiveInput {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let queue = RequestedQueue::of(request)?;
         let body = request.read_json().await?;
-        let (is_new, errors) = (queue.known.is_none(), request.query_errors());
+        let is_new = queue.known.is_none();
+        let errors = request.query_errors();
         let parameters = parse(body, &queue.name, is_new, errors)?;
         if parameters.format.needs_schemas() && !request.state().kafka.has_schema_registry() {
             return Err(schema_registry_not_configured());
@@ -225,11 +226,9 @@ impl Input for ReceiveInput {
 
 impl ReceiveInput {
     async fn find_or_create(&self, request: &RequestContext) -> Result<(), Problem> {
-        let (queues, name, template) = (
-            &request.state().queues,
-            &self.queue.name,
-            &self.parameters.template,
-        );
+        let queues = &request.state().queues;
+        let name = &self.queue.name;
+        let template = &self.parameters.template;
         // Checked here as well as at the creation, so that the audit log names the topic for dead letters.
         if let Some(topics) = &template.topics
             && queues.is_missing(name).await?
@@ -276,7 +275,8 @@ impl RoutedInput for ReceiveInput {
         {
             return Ok(Err(problem));
         }
-        let (times, queues) = (request.times(), &request.state().queues);
+        let times = request.times();
+        let queues = &request.state().queues;
         let opened_by = Deadline::at(times.received_at + OPENING_TIME).min(times.work_deadline);
         let located = queues.locate(
             &self.queue.name,
@@ -317,10 +317,13 @@ async fn receive(
     let Some(queue) = queue.as_ref().map_err(Problem::clone)? else {
         return Ok(input.empty_reply(Outcome::Expired));
     };
-    let (state, name, parameters) = (request.state(), &input.queue.name, &input.parameters);
+    let state = request.state();
+    let name = &input.queue.name;
+    let parameters = &input.parameters;
     let receiving = Receiving::begin(request, name, parameters.receive.worker.as_deref());
     let acknowledging = async {
-        let (receipts, action) = (parameters.ack.as_ref()?, &Action::Acknowledge);
+        let receipts = parameters.ack.as_ref()?;
+        let action = &Action::Acknowledge;
         let deadline = request.times().step_deadline(RequestStep::AckBeforeReceive);
         let finished = timeout_at(deadline.instant(), queue.finish(receipts, action)).await;
         let outcomes = finished.ok().and_then(Result::ok);
@@ -370,7 +373,8 @@ async fn write_reply(
     mut response: QueueResponse,
     ack_results: Option<&[Outcome]>,
 ) -> Result<Reply, Problem> {
-    let (state, deadline) = (request.state(), request.times().work_deadline);
+    let state = request.state();
+    let deadline = request.times().work_deadline;
     let mut body = b"{\"messages\":[".to_vec();
     let principal = request.caller().sharing_principal();
     let share = state.response_budget.of(principal);
@@ -381,7 +385,8 @@ async fn write_reply(
         let waited = timeout_at(deadline.instant(), waiting_share.hold(bytes)).await;
         waited.map_err(|_| Problem::from(Limit::InflightResponseBytes))?;
     }
-    let (mut held, mut count) = (StreamedResponse::from(waiting_share.hold_now(0)), 0);
+    let mut held = StreamedResponse::from(waiting_share.hold_now(0));
+    let mut count = 0;
     let trace = TraceSpan::current();
     for (index, message) in response.received.messages().iter().enumerate() {
         // The messages were chosen by their bytes, and their JSON can have many times as many.

@@ -180,7 +180,8 @@ fn dead_letters_are_not_written_to_an_internal_topic() {
         assert_eq!(error_fields(with(dead_letter_topic)), ["dead_letter_topic"]);
     }
     assert!(with("_mine").is_ok());
-    let (queue, body) = ("__mine".parse().unwrap(), json!({"topics": ["a"]}));
+    let queue = "__mine".parse().unwrap();
+    let body = json!({"topics": ["a"]});
     let put = configuration::parse(Some(body.clone()), &queue, FieldErrors::default());
     assert_eq!(error_fields(put), ["dead_letter_topic"]);
     let received = receive::parse(Some(body), &queue, true, FieldErrors::default());
@@ -199,10 +200,8 @@ fn the_errors_within_push_are_reported_with_their_paths() {
 #[test]
 fn the_examples_of_bodies_are_accepted() {
     fn parse_example<Body: RequestType + Into<Action>>() -> Finished {
-        let (example, queue) = (
-            example_of(&API, &Body::name()),
-            "thumbnails".parse().unwrap(),
-        );
+        let example = example_of(&API, &Body::name());
+        let queue = "thumbnails".parse().unwrap();
         finish::parse::<Body>(Some(example), &queue, FieldErrors::default())
     }
     receive(example_of(&API, "ReceiveRequest")).unwrap();

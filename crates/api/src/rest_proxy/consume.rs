@@ -97,7 +97,8 @@ impl PollOptions for AcceptedFormats {
         &self,
         session: &LocalSession,
     ) -> Result<(Arc<dyn ResponseWriter>, NonZeroU32), CallError> {
-        let (settings, format) = (settings_of(session)?, session.handle().spec().value_format);
+        let settings = settings_of(session)?;
+        let format = session.handle().spec().value_format;
         let refusal = if !self.0.is_empty() && !self.0.contains(&format) {
             let format = format_name(format);
             let detail = format!(
@@ -316,7 +317,8 @@ async fn seek_when_assigned(
     targets: Vec<(TopicPartition, SeekTarget)>,
     session: &LocalSession,
 ) -> Result<Reply, HandlerError> {
-    let (handle, deadline) = (session.handle(), request.times().work_deadline);
+    let handle = session.handle();
+    let deadline = request.times().work_deadline;
     if !targets.is_empty() {
         let until = deadline.min(Deadline::after(ASSIGNMENT_TIMEOUT));
         match handle.wait_until_ready(ResumeFrom::Position, until).await {

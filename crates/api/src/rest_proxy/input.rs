@@ -180,9 +180,10 @@ pub(super) async fn read<T: DeserializeOwned>(request: &mut RequestContext) -> R
 }
 
 pub(super) fn invalid_body(error: &serde_json::Error) -> Problem {
-    let code = match error.is_data() {
-        true => Code::InvalidField,
-        false => Code::MalformedJson,
+    let code = if error.is_data() {
+        Code::InvalidField
+    } else {
+        Code::MalformedJson
     };
     Problem::new(
         code,

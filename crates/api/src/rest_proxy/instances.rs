@@ -85,7 +85,8 @@ impl Create {
             .map_err(|it| invalid_field("name", it))?;
         let id = ConsumerId::named(&group, &name);
         request.set_consumer_id(id.clone());
-        let (state, caller) = (request.state(), request.caller());
+        let state = request.state();
+        let caller = request.caller();
         let replaces = state.config.rest_proxy.replaces;
         // Adding 1 by mistake loses a record, so Strimzi's name counts first.
         let is_strimzi = body.enable_auto_commit.is_some()
@@ -181,11 +182,9 @@ impl RoutedInput for Create {
     type Target = SubscribeResult;
 
     async fn find_target(&self, request: &mut RequestContext) -> Result<SubscribeResult, Error> {
-        let (id, spec, deadlines) = (
-            self.id.clone(),
-            self.spec.clone(),
-            request.times().subscribe_deadlines(),
-        );
+        let id = self.id.clone();
+        let spec = self.spec.clone();
+        let deadlines = request.times().subscribe_deadlines();
         let ownership = &request.state().ownership;
         ownership
             .subscribe(id, spec, ResumeFrom::Position, deadlines, request.routed())
@@ -278,7 +277,8 @@ impl RoutedInput for Delete {
     type Target = SessionView;
 
     async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
-        let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+        let ownership = &request.state().ownership;
+        let deadline = request.times().work_deadline;
         ownership
             .find_to_delete(&self.0, deadline, request.routed())
             .await
@@ -374,9 +374,11 @@ async fn select(
     selector: Option<TopicSelector>,
     session: &LocalSession,
 ) -> Result<Reply, HandlerError> {
-    let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+    let ownership = &request.state().ownership;
+    let deadline = request.times().work_deadline;
     let mut spec = session.handle().spec().clone();
-    (spec.topics, spec.options.selector) = (Vec::new(), selector);
+    spec.topics = Vec::new();
+    spec.options.selector = selector;
     let spec = ownership
         .select_topics(spec, request.caller(), deadline)
         .await?;
@@ -429,12 +431,13 @@ impl Input for NamedPartitions {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let body: PartitionsBody = read(request).await?;
         let partitions: Partitions = body.partitions.iter().map(Position::at).collect();
-        match partitions.topics().len() <= MAX_TOPICS && partitions.len() <= 10_000 {
-            true => Ok(Self(partitions)),
-            false => Err(invalid_field(
+        if partitions.topics().len() <= MAX_TOPICS && partitions.len() <= 10_000 {
+            Ok(Self(partitions))
+        } else {
+            Err(invalid_field(
                 "partitions",
                 format!("must have at most 10,000 partitions of {MAX_TOPICS} topics"),
-            )),
+            ))
         }
     }
 
@@ -465,7 +468,8 @@ pub(super) async fn assign(
     input: &Assign,
     session: &LocalSession,
 ) -> Result<Reply, HandlerError> {
-    let (handle, deadline) = (session.handle(), request.times().work_deadline);
+    let handle = session.handle();
+    let deadline = request.times().work_deadline;
     if is_subscribed(session) {
         return Err(illegal_state(EXCLUSIVE).into());
     }
@@ -488,9 +492,10 @@ pub(super) async fn assign(
             .await?;
         return Err(HandlerError::SessionLeft(SessionLeft::Ended));
     }
-    let before = match is_assigned(session) {
-        true => handle.positions(deadline).await.ok(),
-        false => None,
+    let before = if is_assigned(session) {
+        handle.positions(deadline).await.ok()
+    } else {
+        None
     };
     let before = before.map(|it| it.offsets).unwrap_or_default();
     if before.partitions() == input.0 {

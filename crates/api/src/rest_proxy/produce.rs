@@ -62,12 +62,11 @@ pub(super) struct Produce {
 
 impl Input for Produce {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let (topic, partition) = (request.path_topic()?, path_partition(request)?);
+        let topic = request.path_topic()?;
+        let partition = path_partition(request)?;
         let (body, buffered) = request.read_records().await?;
-        let (format, max_records) = (
-            sent_format(request.headers()),
-            request.state().config.limits.produce_records,
-        );
+        let format = sent_format(request.headers());
+        let max_records = request.state().config.limits.produce_records;
         let name = topic.clone();
         let parsing = parse_body(body, &buffered, move |body| {
             parse(body, &name, partition, format, max_records)
@@ -103,7 +102,8 @@ fn parse(
     max_records: usize,
 ) -> Result<(Vec<ProducerRecord>, [Source; 2]), Problem> {
     let body: Body<'_> = serde_json::from_slice(bytes).map_err(|error| invalid_body(&error))?;
-    let (count, mut header_count) = (body.records.0.len(), 0);
+    let count = body.records.0.len();
+    let mut header_count = 0;
     if !(1..=max_records).contains(&count) {
         return Err(invalid_field(
             "records",

@@ -102,7 +102,8 @@ impl Input for Produce {
 pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, Problem> {
     let input: Produce = sluice_http::routing::parse(&mut request).await?;
     let Some((body, buffered)) = &input.body else {
-        let (stream, (lines, parts)) = (RecordStream::new(request)?, mpsc::channel(1));
+        let stream = RecordStream::new(request)?;
+        let (lines, parts) = mpsc::channel(1);
         let streaming = async move {
             if let Err(problem) = write_stream(stream, &input, &lines).await {
                 let _ = lines
@@ -117,12 +118,13 @@ pub(super) async fn serve_records(mut request: RequestContext) -> Result<Reply, 
     splitter.buffer.extend_from_slice(body);
     let max_records = request.state().config.limits.produce_records;
     let texts = splitter.take_objects(max_records);
-    splitter
-        .check_end()
-        .map_err(|problem| match texts.len() == max_records {
-            true => invalid_field("body", format!("must have at most {max_records} records")),
-            false => problem,
-        })?;
+    splitter.check_end().map_err(|problem| {
+        if texts.len() == max_records {
+            invalid_field("body", format!("must have at most {max_records} records"))
+        } else {
+            problem
+        }
+    })?;
     if texts.is_empty() {
         return Err(invalid_field("body", "must have a record"));
     }
@@ -139,8 +141,10 @@ async fn write_stream(
 ) -> Result<(), Problem> {
     let state = stream.request.state();
     let limits = &state.config.limits;
-    let (max_records, max_bytes) = (limits.produce_records, limits.body_bytes);
-    let (mut splitter, mut buffered) = (Splitter::default(), stream.begin_buffering());
+    let max_records = limits.produce_records;
+    let max_bytes = limits.body_bytes;
+    let mut splitter = Splitter::default();
+    let mut buffered = stream.begin_buffering();
     let mut until = Instant::now() + MAX_IDLE_TIME;
     while let Some(part) = stream
         .next(&input.required_rights(), &mut buffered, until)
@@ -226,12 +230,13 @@ impl Splitter {
     }
 
     pub(super) fn check_end(&self) -> Result<(), Problem> {
-        match self.buffer.is_empty() {
-            true => Ok(()),
-            false => Err(Problem::new(
+        if self.buffer.is_empty() {
+            Ok(())
+        } else {
+            Err(Problem::new(
                 Code::MalformedJson,
                 "The body must consist of complete JSON objects, one for each record.",
-            )),
+            ))
         }
     }
 }
@@ -253,7 +258,8 @@ async fn write(
         bytes_left: request.state().config.limits.body_bytes,
         headers_left: ProduceRequest::MAX_HEADERS,
     };
-    let (mut records, mut prepared) = (Vec::new(), Vec::new());
+    let mut records = Vec::new();
+    let mut prepared = Vec::new();
     for text in texts {
         prepared.push(batch.prepare(text).await.map(|(record, parts)| {
             records.push(record);
@@ -262,13 +268,15 @@ async fn write(
     }
     // The producers count the records from here on.
     drop(batch);
-    let mut outcomes = match records.is_empty() {
-        true => Ok(Vec::new().into_iter()),
-        false => send(request, topic, records, buffered)
+    let mut outcomes = if records.is_empty() {
+        Ok(Vec::new().into_iter())
+    } else {
+        send(request, topic, records, buffered)
             .await
-            .map(Vec::into_iter),
+            .map(Vec::into_iter)
     };
-    let (mut lines, mut written) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut written = 0;
     for parts in prepared {
         let line = parts.and_then(|[key, value]| {
             let outcome = outcomes.as_mut().map_err(|problem| problem.clone())?.next();
@@ -382,7 +390,8 @@ impl Batch<'_> {
                 schema: None,
             });
         }
-        let (request, deadline) = (self.request, self.request.times().work_deadline);
+        let request = self.request;
+        let deadline = self.request.times().work_deadline;
         let registry = request.schemas();
         let registry = registry.ok_or_else(schema_registry_not_configured)?;
         let unusable = |error| unusable_schema(name, error);

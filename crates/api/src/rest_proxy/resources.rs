@@ -263,7 +263,8 @@ async fn find_lags(
     group: &GroupDescription,
     path: &Path,
 ) -> Result<Vec<Value>, Problem> {
-    let (request, admin) = (cluster.request, cluster.request.admin());
+    let request = cluster.request;
+    let admin = cluster.request.admin();
     let mut committed = admin
         .committed(path.group.clone().ok_or_else(|| not_found("group"))?, None)
         .await?;
@@ -318,9 +319,8 @@ pub(super) async fn lag_summary(request: &RequestContext, path: Path) -> Result<
     let lag = |item: &Value| item["lag"].as_i64().unwrap_or_default();
     let largest = lags.iter().max_by_key(|item| lag(item));
     let largest = largest.ok_or_else(|| not_found("lag: the group has committed nothing"))?;
-    let (path, text) = (group_path(&group), |name: &str| {
-        largest[name].as_str().unwrap_or_default()
-    });
+    let path = group_path(&group);
+    let text = |name: &str| largest[name].as_str().unwrap_or_default();
     Reply::json(&cluster.resource("ConsumerGroupLagSummary", &format!("{path}/lag-summary"), json!({
         "consumer_group_id": group.id,
         "max_lag_consumer_id": largest["consumer_id"],
@@ -355,16 +355,17 @@ struct NewConfig {
 impl Input for NewTopic {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topic: Self = read(request).await?;
-        match topic
+        if topic
             .replicas_assignments
             .as_ref()
             .is_none_or(Vec::is_empty)
         {
-            true => Ok(topic),
-            false => Err(invalid_field(
+            Ok(topic)
+        } else {
+            Err(invalid_field(
                 "replicas_assignments",
                 "is not supported: send partitions_count and replication_factor",
-            )),
+            ))
         }
     }
 

@@ -49,7 +49,8 @@ fn objects_are_found_wherever_the_parts_of_a_body_end() {
     let objects = [r#"{"a":"}\"\\"}"#, r#"{"b":{"c":[{}]}}"#, "{}"];
     let body = format!(" {}\r\n{}{} ", objects[0], objects[1], objects[2]);
     for size in 1..=body.len() {
-        let (mut splitter, mut found) = (Splitter::default(), Vec::new());
+        let mut splitter = Splitter::default();
+        let mut found = Vec::new();
         for part in body.as_bytes().chunks(size) {
             splitter.buffer.extend_from_slice(part);
             found.extend(splitter.take_objects(10));

@@ -53,10 +53,8 @@ pub(super) async fn register(
     let registry = request.schemas();
     let registry = registry.ok_or_else(schema_registry_not_configured)?;
     let references = Vec::new();
-    let (schema, deadline) = (
-        SchemaDefinition { text, references },
-        request.times().work_deadline,
-    );
+    let schema = SchemaDefinition { text, references };
+    let deadline = request.times().work_deadline;
     let registered = registry
         .register(subject.clone(), format, schema, deadline)
         .await;
@@ -154,7 +152,8 @@ pub(super) async fn convert(
         schema: it.schema.map(SchemaRef::Id),
         message_type: None,
     });
-    let (registry, deadline) = (request.schemas(), request.times().work_deadline);
+    let registry = request.schemas();
+    let deadline = request.times().work_deadline;
     let pair = Serializer::pair(
         topic,
         (key.format, &key_schema),
@@ -197,7 +196,8 @@ pub(super) fn compact(json: &mut Bytes) {
     {
         return;
     }
-    let (mut out, mut rest) = (Vec::with_capacity(json.len()), &json[..]);
+    let mut out = Vec::with_capacity(json.len());
+    let mut rest = &json[..];
     while let Some(&byte) = rest.first() {
         let mut length = 1;
         if byte == b'"' {
@@ -225,7 +225,8 @@ pub(super) async fn send(
     mut records: Vec<ProducerRecord>,
     buffered: Reservation,
 ) -> Result<Vec<RecordOutcome>, Problem> {
-    let (producers, identity) = (request.producers(topic)?, request.caller().kafka_identity());
+    let producers = request.producers(topic)?;
+    let identity = request.caller().kafka_identity();
     let deadline = request.times().work_deadline;
     if request.state().config.rest_proxy.replaces == RestServer::Karapace {
         // librdkafka's default partitioner, `consistent_random`.

@@ -167,7 +167,8 @@ pub(super) async fn poll_session(
     if let Some(polled) = request.poll(call, poll).await? {
         return Ok(polled);
     }
-    let (state, id) = (request.state(), &poll.id);
+    let state = request.state();
+    let id = &poll.id;
     let new_cursor = || Some(initial_cursor(id, state.ownership.creation_stamp_of(id)?));
     let cursor = poll.after.clone().or_else(new_cursor);
     let summary = PollSummary {

@@ -63,7 +63,8 @@ struct Delete(ConsumerId, DeleteReason);
 
 impl Input for Delete {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let (id, (query, errors)) = (request.path_consumer_id()?, request.query());
+        let id = request.path_consumer_id()?;
+        let (query, errors) = request.query();
         let mut fields = Fields::<DeleteQuery>::from_query(query, errors);
         let names = ["failed_topic", "failed_partition", "failed_offset"];
         if let Some(given) = names.into_iter().find(|name| fields.has(name)) {
@@ -96,7 +97,8 @@ impl RoutedInput for Delete {
     type Target = SessionView;
 
     async fn find_target(&self, request: &mut RequestContext) -> Result<SessionView, Error> {
-        let (deadline, routed) = (request.times().work_deadline, request.routed());
+        let deadline = request.times().work_deadline;
+        let routed = request.routed();
         let ownership = &request.state().ownership;
         ownership.find_to_delete(&self.0, deadline, routed).await
     }
@@ -137,7 +139,8 @@ pub(crate) async fn delete(
     session: &SessionView,
     reason: DeleteReason,
 ) -> Result<Reply, HandlerError> {
-    let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+    let ownership = &request.state().ownership;
+    let deadline = request.times().work_deadline;
     ownership
         .delete_session(session.clone(), reason, deadline)
         .await?;
@@ -244,7 +247,8 @@ struct ConsumerOptions {
 
 impl From<SessionDescription> for ApiConsumer {
     fn from(described: SessionDescription) -> Self {
-        let (view, now) = (&described.view, described.snapshot.as_ref());
+        let view = &described.view;
+        let now = described.snapshot.as_ref();
         let spec = &view.spec;
         Self {
             assignment: now.map(|now| now.assignment.assignment.clone()),

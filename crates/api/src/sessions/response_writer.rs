@@ -85,7 +85,8 @@ mod tests {
                 has_partitions,
                 responded_at: Timestamp::from_millis(7),
             };
-            let (writer, mut body) = (RecordsWriter(HeadersFormat::Object), Vec::new());
+            let writer = RecordsWriter(HeadersFormat::Object);
+            let mut body = Vec::new();
             writer.begin(&mut body);
             writer.finish(&mut body, &summary);
             serde_json::from_slice::<Value>(&body).unwrap()

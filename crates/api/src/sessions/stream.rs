@@ -117,7 +117,8 @@ impl PollLoop {
     /// Polls once. Returns `None` if the response has nothing new.
     async fn poll(&mut self, wait: Duration) -> Result<Option<Events>, Problem> {
         self.poll.wait = wait;
-        let (request, poll) = (&self.request, &self.poll);
+        let request = &self.request;
+        let poll = &self.poll;
         let opening = request.call();
         let call = Call {
             request_id: opening.request_id,
@@ -198,7 +199,8 @@ async fn open(
     };
     if polls.request.method() == "HEAD" {
         // A poll would end the stream that is open.
-        let (ownership, routed) = (&polls.request.state().ownership, polls.request.routed());
+        let ownership = &polls.request.state().ownership;
+        let routed = polls.request.routed();
         match ownership.find_entry(&polls.poll.id, routed).await {
             Ok(_) | Err(Error::OnOtherNode(_)) => {}
             Err(error) => return Err(error.into()),

@@ -139,9 +139,10 @@ inline_schema!(
 impl ClientId {
     fn parse(text: String) -> Result<Self, String> {
         check_length(text.chars().count(), MAX_CLIENT_ID_LENGTH)?;
-        match text.chars().any(char::is_control) {
-            true => Err("must not have control characters".to_owned()),
-            false => Ok(Self(text)),
+        if text.chars().any(char::is_control) {
+            Err("must not have control characters".to_owned())
+        } else {
+            Ok(Self(text))
         }
     }
 }
@@ -297,7 +298,8 @@ impl Input for Subscribe {
             },
             ..subscribe.spec
         };
-        let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+        let ownership = &request.state().ownership;
+        let deadline = request.times().work_deadline;
         let spec = ownership.select_topics(spec, caller, deadline).await?;
         Ok(Self {
             id,
@@ -317,7 +319,9 @@ impl RoutedInput for Subscribe {
     /// Creates the session too: whether a node can have it is known only when the registry has
     /// accepted it.
     async fn find_target(&self, request: &mut RequestContext) -> Result<SubscribeResult, Error> {
-        let (id, spec, from) = (&self.id, &self.spec, &self.resume_from);
+        let id = &self.id;
+        let spec = &self.spec;
+        let from = &self.resume_from;
         let deadlines = request.times().subscribe_deadlines();
         let ownership = &request.state().ownership;
         ownership

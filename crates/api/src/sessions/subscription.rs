@@ -80,13 +80,12 @@ async fn resubscribe(
     input: &ToSession<Resubscribe>,
     session: &LocalSession,
 ) -> Result<Reply, HandlerError> {
-    let (ownership, deadline) = (&request.state().ownership, request.times().work_deadline);
+    let ownership = &request.state().ownership;
+    let deadline = request.times().work_deadline;
     session.handle().renew();
     let mut spec = session.handle().spec().clone();
-    (spec.topics, spec.options.selector) = (
-        input.parameters.topics.clone(),
-        input.parameters.selector.clone(),
-    );
+    spec.topics = input.parameters.topics.clone();
+    spec.options.selector = input.parameters.selector.clone();
     let spec = ownership
         .select_topics(spec, request.caller(), deadline)
         .await?;

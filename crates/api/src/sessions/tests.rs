@@ -270,9 +270,10 @@ fn the_number_of_topics_and_partitions_in_a_request_is_limited() {
             is_accepted
         );
         let sought = seek::parse(Some(offsets), FieldErrors::default());
-        match is_accepted {
-            true => assert!(sought.is_ok()),
-            false => assert_eq!(error_fields(sought), ["offsets"]),
+        if is_accepted {
+            assert!(sought.is_ok())
+        } else {
+            assert_eq!(error_fields(sought), ["offsets"])
         }
     }
 }

@@ -47,7 +47,8 @@ async fn open(
     input: StreamRequest,
 ) -> Result<impl Stream<Item = Result<Events, Problem>>, Problem> {
     let streams = request.topic_streams(&input.required_rights())?;
-    let (framing, spec) = (request.framing(), input.0);
+    let framing = request.framing();
+    let spec = input.0;
     let is_file = framing == Framing::Ndjson && spec.stops_at_end;
     let opened = streams.open(spec, request.times().work_deadline).await?;
     Ok(stream::try_unfold(

@@ -35,9 +35,10 @@ impl Figure {
 
     /// Returns `better` or `worse` if this holds for all rounds, and nothing otherwise.
     fn rating(self, ratio: Summary) -> &'static str {
-        let (more, less) = match self.more_is_better {
-            true => ("better", "worse"),
-            false => ("worse", "better"),
+        let (more, less) = if self.more_is_better {
+            ("better", "worse")
+        } else {
+            ("worse", "better")
         };
         if ratio.min > 1.0 {
             more
@@ -77,7 +78,8 @@ impl ComparisonTable {
                 let same = figures.filter(|same| same.name == figure.name);
                 same.map(|same| same.value).collect()
             };
-            let (other, this_tree) = (values(other), values(this_tree));
+            let other = values(other);
+            let this_tree = values(this_tree);
             if other.is_empty() {
                 continue;
             }

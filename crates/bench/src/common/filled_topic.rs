@@ -111,7 +111,9 @@ impl<'a> FilledTopic<'a> {
         let mut poller = Poller::subscribe(node, &self.name, options).await;
         let cost = || (CpuTime::of(node.pid()), CpuTime::of(std::process::id()));
         let mut first = None;
-        let (mut records, mut polls, mut bytes) = (0, 0, 0);
+        let mut records = 0;
+        let mut polls = 0;
+        let mut bytes = 0;
         while records < self.records {
             let came = poller.poll().await;
             assert!(came > 0, "no more records of {}", self.name);

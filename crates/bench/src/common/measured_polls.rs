@@ -28,7 +28,8 @@ impl MeasuredPolls {
         pollers: impl IntoIterator<Item = &mut Poller>,
         topic: &FilledTopic<'_>,
     ) {
-        let (cpu_before, began) = (cluster.cpu_seconds(), Instant::now());
+        let cpu_before = cluster.cpu_seconds();
+        let began = Instant::now();
         let polling = pollers
             .into_iter()
             .map(|poller| poller.poll_until(began + duration, topic.name(), topic.records()));

@@ -160,7 +160,8 @@ pub(super) fn read_topic(task: &ReadTopicTask) -> ReadTopicResult {
     let consumer = subscribe_consumer(&config, &task.topic);
     let this = std::process::id();
     let mut first = None;
-    let (mut records, mut bytes) = (0, 0);
+    let mut records = 0;
+    let mut bytes = 0;
     while records < task.records {
         let message = next_record(&consumer);
         first.get_or_insert_with(|| (Instant::now(), CpuTime::of(this)));

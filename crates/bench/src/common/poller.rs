@@ -186,7 +186,8 @@ impl Poller {
     /// Reads a topic with this number of records again and again until `end`, without a pause.
     /// Returns the duration of each poll in milliseconds.
     pub(crate) async fn poll_until(&mut self, end: Instant, topic: &str, records: u64) -> Vec<f64> {
-        let (mut times, mut left) = (Vec::new(), 0);
+        let mut times = Vec::new();
+        let mut left = 0;
         while Instant::now() < end {
             if left == 0 {
                 self.rewind(topic).await;
@@ -237,7 +238,8 @@ impl Poller {
 /// Counts the records of a response. Each record has at least `min_bytes` bytes.
 fn count_records(body: &[u8], min_bytes: usize) -> u64 {
     let skip = min_bytes.max(RECORD_PREFIX.len());
-    let (mut at, mut records) = (0, 0);
+    let mut at = 0;
+    let mut records = 0;
     while let Some(found) = body[at..].iter().position(|byte| *byte == b'{') {
         at += found;
         if body[at..].starts_with(RECORD_PREFIX) {

@@ -57,7 +57,8 @@ fn forward_requests(mut client: TcpStream, node: &str) -> io::Result<()> {
 
 /// Reads one complete HTTP/1.1 message and returns its length.
 fn read_message(from: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<usize> {
-    let (mut length, mut total) = (0, None);
+    let mut length = 0;
+    let mut total = None;
     while total.is_none_or(|whole| length < whole) {
         if length == buffer.len() {
             buffer.resize(2 * length, 0);

@@ -52,7 +52,8 @@ impl SourceCommit {
     /// # Errors
     /// If git or tar fails, or if the folder cannot be written.
     pub(super) fn extract_into(&self, folder: &Path) -> Result<PathBuf, Error> {
-        let (source, extracted) = (folder.join("source"), folder.join("commit"));
+        let source = folder.join("source");
+        let extracted = folder.join("commit");
         if fs::read_to_string(&extracted).is_ok_and(|hash| hash == self.hash) {
             return Ok(source);
         }

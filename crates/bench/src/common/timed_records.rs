@@ -70,13 +70,15 @@ impl TimedRecords<'_> {
         let topic = self.create_topic().await?;
         let options = PollOptions::LONG_POLL;
         let mut pollers = Poller::subscribe_many(node, &topic, options, self.clients).await;
-        let (start, before) = (Instant::now(), CpuTime::of(node.pid()));
+        let start = Instant::now();
+        let before = CpuTime::of(node.pid());
         let reading = async {
             let clients = pollers.iter_mut();
             Ok(join_all(clients.map(|poller| self.poll_records(poller, start))).await)
         };
         let (read, acknowledged_ms) = tokio::try_join!(reading, self.write(&topic, start))?;
-        let (elapsed, cpu) = (start.elapsed(), CpuTime::of(node.pid()) - before);
+        let elapsed = start.elapsed();
+        let cpu = CpuTime::of(node.pid()) - before;
         Poller::delete_sessions(pollers).await;
         self.kafka.delete_topic(&topic).await?;
         let (delays, polls): (Vec<Vec<f64>>, Vec<u64>) = read.into_iter().unzip();
@@ -103,8 +105,10 @@ impl TimedRecords<'_> {
         settings: NativeSettings,
     ) -> Result<RecordDelays, Error> {
         let topic = self.create_topic().await?;
-        let (start, records) = (Instant::now(), WARM_UP + self.records);
-        let (mut joining, mut reading) = (Vec::new(), Vec::new());
+        let start = Instant::now();
+        let records = WARM_UP + self.records;
+        let mut joining = Vec::new();
+        let mut reading = Vec::new();
         for _ in 0..self.clients {
             let config = settings.config(self.kafka.bootstrap(), &unique("native"));
             let (joined, is_joined) = oneshot::channel();
@@ -132,7 +136,8 @@ impl TimedRecords<'_> {
 
     /// Polls until all records have arrived. Returns their delays and the number of polls.
     async fn poll_records(&self, poller: &mut Poller, start: Instant) -> (Vec<f64>, u64) {
-        let (mut delays, mut polls) = (Vec::new(), 0);
+        let mut delays = Vec::new();
+        let mut polls = 0;
         while delays.len() < WARM_UP + self.records {
             assert!(poller.poll().await > 0, "a record arrives in time");
             let arrived = start.elapsed();

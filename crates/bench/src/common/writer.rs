@@ -89,7 +89,8 @@ pub(super) async fn write_natively(task: &WriteTask) -> ProduceResult {
                 .expect("Kafka accepts the record");
         }
     };
-    let (pid, writers) = (std::process::id(), vec![(); load.writers]);
+    let pid = std::process::id();
+    let writers = vec![(); load.writers];
     run_writers(load.seconds, load.records, pid, writers, request).await
 }
 
@@ -164,7 +165,8 @@ pub(crate) async fn run_writers<C>(
         }
     });
     join_all(warm_up).await;
-    let (began, cost) = (Instant::now(), CpuTime::of(pid));
+    let began = Instant::now();
+    let cost = CpuTime::of(pid);
     let end = began + Duration::from_secs_f64(seconds);
     let writers = connections.iter_mut().map(async |connection| {
         let mut latencies = Vec::new();

@@ -37,7 +37,8 @@ pub(crate) struct CompareBenchmark<'a> {
 
 impl<'a> CompareBenchmark<'a> {
     pub(crate) async fn prepare(kafka: &'a TestKafka, seconds: u32) -> Result<Self, Error> {
-        let (empty, written) = (unique("empty"), unique("written"));
+        let empty = unique("empty");
+        let written = unique("written");
         kafka.create_topic(&empty, 1).await?;
         kafka.create_topic(&written, 8).await?;
         Ok(Self {

@@ -56,10 +56,8 @@ pub(crate) async fn measure(
     poll(EntryNode::Owner, duration / 3, &mut direct).await;
     Poller::delete_sessions(pollers).await;
 
-    let (cpu, direct_cpu) = (
-        forwarded.cpu_micros_per_poll(),
-        direct.cpu_micros_per_poll(),
-    );
+    let cpu = forwarded.cpu_micros_per_poll();
+    let direct_cpu = direct.cpu_micros_per_poll();
     forwarded.times_ms.sort_by(f64::total_cmp);
     Ok(vec![
         Figure::rate("polls/s", forwarded.rate()),

@@ -151,7 +151,8 @@ async fn measure_fault(
     let producer: FutureProducer = producer.expect("a producer can be created");
     let pause = Duration::from_millis(options.every_ms) / TOPICS as u32;
     let writing = tokio::spawn(write(producer, topics.clone(), pause));
-    let (in_rotation, stop) = (watch::Sender::new(vec![true; 3]), watch::Sender::new(false));
+    let in_rotation = watch::Sender::new(vec![true; 3]);
+    let stop = watch::Sender::new(false);
     let mut rng = SeededRng::from_env();
     let clients = ids.iter().map(|id| {
         let client = ContinuousPoller {

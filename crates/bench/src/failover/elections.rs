@@ -45,11 +45,13 @@ async fn measure_load(
     }
     let stop = watch::Sender::new(false);
     let reading = pollers.into_iter().map(|poller| {
-        let (topic, stop) = (topic.to_owned(), stop.subscribe());
+        let topic = topic.to_owned();
+        let stop = stop.subscribe();
         tokio::spawn(read(poller, topic, stop))
     });
     let reading: Vec<_> = reading.collect();
-    let (cost_before, began) = (cluster.cpu_seconds(), Instant::now());
+    let cost_before = cluster.cpu_seconds();
+    let began = Instant::now();
     let ((), consensus) = ElectionStats::observe_during(cluster, &[0, 1, 2], sleep(duration)).await;
     let seconds = began.elapsed().as_secs_f64();
     let used = cluster.cpu_seconds() - cost_before;

@@ -62,7 +62,9 @@ async fn flood(kafka: &TestKafka, limit_mib: u64) -> Result<[String; 8], Error> 
     let end = Instant::now() + FREEZE_TIME;
     let mut clients = JoinSet::new();
     for _ in 0..CLIENTS {
-        let (client, path, body) = (node.client(), path.clone(), body.clone());
+        let client = node.client();
+        let path = path.clone();
+        let body = body.clone();
         clients.spawn(async move {
             let mut responded = ResponseCounts::default();
             while Instant::now() < end {

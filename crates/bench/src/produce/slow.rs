@@ -22,7 +22,8 @@ pub(crate) async fn measure(rounds: u32, seconds: f64, value: &str) -> Result<Ta
     let node = node.start().await;
     let link = kafka.brokers()[0].proxy().expect("it was asked for");
     link.delay(Direction::ToClient, DELAY);
-    let (client, path) = (node.client(), format!("/api/topics/{topic}/produce"));
+    let client = node.client();
+    let path = format!("/api/topics/{topic}/produce");
     let heading = format!("{WRITERS} x 1, {PARTITIONS} partitions, acknowledged after {DELAY:?}");
     let mut table = Table::new([&heading, "records/s", "limit", "p50 ms", "p99 ms"]);
     for (name, has_key) in [("with keys", true), ("without keys", false)] {

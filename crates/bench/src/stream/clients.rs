@@ -60,7 +60,8 @@ impl Clients {
             .buffered(100)
             .collect()
             .await;
-        let (received, mut tasks) = (Arc::<Received>::default(), JoinSet::new());
+        let received = Arc::<Received>::default();
+        let mut tasks = JoinSet::new();
         for (number, socket) in sockets.into_iter().enumerate() {
             let is_timed = number % count.div_ceil(TIMED_CLIENTS) == 0;
             tasks.spawn(read(socket, is_timed, Arc::clone(&received)));

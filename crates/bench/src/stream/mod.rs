@@ -83,7 +83,8 @@ impl Work {
             self.clients as u64
         };
         let write_for = async |seconds: u32| {
-            let (began, records) = (Instant::now(), self.rate * seconds);
+            let began = Instant::now();
+            let records = self.rate * seconds;
             let expected = clients.deliveries() + u64::from(records) * each;
             for number in 0..records {
                 sleep_until(began + Duration::from_secs(1) * number / self.rate).await;
@@ -104,6 +105,11 @@ impl Work {
         } else {
             ""
         };
+        let memory_per_client = if self.clients >= 1_000 && !self.has_keys {
+            format!("{:.1}", memory / 1e3 / self.clients as f64)
+        } else {
+            String::new()
+        };
         vec![
             format!(
                 "{side}: {} clients{keys}, {} records/s",
@@ -112,10 +118,7 @@ impl Work {
             format!("{:.1}", micros / records / each as f64),
             format!("{:.1}", percentile(&delays, 0.5)),
             format!("{:.1}", percentile(&delays, 0.99)),
-            match self.clients >= 1_000 && !self.has_keys {
-                true => format!("{:.1}", memory / 1e3 / self.clients as f64),
-                false => String::new(),
-            },
+            memory_per_client,
         ]
     }
 
@@ -139,13 +142,17 @@ impl Work {
         // With a request for each of thousands of records a second, the broker would fall behind.
         config.set("linger.ms", if self.has_keys { "5" } else { "0" });
         let producer: FutureProducer = config.create().expect("it is valid");
-        let path = |client| match self.has_keys {
-            true => format!("/api/topics/{topic}/stream?key={client}"),
-            false => format!("/api/topics/{topic}/stream"),
+        let path = |client| {
+            if self.has_keys {
+                format!("/api/topics/{topic}/stream?key={client}")
+            } else {
+                format!("/api/topics/{topic}/stream")
+            }
         };
         let write = async |key: usize| {
             before_write();
-            let (key, value) = (key.to_string(), timed_value());
+            let key = key.to_string();
+            let value = timed_value();
             let queued = producer.send_result(FutureRecord::to(&topic).key(&key).payload(&value));
             assert!(queued.is_ok(), "the producer has capacity");
         };
@@ -181,7 +188,8 @@ pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error
         Path::new(NCHAN_MODULE).exists(),
         "install nginx-light and libnginx-mod-nchan"
     );
-    let (many, seconds) = (options.clients, options.seconds);
+    let many = options.clients;
+    let seconds = options.seconds;
     let work = |clients, rate, has_keys| Work {
         clients,
         rate,
@@ -238,13 +246,16 @@ async fn read_to_end(kafka: &TestKafka, records: u64) -> Result<(), Error> {
         "/api/topics/{}/stream?from=earliest&until=end&value_format=string",
         topic.name()
     );
-    let (mut streamed, mut polled) = (Vec::new(), Vec::new());
+    let mut streamed = Vec::new();
+    let mut polled = Vec::new();
     for _ in 0..5 {
         let run = topic.read_over_http(&node, polls, false).await.result;
         polled.push((run.records as f64, run.seconds, run.cpu_seconds));
         let mut socket = request(&node.url(), &path, "application/x-ndjson").await;
-        let (mut buffer, mut tail) = (vec![0; 1 << 20], Vec::new());
-        let (mut began, mut bytes) = (None, 0);
+        let mut buffer = vec![0; 1 << 20];
+        let mut tail = Vec::new();
+        let mut began = None;
+        let mut bytes = 0;
         while !tail.ends_with(b"\r\n0\r\n\r\n") {
             let length = socket.read(&mut buffer).await.expect("the stream holds");
             assert!(length > 0, "the export is complete");

@@ -37,7 +37,8 @@ impl Holders {
         (described, knows_members): (Option<GroupDescription>, bool),
         partitions: &Partitions,
     ) -> Result<Self, String> {
-        let (mut holders, mut left) = (Self::default(), partitions.clone());
+        let mut holders = Self::default();
+        let mut left = partitions.clone();
         let members = described.as_ref().map_or(&[][..], |it| &it.members);
         holders.add_members(members, registry, group, &mut left)?;
         let sessions = registry.list(Some(group), None, usize::MAX);

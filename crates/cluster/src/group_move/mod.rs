@@ -208,11 +208,13 @@ impl<P: Peers> GroupMover<'_, P> {
     /// Returns the commits that may still arrive, and whether those are all. A node that has ended
     /// abruptly or does not respond may have sent others.
     async fn late_commits(&self, sent_before: Instant) -> (Vec<Offsets>, bool) {
-        let (group, min_age) = (self.group.clone(), sent_before.elapsed());
+        let group = self.group.clone();
+        let min_age = sent_before.elapsed();
         let query = LostCommitsQuery { group, min_age };
         let mut nodes = self.registry.nodes();
         nodes.retain(Node::may_commit);
-        let (peers, own) = (self.operations.peers, || query.respond(self.admin.kafka));
+        let peers = self.operations.peers;
+        let own = || query.respond(self.admin.kafka);
         let until = self.call.times.step_deadline(RequestStep::AskNodes);
         let all =
             ask_living_nodes(peers, self.identity, &nodes, &query, own, until.instant()).await;
@@ -262,7 +264,8 @@ impl<P: Peers> GroupMove<'_, P> {
     }
 
     async fn run_rounds<E: MoveError>(&mut self) -> Result<(), E> {
-        let (deadline, mut failures) = (self.mover.call.times.work_deadline, 0);
+        let deadline = self.mover.call.times.work_deadline;
+        let mut failures = 0;
         loop {
             let commits = self.compare_commits().await?;
             if self.pending.is_empty() {
@@ -285,19 +288,23 @@ impl<P: Peers> GroupMove<'_, P> {
     /// Reads where the group is, and concludes the partitions in which that is not as expected.
     /// Returns the commits of the other partitions with an expectation.
     async fn compare_commits(&mut self) -> Result<PartitionMap<Option<Offset>>, Error> {
-        let (admin, pending) = (&self.mover.admin, self.pending.clone());
+        let admin = &self.mover.admin;
+        let pending = self.pending.clone();
         let reading = admin.committed(self.mover.group.clone(), Some(pending.clone()));
-        let (commits, mut unchanged) = (reading.await?, PartitionMap::new());
+        let commits = reading.await?;
+        let mut unchanged = PartitionMap::new();
         for (at, log) in self.logs.iter().filter(|(at, _)| pending.contains(at)) {
             let committed = commits.get(&at).map(|it| it.0);
-            let (now, expected) = (position(committed, log), self.expected.get(&at));
+            let now = position(committed, log);
+            let expected = self.expected.get(&at);
             let is_outdated = expected.is_some_and(|it| *it != now);
             let result = match self.results.get(&at) {
                 // An earlier attempt may be why the group is somewhere else.
                 Some(&(from, MoveResult::Unknown)) => {
-                    match is_outdated && self.targets.get(&at) == Some(&now) {
-                        true => (from, MoveResult::Moved),
-                        false => (from, MoveResult::Unknown),
+                    if is_outdated && self.targets.get(&at) == Some(&now) {
+                        (from, MoveResult::Moved)
+                    } else {
+                        (from, MoveResult::Unknown)
                     }
                 }
                 _ if is_outdated => (now, MoveResult::Outdated),
@@ -369,10 +376,12 @@ impl<P: Peers> GroupMove<'_, P> {
         partitions: &Partitions,
         commits: &PartitionMap<Option<Offset>>,
     ) -> Result<Partitions, E> {
-        let (mut targets, mut expected) = (self.targets.clone(), commits.clone());
+        let mut targets = self.targets.clone();
+        let mut expected = commits.clone();
         targets.retain(|at, _| partitions.contains(at));
         expected.retain(|at, _| partitions.contains(at));
-        let (mover, group) = (self.mover, self.mover.group.clone());
+        let mover = self.mover;
+        let group = self.mover.group.clone();
         let Some(id) = session.cloned() else {
             return match mover.admin.commit(group, targets).await {
                 Ok(()) => Ok(partitions.clone()),

@@ -81,9 +81,10 @@ pub enum CallError {
 impl CallError {
     /// Returns the error of a call whose time is over.
     pub fn timeout(effect: Effect) -> Self {
-        match effect.is_lasting() {
-            true => Self::OutcomeUnknown,
-            false => Self::TimedOut,
+        if effect.is_lasting() {
+            Self::OutcomeUnknown
+        } else {
+            Self::TimedOut
         }
     }
 }

@@ -116,7 +116,8 @@ impl<P: Peers> Operations<'_, P> {
         poll: &Poll<O>,
     ) -> Result<Option<Polled>, CallError> {
         call.times.set_limit(poll.time_limit());
-        let (times, wait_end) = (call.times, call.times.wait_deadline.instant());
+        let times = call.times;
+        let wait_end = call.times.wait_deadline.instant();
         let polling = Polling {
             operations: self,
             call,
@@ -141,7 +142,9 @@ struct Polling<'a, 'c, P, O> {
 
 impl<P, O: PollOptions> Polling<'_, '_, P, O> {
     async fn poll_here(&self, session: &LocalSession) -> Result<Polled, CallError> {
-        let (call, poll, handle) = (&*self.call, self.poll, session.handle());
+        let call = &*self.call;
+        let poll = self.poll;
+        let handle = session.handle();
         let (writer, max_records) = poll.options.for_session(session)?;
         let deadline = call.times.work_deadline;
         if let Some(cursor) = poll.after.as_ref().filter(|_| poll.commit) {
@@ -179,7 +182,8 @@ impl<P: Peers, O: PollOptions> RoutedOperation for Polling<'_, '_, P, O> {
     }
 
     async fn find_target(&mut self) -> Result<LocalSession, Error> {
-        let (ownership, deadline) = (self.operations.ownership, self.call.times.wait_deadline);
+        let ownership = self.operations.ownership;
+        let deadline = self.call.times.wait_deadline;
         let finding = ownership.find_session(&self.poll.id, deadline, &mut self.call.routed);
         finding.await
     }

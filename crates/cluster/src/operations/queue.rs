@@ -153,7 +153,8 @@ impl<P: Peers> Operations<'_, P> {
         (queue, known): (&GroupId, &KnownQueue),
         command: C,
     ) -> Result<C::Output, CallError> {
-        let (queue, revision) = (queue.clone(), known.revision);
+        let queue = queue.clone();
+        let revision = known.revision;
         self.serve_command(
             call,
             &AtOwner {
@@ -175,7 +176,8 @@ impl<P: Peers> Operations<'_, P> {
         at: &AtOwner<C>,
     ) -> Result<C::Output, CallError> {
         self.queues.lookup_from(&at.queue, at.revision).await?;
-        let (effect, times) = (at.command.effect(), call.times);
+        let effect = at.command.effect();
+        let times = call.times;
         route(
             self.ownership,
             effect,
@@ -191,8 +193,10 @@ impl<P: Peers> Operations<'_, P> {
 
     /// Applies an action to messages, and returns an outcome for each. The caller may work on the queue.
     pub async fn finish(&self, call: Call<'_>, name: &GroupId, finish: Finish) -> Vec<Outcome> {
-        let (count, action) = (finish.0.len(), finish.1.clone());
-        let (queue, revision) = (name.clone(), QueueRevision::default());
+        let count = finish.0.len();
+        let action = finish.1.clone();
+        let queue = name.clone();
+        let revision = QueueRevision::default();
         let outcomes = match self
             .serve_command(
                 call,
@@ -293,14 +297,16 @@ impl<P: Peers, C: QueueCommand> RoutedOperation for Commanding<'_, P, C> {
     }
 
     async fn find_target(&mut self) -> Result<Self::Target, Error> {
-        let (queues, call) = (self.operations.queues, &self.call);
+        let queues = self.operations.queues;
+        let call = &self.call;
         queues
             .locate(&self.at.queue, call.times.work_deadline, &call.routed)
             .await
     }
 
     async fn run(&self, queue: &Self::Target) -> Result<Self::Output, SessionLeft> {
-        let (command, deadline) = (&self.at.command, self.call.times.work_deadline);
+        let command = &self.at.command;
+        let deadline = self.call.times.work_deadline;
         let queue = match queue {
             Ok(queue) => queue,
             Err(error) => return Ok(Err(error.clone().into())),

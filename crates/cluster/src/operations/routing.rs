@@ -159,7 +159,8 @@ pub async fn route<O: RoutedOperation>(
         let target = match found.map_err(|_| CallError::timeout(effect))? {
             Err(Error::OnOtherNode(owner)) => {
                 last_target = None;
-                let (operation, one) = (&mut operation, &mut wants_one_record);
+                let operation = &mut operation;
+                let one = &mut wants_one_record;
                 // Boxed, because the future is large, and most requests are not forwarded.
                 match Box::pin(forward(ownership, effect, &times, operation, owner, one)).await? {
                     Some(output) => return Ok(output),
@@ -215,9 +216,10 @@ async fn forward<O: RoutedOperation>(
                 ownership
                     .catch_up(&id, epoch, times.catch_up_deadline())
                     .await;
-                return match Instant::now() < times.remote_deadline {
-                    true => Ok(None),
-                    false => Err(Error::OwnerUnavailable.into()),
+                return if Instant::now() < times.remote_deadline {
+                    Ok(None)
+                } else {
+                    Err(Error::OwnerUnavailable.into())
                 };
             }
             _ => false,

@@ -68,11 +68,13 @@ struct Seeking<'a, P> {
 
 impl<P> Seeking<'_, P> {
     async fn seek_here(&self, session: &LocalSession) -> Result<Partitions, SessionError> {
-        let (handle, deadline) = (session.handle(), self.call.times.work_deadline);
+        let handle = session.handle();
+        let deadline = self.call.times.work_deadline;
         if handle.spec().group_id != self.seek.group {
             return Ok(Partitions::new());
         }
-        let (targets, expected) = (self.seek.targets.clone(), self.seek.expected.clone());
+        let targets = self.seek.targets.clone();
+        let expected = self.seek.expected.clone();
         let sought = handle.seek(Seek::Operator { targets, expected }, deadline);
         let offsets = sought.await?;
         let partitions = offsets.partitions();
@@ -108,7 +110,8 @@ impl<P: Peers> RoutedOperation for Seeking<'_, P> {
     }
 
     async fn find_target(&mut self) -> Result<LocalSession, Error> {
-        let (ownership, deadline) = (self.operations.ownership, self.call.times.work_deadline);
+        let ownership = self.operations.ownership;
+        let deadline = self.call.times.work_deadline;
         let finding = ownership.find_session(&self.seek.id, deadline, &mut self.routed);
         finding.await
     }

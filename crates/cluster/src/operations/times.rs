@@ -254,7 +254,8 @@ mod tests {
 
     #[test]
     fn waiting_and_joining_together_fit_into_a_lowered_limit() {
-        let (received_at, seconds) = (Instant::now(), Duration::from_secs);
+        let received_at = Instant::now();
+        let seconds = Duration::from_secs;
         for wait in [seconds(8), seconds(20)] {
             let join = MAX_JOIN_TIME;
             let limit = TimeLimit::Poll { wait, join };
@@ -267,7 +268,8 @@ mod tests {
     #[test]
     fn the_time_of_joining_does_not_count_as_waiting_up_to_a_limit() {
         let received_at = Instant::now();
-        let (wait, join) = (Duration::from_secs(1), MAX_JOIN_TIME);
+        let wait = Duration::from_secs(1);
+        let join = MAX_JOIN_TIME;
         let mut times = RequestTimes::new(received_at, None, TimeLimit::Poll { wait, join });
         times.exclude_join_time(Duration::from_secs(4));
         assert_eq!(times.wait_end, received_at + Duration::from_secs(5));

@@ -144,9 +144,10 @@ impl<H: SessionHost> Core<H> {
         let opened = self.host.open(request, admission);
         drop(tracker);
         if opened.is_ok() && session.is_active() {
-            let change = match is_takeover {
-                true => SessionChange::Opened,
-                false => SessionChange::Created,
+            let change = if is_takeover {
+                SessionChange::Opened
+            } else {
+                SessionChange::Created
             };
             self.observe(session, change);
         }

@@ -44,9 +44,10 @@ pub(super) async fn find_owned<H: SessionHost>(
         return Err(Error::ShuttingDown);
     }
     let session = find_to_delete(core, id, deadline, request).await?;
-    match core.is_ours(&session) {
-        true => Ok(session),
-        false => wait_until_owned(core, id, deadline, request).await,
+    if core.is_ours(&session) {
+        Ok(session)
+    } else {
+        wait_until_owned(core, id, deadline, request).await
     }
 }
 
@@ -161,16 +162,18 @@ pub(super) fn spawn_deletion<H: SessionHost>(
     let shared = core.clone();
     core.spawn(span, async move {
         let mut reply = DeleteReply(Some(reply));
-        let (lost, is_due_to_rules) = (reason.lost_rights(), reason.is_due_to_rules());
+        let lost = reason.lost_rights();
+        let is_due_to_rules = reason.is_due_to_rules();
         if let Some((deleting, has_left)) =
             mark_deleting(&shared, session, reason, &mut reply).await
         {
             if let Some(audit) = shared.audit.get().filter(|_| is_due_to_rules) {
                 audit(&deleting, lost);
             }
-            let rejoin = match has_left {
-                true => RejoinToLeave::No,
-                false => RejoinToLeave::Yes,
+            let rejoin = if has_left {
+                RejoinToLeave::No
+            } else {
+                RejoinToLeave::Yes
             };
             leave_and_free_id(&shared, deleting, rejoin, reconcile_pause).await;
         }

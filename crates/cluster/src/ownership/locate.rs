@@ -162,10 +162,10 @@ async fn wait_for_session<H: SessionHost, T>(
             () = tokio::time::sleep_until(deadline.instant()) => {
                 // Without a lease, this node may not open the session.
                 let is_cut_off = core.is_ours(&session) && core.identity.remaining_lease().is_zero();
-                return Err(match is_cut_off {
-                    true => Error::NoQuorum,
-                    false => Error::OwnerUnavailable,
-                });
+                if is_cut_off {
+                    return Err(Error::NoQuorum);
+                }
+                return Err(Error::OwnerUnavailable);
             }
         }
     }

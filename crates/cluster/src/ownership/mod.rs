@@ -370,13 +370,12 @@ impl<H: SessionHost> Ownership<H> {
         // After this time, the remaining tasks continue during the shutdown.
         let _ = tokio::time::timeout(task_time, self.core.wait_for_tasks()).await;
         // If the registry is stored, the members stay in their groups for the next owners.
-        let departure = match self.core.registry.is_durable() {
-            true => {
-                let half = Deadline::after(deadline.remaining() / 2);
-                handover::save_all_positions(&self.core, half).await;
-                GroupMembershipOperation::RemainInGroup
-            }
-            false => GroupMembershipOperation::LeaveGroup,
+        let departure = if self.core.registry.is_durable() {
+            let half = Deadline::after(deadline.remaining() / 2);
+            handover::save_all_positions(&self.core, half).await;
+            GroupMembershipOperation::RemainInGroup
+        } else {
+            GroupMembershipOperation::LeaveGroup
         };
         let open = self.core.host.shutdown(departure, deadline).await;
         if open > 0 {

@@ -87,7 +87,8 @@ impl<H: SessionHost> Ownership<H> {
     /// # Errors
     /// [`Error::OnOtherNode`] if it is another node.
     pub fn find_preferred_node(&self, key: &str, request: &RoutedRequest) -> Result<(), Error> {
-        let (registry, identity) = (&self.core.registry, &self.core.identity);
+        let registry = &self.core.registry;
+        let identity = &self.core.identity;
         let own = registry.node(&identity.name());
         let Some(own) =
             own.filter(|_| !request.is_forwarded() && !identity.remaining_lease().is_zero())

@@ -58,7 +58,8 @@ impl<H: SessionHost> SubscribeCall<H> {
     /// Gets the open files and threads for the session on this node. If there are none, refuses the
     /// subscribe in favour of a node that has not refused it yet.
     pub(super) async fn admit(&self, partitions: u64) -> Result<Admission, Error> {
-        let (core, request) = (&self.core, &self.request);
+        let core = &self.core;
+        let request = &self.request;
         let deadline = self.deadline.min(Deadline::after(ADMISSION_TIMEOUT));
         let headroom = || Headroom {
             partitions,

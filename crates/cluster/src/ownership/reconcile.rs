@@ -78,7 +78,9 @@ fn handle_session_end<H: SessionHost>(core: &Arc<Core<H>>, event: SessionEnd) {
         tracing::debug!(consumer_id = %claim.id, epoch = %claim.epoch, ?ended, "a former session ended");
         return;
     };
-    let (consumer_id, epoch, group) = (&claim.id, claim.epoch, &session.spec.group_id);
+    let consumer_id = &claim.id;
+    let epoch = claim.epoch;
+    let group = &session.spec.group_id;
     match &ended {
         EndReason::Expired => {
             tracing::info!(%consumer_id, %epoch, %group, "session expired");
@@ -200,19 +202,22 @@ fn current_plan<H: SessionHost>(core: &Core<H>, rules: &CurrentRules) -> Reconci
     let ours = core.registry.owned_by(&core.identity.node());
     let owner = |id: &_| {
         let session = core.registry.lookup(id)?;
-        Some(match core.is_ours(&session) {
-            true => SessionOwner::Local,
-            false => SessionOwner::Remote(session.creation_stamp, session.epoch),
+        Some(if core.is_ours(&session) {
+            SessionOwner::Local
+        } else {
+            SessionOwner::Remote(session.creation_stamp, session.epoch)
         })
     };
-    let (time, now) = (core.clock.now(), Instant::now());
+    let time = core.clock.now();
+    let now = Instant::now();
     make_plan(&ours, &running, owner, rules, time, &mut tracker, now)
 }
 
 /// Opens sessions. Returns for how many of them the node has no capacity.
 fn open_all<H: SessionHost>(core: &Core<H>, sessions: &[SessionView]) -> usize {
     for (index, session) in sessions.iter().enumerate() {
-        let (consumer_id, epoch) = (&session.id, session.epoch);
+        let consumer_id = &session.id;
+        let epoch = session.epoch;
         match core.open(session, None) {
             Ok(Some(_)) => tracing::info!(%consumer_id, %epoch, "session opened"),
             // Without a lease, the session is opened later.

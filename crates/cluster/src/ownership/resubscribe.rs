@@ -97,7 +97,8 @@ fn select(
     spec.options.filter = caller.read_filter(spec.options.filter.requested, &spec.topics);
     let required = spec.options.filter.required.values().flatten();
     let texts = required.flat_map(|filter| filter.fields().flat_map(|(_, texts)| texts));
-    let (bytes, limit) = (texts.map(String::len).sum(), MAX_REQUIRED_FILTER_BYTES);
+    let bytes = texts.map(String::len).sum();
+    let limit = MAX_REQUIRED_FILTER_BYTES;
     if bytes > limit {
         return Err(SessionError::FiltersTooLarge { bytes, limit });
     }
@@ -123,7 +124,8 @@ impl Ownership {
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<SessionSpec, SessionError> {
-        let (kafka, identity) = (&self.core.host.kafka, caller.kafka_identity());
+        let kafka = &self.core.host.kafka;
+        let identity = caller.kafka_identity();
         let existing = match &spec.options.selector {
             None => return select(spec, &PartitionCounts::new(), caller),
             Some(TopicSelector::Names(names)) => {
@@ -196,9 +198,11 @@ fn current(core: &Core<LocalHost>, session: &SessionView) -> Result<SessionView,
 
 async fn check_selectors(core: &Arc<Core<LocalHost>>, with_patterns: bool) {
     let kafka = &core.host.kafka;
-    let (mut listed, mut changes) = (HashMap::new(), Vec::new());
+    let mut listed = HashMap::new();
+    let mut changes = Vec::new();
     for session in core.registry.owned_by(&core.identity.node()) {
-        let (spec, deadline) = (&session.spec, Deadline::after(STEP_TIMEOUT));
+        let spec = &session.spec;
+        let deadline = Deadline::after(STEP_TIMEOUT);
         let missing: Vec<TopicName> = match &spec.options.selector {
             _ if session.is_deleting() || session.mode != AssignmentMode::Subscribed => continue,
             Some(TopicSelector::Names(names)) if names.len() > spec.topics.len() => names
@@ -229,7 +233,8 @@ async fn check_selectors(core: &Arc<Core<LocalHost>>, with_patterns: bool) {
         if !question.1.is_empty() {
             Arc::make_mut(&mut existing).extend(spec.topics.iter().map(|topic| (topic.clone(), 0)));
         }
-        let (wanted, caller) = (spec.clone(), caller_of(core, spec));
+        let wanted = spec.clone();
+        let caller = caller_of(core, spec);
         let selected = kafka
             .blocking
             .run(move || select(wanted, &existing, &caller))
@@ -243,7 +248,8 @@ async fn check_selectors(core: &Arc<Core<LocalHost>>, with_patterns: bool) {
         }
     }
     let changing = futures::stream::iter(changes).for_each_concurrent(MAX_CONCURRENT_CHANGES, |(session, spec)| async move {
-        let (id, deadline) = (session.id.clone(), Deadline::after(STEP_TIMEOUT));
+        let id = session.id.clone();
+        let deadline = Deadline::after(STEP_TIMEOUT);
         if let Err(error) = spawn_change(core, session, spec, Cause::NewTopics, deadline).await {
             tracing::info!(consumer_id = %id, %error, "the topics of the session cannot be changed now");
         }
@@ -327,7 +333,8 @@ async fn change(
         handover.idle_time = Duration::ZERO;
     }
     if !running.leave(Deadline::after(STEP_TIMEOUT)).await {
-        let (epoch, to) = (session.epoch, session.owner.clone());
+        let epoch = session.epoch;
+        let to = session.owner.clone();
         let moves = [(
             session.id.clone(),
             Move {

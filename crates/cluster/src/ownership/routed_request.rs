@@ -134,7 +134,8 @@ impl RoutedRequest {
 
     /// Records that a session was found on this node.
     pub(super) fn session_found(&mut self, session: SessionView) {
-        (self.found, self.left) = (Some(session), None);
+        self.found = Some(session);
+        self.left = None;
     }
 
     /// Returns the session that did not serve the request, and why.

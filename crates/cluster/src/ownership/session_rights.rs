@@ -91,9 +91,10 @@ impl CurrentRules {
             return SessionAccess::Observed(missing);
         };
         let age_ms = now.as_millis() - session.created_at.as_millis();
-        match session.created_at <= self.since || age_ms >= MAX_FILE_DELAY_MS {
-            true => must_end,
-            false => SessionAccess::Undecided,
+        if session.created_at <= self.since || age_ms >= MAX_FILE_DELAY_MS {
+            must_end
+        } else {
+            SessionAccess::Undecided
         }
     }
 }

@@ -242,7 +242,8 @@ impl<H: SessionHost> SubscribeCall<H> {
     /// rules are enforced. If it differs, so does the `client.id`, which is the name of the
     /// principal.
     fn is_for(&self, session: &SessionView) -> bool {
-        let (mut spec, caller) = (self.spec.clone(), self.request.caller());
+        let mut spec = self.spec.clone();
+        let caller = self.request.caller();
         let has_owner = session.spec.owning_principal(&session.id).is_some();
         let is_compared = has_owner && caller.has_enforced_rules();
         if !is_compared && spec.principal != session.spec.principal {
@@ -251,7 +252,8 @@ impl<H: SessionHost> SubscribeCall<H> {
         }
         if spec.options.selector.is_some() {
             // The selector is compared, not what it has selected at different times.
-            let (filter, stored) = (&mut spec.options.filter, &session.spec.options.filter);
+            let filter = &mut spec.options.filter;
+            let stored = &session.spec.options.filter;
             filter.required.clone_from(&stored.required);
             spec.topics.clone_from(&session.spec.topics);
         }
@@ -279,7 +281,8 @@ impl<H: SessionHost> SubscribeCall<H> {
         ) {
             return Err(sluice_kafka::Error::InconsistentProtocol.into());
         }
-        let (topics, host) = (&self.spec.topics, &self.core.host);
+        let topics = &self.spec.topics;
+        let host = &self.core.host;
         let identity = self.request.caller().kafka_identity();
         let describing = host.describe_topics_with_ids(topics, &identity, self.deadline);
         let known_topics = describing.await?;

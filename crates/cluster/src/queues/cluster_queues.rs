@@ -234,7 +234,8 @@ impl ClusterQueues {
         deadline: Deadline,
         request: &RoutedRequest,
     ) -> Result<Result<Queue, Error>, ownership::Error> {
-        let (this, mut changes) = (&*self.0, self.0.owned.changes.subscribe());
+        let this = &*self.0;
+        let mut changes = self.0.owned.changes.subscribe();
         loop {
             match self.is_missing(name).await {
                 Ok(false) => {}
@@ -299,7 +300,8 @@ impl ClusterQueues {
         receive: Receive,
         wait_until: Instant,
     ) -> Result<QueueResponse, Error> {
-        let (this, principal) = (&*self.0, caller.sharing_principal());
+        let this = &*self.0;
+        let principal = caller.sharing_principal();
         let waiting = this.waiting.of(principal).try_reserve(1);
         let _waiting = waiting.map_err(|_| KafkaError::LimitReached(Limit::QueueReceives))?;
         let budgets = this.response_budgets.each_ref().map(|it| it.of(principal));

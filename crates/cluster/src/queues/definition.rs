@@ -204,7 +204,8 @@ impl ClusterQueues {
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<Option<QueueRevision>, Error> {
-        let (registry, principal) = (&self.0.registry, caller.sharing_principal());
+        let registry = &self.0.registry;
+        let principal = caller.sharing_principal();
         match &entry.status {
             // The registry decides, but only after the topics of the queue are created.
             QueueStatus::Missing if !registry.has_capacity_for_queue(principal) => {
@@ -347,7 +348,9 @@ impl ClusterQueues {
 
     /// Completes a deletion in the background, unless this node already does that.
     fn complete_in_background(&self, name: &GroupId, revision: QueueRevision) {
-        let (this, name, mut running) = (self.clone(), name.clone(), self.0.deletions.lock());
+        let this = self.clone();
+        let name = name.clone();
+        let mut running = self.0.deletions.lock();
         running.retain(|_, task| !task.is_finished());
         running.entry((name.clone(), revision)).or_insert_with(|| {
             let completing = async move {
@@ -370,7 +373,8 @@ impl ClusterQueues {
         revision: QueueRevision,
         deadline: Deadline,
     ) -> Result<(), Error> {
-        let (registry, storage) = (&self.0.registry, KafkaStorage::new(&self.0.clients, name));
+        let registry = &self.0.registry;
+        let storage = KafkaStorage::new(&self.0.clients, name);
         let (QueueStatus::Active(spec) | QueueStatus::Deleting(spec)) = registry.queue(name).status
         else {
             return Ok(());

@@ -179,7 +179,8 @@ impl ClusterQueues {
         peers: &impl Peers,
         deadline: Instant,
     ) -> QueueStatuses {
-        let (nodes, own) = (self.nodes(), || self.statuses(query));
+        let nodes = self.nodes();
+        let own = || self.statuses(query);
         let responses =
             ask_living_nodes(peers, &self.0.identity, &nodes, query, own, deadline).await;
         responses
@@ -202,7 +203,8 @@ impl ClusterQueues {
     }
 
     fn reconcile(&self, peers: &(impl Peers + Clone)) {
-        let (nodes, mut slots) = (self.nodes(), self.0.owned.slots.lock());
+        let nodes = self.nodes();
+        let mut slots = self.0.owned.slots.lock();
         let mut queues = BTreeMap::from_iter(self.0.registry.queues());
         slots.retain(|name, slot| {
             match (queues.get(name), &slot.queue) {
@@ -235,7 +237,9 @@ impl ClusterQueues {
 
     /// Runs a queue until it must stop, and opens it again whenever it is fenced.
     async fn own(self, name: GroupId, peers: impl Peers, stopped: oneshot::Receiver<()>) {
-        let (owned, mut stopped, mut failures) = (&self.0.owned, pin!(stopped), 0_u32);
+        let owned = &self.0.owned;
+        let mut stopped = pin!(stopped);
+        let mut failures = 0_u32;
         loop {
             let opening = async {
                 sleep(if failures == 0 {

@@ -143,10 +143,8 @@ impl ClusterQueues {
         let Some(user) = caller.kafka_user() else {
             return Ok(caller.check(&QueueAccess::Work.rights(name, &known.spec.topics))?);
         };
-        let (key, authorized) = (
-            (user.clone(), name.clone(), known.revision),
-            &self.0.authorized,
-        );
+        let key = (user.clone(), name.clone(), known.revision);
+        let authorized = &self.0.authorized;
         if authorized
             .lock()
             .get(&key)
@@ -234,10 +232,11 @@ async fn refusal(
         .into_iter()
         .zip(topics)
         .find(|it| !it.0.allows(operation));
-    Ok(
-        refused.map(|(acls, topic)| match acls.allows(AclOperation::Describe) {
-            true => format!("read the topic {topic}"),
-            false => format!("describe all topics of the queue {name}"),
-        }),
-    )
+    Ok(refused.map(|(acls, topic)| {
+        if acls.allows(AclOperation::Describe) {
+            format!("read the topic {topic}")
+        } else {
+            format!("describe all topics of the queue {name}")
+        }
+    }))
 }

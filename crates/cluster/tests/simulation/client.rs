@@ -153,7 +153,8 @@ impl Client {
             after: self.next,
             is_assigned: self.is_assigned,
         });
-        let (first, id) = (self.insist(poll, Effect::Poll).await, &self.id);
+        let first = self.insist(poll, Effect::Poll).await;
+        let id = &self.id;
         assert!(first <= self.end, "{id} skips from {} to {first}", self.end);
         let earliest = match clients().tolerance {
             Tolerance::Nothing | Tolerance::Downtime => self.next,
@@ -172,11 +173,14 @@ impl Client {
         let offset = self.end + 1_000;
         let seek = Kind::Use(Action::Seek { offset });
         self.insist(seek, Effect::Write).await;
-        (self.next, self.sought, self.end) = (offset, offset, offset);
+        self.next = offset;
+        self.sought = offset;
+        self.end = offset;
     }
 
     async fn commit(&self, effect: Effect) {
-        let (offset, write) = (self.next, model().new_write(effect == Effect::Write));
+        let offset = self.next;
+        let write = model().new_write(effect == Effect::Write);
         let commit = Kind::Use(Action::Commit { offset, write });
         match self.request(commit, effect).await {
             Ok(_) | Err(Failure::OutcomeUnknown) => {}

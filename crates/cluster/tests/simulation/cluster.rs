@@ -186,9 +186,12 @@ impl Cluster {
     {
         let node = network().nodes[&number].clone();
         let task = node.runtime.clone().spawn(task(node));
-        self.run_until(ms(30_000), || match task.is_finished() {
-            true => Ok(()),
-            false => Err(format!("n{number} has not responded")),
+        self.run_until(ms(30_000), || {
+            if task.is_finished() {
+                Ok(())
+            } else {
+                Err(format!("n{number} has not responded"))
+            }
         });
         task.now_or_never().unwrap().unwrap()
     }

@@ -91,7 +91,8 @@ fn the_promises_hold_through_crashes_freezes_partitions_and_lost_messages() {
 #[test]
 fn a_seed_repeats_its_run() {
     run_if_child(scenarios::random_faults);
-    let (first, second) = (run_child(0), run_child(0));
+    let first = run_child(0);
+    let second = run_child(0);
     assert!(first.contains("session opened"), "{first}");
     for (first, second) in first.lines().zip(second.lines()) {
         assert_eq!(first, second);

@@ -131,7 +131,8 @@ impl Transport for Link {
         frame: Vec<u8>,
         deadline: Instant,
     ) -> Result<Vec<u8>, TransportError> {
-        let (from, to) = (Some(self.0), number_at(address));
+        let from = Some(self.0);
+        let to = number_at(address);
         let handler = |node: Arc<Node>| {
             async move { node.membership().server.handle_frame(&frame).await }.boxed()
         };
@@ -153,11 +154,16 @@ impl Transport for Link {
 #[async_trait]
 impl Prober for Link {
     async fn probe(&self, address: &NodeAddress) -> ProbeResult {
-        let (from, to, network) = (self.0, number_at(address.as_str()), network());
-        match network.cut.contains(&(from, to)) {
-            true if !network.firewalled.contains(&to) => ProbeResult::Unknown,
-            false if network.nodes.contains_key(&to) => ProbeResult::Connected,
-            _ => ProbeResult::Refused,
+        let from = self.0;
+        let to = number_at(address.as_str());
+        let network = network();
+        let is_cut = network.cut.contains(&(from, to));
+        if is_cut && !network.firewalled.contains(&to) {
+            ProbeResult::Unknown
+        } else if !is_cut && network.nodes.contains_key(&to) {
+            ProbeResult::Connected
+        } else {
+            ProbeResult::Refused
         }
     }
 }

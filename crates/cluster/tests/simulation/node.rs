@@ -46,18 +46,22 @@ pub(crate) async fn start(number: usize, peer_count: usize) {
     });
     let clock = Arc::new(NodeClock(ms(fastrand::u64(..1_000_000))));
     let member = open_member(number, health.clone(), clock.clone()).await;
-    let (identity, registry, tasks) = (member.identity(), member.registry(), Tasks::default());
+    let identity = member.identity();
+    let registry = member.registry();
+    let tasks = Tasks::default();
     let (sender, events) = mpsc::channel(64);
     let for_sessions = ClusterSessionRegistry::new(registry.clone(), identity.clone());
     let host = Host::new(number, for_sessions, sender);
-    let (sessions, rules) = (host.clone(), watch::channel(None).1);
+    let sessions = host.clone();
+    let rules = watch::channel(None).1;
     let ownership = Ownership::start(identity, registry, sessions, events, clock, rules, &tasks);
     health.ownership.get_or_init(|| ownership.clone());
     tasks.spawn("kafka_health", async move {
         loop {
-            let result = match network().without_kafka.contains(&number) {
-                true => Err(sluice_kafka::Error::KafkaTimeout),
-                false => Ok(()),
+            let result = if network().without_kafka.contains(&number) {
+                Err(sluice_kafka::Error::KafkaTimeout)
+            } else {
+                Ok(())
             };
             health.kafka.record_check(result, "kafka");
             sleep(ms(2_000)).await;
@@ -128,7 +132,8 @@ impl Node {
     pub(crate) async fn stop(self: Arc<Self>) {
         const STEP_TIMEOUT: Duration = Duration::from_secs(8);
         self.tasks.begin_shutdown();
-        let (agent, ownership) = (&self.membership().agent, &self.ownership);
+        let agent = &self.membership().agent;
+        let ownership = &self.ownership;
         let handing_over = async {
             while agent.drain(&name(self.number)).await.is_err() {
                 sleep(ms(100)).await;

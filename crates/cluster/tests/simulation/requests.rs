@@ -122,12 +122,14 @@ pub(crate) fn send(
 }
 
 async fn serve(node: &Node, request: Request, is_forwarded: bool, elapsed: Duration) -> Response {
-    let (_running, began) = (node.requests.read().await, now());
+    let _running = node.requests.read().await;
+    let began = now();
     let received_at = Instant::now() - elapsed;
     let times = RequestTimes::new(received_at, Some(request.timeout), TimeLimit::Default);
-    let mut routed = match is_forwarded {
-        true => RoutedRequest::from_other_node(Caller::UNRESTRICTED),
-        false => RoutedRequest::from_client(Caller::UNRESTRICTED),
+    let mut routed = if is_forwarded {
+        RoutedRequest::from_other_node(Caller::UNRESTRICTED)
+    } else {
+        RoutedRequest::from_client(Caller::UNRESTRICTED)
     };
     let operation = Operation {
         node,
@@ -178,11 +180,14 @@ impl RoutedOperation for Operation<'_> {
     }
 
     async fn find_target(&mut self) -> Result<Target, Error> {
-        let (ownership, id) = (&self.node.ownership, &self.request.id);
-        let (deadline, routed) = (self.times.work_deadline, &mut *self.routed);
+        let ownership = &self.node.ownership;
+        let id = &self.request.id;
+        let deadline = self.times.work_deadline;
+        let routed = &mut *self.routed;
         Ok(match &self.request.kind {
             Kind::Subscribe(spec) => {
-                let (spec, from) = (*spec.clone(), ResumeFrom::Position);
+                let spec = *spec.clone();
+                let from = ResumeFrom::Position;
                 let deadlines = self.times.subscribe_deadlines();
                 let subscribing = ownership.subscribe(id.clone(), spec, from, deadlines, routed);
                 Target::Subscribed(subscribing.await?.cursor.parse().unwrap())
@@ -206,7 +211,8 @@ impl RoutedOperation for Operation<'_> {
                 result.map_err(Error::from)
             }
             Target::ToDelete(session) => {
-                let (ownership, reason) = (&self.node.ownership, DeleteReason::Requested);
+                let ownership = &self.node.ownership;
+                let reason = DeleteReason::Requested;
                 let deleting = ownership.delete_session(session.clone(), reason, deadline);
                 deleting.await.map(|()| 0)
             }
@@ -219,7 +225,8 @@ impl RoutedOperation for Operation<'_> {
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
     ) -> Result<PeerResponse<Response>, PeerError> {
         assert!(!self.routed.is_forwarded(), "a request is forwarded twice");
-        let (from, to) = (self.node.number, number_at(attempt.owner.address.as_str()));
+        let from = self.node.number;
+        let to = number_at(attempt.owner.address.as_str());
         let elapsed = self.times.received_at.elapsed();
         let response = tokio::select! {
             response = send(Some(from), to, self.request.clone(), elapsed) => response,

@@ -80,7 +80,8 @@ pub(crate) fn full_nodes() {
 pub(crate) fn scaling() {
     let cluster = &mut start_nodes(3, Tolerance::Nothing);
     for size in choose_by_seed(&[[5, 3, 1, 3], [1, 4, 2, 5]]) {
-        let (leaving, joining) = (size..cluster.size(), cluster.size()..size);
+        let leaving = size..cluster.size();
+        let joining = cluster.size()..size;
         tracing::info!(size, "scaling");
         stop(cluster, leaving.clone());
         (leaving.filter(|_| chance(2))).for_each(|number| cluster.lose_volume(number));
@@ -101,10 +102,8 @@ pub(crate) fn lost_leader_while_growing() {
         cluster.run_for(TICK);
     }
     cluster.run_for(ms(fastrand::u64(..700)));
-    let (fault, number) = (
-        choose_by_seed(&[Fault::Crash, Fault::Isolation]),
-        leader.number,
-    );
+    let fault = choose_by_seed(&[Fault::Crash, Fault::Isolation]);
+    let number = leader.number;
     drop(leader);
     lose_for_a_while(cluster, fault, number);
 }
@@ -135,7 +134,8 @@ pub(crate) fn stop_of_the_only_node() {
 /// An operator drains a node and ends that. Then the node stops or crashes, is removed, and returns.
 pub(crate) fn administration() {
     let cluster = &mut start(Tolerance::Nothing);
-    let (size, number) = (cluster.size(), choose_node(cluster));
+    let size = cluster.size();
+    let number = choose_node(cluster);
     let other = (number + 1) % size;
     let summary = |it: ClusterReport| {
         let roles = Vec::from_iter(it.nodes.into_iter().map(|it| (it.node.id, it.role)));
@@ -277,7 +277,8 @@ pub(crate) fn lost_responses() {
 pub(crate) fn random_faults() {
     let mut cluster = start(Tolerance::Errors);
     network().fault_rate = fastrand::choice([15, 50, 300]);
-    let (mut faults, until) = (Vec::new(), now() + ms(25_000));
+    let mut faults = Vec::new();
+    let until = now() + ms(25_000);
     while now() < until || !faults.is_empty() {
         if now() < until && chance(20) {
             let fault = fastrand::choice([
@@ -294,7 +295,8 @@ pub(crate) fn random_faults() {
                 Fault::Stop,
                 Fault::Drain,
             ]);
-            let (fault, number) = (fault.unwrap(), choose_node(&cluster));
+            let fault = fault.unwrap();
+            let number = choose_node(&cluster);
             let ends_at = now() + ms(fastrand::u64(..10_000));
             begin(&mut cluster, fault, number);
             faults.push((ends_at, fault, number));
@@ -465,7 +467,9 @@ fn start_without_clients(size: usize, tolerance: Tolerance) -> Cluster {
 
 /// Waits until all nodes work, all clients get records, and nothing is left of ended sessions.
 fn recover(cluster: &mut Cluster) {
-    let (size, since, ended) = (cluster.size(), now(), model().ended.clone());
+    let size = cluster.size();
+    let since = now();
+    let ended = model().ended.clone();
     cluster.run_until(RECOVERY_TIME, || {
         // A drain may take effect after the request to end it.
         (0..size).filter(|it| is_draining(*it)).for_each(undrain);
@@ -487,7 +491,8 @@ fn require(condition: bool, problem: String) -> Result<(), String> {
 
 fn works(number: usize, size: usize) -> Result<(), String> {
     let node = node(number).ok_or(format!("n{number} does not run"))?;
-    let (identity, known) = (node.member.identity(), node.member.registry().nodes());
+    let identity = node.member.identity();
+    let known = node.member.registry().nodes();
     let voters = node.membership().consensus.status().voters.len();
     let working = known.iter().filter(|it| it.accepts_work()).count();
     let lease = identity.remaining_lease();

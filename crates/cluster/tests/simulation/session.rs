@@ -264,7 +264,8 @@ impl Session {
         }
         let handover = self.0.request.metadata.pending_handover.as_ref();
         model().starts(self.claim(), handover);
-        let (at, mut state) = (partition(), self.0.state.lock());
+        let at = partition();
+        let mut state = self.0.state.lock();
         let handed_over = handover.and_then(|it| {
             let sent = it.start_overrides.get(&at)?.offset;
             Some((*it.client_positions.get(&at)?, sent))
@@ -329,7 +330,8 @@ impl Session {
     }
 
     async fn apply(&self, action: Action) -> Result<i64, SessionError> {
-        let (claim, registry) = (self.claim(), &self.0.registry);
+        let claim = self.claim();
+        let registry = &self.0.registry;
         let (position, seq, is_assigned) = {
             let state = self.0.state.lock();
             (state.position, state.seek_seq, state.is_assigned)
@@ -358,7 +360,9 @@ impl Session {
                 let start = start_at(offset, OverrideSource::Seek(seq.next()));
                 self.check_write(registry.record_seek(claim, seq.next(), start).await)?;
                 let mut state = self.0.state.lock();
-                (state.position, state.sent, state.seek_seq) = (offset, offset, seq.next());
+                state.position = offset;
+                state.sent = offset;
+                state.seek_seq = seq.next();
             }
             Action::Assign if !is_assigned => {
                 let start = start_at(position, OverrideSource::Assign(seq));

@@ -59,10 +59,8 @@ impl Decimal {
         if whole.is_empty() || !is_number(whole) || !is_number(fraction) {
             return Err(not_a_decimal());
         }
-        let (whole, fraction) = (
-            whole.trim_start_matches('0'),
-            fraction.trim_end_matches('0'),
-        );
+        let whole = whole.trim_start_matches('0');
+        let fraction = fraction.trim_end_matches('0');
         if fraction.len() > scale {
             let message = format!("must have at most {scale} digits after the decimal point");
             return Err(SchemaMismatch::new(message));
@@ -75,13 +73,15 @@ impl Decimal {
         }
         let padding = scale - fraction.len();
         let digits = format!("{whole}{fraction}{}", "0".repeat(padding));
-        let number = match digits.is_empty() {
-            true => BigInt::ZERO,
-            false => digits.parse::<BigInt>().map_err(|_| not_a_decimal())?,
+        let number = if digits.is_empty() {
+            BigInt::ZERO
+        } else {
+            digits.parse::<BigInt>().map_err(|_| not_a_decimal())?
         };
-        Ok(match text.starts_with('-') {
-            true => -number,
-            false => number,
+        Ok(if text.starts_with('-') {
+            -number
+        } else {
+            number
         })
     }
 

@@ -38,9 +38,10 @@ pub(super) fn decode(
     if decoder.decode_value(out, schema.root(), 0).is_some() && decoder.data.is_empty() {
         return Ok(());
     }
-    let reason = match out.len() > decoder.max_json_end {
-        true => format!("would have more than {} bytes as JSON", max_json_len(data)).into(),
-        false => MISMATCH,
+    let reason = if out.len() > decoder.max_json_end {
+        format!("would have more than {} bytes as JSON", max_json_len(data)).into()
+    } else {
+        MISMATCH
     };
     out.truncate(start);
     Err(reason)
@@ -83,16 +84,18 @@ impl<'a> AvroDecoder<'a> {
             TypeKind::Long => write_integer(out, self.read_long()?),
             TypeKind::Float => {
                 let number = f32::from_le_bytes(*self.take_array()?);
-                match number.is_finite() {
-                    true => serde_json::to_writer(out, &number).ok()?,
-                    false => write_non_finite(out, number.into()),
+                if number.is_finite() {
+                    serde_json::to_writer(out, &number).ok()?
+                } else {
+                    write_non_finite(out, number.into())
                 }
             }
             TypeKind::Double => {
                 let number = f64::from_le_bytes(*self.take_array()?);
-                match number.is_finite() {
-                    true => serde_json::to_writer(out, &number).ok()?,
-                    false => write_non_finite(out, number),
+                if number.is_finite() {
+                    serde_json::to_writer(out, &number).ok()?
+                } else {
+                    write_non_finite(out, number)
                 }
             }
             TypeKind::Bytes => {

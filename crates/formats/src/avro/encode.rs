@@ -316,9 +316,10 @@ impl AvroEncoder<'_> {
                 mismatch.in_field(&field.name)
             })?;
         }
-        match used_fields == object.len() {
-            true => Ok(()),
-            false => Err(unknown_field(fields, object)),
+        if used_fields == object.len() {
+            Ok(())
+        } else {
+            Err(unknown_field(fields, object))
         }
     }
 

@@ -40,13 +40,15 @@ fn any_schema() -> impl Strategy<Value = Value> {
             inner
                 .clone()
                 .prop_map(|values| json!({"type": "map", "values": values})),
-            inner.clone().prop_map(|of| match of.is_array() {
-                true => of,
-                false => json!(["null", of]),
+            inner.clone().prop_map(|of| if of.is_array() {
+                of
+            } else {
+                json!(["null", of])
             }),
-            inner.prop_map(|of| match of.is_array() || of == "string" {
-                true => of,
-                false => json!([of, "null", {"type": "enum", "name": "", "symbols": ["X"]}]),
+            inner.prop_map(|of| if of.is_array() || of == "string" {
+                of
+            } else {
+                json!([of, "null", {"type": "enum", "name": "", "symbols": ["X"]}])
             }),
             fields.prop_map(|fields| {
                 let named = fields.into_iter().enumerate();
@@ -90,15 +92,21 @@ fn any_value_of(of: &Value) -> BoxedStrategy<Value> {
         // The value must be as serde_json prints it. Some floats have several texts of the shortest
         // length: std chooses 237855.13 where serde_json chooses 237855.12.
         Some("float") => any::<f32>()
-            .prop_map(|number| match number.is_finite() {
-                true => serde_json::from_str(&serde_json::to_string(&number).unwrap()).unwrap(),
-                false => json!("NaN"),
+            .prop_map(|number| {
+                if number.is_finite() {
+                    serde_json::from_str(&serde_json::to_string(&number).unwrap()).unwrap()
+                } else {
+                    json!("NaN")
+                }
             })
             .boxed(),
         Some("double") => any::<f64>()
-            .prop_map(|number| match number.is_finite() {
-                true => json!(number),
-                false => json!("NaN"),
+            .prop_map(|number| {
+                if number.is_finite() {
+                    json!(number)
+                } else {
+                    json!("NaN")
+                }
             })
             .boxed(),
         Some("bytes") if of["scale"].is_number() => any::<i32>()
@@ -144,9 +152,12 @@ fn any_value_of(of: &Value) -> BoxedStrategy<Value> {
                         let name = name.or_else(|| branch["name"].as_str());
                         let name = name.or_else(|| branch["type"].as_str()).unwrap().to_owned();
                         any_value_of(branch)
-                            .prop_map(move |value| match is_plain {
-                                true => value,
-                                false => json!({ &name: value }),
+                            .prop_map(move |value| {
+                                if is_plain {
+                                    value
+                                } else {
+                                    json!({ &name: value })
+                                }
                             })
                             .boxed()
                     }

@@ -450,7 +450,8 @@ fn the_json_of_a_value_is_reported_while_it_grows_and_has_a_limit() {
     let items = schema(&json!({"type": "array", "items": item}));
     // A block of 196,608 items.
     let data = [&[0x80, 0x80, 24], &[0; 196_609][..]].concat();
-    let (mut out, mut inline) = (Vec::new(), sluice_runtime::work::Allowance::INLINE);
+    let mut out = Vec::new();
+    let mut inline = sluice_runtime::work::Allowance::INLINE;
     assert!(
         inline
             .run(|| decode(&mut out, &items, &data, JsonDialect::Sluice))
@@ -465,8 +466,11 @@ fn the_json_of_a_value_is_reported_while_it_grows_and_has_a_limit() {
 #[test]
 fn the_dialect_of_karapace_has_no_branches_and_times_as_text() {
     let convert = |of: Value, json: Value| {
-        let (schema, mut data, mut out) = (schema(&of), Vec::new(), Vec::new());
-        let (json, dialect) = (json.to_string(), JsonDialect::Karapace);
+        let schema = schema(&of);
+        let mut data = Vec::new();
+        let mut out = Vec::new();
+        let json = json.to_string();
+        let dialect = JsonDialect::Karapace;
         encode_json(&mut data, &schema, json.as_bytes(), 1 << 20, dialect).unwrap();
         decode(&mut out, &schema, &data, dialect).unwrap();
         (serde_json::from_slice::<Value>(&out).unwrap(), data)

@@ -42,12 +42,14 @@ fn date(days: i64) -> Option<String> {
     let days = (-719_162..=2_932_896)
         .contains(&days)
         .then(|| days + 719_468)?;
-    let (era, of_era) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let of_era = days % 146_097;
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year + year / 4 - year / 100);
     let month = (5 * of_year + 2) / 153;
     let day = of_year - (153 * month + 2) / 5 + 1;
-    let (year, month) = (400 * era + year + (month + 2) / 12, (month + 2) % 12 + 1);
+    let year = 400 * era + year + (month + 2) / 12;
+    let month = (month + 2) % 12 + 1;
     Some(format!("{year:04}-{month:02}-{day:02}"))
 }
 
@@ -55,7 +57,9 @@ fn time_of_day(micros: i64) -> Option<String> {
     let seconds = (0..DAY_MICROS)
         .contains(&micros)
         .then_some(micros / 1_000_000)?;
-    let (hour, minute, second) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3_600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     Some(match micros % 1_000_000 {
         0 => format!("{hour:02}:{minute:02}:{second:02}"),
         part => format!("{hour:02}:{minute:02}:{second:02}.{part:06}"),

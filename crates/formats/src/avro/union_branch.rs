@@ -56,7 +56,8 @@ impl Schema {
                     [first, ..] => {
                         let names = taking.iter().map(|index| self.type_name(branches[*index]));
                         let names: Vec<&str> = names.collect();
-                        let (names, first) = (names.join(" and "), self.type_name(branches[first]));
+                        let names = names.join(" and ");
+                        let first = self.type_name(branches[first]);
                         let message =
                             format!("may be {names}: name one of them, as in {{\"{first}\": …}}");
                         Err(SchemaMismatch::new(message))

@@ -61,9 +61,10 @@ pub fn read_headers(
     } else if json.deserialize_any(&mut reader).is_err() {
         reader.add_error(String::new(), "cannot be read");
     }
-    match reader.errors.is_empty() {
-        true => Ok(reader.headers),
-        false => Err(reader.errors),
+    if reader.errors.is_empty() {
+        Ok(reader.headers)
+    } else {
+        Err(reader.errors)
     }
 }
 
@@ -76,7 +77,8 @@ struct HeadersVisitor {
 impl HeadersVisitor {
     fn add_error(&mut self, path: String, message: impl Into<String>) {
         if self.errors.len() < MAX_HEADER_ERRORS {
-            let (path, message) = (format!("headers{path}"), message.into());
+            let path = format!("headers{path}");
+            let message = message.into();
             self.errors.push(HeadersError { path, message });
         }
     }

@@ -59,7 +59,8 @@ impl PayloadWriter<'_> {
     /// Appends `,"key":…,"value":…`. Bytes that do not have the format are written as base64 and
     /// marked with the reason, and so is JSON that common parsers refuse.
     pub fn write(&self, out: &mut Vec<u8>, record: &RecordRef<'_>) {
-        let (key, value) = (Some(self.format.key), self.format.value);
+        let key = Some(self.format.key);
+        let value = self.format.value;
         work::temporary(|| {
             if work::allocate(record.size() as usize).is_ok() {
                 self.write_member(out, Part::KEY, record.key, record.headers, key);
@@ -172,9 +173,10 @@ pub fn write_position(out: &mut Vec<u8>, record: &RecordRef<'_>) {
 }
 
 fn write_text(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Reason> {
-    match write_string_if_utf8(out, bytes) {
-        true => Ok(()),
-        false => Err(NOT_TEXT),
+    if write_string_if_utf8(out, bytes) {
+        Ok(())
+    } else {
+        Err(NOT_TEXT)
     }
 }
 

@@ -47,14 +47,14 @@ impl RecordEncoder {
         may_wait: bool,
         deadline: Deadline,
     ) -> Result<bool, Error> {
-        let schemas = &match format.needs_schemas() {
-            true => {
-                self.schemas_of(&record, format, share.principal(), deadline)
-                    .await?
-            }
-            false => KnownSchemas::default(),
+        let schemas = &if format.needs_schemas() {
+            self.schemas_of(&record, format, share.principal(), deadline)
+                .await?
+        } else {
+            KnownSchemas::default()
         };
-        let (payloads, mut inline) = (PayloadWriter { format, schemas }, Allowance::INLINE);
+        let payloads = PayloadWriter { format, schemas };
+        let mut inline = Allowance::INLINE;
         let written = inline.append(out, |out| write_members(out, &record, payloads, headers));
         match written {
             Ok(()) => work::pause(inline.spent() + record.size()).await,
@@ -62,7 +62,8 @@ impl RecordEncoder {
             Err(stop) => {
                 let detached = DetachedRecord::new(&record, payloads);
                 let converting = share.convert(stop, move |allowance| {
-                    let (mut json, record) = (Vec::new(), detached.record());
+                    let mut json = Vec::new();
+                    let record = detached.record();
                     allowance.append(&mut json, |json| {
                         write_members(json, &record, detached.payloads(), headers);
                     })?;
@@ -156,7 +157,8 @@ mod tests {
         };
         let format = MessageFormat::new(Some(Format::String), Some(Format::Avro));
         let format = (format, HeadersFormat::Object);
-        let (encoder, mut out) = (RecordEncoder::new(None), Vec::new());
+        let encoder = RecordEncoder::new(None);
+        let mut out = Vec::new();
         let deadline = Deadline::after(std::time::Duration::from_secs(60));
         let share = ResponseBudget::new(1).waiting_share(None);
         let refused = encoder.write_members(&mut out, record, format, &share, true, deadline);

@@ -30,7 +30,8 @@ impl EscapedByte {
             b'\r' => short(b'r'),
             b' '.. => ([byte, 0, 0, 0, 0, 0, 0, 0], 1),
             _ => {
-                let (high, low) = (HEX[byte as usize >> 4], HEX[byte as usize & 0xf]);
+                let high = HEX[byte as usize >> 4];
+                let low = HEX[byte as usize & 0xf];
                 ([b'\\', b'u', b'0', b'0', high, low, 0, 0], 6)
             }
         };

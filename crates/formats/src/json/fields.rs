@@ -162,7 +162,8 @@ impl<'a> RecordFields<'a> {
 
     /// The fields of the value come last, so a record with another key needs no schema.
     fn matches_all(&mut self, filter: &Filter) -> Result<Match, SchemaId> {
-        let (mut result, mut in_value) = (Match::Yes, Vec::new());
+        let mut result = Match::Yes;
+        let mut in_value = Vec::new();
         for (field, texts) in filter.fields() {
             result = result.min(match field {
                 FilterField::Key => self.key_matches(|key| is_among(Some(key), texts))?,
@@ -230,10 +231,11 @@ impl<'a> RecordFields<'a> {
             conditions = not_found;
         }
         let has_defaults = self.values.iter().all(|it| it.options.defaults);
-        Ok(match conditions.is_empty() {
-            false if !has_defaults => Match::Unknown,
-            all_match => all_match.into(),
-        })
+        let all_match = conditions.is_empty();
+        if !all_match && !has_defaults {
+            return Ok(Match::Unknown);
+        }
+        Ok(all_match.into())
     }
 }
 
@@ -364,10 +366,12 @@ mod tests {
                 value: Some(b"2"),
                 headers: &RecordHeaders::from_iter(headers),
             };
-            let (format, schemas) = (MessageFormat::new(Some(format), Some(format)), &schemas);
+            let format = MessageFormat::new(Some(format), Some(format));
+            let schemas = &schemas;
             PayloadWriter { format, schemas }.select(&record, &filter(conditions).into())
         };
-        let (of_key, of_value) = ("__key_schema_id", "__value_schema_id");
+        let of_key = "__key_schema_id";
+        let of_value = "__value_schema_id";
         let missing = Err(SchemaId::Number(7));
         assert_eq!(select(Format::String, of_key, &[("key", "2")]), Ok(false));
         assert_eq!(select(Format::Avro, of_key, &[("key", "2")]), missing);

@@ -18,7 +18,8 @@ pub fn write_headers_object(out: &mut Vec<u8>, headers: &RecordHeaders) {
     }
     out.extend_from_slice(b",\"headers\":{");
     let mut binary_names = Vec::new();
-    let (mut is_first, mut omitted) = (true, 0);
+    let mut is_first = true;
+    let mut omitted = 0;
     let is_overridden = overridden(headers);
     for (index, header) in headers.iter().enumerate() {
         if is_overridden(index, header.name) {

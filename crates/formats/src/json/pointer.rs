@@ -78,7 +78,8 @@ impl<'j> Visitor<'j> for Children<'_> {
                 .filter(|it: &usize| it.to_string() == *name)
         };
         let wanted: Vec<_> = self.0.iter().map(parse).collect();
-        let (mut found, mut index) = (vec![None; wanted.len()], 0);
+        let mut found = vec![None; wanted.len()];
+        let mut index = 0;
         while let Some(item) = items.next_element()? {
             if let Some(at) = wanted.iter().position(|it| *it == Some(index)) {
                 found[at] = Some(item);

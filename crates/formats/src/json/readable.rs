@@ -49,7 +49,8 @@ pub(crate) fn is_readable_name(name: &str) -> bool {
 
 /// Checks each token of valid JSON against the limits.
 fn is_within_limits(json: &[u8]) -> bool {
-    let (mut depth, mut at) = (0_usize, 0);
+    let mut depth = 0_usize;
+    let mut at = 0;
     while let Some(&byte) = json.get(at) {
         at += match byte {
             b'"' => {
@@ -306,7 +307,8 @@ mod tests {
             ("\\\"", MAX_NAME_LEN / 2),
             ("\\\\", MAX_NAME_LEN / 2),
         ] {
-            let (long, longer) = (filler.repeat(count), filler.repeat(count + 1));
+            let long = filler.repeat(count);
+            let longer = filler.repeat(count + 1);
             check(&format!("{{\"{long}\": 1}}"), true);
             check(&format!("{{\"{longer}\" \n: 1}}"), false);
             check(&format!("{{\"a\": [\"{longer}\"]}}"), true);

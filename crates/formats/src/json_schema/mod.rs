@@ -121,7 +121,9 @@ fn count_members(value: &Value) -> usize {
 
 /// Counts the colons outside strings. Valid JSON has one for each member.
 fn count_colons(json: &[u8]) -> usize {
-    let (mut bytes, mut is_in_string, mut count) = (json.iter(), false, 0);
+    let mut bytes = json.iter();
+    let mut is_in_string = false;
+    let mut count = 0;
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => drop(bytes.next()),

@@ -35,7 +35,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// Returns the name and the rewritten schema of each document.
 pub(super) fn parse(documents: &[Document]) -> Result<Vec<(String, Value)>, String> {
-    let (mut parsed, mut ids) = (Vec::new(), HashSet::new());
+    let mut parsed = Vec::new();
+    let mut ids = HashSet::new();
     let mut root_draft = None;
     for (at, Document { name, text, .. }) in documents.iter().enumerate() {
         let located = |error: String| match at {
@@ -144,7 +145,8 @@ fn escape_pointer(target: &mut String) {
     let Some((uri, pointer)) = target.split_once("#/") else {
         return;
     };
-    let (mut escaped, mut parent) = (format!("{uri}#"), "");
+    let mut escaped = format!("{uri}#");
+    let mut parent = "";
     for step in pointer.split('/') {
         let mut name = percent_decode_str(step).decode_utf8_lossy();
         if parent == "patternProperties" {

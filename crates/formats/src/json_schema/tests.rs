@@ -146,7 +146,8 @@ fn a_reference_can_lead_into_pattern_properties() {
         "patternProperties": {r"^[\w-]+/$": {"items": {"type": "string"}}},
         "properties": {"a": {"$ref": target}, "b": {"$ref": format!("{target}/items")}},
     });
-    let (rules, valid) = (schema(&rules, &[]), json!({"a": ["x"], "b": "x"}));
+    let rules = schema(&rules, &[]);
+    let valid = json!({"a": ["x"], "b": "x"});
     check_verdicts(&*rules, &valid, &json!({"a": [1]}));
     check_verdicts(&*rules, &valid, &json!({"b": 1}));
 }
@@ -257,7 +258,8 @@ fn no_url_and_no_file_is_fetched_and_records_are_read_all_the_same() {
             refused.contains("not a reference of the schema"),
             "{refused}"
         );
-        let (codec, mut out) = (fetching.read_type(&mut &[][..]).unwrap(), Vec::new());
+        let codec = fetching.read_type(&mut &[][..]).unwrap();
+        let mut out = Vec::new();
         let options = ProtobufJson::default();
         codec
             .decode(JsonDialect::Sluice, &mut out, b"[1]", options)

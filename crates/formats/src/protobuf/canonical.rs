@@ -137,16 +137,18 @@ impl<S: Serializer> Serializer for Corrector<'_, S> {
     }
 
     fn serialize_f32(self, number: f32) -> Result<S::Ok, S::Error> {
-        match number.is_finite() {
-            true => self.take()?.serialize_f32(number),
-            false => self.serialize_non_finite(number.into()),
+        if number.is_finite() {
+            self.take()?.serialize_f32(number)
+        } else {
+            self.serialize_non_finite(number.into())
         }
     }
 
     fn serialize_f64(self, number: f64) -> Result<S::Ok, S::Error> {
-        match number.is_finite() {
-            true => self.take()?.serialize_f64(number),
-            false => self.serialize_non_finite(number),
+        if number.is_finite() {
+            self.take()?.serialize_f64(number)
+        } else {
+            self.serialize_non_finite(number)
         }
     }
 

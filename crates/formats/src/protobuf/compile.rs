@@ -44,9 +44,12 @@ pub(super) fn compile(documents: &[Document]) -> Result<FileDescriptor, String> 
     let own = documents[0].references.iter().map(|at| &documents[*at]);
     preferred.extend(own.map(|it| (&*it.name, &*it.text)));
     let text = &documents[0].text;
-    let mut file = link(text, &preferred).or_else(|error| match preferred == newest {
-        true => Err(error),
-        false => link(text, &newest).map_err(|_| error),
+    let mut file = link(text, &preferred).or_else(|error| {
+        if preferred == newest {
+            Err(error)
+        } else {
+            link(text, &newest).map_err(|_| error)
+        }
     })?;
     // As in Confluent's Java client, a file without types can stand for its one public import.
     while file.messages().len() == 0 && file.public_dependencies().len() == 1 {
@@ -57,7 +60,8 @@ pub(super) fn compile(documents: &[Document]) -> Result<FileDescriptor, String> 
 }
 
 fn link(text: &str, references: &HashMap<&str, &str>) -> Result<FileDescriptor, String> {
-    let (mut files, mut missing) = (HashMap::new(), Vec::new());
+    let mut files = HashMap::new();
+    let mut missing = Vec::new();
     let mut imports = vec![ROOT.to_owned()];
     while let Some(name) = imports.pop() {
         if files.contains_key(&name) {
@@ -123,13 +127,14 @@ fn parse(name: &str, text: &str) -> Result<FileDescriptorProto, String> {
         Err(_) => {
             let is_edition = |line: &str| line.trim_start().starts_with("edition");
             let file = File::from_source(name, text).map_err(|error| {
-                match text
+                if text
                     .lines()
                     .any(|line| is_edition(line) && line.contains("\"20"))
                 {
-                    true => SUPPORTED.to_owned(),
+                    SUPPORTED.to_owned()
+                } else {
                     // `Debug` has the file and the line.
-                    false => format!("{error:?}"),
+                    format!("{error:?}")
                 }
             });
             file?.into()
@@ -145,7 +150,9 @@ fn parse(name: &str, text: &str) -> Result<FileDescriptorProto, String> {
 /// Removes what changes neither the bytes nor the JSON of a message: most options, reservations, and
 /// the defaults of proto2. So they cannot make a schema unusable, and cost neither time nor memory.
 fn strip_file(mut file: FileDescriptorProto) -> FileDescriptorProto {
-    (file.options, file.source_code_info, file.service) = (None, None, Vec::new());
+    file.options = None;
+    file.source_code_info = None;
+    file.service = Vec::new();
     file.message_type.iter_mut().for_each(strip_message);
     file.enum_type.iter_mut().for_each(strip_enum);
     strip_extensions(&mut file.extension);

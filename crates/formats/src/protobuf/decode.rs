@@ -54,9 +54,10 @@ pub(super) fn decode(
     });
     let written = canonical::serialize(&message, &options, &mut json);
     written.map_err(|error| format!("has no JSON form: {error}"))?;
-    match str::from_utf8(&out[start..]).is_ok_and(is_readable) {
-        true => Ok(()),
-        false => Err(UNREADABLE),
+    if str::from_utf8(&out[start..]).is_ok_and(is_readable) {
+        Ok(())
+    } else {
+        Err(UNREADABLE)
     }
 }
 
@@ -88,7 +89,8 @@ impl Budget {
         let all_fields = descriptor.filter(|_| self.has_defaults);
         self.charge(MESSAGE_BYTES + all_fields.map_or(0, |it| it.fields().len()))?;
         let any = descriptor.filter(|it| it.full_name() == ANY);
-        let (mut type_url, mut packed_message): (&[u8], &[u8]) = (&[], &[]);
+        let mut type_url: &[u8] = &[];
+        let mut packed_message: &[u8] = &[];
         let mut single_messages = BTreeSet::new();
         while !data.is_empty() {
             let (number, wire_type) = decode_key(data).map_err(|_| NO_MATCH)?;

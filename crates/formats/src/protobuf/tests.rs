@@ -214,10 +214,8 @@ fn a_file_without_types_stands_for_its_public_import() {
 #[test]
 fn the_own_version_of_an_import_counts_and_otherwise_the_newest() {
     let root = "import 'b.proto'; import 'm.proto'; message R { optional M m = 1; }";
-    let (plain, needing) = (
-        "import 'm.proto';",
-        "import 'm.proto'; message B { optional N n = 1; }",
-    );
+    let plain = "import 'm.proto';";
+    let needing = "import 'm.proto'; message B { optional N n = 1; }";
     let cases: [(&[usize], _, _); 4] = [
         (&[1, 3], plain, "new"),
         (&[1, 2], plain, "old"),
@@ -292,7 +290,8 @@ fn an_any_may_be_empty_or_hold_a_well_known_type() {
     let order = schema(ORDER);
     let any =
         |url: &str, inner: &[u8]| field(5, &[field(1, url.as_bytes()), field(2, inner)].concat());
-    let (empty, text) = (field(5, &[]), "t/google.protobuf.StringValue");
+    let empty = field(5, &[]);
+    let text = "t/google.protobuf.StringValue";
     for (json, data) in [
         (json!({"detail": {}}), empty.clone()),
         (json!({"parts": [{"detail": {}}]}), field(2, &empty)),

@@ -213,7 +213,9 @@ pub fn tree_bytes(json: &[u8]) -> usize {
     const OBJECT_BYTES: usize = 672;
     const VALUE_BYTES: usize = 64;
     const STRING_BYTES: usize = 32;
-    let (mut bytes, mut is_in_string, mut size) = (json.iter(), false, json.len());
+    let mut bytes = json.iter();
+    let mut is_in_string = false;
+    let mut size = json.len();
     while let Some(byte) = bytes.next() {
         size += match byte {
             b'\\' => bytes.next().map_or(0, |_| 0),

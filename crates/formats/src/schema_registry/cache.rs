@@ -67,7 +67,9 @@ impl SchemaCache {
         let mut removed = Vec::new();
         let mut entries = self.entries.write();
         let mut by_owner = HashMap::from([(owner.clone(), bytes)]);
-        let (mut total, mut in_use, mut own_in_use) = (bytes, bytes, bytes);
+        let mut total = bytes;
+        let mut in_use = bytes;
+        let mut own_in_use = bytes;
         for entry in entries.values() {
             total += entry.bytes;
             *by_owner.entry(entry.owner.clone()).or_default() += entry.bytes;
@@ -91,7 +93,8 @@ impl SchemaCache {
                     if let Some(owned) = owned.filter(|it| total > self.limit && **it > share)
                         && let Some((schema, bytes)) = take_unused(&mut entries, *id)
                     {
-                        (*owned, total) = (*owned - bytes, total - bytes);
+                        *owned = *owned - bytes;
+                        total = total - bytes;
                         removed.push(schema);
                     }
                 }

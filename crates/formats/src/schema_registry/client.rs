@@ -284,15 +284,16 @@ impl SchemaRegistryEndpoint {
         };
         let failed = |error: reqwest::Error| SchemaError::Unavailable(root_cause(&error));
         let mut response = request.send().await.map_err(failed)?;
-        let (status, mut body) = (response.status(), Vec::new());
+        let status = response.status();
+        let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(failed)? {
-            match body.len() + chunk.len() <= MAX_RESPONSE_BYTES {
-                true => body.extend_from_slice(&chunk),
-                false if status.is_success() => {
-                    let reason = format!("it has more than {MAX_RESPONSE_BYTES} bytes");
-                    return Err(SchemaError::Unusable(reason));
-                }
-                false => break,
+            if body.len() + chunk.len() <= MAX_RESPONSE_BYTES {
+                body.extend_from_slice(&chunk);
+            } else if status.is_success() {
+                let reason = format!("it has more than {MAX_RESPONSE_BYTES} bytes");
+                return Err(SchemaError::Unusable(reason));
+            } else {
+                break;
             }
         }
         Ok((status, body))

@@ -348,7 +348,8 @@ impl CachedSchemaRegistry {
         if let Some(known) = self.inner.latest.get(subject).await {
             return Ok(known);
         }
-        let (inner, subject) = (Arc::clone(&self.inner), subject.to_owned());
+        let inner = Arc::clone(&self.inner);
+        let subject = subject.to_owned();
         let last_known = inner.last_known.get(&subject).await;
         match last_known {
             Some(last_known) if inner.is_unavailable.load(Ordering::Relaxed) => {
@@ -611,7 +612,8 @@ impl CachedSchemaRegistry {
         id: SchemaId,
         abandoned: impl Future<Output = ()>,
     ) -> Outcome<Arc<RegisteredSchema>> {
-        let (inner, owner) = (Arc::clone(&self.inner), self.principal.clone());
+        let inner = Arc::clone(&self.inner);
+        let owner = self.principal.clone();
         let document = inner.client.get(&SchemaQuery::Id(id)).await?;
         let name = document.type_name();
         let unknown = || SchemaError::Unusable(shorten(format!("its type is {name}")));
@@ -625,17 +627,16 @@ impl CachedSchemaRegistry {
         };
         let documents = (inner.fetch_references(&subject, definition, schema_type)).await?;
         let source = inner.source(schema_type, documents);
-        let (_permit, bytes) = match schema_type.is_compiled_in_node() {
-            false => (None, Ok(0)),
-            true => {
-                let permit = self.acquire_worker_unless(abandoned).await?;
-                let bytes = match inner.try_compile(&permit, &source).await {
-                    Ok((bytes, _)) => Ok(bytes),
-                    Err(SchemaError::Unusable(reason)) => Err(reason),
-                    Err(error) => return Err(error.into()),
-                };
-                (Some(permit), bytes)
-            }
+        let (_permit, bytes) = if schema_type.is_compiled_in_node() {
+            let permit = self.acquire_worker_unless(abandoned).await?;
+            let bytes = match inner.try_compile(&permit, &source).await {
+                Ok((bytes, _)) => Ok(bytes),
+                Err(SchemaError::Unusable(reason)) => Err(reason),
+                Err(error) => return Err(error.into()),
+            };
+            (Some(permit), bytes)
+        } else {
+            (None, Ok(0))
         };
         let store = move || {
             let parse = schema_type.parse_for_reading.unwrap_or(schema_type.parse);
@@ -748,7 +749,8 @@ impl CachedSchemaRegistryInner {
             }
         })?;
         let bytes = compiled.bytes * usize::from(source.schema_type.is_compiled_in_node());
-        let (needed, limit) = (bytes + source.kept_bytes(), self.by_id.max_schema_bytes());
+        let needed = bytes + source.kept_bytes();
+        let limit = self.by_id.max_schema_bytes();
         if needed > limit {
             return Err(SchemaError::Unusable(format!(
                 "with its references, it has {needed} bytes, and the limit for a cached schema is \
@@ -838,8 +840,10 @@ impl CachedSchemaRegistryInner {
                 .then_some(())
                 .ok_or_else(|| SchemaError::Unusable(reason()))
         };
-        let (mut documents, mut positions) = (BTreeMap::new(), HashMap::new());
-        let (mut at, mut waiting) = (0, VecDeque::new());
+        let mut documents = BTreeMap::new();
+        let mut positions = HashMap::new();
+        let mut at = 0;
+        let mut waiting = VecDeque::new();
         let is_by_name = schema_type.format == Format::Avro;
         let mut current = SchemaReference {
             name: String::new(),

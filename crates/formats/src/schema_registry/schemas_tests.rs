@@ -65,7 +65,8 @@ fn enum_of(symbols: usize) -> String {
 
 #[tokio::test]
 async fn a_subject_of_another_context_is_refused_and_changes_no_schema() {
-    let (cents, age) = (record_with("cents", "int"), record_with("age", "int"));
+    let cents = record_with("cents", "int");
+    let age = record_with("age", "int");
     let mut responses = vec![
         ("/schemas/ids/1".to_owned(), json!({"schema": cents})),
         (
@@ -250,9 +251,11 @@ async fn a_schema_above_the_limit_is_refused_with_the_limit() {
 #[tokio::test]
 async fn readers_keep_no_schema_beyond_the_bytes_of_the_cache() {
     let registry = serve_copies(20, &enum_of(4000)).await;
-    let (greedy, other) = (of(&registry, "greedy"), of(&registry, "other"));
+    let greedy = of(&registry, "greedy");
+    let other = of(&registry, "other");
     let of_other = Arc::downgrade(&get(&other, 20).await.unwrap());
-    let (mut known, mut all) = (KnownSchemas::default(), Vec::new());
+    let mut known = KnownSchemas::default();
+    let mut all = Vec::new();
     for id in 1..20 {
         let found = get(&greedy, id).await.unwrap();
         all.push(Arc::downgrade(&found));
@@ -263,7 +266,8 @@ async fn readers_keep_no_schema_beyond_the_bytes_of_the_cache() {
     assert_eq!(all.iter().filter(|it| it.strong_count() > 0).count(), 3);
     assert_eq!(of_other.strong_count(), 1);
     let is_missing = |id| {
-        let (value, headers) = ([0, 0, 0, 0, id, 0], RecordHeaders::empty());
+        let value = [0, 0, 0, 0, id, 0];
+        let headers = RecordHeaders::empty();
         let payloads = crate::PayloadWriter {
             format: crate::MessageFormat::new(None, Some(Format::Avro)),
             schemas: &known,
@@ -300,8 +304,10 @@ async fn schemas_in_use_leave_capacity_for_other_principals() {
 #[tokio::test]
 async fn waiting_schemas_delay_no_other_principal_and_abandoned_ones_are_not_compiled() {
     let registry = serve_copies(61, "\"string\"").await;
-    let (greedy, other) = (of(&registry, "greedy"), of(&registry, "other"));
-    let (inner, principal) = (&registry.inner, greedy.principal.as_ref());
+    let greedy = of(&registry, "greedy");
+    let other = of(&registry, "other");
+    let inner = &registry.inner;
+    let principal = greedy.principal.as_ref();
     let compiling = greedy.acquire_worker().await;
     tokio::select! {
         biased;

@@ -29,7 +29,8 @@ const SLICE_BYTES: usize = 256 << 10;
 /// Returns only with an error, at the latest when the node closes the socket.
 pub fn run_worker() -> io::Result<std::convert::Infallible> {
     let mut node = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (memory_bytes, cpu_seconds) = (read_number(&mut node)?, read_number(&mut node)?);
+    let memory_bytes = read_number(&mut node)?;
+    let cpu_seconds = read_number(&mut node)?;
     // Reaching a limit is no reason for a core dump.
     nix::sys::prctl::set_dumpable(false)?;
     set_limit(Resource::RLIMIT_STACK, STACK_BYTES)?;
@@ -37,7 +38,8 @@ pub fn run_worker() -> io::Result<std::convert::Infallible> {
     set_limit(Resource::RLIMIT_DATA, heap_bytes)?;
     // The library creates it on first use, which would count as the memory of that schema.
     prost_reflect::DescriptorPool::global();
-    let (mut schemas, initial_bytes) = (HashMap::new(), peak_address_space()?);
+    let mut schemas = HashMap::new();
+    let initial_bytes = peak_address_space()?;
     loop {
         let mut message = vec![0; read_number(&mut node)? as usize];
         node.read_exact(&mut message)?;
@@ -105,7 +107,8 @@ fn encode(
     explains: bool,
     texts: &[Bytes],
 ) -> (Vec<Result<(), SchemaMismatch>>, Vec<Vec<u8>>) {
-    let (started_at, mut bytes) = (Instant::now(), 0);
+    let started_at = Instant::now();
+    let mut bytes = 0;
     let results = texts.iter().map_while(|json| {
         if bytes > 0 && (bytes >= SLICE_BYTES || started_at.elapsed() >= SLICE_TIME) {
             return None;

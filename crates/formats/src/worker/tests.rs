@@ -68,7 +68,8 @@ async fn a_value_that_needs_too_much_memory_is_refused_with_the_limit() {
         })
     );
 
-    let (value, headers) = (numbers(2_000), RecordHeaders::empty());
+    let value = numbers(2_000);
+    let headers = RecordHeaders::empty();
     assert!(any.needs_worker(value.to_string().as_bytes(), 1 << 20));
     let written = write(&any, &value).await.unwrap().unwrap();
     let (_, schemas) = fetch(&registry, &written, headers).await;
@@ -93,7 +94,8 @@ async fn a_schema_is_too_large_only_if_it_does_not_fit_alone() {
         matches!(&refused, Err(SerializeError::SchemaNotFound(it)) if names_key(it.reason.as_ref().unwrap())),
         "{refused:?}"
     );
-    let (value, headers) = (b"\0\0\0\0\x017", RecordHeaders::empty());
+    let value = b"\0\0\0\0\x017";
+    let headers = RecordHeaders::empty();
     let (_, known) = fetch(&registry, value, headers).await;
     let read = read_value(&known, Format::Auto, value, headers);
     assert_eq!(read["value"], 7, "reading needs no compiled schema");
@@ -107,7 +109,8 @@ async fn a_lack_of_time_blames_no_value_and_is_not_remembered() {
     let schema = json!({"items": {"allOf": references}, "$defs": {"a": {"allOf": rules}}});
     let registry = serve(&[("JSON", schema.to_string())], 0).await;
     let numbers = serializer(&registry, Format::JsonSchema, 1).await;
-    let (many, one) = (json!(vec![1; 130_000]), json!([1]));
+    let many = json!(vec![1; 130_000]);
+    let one = json!([1]);
     let abandoned = tokio::time::timeout(Duration::from_millis(50), write(&numbers, &many));
     assert!(abandoned.await.is_err());
     assert_eq!(write(&numbers, &many).await, Err(Error::Overloaded));

@@ -75,9 +75,10 @@ impl RequestContext {
     /// may write to no topic must not use up the memory of those that may.
     pub(crate) fn max_records_bytes(&self) -> usize {
         let limit = self.state().config.limits.body_bytes;
-        match self.caller().can_write_any() {
-            true => limit,
-            false => limit.min(MAX_REFUSED_BYTES),
+        if self.caller().can_write_any() {
+            limit
+        } else {
+            limit.min(MAX_REFUSED_BYTES)
         }
     }
 }

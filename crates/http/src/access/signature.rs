@@ -27,21 +27,28 @@ pub(crate) async fn identify_signer(
     http: &mut Request,
     started_at: Instant,
 ) -> Result<Caller, Problem> {
-    let (memory, anonymous) = (&state.request_memory, PrincipalName::anonymous());
-    let (is_enforced, mut limit) = (signed.is_enforced(), state.config.limits.body_bytes);
+    let memory = &state.request_memory;
+    let anonymous = PrincipalName::anonymous();
+    let is_enforced = signed.is_enforced();
+    let mut limit = state.config.limits.body_bytes;
     if is_enforced {
         limit = limit.min(memory.max_unverified_bytes());
     }
-    let (mut payload, mut unverified) = (http.take_payload(), UnverifiedBody::default());
-    let (headers, proxies) = (&http.head().headers, &state.recorder.trusted_proxies);
+    let mut payload = http.take_payload();
+    let mut unverified = UnverifiedBody::default();
+    let headers = &http.head().headers;
+    let proxies = &state.recorder.trusted_proxies;
     let sender = (http.peer_addr()).map(|connected| proxies.client_address(connected, headers));
     let mut buffered = state.guarded.produce_budget().of(None).begin();
-    let reserve = |bytes: usize| match is_enforced {
-        true => unverified.grow(memory, sender, bytes),
-        false => buffered.try_grow(bytes as u64).map_err(|_| {
-            buffered.shrink_to(0);
-            Problem::from(Limit::ProduceBufferBytes)
-        }),
+    let reserve = |bytes: usize| {
+        if is_enforced {
+            unverified.grow(memory, sender, bytes)
+        } else {
+            buffered.try_grow(bytes as u64).map_err(|_| {
+                buffered.shrink_to(0);
+                Problem::from(Limit::ProduceBufferBytes)
+            })
+        }
     };
     let checking = async {
         let body = read_body_reserving(&mut payload, headers, limit, reserve).await;

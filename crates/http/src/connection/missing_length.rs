@@ -60,7 +60,8 @@ mod tests {
 
     /// Returns what the HTTP server gets if a connection receives these parts.
     fn completed(parts: &[&str]) -> String {
-        let (mut head, mut bytes) = (FirstHead::new(), [0; 200]);
+        let mut head = FirstHead::new();
+        let mut bytes = [0; 200];
         let mut buffer = ReadBuf::new(&mut bytes);
         for part in parts {
             let start = buffer.filled().len();

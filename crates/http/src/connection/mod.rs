@@ -250,7 +250,8 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buffer.filled().len());
+        let this = self.get_mut();
+        let before = buffer.filled().len();
         let read = match ready!(Pin::new(&mut this.stream).poll_read(cx, buffer)) {
             // Many clients close the connection without the message that ends TLS. This is a
             // normal end: HTTP itself shows whether a request is complete. As an error, it
@@ -281,7 +282,8 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let (this, length) = (self.get_mut(), data.iter().map(|part| part.len()).sum());
+        let this = self.get_mut();
+        let length = data.iter().map(|part| part.len()).sum();
         this.flush_and_write(cx, length, |stream, cx| {
             stream.poll_write_vectored(cx, data)
         })

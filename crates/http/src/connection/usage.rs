@@ -126,7 +126,8 @@ impl ConnectionUse {
     /// Notes that a request has arrived.
     pub fn note_request(&self) {
         let mut state = self.state();
-        (state.used_at, state.received) = (Instant::now(), 0);
+        state.used_at = Instant::now();
+        state.received = 0;
     }
 
     /// Notes that the HTTP server has read bytes.
@@ -147,7 +148,8 @@ impl ConnectionUse {
     /// Sets how many bytes wait for the client to read, and how many requests for their turn.
     pub fn set_backlog(&self, unsent: usize, pipelined: usize) {
         let mut state = self.state();
-        (state.unsent, state.pipelined) = (unsent.min(MAX_UNSENT_BYTES), pipelined);
+        state.unsent = unsent.min(MAX_UNSENT_BYTES);
+        state.pipelined = pipelined;
         state.count_memory();
     }
 
@@ -307,7 +309,8 @@ mod tests {
             connection.note_request();
             RequestPlace::new(Some(connection))
         };
-        let (small, large) = (connect(FIRST_READ_BYTES), connect(128 << 10));
+        let small = connect(FIRST_READ_BYTES);
+        let large = connect(128 << 10);
         assert!(!large.must_free_buffer());
         let other = connect(128 << 10);
         assert!(large.must_free_buffer() && !small.must_free_buffer());

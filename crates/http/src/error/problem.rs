@@ -350,9 +350,10 @@ impl From<sluice_kafka::Error> for Problem {
                 format!("Kafka refuses the request, and nothing has changed: {}.", reason.trim_end_matches('.')),
             ),
             Error::OutOfSequence { sequence, last } => {
-                let detail = match sequence == last {
-                    true => format!("The writer has used the sequence number {last} for other records, and nothing was written: give each process its own writer, and continue with {}.", last + 1),
-                    false => format!("The writer's next sequence number is {}, not {sequence}, and nothing was written: send its requests one at a time, in order.", last + 1),
+                let detail = if sequence == last {
+                    format!("The writer has used the sequence number {last} for other records, and nothing was written: give each process its own writer, and continue with {}.", last + 1)
+                } else {
+                    format!("The writer's next sequence number is {}, not {sequence}, and nothing was written: send its requests one at a time, in order.", last + 1)
                 };
                 Self::new(Code::OutOfSequence, detail).with("sequence", last)
             }
@@ -388,7 +389,8 @@ pub struct FieldError {
 
 impl FieldError {
     pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
-        let (field, message) = (field.into(), message.into());
+        let field = field.into();
+        let message = message.into();
         Self { field, message }
     }
 

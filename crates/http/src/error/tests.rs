@@ -77,7 +77,8 @@ fn the_error_of_a_record_names_the_limit() {
 pub(super) type Entry = (Code, [&'static str; 3]);
 
 fn describe(page: &mut String, (code, [cause, retry, action]): Entry) {
-    let (name, status) = (code.info().code, code.info().status.as_u16());
+    let name = code.info().code;
+    let status = code.info().status.as_u16();
     write!(page, "\n### `{name}`\n\n**{status}.** {cause} {action}").unwrap();
     if retry.is_empty() {
         let may_be_applied = matches!(code.applied(), Applied::Unknown | Applied::Failed);

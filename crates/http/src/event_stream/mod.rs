@@ -119,7 +119,8 @@ impl OpenStreams {
 
     /// Waits until a stream must end because the node stops.
     pub(crate) fn wait_for_end(&self) -> impl Future<Output = ()> + use<> {
-        let (mut ending, part) = (self.ending.subscribe(), fastrand::f64());
+        let mut ending = self.ending.subscribe();
+        let part = fastrand::f64();
         async move {
             loop {
                 let time = *ending.borrow_and_update();
@@ -181,7 +182,8 @@ impl StreamStart {
 
     /// Returns a stream that has only this error, if it is worth a retry.
     pub(crate) fn retry_reply(self, problem: &Problem) -> Option<Reply> {
-        let (Self(mut events, framing), status) = (self, problem.code.info().status);
+        let Self(mut events, framing) = self;
+        let status = problem.code.info().status;
         let is_temporary = status.is_server_error() && status != 501
             || status == 429 && problem.code != Code::TooManyStreams;
         (is_temporary && framing == Framing::Sse).then(|| {
@@ -214,7 +216,8 @@ where
     let is_head = request.method() == "HEAD";
     let audited = state.access.audit.is_on();
     let operation = audited.then(|| Box::new(request.end_of_stream()));
-    let (deadline, timeout) = (request.times().client_deadline, request.timeout_problem());
+    let deadline = request.times().client_deadline;
+    let timeout = request.timeout_problem();
     let stopping = state.streams.wait_for_end();
     let access_end = request.access_end(&input.required_rights());
     let excluded = state.member.wait_until_excluded();
@@ -234,6 +237,7 @@ where
         return Ok(reply);
     }
     let stream = OpenStream::new(state, place, operation, listed);
-    let (source, end) = (source.boxed_local(), end.boxed_local());
+    let source = source.boxed_local();
+    let end = end.boxed_local();
     Ok(reply.with_events(EventBody::new(framing, first, source, end, stream)))
 }

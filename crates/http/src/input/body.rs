@@ -89,7 +89,8 @@ pub(crate) async fn read_body_reserving(
         return Err(body_too_large(limit));
     }
     let content_length = content_length.and_then(|length| usize::try_from(length).ok());
-    let (mut received, mut reserved) = (0, 0);
+    let mut received = 0;
+    let mut reserved = 0;
     let mut first_chunk: Option<Bytes> = None;
     let mut buffer = BytesMut::new();
     while let Some(chunk) = payload.next().await {

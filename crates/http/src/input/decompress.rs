@@ -54,7 +54,8 @@ impl BodyCodec {
             );
             Problem::new(Code::MalformedJson, detail)
         };
-        let (mut decoder, mut plain) = (self.decoder(body).map_err(damaged)?, Vec::new());
+        let mut decoder = self.decoder(body).map_err(damaged)?;
+        let mut plain = Vec::new();
         loop {
             let step = (&mut decoder).take(STEP_BYTES).read_to_end(&mut plain);
             let added = plain.len() as u64 - charge.amount();

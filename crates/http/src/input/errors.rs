@@ -40,9 +40,10 @@ impl FieldErrors {
     /// # Errors
     /// The collected errors, if there are any.
     pub fn into_field<T>(self, value: T) -> Result<T, Vec<FieldError>> {
-        match self.0.is_empty() {
-            true => Ok(value),
-            false => Err(self.0),
+        if self.0.is_empty() {
+            Ok(value)
+        } else {
+            Err(self.0)
         }
     }
 

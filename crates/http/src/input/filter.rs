@@ -84,7 +84,8 @@ impl ApiFilter {
     fn parse(value: &Value) -> Result<Self, Vec<FieldError>> {
         let members = value.as_object();
         let members = members.ok_or_else(|| FieldError::of_value(must_be("an object", value)))?;
-        let (mut filter, mut errors) = (Filter::default(), FieldErrors::default());
+        let mut filter = Filter::default();
+        let mut errors = FieldErrors::default();
         for (kind, given) in members {
             let named = match (kind.as_str(), given.as_object()) {
                 ("key" | "key_prefix", _) => vec![("", given)],
@@ -173,7 +174,9 @@ fn field(kind: &str, name: &str) -> Result<FilterField, String> {
 }
 
 pub(super) fn check_size(filter: &Filter) -> Result<(), String> {
-    let (mut fields, mut count, mut bytes) = (0, 0, 0);
+    let mut fields = 0;
+    let mut count = 0;
+    let mut bytes = 0;
     for (field, texts) in filter.fields() {
         fields += 1;
         count += texts.len();

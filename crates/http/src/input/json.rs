@@ -90,7 +90,8 @@ fn has_too_large_number(text: &RawValue) -> bool {
 }
 
 fn malformed_json(body: &[u8], error: &serde_json::Error) -> Problem {
-    let (line, column) = (error.line(), error.column());
+    let line = error.line();
+    let column = error.column();
     let reason = match body {
         [] => "it is empty".to_owned(),
         _ => error_reason(error),

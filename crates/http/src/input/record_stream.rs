@@ -65,7 +65,8 @@ impl RecordStream {
         buffered: &mut Reservation,
         until: Instant,
     ) -> Result<Option<Bytes>, Problem> {
-        let (request, payload) = (&self.request, &mut self.payload);
+        let request = &self.request;
+        let payload = &mut self.payload;
         let reading = async {
             let Some(part) = payload.next().await else {
                 return Ok(None);

@@ -88,7 +88,8 @@ impl PeerCredentials {
     /// node.
     pub fn headers(&self, receiver: &str) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        let (cluster, sender) = (&*self.0.cluster, self.0.sender.as_str());
+        let cluster = &*self.0.cluster;
+        let sender = self.0.sender.as_str();
         insert_header(&mut headers, CLUSTER, cluster);
         insert_header(&mut headers, SENDER, sender);
         insert_header(&mut headers, RECEIVER, receiver);
@@ -214,7 +215,8 @@ mod tests {
 
     #[test]
     fn a_node_of_the_cluster_is_let_in() {
-        let (a, b) = (node("a"), node("b"));
+        let a = node("a");
+        let b = node("b");
         let receiver = peer_auth("sluice", &b, &["key"]);
         let headers = peer_auth("sluice", &a, &["key"]).headers_for(&b);
         assert_eq!(receiver.check(&headers), Ok(()));
@@ -226,7 +228,8 @@ mod tests {
 
     #[test]
     fn a_node_of_another_cluster_is_rejected() {
-        let (a, b) = (node("a"), node("b"));
+        let a = node("a");
+        let b = node("b");
         let receiver = peer_auth("sluice", &b, &["key"]);
         for (cluster, secrets, refused) in [
             ("other", &["key"][..], PeerRejection::ForeignCluster),
@@ -260,7 +263,9 @@ mod tests {
 
     #[test]
     fn the_secret_is_not_sent_and_its_proof_is_valid_for_one_receiver() {
-        let (a, b, c) = (node("a"), node("b"), node("c"));
+        let a = node("a");
+        let b = node("b");
+        let c = node("c");
         let sender = peer_auth("sluice", &a, &["key"]);
         let mut headers = sender.headers_for(&b);
         let encodings = [
@@ -280,7 +285,9 @@ mod tests {
 
     #[test]
     fn a_request_to_an_earlier_run_of_a_node_is_refused() {
-        let (a, earlier, later) = (node("a"), node("b"), node("b"));
+        let a = node("a");
+        let earlier = node("b");
+        let later = node("b");
         let headers = peer_auth("sluice", &a, &["key"]).headers_for(&earlier);
         let receiver = peer_auth("sluice", &later, &["key"]);
         assert_eq!(receiver.check(&headers), Err(PeerRejection::OtherReceiver));
@@ -288,7 +295,8 @@ mod tests {
 
     #[test]
     fn two_secrets_are_valid_while_one_replaces_the_other() {
-        let (a, b) = (node("a"), node("b"));
+        let a = node("a");
+        let b = node("b");
         let receiver = peer_auth("sluice", &b, &["new", "old"]);
         for secret in ["new", "old"] {
             let headers = peer_auth("sluice", &a, &[secret]).headers_for(&b);

@@ -38,7 +38,8 @@ impl Body {
 
     /// Takes the last `bytes` bytes; `None` if the body is shorter.
     pub(crate) fn take_last(&mut self, bytes: usize) -> Option<Bytes> {
-        let (kept, mut end) = (self.length.checked_sub(bytes)?, Self::default());
+        let kept = self.length.checked_sub(bytes)?;
+        let mut end = Self::default();
         while self.length > kept {
             let last = self.parts.back_mut()?;
             let taken = last.split_off(last.len().saturating_sub(self.length - kept));

@@ -113,7 +113,8 @@ impl PeerClient {
         request: ForwardedRequest<'_>,
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
     ) -> Result<PeerResponse<Reply>, PeerError> {
-        let (owner, probes_node) = (attempt.owner, request.probes_node);
+        let owner = attempt.owner;
+        let probes_node = request.probes_node;
         let sending = async {
             let head = self.request_head(call, &request, owner)?;
             self.exchange(call, owner, head, request.body, attempt.wants_one_record)
@@ -135,7 +136,8 @@ impl PeerClient {
     /// for it. If that has happened recently, it returns at once. The registry cannot tell, because
     /// only the link between two nodes may be broken.
     async fn wait_until_silent(&self, owner: &Owner) -> PeerError {
-        let (Owner { node, address, .. }, reason) = (owner, "it does not respond to probes");
+        let Owner { node, address, .. } = owner;
+        let reason = "it does not respond to probes";
         {
             let mut silent = self.silent_since.lock();
             silent.retain(|_, since| since.elapsed() < SILENT_DURATION);
@@ -183,9 +185,10 @@ impl PeerClient {
     ) -> Result<PeerResponse<Reply>, PeerError> {
         let sent_at = Instant::now();
         let budget = self.response_budget.of(call.caller().sharing_principal());
-        let max_bytes = match wants_one_record {
-            true => NonZeroU64::MIN,
-            false => budget.max_response_bytes(),
+        let max_bytes = if wants_one_record {
+            NonZeroU64::MIN
+        } else {
+            budget.max_response_bytes()
         };
         head.headers
             .insert(MAX_RESPONSE_BYTES, max_bytes.get().into());
@@ -306,9 +309,10 @@ impl PeerClient {
         let mut body = Body::default();
         while let Some(part) = incoming.next_part().await? {
             body.push(part);
-            match wants_one_record {
-                true => held.hold(body.len() as u64),
-                false => within_budget_timeout(held.hold_when_free(body.len() as u64)).await?,
+            if wants_one_record {
+                held.hold(body.len() as u64)
+            } else {
+                within_budget_timeout(held.hold_when_free(body.len() as u64)).await?
             }
         }
         Ok((body, held.finish()))

@@ -156,7 +156,8 @@ mod tests {
     }
 
     fn insert(table: &TimerTable<Arc<AtomicU32>>) -> (Uuid, Arc<AtomicU32>) {
-        let (id, timeouts) = (Uuid::new_v4(), Arc::default());
+        let id = Uuid::new_v4();
+        let timeouts = Arc::default();
         table.insert(id, Arc::clone(&timeouts));
         (id, timeouts)
     }

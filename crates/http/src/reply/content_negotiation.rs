@@ -57,9 +57,10 @@ pub(crate) fn media_type_weight(media_type: &str, headers: &HeaderMap) -> (u16, 
     if let Some(weight) = weight_of(media_type, &ranges) {
         return (weight, true);
     }
-    let family = match media_type.starts_with("text/") {
-        true => "text/*",
-        false => "application/*",
+    let family = if media_type.starts_with("text/") {
+        "text/*"
+    } else {
+        "application/*"
     };
     let weight = weight_of(family, &ranges).or_else(|| weight_of("*/*", &ranges));
     (weight.unwrap_or(u16::from(ranges.is_empty())), false)

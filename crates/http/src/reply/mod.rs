@@ -200,9 +200,10 @@ impl Reply {
             ack: Some(ReplyAck::NoAck(listing.held)),
             ..Self::new(JSON, listing.body)
         };
-        match listing.is_partial {
-            true => reply.header(PARTIAL_SEARCH, HeaderValue::from_static("true")),
-            false => reply,
+        if listing.is_partial {
+            reply.header(PARTIAL_SEARCH, HeaderValue::from_static("true"))
+        } else {
+            reply
         }
     }
 

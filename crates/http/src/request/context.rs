@@ -365,13 +365,14 @@ impl RequestContext {
         let mut reservation = BodyReservation::default();
         // The entry node has already counted the body of a forwarded request.
         let is_counted = self.routed.is_forwarded();
-        let (memory, principal) = (
-            &self.state.request_memory,
-            self.caller().sharing_principal(),
-        );
-        let reserve = |bytes| match is_counted {
-            true => Ok(()),
-            false => reservation.grow(memory, principal, self.is_acknowledgement, bytes),
+        let memory = &self.state.request_memory;
+        let principal = self.caller().sharing_principal();
+        let reserve = |bytes| {
+            if is_counted {
+                Ok(())
+            } else {
+                reservation.grow(memory, principal, self.is_acknowledgement, bytes)
+            }
         };
         let body = self.receive_body(payload, limit, reserve).await?;
         reservation.grow_for_tree(memory, principal, self.is_acknowledgement, &body)?;
@@ -432,9 +433,10 @@ impl RequestContext {
         codec: Option<BodyCodec>,
     ) -> Result<(Bytes, Reservation), Problem> {
         // The entry node has already counted a forwarded request.
-        let counter = match self.routed.is_forwarded() {
-            true => None,
-            false => self.state.limits.begin_records(self.routed.caller())?,
+        let counter = if self.routed.is_forwarded() {
+            None
+        } else {
+            self.state.limits.begin_records(self.routed.caller())?
         };
         let payload = self.http.take_payload();
         let budget = self.state.guarded.produce_budget();
@@ -455,7 +457,8 @@ impl RequestContext {
         let Some(codec) = codec else {
             return Ok((body, buffered_bytes));
         };
-        let (sent_bytes, principal) = (body.len(), buffered_bytes.principal().cloned());
+        let sent_bytes = body.len();
+        let principal = buffered_bytes.principal().cloned();
         let decompressing = sluice_runtime::work::on_pool(principal.as_ref(), move || {
             let mut charge = buffered_bytes.begin_more();
             (codec.decompress(&body, limit, &mut charge), charge)

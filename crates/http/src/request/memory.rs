@@ -97,9 +97,10 @@ impl BodyReservation {
         is_acknowledgement: bool,
         bytes: usize,
     ) -> Result<(), Problem> {
-        let budget = match is_acknowledgement {
-            true => &memory.acknowledgements,
-            false => &memory.bodies,
+        let budget = if is_acknowledgement {
+            &memory.acknowledgements
+        } else {
+            &memory.bodies
         };
         self.grow_in(budget, principal, bytes)
     }
@@ -115,10 +116,8 @@ impl BodyReservation {
         is_acknowledgement: bool,
         body: &[u8],
     ) -> Result<(), Problem> {
-        let (bytes, limit) = (
-            sluice_formats::tree_bytes(body),
-            memory.bodies.max_reservation(),
-        );
+        let bytes = sluice_formats::tree_bytes(body);
+        let limit = memory.bodies.max_reservation();
         if bytes <= MAX_UNCOUNTED_TREE_BYTES {
             return Ok(());
         }

@@ -4,7 +4,8 @@ use actix_http::{Request, Uri};
 
 /// Removes a parameter from the query, and returns its last value.
 pub(crate) fn take_parameter(http: &mut Request, wanted: &str) -> Option<String> {
-    let (mut found, mut others) = (None, Vec::new());
+    let mut found = None;
+    let mut others = Vec::new();
     for parameter in http.uri().query()?.split('&') {
         match form_urlencoded::parse(parameter.as_bytes()).next() {
             Some((name, value)) if name == wanted => found = Some(value.into_owned()),

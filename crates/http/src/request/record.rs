@@ -136,9 +136,12 @@ impl RequestContext {
 
     /// Describes the end of the stream that this request opens, for the audit log.
     pub(crate) fn end_of_stream(&self) -> Operation {
-        let (caller, mut topics, mut group) = (self.caller(), RequestedTopics::default(), None);
+        let caller = self.caller();
+        let mut topics = RequestedTopics::default();
+        let mut group = None;
         let copy = |known: &mut KnownDetails| {
-            (topics, group) = (known.topics.clone(), known.group.clone())
+            topics = known.topics.clone();
+            group = known.group.clone();
         };
         self.details.add(copy);
         Operation {
@@ -270,7 +273,8 @@ impl<'a> RequestRecord<'a> {
 
     fn write_audit_log(&self, details: KnownDetails, decisions: Decisions) {
         let caller = self.caller.get();
-        let (response, counts) = (self.response.as_ref(), self.counts(&details));
+        let response = self.response.as_ref();
+        let counts = self.counts(&details);
         let outcome = self.outcome(&decisions);
         let (missing, exceeded) = decisions.into_parts();
         let operation = Operation {
@@ -330,8 +334,10 @@ impl<'a> RequestRecord<'a> {
             return;
         }
         let principal = caller.principal().map(|principal| principal.name.as_str());
-        let (missing, exceeded) = (decisions.missing(), decisions.exceeded());
-        let (action, log) = (self.action, &self.state.recorder.observed_refusals);
+        let missing = decisions.missing();
+        let exceeded = decisions.exceeded();
+        let action = self.action;
+        let log = &self.state.recorder.observed_refusals;
         if log.add(&(principal, action, missing, exceeded)) {
             tracing::warn!(
                 principal,

@@ -91,11 +91,9 @@ pub async fn serve_at_owner<I: RoutedInput>(
     handler: impl AsyncFn(&RequestContext, &I, &I::Target) -> Result<Reply, HandlerError>,
 ) -> Result<Reply, Problem> {
     let input: I = parse(&mut request).await?;
-    let (state, effect, times) = (
-        Arc::clone(request.state()),
-        request.effect(),
-        *request.times(),
-    );
+    let state = Arc::clone(request.state());
+    let effect = request.effect();
+    let times = *request.times();
     let operation = WholeRequest {
         request: &mut request,
         input: &input,
@@ -153,7 +151,8 @@ where
         &self,
         attempt: Attempt<'_, impl Future<Output = PeerError>>,
     ) -> Result<PeerResponse<Self::Output>, PeerError> {
-        let (request, call) = (&*self.request, self.request.call());
+        let request = &*self.request;
+        let call = self.request.call();
         let forwarded = ForwardedRequest {
             // A HEAD response has the length of the body, so the owner must produce the body.
             method: match request.method() {
@@ -206,8 +205,10 @@ pub(super) fn conclude(
 fn count_response(request: &RequestContext, path: &str, outcome: Result<u64, Code>) {
     let name = path.rsplit('/').next().filter(|it| !it.starts_with('{'));
     if let Some((id, name)) = request.consumer_id().zip(name) {
-        let (state, outcome) = (request.state(), outcome.map_err(|code| code.info().code));
-        let (address, now) = (request.client_address(), state.clock.now());
+        let state = request.state();
+        let outcome = outcome.map_err(|code| code.info().code);
+        let address = request.client_address();
+        let now = state.clock.now();
         let clients = state.monitor.clients();
         clients.count(id, address, name, outcome, now);
     }

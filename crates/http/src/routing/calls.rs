@@ -83,7 +83,8 @@ impl RequestContext {
         respond: fn(&AppState, &Q) -> Q::Response,
         step: RequestStep,
     ) -> Vec<(NodeName, Option<Q::Response>)> {
-        let (state, deadline) = (self.state(), self.times().step_deadline(step).instant());
+        let state = self.state();
+        let deadline = self.times().step_deadline(step).instant();
         let own = || respond(state, query);
         ask_living_nodes(&state.peers, &state.identity, nodes, query, own, deadline).await
     }
@@ -161,7 +162,8 @@ pub static SEEK_ROUTE: Route = peer_route(OperatorSeek::PATH, RouteAccess::Princ
 
 async fn serve_seek(mut request: RequestContext) -> Result<Reply, Problem> {
     let seek: OperatorSeek = request.read_arguments().await?;
-    let (operations, call) = (request.state().operations(), request.call());
+    let operations = request.state().operations();
+    let call = request.call();
     match operations.seek(&call, &seek).await {
         Err(CallError::Session(ownership::Error::Misdirected { epoch })) => {
             Ok(Reply::misdirected(epoch))

@@ -69,9 +69,10 @@ fn refuse_reserved_topics(required: &RequiredRights<'_>) -> Result<(), Problem> 
         .filter(|topic| topic.is_reserved())
         .cloned()
         .collect();
-    match reserved.is_empty() {
-        true => Ok(()),
-        false => Err(sluice_kafka::Error::TopicNotFound(reserved).into()),
+    if reserved.is_empty() {
+        Ok(())
+    } else {
+        Err(sluice_kafka::Error::TopicNotFound(reserved).into())
     }
 }
 

@@ -104,7 +104,8 @@ impl FileContents {
                 added.map_err(|error| unsupported(path, &error))?;
             }
         }
-        let (own, client_roots) = (Arc::new(own), Arc::new(client_roots));
+        let own = Arc::new(own);
+        let client_roots = Arc::new(client_roots);
         let server = server_config(port, &own, &client_roots, provider)
             .map_err(|error| unsupported(&port.cert_file, &error))?;
         Ok(Credentials {
@@ -151,9 +152,10 @@ fn server_config(
     } else {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(client_roots), provider);
-        let verifier = match port.requires_client_certificate {
-            true => verifier,
-            false => verifier.allow_unauthenticated(),
+        let verifier = if port.requires_client_certificate {
+            verifier
+        } else {
+            verifier.allow_unauthenticated()
         };
         let verifier = verifier.build();
         let verifier = verifier.map_err(|error| rustls::Error::General(error.to_string()))?;

@@ -32,8 +32,12 @@ fn timestamp(tag: u8, text: &str) -> Option<Timestamp> {
     };
     let digits = text.strip_suffix('Z').filter(|digits| digits.len() == 14)?;
     let part = |from: usize, to: usize| digits.get(from..to);
-    let [year, month, day] = [part(0, 4)?, part(4, 6)?, part(6, 8)?];
-    let [hour, minute, second] = [part(8, 10)?, part(10, 12)?, part(12, 14)?];
+    let year = part(0, 4)?;
+    let month = part(4, 6)?;
+    let day = part(6, 8)?;
+    let hour = part(8, 10)?;
+    let minute = part(10, 12)?;
+    let second = part(12, 14)?;
     let rfc3339 = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
     Timestamp::parse_rfc3339(&rfc3339)
 }

@@ -163,7 +163,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_renewed_certificate_is_used_within_ten_seconds_and_a_broken_one_never() {
         let ca = CertificateIssuer::new();
-        let (first, second) = (ca.issue_until(2040), ca.issue_until(2041));
+        let first = ca.issue_until(2040);
+        let second = ca.issue_until(2041);
         let files = TestFiles::write(&first, None);
         let (watched, metrics) = watch(&files);
         let mut current = watched.unwrap();
@@ -189,7 +190,8 @@ mod tests {
     #[tokio::test]
     async fn a_node_does_not_start_with_files_that_it_cannot_use() {
         let ca = CertificateIssuer::new();
-        let (good, other) = (ca.issue_until(2040), ca.issue_until(2040));
+        let good = ca.issue_until(2040);
+        let other = ca.issue_until(2040);
         let name = |path: &std::path::Path| path.display().to_string();
         for (content, expected) in [
             (None, "tls.key cannot be read"),

@@ -133,12 +133,11 @@ impl KafkaAccounts {
             is_new: identity.principal.is_some(),
             ..Headroom::NEEDED
         })?;
-        let (config, identity) = (self.config.clone(), identity.clone());
-        let (breaker, closer, blocking) = (
-            Arc::clone(&self.breaker),
-            self.closer.clone(),
-            self.blocking.clone(),
-        );
+        let config = self.config.clone();
+        let identity = identity.clone();
+        let breaker = Arc::clone(&self.breaker);
+        let closer = self.closer.clone();
+        let blocking = self.blocking.clone();
         let opening = self
             .blocking
             .run(move || KafkaAccount::open(&config, identity, login, breaker, closer, blocking));
@@ -191,16 +190,18 @@ impl KafkaAccounts {
                 Ok(())
             }
             _ => Err(Error::TooManyKafkaClients {
-                limit: match replaces_principal {
-                    true => max_principals,
-                    false => max_accounts,
+                limit: if replaces_principal {
+                    max_principals
+                } else {
+                    max_accounts
                 },
             }),
         }
     }
 
     fn close_when_idle(&self, account: &Arc<KafkaAccount>) {
-        let (open, account) = (Arc::downgrade(&self.open), Arc::downgrade(account));
+        let open = Arc::downgrade(&self.open);
+        let account = Arc::downgrade(account);
         tokio::spawn(async move {
             while let Some(idle_time) = account.upgrade().map(|account| account.idle_time()) {
                 let remaining = IDLE_TIMEOUT.saturating_sub(idle_time);

@@ -36,10 +36,8 @@ fn accounts(max_kafka_accounts: usize) -> (KafkaAccounts, Arc<OnePassword>) {
         has_embedded_broker: false,
     };
     let users = Arc::new(OnePassword(Mutex::new("first".to_owned())));
-    let (closer, blocking) = (
-        Closer::new(config.close_timeout),
-        BlockingPool::new().unwrap(),
-    );
+    let closer = Closer::new(config.close_timeout);
+    let blocking = BlockingPool::new().unwrap();
     let accounts = KafkaAccounts::new(config, users.clone(), closer, blocking);
     (accounts.unwrap(), users)
 }

@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn only_the_loss_of_all_brokers_raises_a_doubt() {
-        let (long, short) = (Duration::from_secs(20), Duration::from_millis(200));
+        let long = Duration::from_secs(20);
+        let short = Duration::from_millis(200);
         let brokers = MockCluster::new(2).unwrap();
         let breaker = Arc::new(CircuitBreaker::new().unwrap());
         let client = client(brokers.bootstrap_servers(), &breaker);
@@ -176,7 +177,8 @@ mod tests {
 
     #[test]
     fn requests_are_refused_only_after_some_time_without_a_response_and_until_the_first_one() {
-        let (breaker, start) = (CircuitBreaker::new().unwrap(), Instant::now());
+        let breaker = CircuitBreaker::new().unwrap();
+        let start = Instant::now();
         breaker.note_unreachable(start);
         breaker.note_unreachable(start + OPEN_AFTER / 2);
         assert!(breaker.is_in_doubt());
@@ -190,7 +192,8 @@ mod tests {
 
     #[test]
     fn a_response_in_between_starts_the_time_again() {
-        let (breaker, start) = (CircuitBreaker::new().unwrap(), Instant::now());
+        let breaker = CircuitBreaker::new().unwrap();
+        let start = Instant::now();
         breaker.note_unreachable(start);
         breaker.note_response();
         breaker.note_unreachable(start + OPEN_AFTER);

@@ -195,7 +195,8 @@ mod tests {
     #[tokio::test]
     async fn handles_are_closed_side_by_side() {
         let closer = Closer::new(Duration::from_secs(60));
-        let (release, mut jobs) = (Vec::new(), Vec::new());
+        let release = Vec::new();
+        let mut jobs = Vec::new();
         let mut release = release;
         for _ in 0..8 {
             let (sender, receiver) = mpsc::channel::<()>();

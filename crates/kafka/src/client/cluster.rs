@@ -155,9 +155,10 @@ impl KafkaCluster {
         /// is faster.
         const MAX_SINGLE_REQUESTS: usize = 10;
         let is_many = topics.len() > MAX_SINGLE_REQUESTS;
-        let all = match is_many {
-            true => self.list_topics(deadline)?,
-            false => BTreeMap::new(),
+        let all = if is_many {
+            self.list_topics(deadline)?
+        } else {
+            BTreeMap::new()
         };
         let known = topics.iter().filter_map(|topic| all.get_key_value(topic));
         let mut counts: BTreeMap<_, _> = known

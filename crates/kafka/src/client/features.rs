@@ -53,9 +53,10 @@ impl Feature {
     /// the client has never been connected.
     pub(crate) fn require<C: ClientContext>(self, client: &Client<C>) -> Result<(), Error> {
         let lacks = |&(key, version): &(u8, i32)| ffi::max_version(client, key) < version;
-        match !lacks(&(METADATA, 0)) && self.requests().iter().any(lacks) {
-            true => Err(Error::FeatureMissing(self)),
-            false => Ok(()),
+        if !lacks(&(METADATA, 0)) && self.requests().iter().any(lacks) {
+            Err(Error::FeatureMissing(self))
+        } else {
+            Ok(())
         }
     }
 }

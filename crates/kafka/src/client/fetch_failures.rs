@@ -50,7 +50,8 @@ impl FetchFailures {
             });
         };
         let was_lasting = failure.is_lasting();
-        (failure.code, failure.last_at) = (code, now);
+        failure.code = code;
+        failure.last_at = now;
         if failure.is_lasting() && !was_lasting {
             tracing::warn!(%partition, error = %code, "cannot fetch a partition");
         }

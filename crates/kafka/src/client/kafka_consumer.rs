@@ -263,15 +263,19 @@ impl KafkaConsumer {
         let Some(any) = partitions.iter().next() else {
             return Ok(PartitionMap::new());
         };
-        let (consumer, deadline) = (self.consumer(), Deadline::after(wait));
+        let consumer = self.consumer();
+        let deadline = Deadline::after(wait);
         let metadata = consumer.fetch_metadata(Some(any.topic.as_str()), wait)?;
         let list = partition_list(partitions);
         let unconfirmed = |why: String| {
             Error::KafkaUnavailable(format!("the group's coordinator is not confirmed: {why}"))
         };
-        let (client, brokers) = (consumer.client(), metadata.brokers());
+        let client = consumer.client();
+        let brokers = metadata.brokers();
         let max_silent = brokers.len().saturating_sub(1) / 2;
-        let (mut responses, mut others, mut silent) = (Vec::new(), Vec::new(), 0);
+        let mut responses = Vec::new();
+        let mut others = Vec::new();
+        let mut silent = 0;
         for id in brokers.iter().map(|broker| broker.id()) {
             let may_be_silent = silent < max_silent;
             let wait = deadline.remaining() / if may_be_silent { 2 } else { 1 };
@@ -429,9 +433,10 @@ impl KafkaConsumer {
     pub fn assign(&self, starts: &Offsets) -> Result<bool, Error> {
         let list = offset_list(starts)?;
         let is_cooperative = self.is_cooperative();
-        match is_cooperative {
-            true => self.consumer().incremental_assign(&list)?,
-            false => self.consumer().assign(&list)?,
+        if is_cooperative {
+            self.consumer().incremental_assign(&list)?
+        } else {
+            self.consumer().assign(&list)?
         }
         self.consumer().context().clear_pending_rebalance();
         Ok(!is_cooperative)
@@ -444,11 +449,11 @@ impl KafkaConsumer {
         let is_cooperative = self.is_cooperative();
         // The following calls reset this state.
         let is_lost = self.is_member_lost();
-        match is_cooperative {
-            true => self
-                .consumer()
-                .incremental_unassign(&partition_list(partitions))?,
-            false => self.consumer().unassign()?,
+        if is_cooperative {
+            self.consumer()
+                .incremental_unassign(&partition_list(partitions))?
+        } else {
+            self.consumer().unassign()?
         }
         self.consumer().context().clear_pending_rebalance();
         Ok(!is_cooperative || is_lost)

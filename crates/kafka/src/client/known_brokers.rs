@@ -15,10 +15,12 @@ static KNOWN: Mutex<BTreeMap<String, Vec<String>>> = Mutex::new(BTreeMap::new())
 static NEXT_START: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) fn address(broker: &MetadataBroker) -> String {
-    let (host, port) = (broker.host(), broker.port());
-    match host.contains(':') && !host.starts_with('[') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    let host = broker.host();
+    let port = broker.port();
+    if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 

@@ -73,9 +73,10 @@ impl RecentWarnings {
         if warnings.len() >= MAX_WARNINGS && !warnings.contains_key(text) {
             warnings.clear();
         }
-        let delay = match text.contains(BOOTSTRAP_SERVER) {
-            true => BOOTSTRAP_DELAY,
-            false => Duration::ZERO,
+        let delay = if text.contains(BOOTSTRAP_SERVER) {
+            BOOTSTRAP_DELAY
+        } else {
+            Duration::ZERO
         };
         let warning = warnings.entry(text.to_owned());
         let warning = warning.or_insert_with(|| RecentWarning {
@@ -98,7 +99,8 @@ mod tests {
     /// Returns whether a failed connection is logged in these seconds, and how often it was left
     /// out before.
     fn lines(broker: &str, seconds: &[u64]) -> Vec<Option<u64>> {
-        let (warnings, start) = (RecentWarnings::default(), Instant::now());
+        let warnings = RecentWarnings::default();
+        let start = Instant::now();
         let lines = seconds.iter().map(|second| {
             let message = format!(
                 "[thrd:{broker}]: {broker}: Failed to resolve 'kafka:9092': Name or service not \
@@ -113,7 +115,8 @@ mod tests {
     fn the_same_warning_is_logged_once_a_minute_with_the_number_of_repetitions() {
         let logged = lines("kafka:9092/1", &[0, 1, 2, 59, 60, 61, 300]);
         assert_eq!(logged, [Some(0), None, None, None, Some(3), None, Some(1)]);
-        let (warnings, now) = (RecentWarnings::default(), Instant::now());
+        let warnings = RecentWarnings::default();
+        let now = Instant::now();
         for text in ["one", "another"] {
             assert_eq!(warnings.add(text, now), Some(0), "one hides no other");
         }

@@ -127,7 +127,8 @@ impl<'a, C: ConsumerContext> OffsetLookup<'a, C> {
                 let Ok(partition) = Partition::new(listed.id()) else {
                     continue;
                 };
-                let (topic, leader) = (topic.clone(), listed.leader());
+                let topic = topic.clone();
+                let leader = listed.leader();
                 let at = TopicPartition { topic, partition };
                 let agrees = |broker: &i32| {
                     let leaders = leaders_by_broker.entry(*broker).or_insert_with(|| {

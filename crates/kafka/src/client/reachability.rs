@@ -101,7 +101,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn many_callers_cause_one_request() {
-        let (reach, asked) = (ReachabilityCache::default(), Arc::new(AtomicUsize::new(0)));
+        let reach = ReachabilityCache::default();
+        let asked = Arc::new(AtomicUsize::new(0));
         let look = |is_there| {
             let asked = asked.clone();
             reach.is_reachable(async move {
@@ -120,7 +121,8 @@ mod tests {
 
     #[test]
     fn one_report_counts_until_a_broker_responds() {
-        let (outage, start) = (Outage::default(), Instant::now());
+        let outage = Outage::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(!outage.note_timeout(at(0)), "it may be slow");
         assert!(!outage.is_confirmed(at(0)));
@@ -137,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_response_to_an_earlier_request_does_not_end_an_outage() {
-        let (outage, start) = (Outage::default(), Instant::now());
+        let outage = Outage::default();
+        let start = Instant::now();
         let later = start + Duration::from_millis(1);
         outage.report_down(later);
         outage.note_response(start);

@@ -186,7 +186,8 @@ impl PartitionReader {
             }
             match self.poll(POLL_TIMEOUT) {
                 Some(ReadEvent::Record(message)) => {
-                    let (partition, offset) = (message.partition(), message.offset());
+                    let partition = message.partition();
+                    let offset = message.offset();
                     let Some(index) = unread.get(&partition).copied() else {
                         continue;
                     };

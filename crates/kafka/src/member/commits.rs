@@ -251,7 +251,8 @@ impl OffsetOrigin {
 
 impl fmt::Display for CommitMetadata {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (creation_stamp, seek_seq) = (self.creation_stamp.get(), self.seek_seq.get());
+        let creation_stamp = self.creation_stamp.get();
+        let seek_seq = self.seek_seq.get();
         write!(
             f,
             "sluice/1 {creation_stamp:016x} {seek_seq} {}",
@@ -296,7 +297,8 @@ pub struct GroupCommits {
 impl<U> GroupMember<U> {
     /// Commits offsets. Without a Kafka consumer, that fails.
     pub fn commit(&self, offsets: Offsets, until: Instant) -> BoxFuture<'static, CommitResult> {
-        let (connection, seek_seq) = (self.connection.clone(), self.state.seek_seq());
+        let connection = self.connection.clone();
+        let seek_seq = self.state.seek_seq();
         async move {
             match connection {
                 Some(connection) => connection.commit_and_wait(offsets, seek_seq, until).await,

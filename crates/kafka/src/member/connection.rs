@@ -209,7 +209,8 @@ impl GroupConnection {
         seek_seq: SeekSeq,
         number: u64,
     ) -> PartitionMap<OffsetAndMetadata> {
-        let (cluster_id, topic_ids) = (self.consumer.cluster_id(Duration::ZERO), self.topic_ids());
+        let cluster_id = self.consumer.cluster_id(Duration::ZERO);
+        let topic_ids = self.topic_ids();
         offsets.map(|at, &offset| {
             let ids = cluster_id.as_ref().zip(topic_ids.get(&at.topic));
             let metadata = CommitMetadata {

@@ -344,7 +344,8 @@ mod tests {
             entries.sort_by_key(|(topic, ..)| *topic);
             let positions: Vec<_> = entries.into_iter().map(|(t, p, o)| position(t, p, o)).collect();
             let (starts, previous_ends) = positions.split_at(positions.len() / 3);
-            let (starts, previous_ends) = (starts.to_vec(), previous_ends.to_vec());
+            let starts = starts.to_vec();
+            let previous_ends = previous_ends.to_vec();
             let response = ResponseStart { is_known: true, starts, previous_ends };
             let written = Cursor { generation, is_manual, is_unconfirmed, response, ..cursor(positions) };
             prop_assert_eq!(Cursor::decode(&written.encode(&id()), &id()), Ok(written));

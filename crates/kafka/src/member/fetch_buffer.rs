@@ -177,9 +177,10 @@ impl FetchBuffer {
         let Some(since) = self.counted_since else {
             return;
         };
-        let keep = match self.is_refetching {
-            true => KEEP_REFETCHED,
-            false => KEEP_BUFFERED,
+        let keep = if self.is_refetching {
+            KEEP_REFETCHED
+        } else {
+            KEEP_BUFFERED
         };
         if since.elapsed() >= keep && is_memory_short() {
             self.evict(false);
@@ -197,10 +198,13 @@ impl FetchBuffer {
             if (has_large || !only_large)
                 && let Some(mut first) = buffer.records.pop_front()
             {
-                (first.record.key, first.record.value) = (None, None);
+                first.record.key = None;
+                first.record.value = None;
                 (first.record.headers, first.large) = Default::default();
-                (buffer.records, buffer.memory_size) = ([first].into(), 0);
-                (buffer.is_evicted, self.is_refetching) = (true, true);
+                buffer.records = [first].into();
+                buffer.memory_size = 0;
+                buffer.is_evicted = true;
+                self.is_refetching = true;
                 self.has_evicted_large |= has_large;
             }
         }
@@ -270,7 +274,8 @@ impl FetchBuffer {
         let Some(buffer) = self.partitions.front_mut() else {
             return DrainControl::Take;
         };
-        let (mut control, mut taken) = (DrainControl::Take, 0);
+        let mut control = DrainControl::Take;
+        let mut taken = 0;
         while matches!(control, DrainControl::Take | DrainControl::Discard)
             && taken < quantum
             && let Some(buffered) = buffer.records.front()
@@ -356,7 +361,8 @@ impl FetchBuffer {
             match consumer.poll() {
                 Some(QueueEvent::Record(message)) => {
                     summary.has_records = true;
-                    let (topic, partition) = (message.topic(), message.partition());
+                    let topic = message.topic();
+                    let partition = message.partition();
                     self.failures.note_record(topic, partition);
                     let Some(index) = state.partition_index(topic, partition) else {
                         continue;

@@ -256,7 +256,8 @@ impl Model {
             self.discard_gathered();
             let seq = self.member.state.seek_seq().next();
             (self.member).seek(Offsets::from_iter([(at, offset(to))]), seq);
-            (self.expected[partition], self.starts[partition]) = (to, to);
+            self.expected[partition] = to;
+            self.starts[partition] = to;
         }
     }
 
@@ -271,7 +272,8 @@ impl Model {
         }
         self.member.state.assign(&start, self.generation, false);
         self.fetch_positions[partition] = committed;
-        (self.expected[partition], self.starts[partition]) = (committed, committed);
+        self.expected[partition] = committed;
+        self.starts[partition] = committed;
         self.rewind_assigned();
     }
 
@@ -395,7 +397,8 @@ impl Model {
         self.poll(0, delivery);
         self.ack_delivery();
         self.run(ModelStep::RunOps).await;
-        let (before, assigned) = (self.expected, self.member.state.partitions());
+        let before = self.expected;
+        let assigned = self.member.state.partitions();
         (0..PARTITIONS).for_each(|partition| self.fetch(partition));
         self.poll(self.member.fetch_buffer.len(), delivery);
         for at in assigned.iter() {

@@ -555,7 +555,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_requests_with_a_passed_deadline_are_overdue() {
         let second = Duration::from_secs(1);
-        let (early, late) = (Instant::now() + second, Instant::now() + 2 * second);
+        let early = Instant::now() + second;
+        let late = Instant::now() + 2 * second;
         let mut queue = RequestQueue::default();
         for (number, deadline) in [(1, Some(late)), (2, None), (3, Some(early))] {
             queue.push(Numbered {

@@ -160,7 +160,8 @@ impl<U> GroupMember<U> {
         if !unknown.is_empty() {
             self.ops.retry(MemberOp::ResetOutOfRange(unknown));
         }
-        let (mut targets, mut starts) = (Offsets::new(), Offsets::new());
+        let mut targets = Offsets::new();
+        let mut starts = Offsets::new();
         for (topic_partition, bounds) in bounds.iter() {
             let Some(position) = positions.get(&topic_partition).copied() else {
                 continue;

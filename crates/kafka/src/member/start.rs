@@ -61,9 +61,10 @@ pub(crate) fn decide_start(
     {
         // The offset 0 also stands for a start in a recreated topic that was not known. If Kafka
         // has deleted the first records since, the policy `latest` would skip all others.
-        return match start_override.offset == Offset::ZERO && starts_at_beginning {
-            true => StartPosition::Earliest,
-            false => StartPosition::Offset(start_override.offset),
+        return if start_override.offset == Offset::ZERO && starts_at_beginning {
+            StartPosition::Earliest
+        } else {
+            StartPosition::Offset(start_override.offset)
         };
     }
     if let Some(committed) = inputs.committed {

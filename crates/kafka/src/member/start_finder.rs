@@ -164,11 +164,13 @@ impl StartFinder {
             && connection.may_have_missed_commits()
             && (partitions.iter()).any(|at| decide(&at, &commits) == StartPosition::Latest)
         {
-            let (connection, requested) = (connection.clone(), partitions.clone());
+            let connection = connection.clone();
+            let requested = partitions.clone();
             let reading = move || connection.confirmed_commits(&requested, REQUEST_TIMEOUT);
             commits = self.blocking.run(reading).await??;
         }
-        let (mut resets, mut without_offset) = (PartitionMap::new(), Partitions::new());
+        let mut resets = PartitionMap::new();
+        let mut without_offset = Partitions::new();
         let mut must_commit = Partitions::new();
         let mut found = FoundStarts {
             client_positions: handover
@@ -248,7 +250,8 @@ impl StartFinder {
         if !self.settings.has_group {
             return Ok(GroupCommits::default());
         }
-        let (connection, requested) = (connection.clone(), partitions.clone());
+        let connection = connection.clone();
+        let requested = partitions.clone();
         self.blocking
             .run(move || connection.committed(&requested, REQUEST_TIMEOUT))
             .await?

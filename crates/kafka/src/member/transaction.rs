@@ -65,8 +65,10 @@ impl<U> GroupMember<U> {
         let member = connection
             .as_ref()
             .and_then(|connection| connection.consumer.group_metadata());
-        let (input, seek_seq) = (Arc::new(input), self.state.seek_seq());
-        let (generation, held) = (self.state.generation(), self.state.partitions());
+        let input = Arc::new(input);
+        let seek_seq = self.state.seek_seq();
+        let generation = self.state.generation();
+        let held = self.state.partitions();
         let running = async move {
             let (connection, member) = connection.zip(member).ok_or(Error::Rebalancing)?;
             // An earlier call that was dropped may be between its decision and its commit.
@@ -84,7 +86,8 @@ impl<U> GroupMember<U> {
                 known.valid_for == valid_for
                     && partitions.iter().all(|at| known.partitions.contains(&at))
             };
-            let (reader, to_commit) = (Arc::clone(&connection), Arc::clone(&input));
+            let reader = Arc::clone(&connection);
+            let to_commit = Arc::clone(&input);
             let decide = move |commits: &mut Commits| -> Result<Commits, Error> {
                 reader.remove_outdated(commits, REQUEST_TIMEOUT)?;
                 Ok(match to_commit.decide(commits) {

@@ -207,7 +207,8 @@ impl Job {
             Ok([key, value]) => {
                 let record = &mut self.records[index];
                 let before = record.buffer_cost();
-                (record.key, record.value) = (key, value);
+                record.key = key;
+                record.value = value;
                 record.buffer_cost().saturating_sub(before)
             }
             Err(error) => self.refused.entry(index).or_insert(error).text_bytes() as u64,
@@ -236,14 +237,16 @@ impl Job {
 
     /// Converts the key (0) or the value (1) of the next record.
     fn convert_part(&mut self, part: usize) -> Result<Option<Bytes>, Failure> {
-        let (record, serializer) = (&self.records[self.next], &self.serializers[part]);
+        let record = &self.records[self.next];
+        let serializer = &self.serializers[part];
         let (Some(text), is_base64) = text_of(record, part) else {
             return Ok(None);
         };
         if self.converted[part].binary_search(&self.next).is_ok() {
             return Ok(Some(text.clone()));
         }
-        let (is_inline, max_bytes) = (self.allowance.is_inline(), self.max_record_bytes);
+        let is_inline = self.allowance.is_inline();
+        let max_bytes = self.max_record_bytes;
         let mut reserved: Option<RequestMemory> = None;
         self.allowance.set_reserved(0);
         loop {

@@ -94,7 +94,8 @@ impl RecordSerializer {
                 "a record needs a key or a value".into(),
             ));
         }
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         let (mut headers, header_bytes) = to_owned_headers(&record.headers);
         let lengths = [key, value].map(|part| part.map_or(0, <[u8]>::len));
         let mut bytes = lengths.iter().sum::<usize>() + header_bytes;
@@ -109,7 +110,8 @@ impl RecordSerializer {
                 .any(|it| it.name == TRACEPARENT.as_bytes());
             let with_header = bytes + TRACEPARENT.len() + traceparent.len();
             if !is_empty && !has_own && with_header <= self.max_record_bytes {
-                let (key, value) = (TRACEPARENT, Some(traceparent));
+                let key = TRACEPARENT;
+                let value = Some(traceparent);
                 headers = Some(headers.unwrap_or_default().insert(Header { key, value }));
                 bytes = with_header;
             }
@@ -164,7 +166,8 @@ pub(super) fn to_owned_headers(headers: &RecordHeaders) -> (Option<OwnedHeaders>
     if headers.is_empty() {
         return (None, 0);
     }
-    let (mut all, mut bytes) = (OwnedHeaders::new_with_capacity(headers.len()), 0);
+    let mut all = OwnedHeaders::new_with_capacity(headers.len());
+    let mut bytes = 0;
     for HeaderRef { name, value } in headers.iter() {
         let key = String::from_utf8_lossy(name);
         bytes += key.len() + value.map_or(0, <[u8]>::len);

@@ -309,9 +309,10 @@ impl DeliveryContext {
         message: &BorrowedMessage<'_>,
         pending_record: PendingRecord,
     ) -> Option<(RecordError, PendingRecord)> {
-        let status = match client::may_be_written(message) {
-            true => WriteStatus::MaybeWritten,
-            false => WriteStatus::NotWritten,
+        let status = if client::may_be_written(message) {
+            WriteStatus::MaybeWritten
+        } else {
+            WriteStatus::NotWritten
         };
         match &self.single_retry {
             Some(single_retry)

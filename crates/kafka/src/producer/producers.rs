@@ -149,7 +149,8 @@ impl Producers {
         let topics = &account.producers.topics;
         let partitions = partition_count(topics, &request, deadline).await?;
         let (key, value) = request.serializers(schemas, principal, deadline).await?;
-        let (used_bytes, max_record_bytes) = (body.amount() + cost, inner.config.max_record_bytes);
+        let used_bytes = body.amount() + cost;
+        let max_record_bytes = inner.config.max_record_bytes;
         let mut converter = Converter::new(&body, used_bytes, max_record_bytes, deadline);
         let refused = converter
             .convert([key, value], &mut request.records)
@@ -158,9 +159,10 @@ impl Producers {
         let codec = account.producers.codec(request.compression);
         // Asynchronous requests always use the same producer, because that keeps their order.
         let shares_batches = !inner.has_own_linger && (request.is_async || codec.is_busy());
-        let linger = match shares_batches {
-            true => Linger::Short,
-            false => Linger::Configured,
+        let linger = if shares_batches {
+            Linger::Short
+        } else {
+            Linger::Configured
         };
         let open_request = codec.begin_request();
         let producer = self
@@ -185,17 +187,16 @@ impl Producers {
         };
         let mut has_replaced = false;
         loop {
-            let progress = match is_large {
-                false => enqueuer.enqueue_all(),
-                true => {
-                    let run = inner.kafka.blocking.run(move || {
-                        let progress = enqueuer.enqueue_all();
-                        (enqueuer, progress)
-                    });
-                    let (back, progress) = run.await?;
-                    enqueuer = back;
-                    progress
-                }
+            let progress = if is_large {
+                let run = inner.kafka.blocking.run(move || {
+                    let progress = enqueuer.enqueue_all();
+                    (enqueuer, progress)
+                });
+                let (back, progress) = run.await?;
+                enqueuer = back;
+                progress
+            } else {
+                enqueuer.enqueue_all()
             };
             match progress {
                 Ok(()) => break,

@@ -102,14 +102,16 @@ impl RecordWriter {
             let (reply, report) = oneshot::channel();
             let mut sent = BaseRecord::with_opaque_to(record.to.topic.as_str(), Box::new(reply));
             sent.partition = Some(record.to.partition.get());
-            (sent.key, sent.payload) = (record.key.as_deref(), record.value.as_deref());
+            sent.key = record.key.as_deref();
+            sent.payload = record.value.as_deref();
             sent.headers = to_owned_headers(&record.headers).0;
             if let Err((error, refused)) = client.send(sent) {
                 let _ = refused.delivery_opaque.send(Err(error));
             }
             report
         });
-        let (reports, mut results) = (Vec::from_iter(sent), Vec::new());
+        let reports = Vec::from_iter(sent);
+        let mut results = Vec::new();
         let mut missing = None;
         for (record, report) in records.iter().zip(reports) {
             results.push(
@@ -122,7 +124,8 @@ impl RecordWriter {
                         let parts = [&record.key, &record.value].into_iter().flatten();
                         let limit =
                             parts.map(Bytes::len).sum::<usize>() + record.headers.memory_size();
-                        let (limit, key) = (limit as u64, "max.message.bytes");
+                        let limit = limit as u64;
+                        let key = "max.message.bytes";
                         Err(Error::RequestTooLarge { limit, key })
                     }
                     Ok(Err(Some(

@@ -70,7 +70,8 @@ impl TopicCache {
             None => self.refresh(name, &topic, Duration::MAX, deadline).await,
             Some(cached) => {
                 if cached.fetched_at.elapsed() > MAX_AGE && topic.refresh_lock.try_lock().is_ok() {
-                    let (topics, name) = (self.clone(), name.clone());
+                    let topics = self.clone();
+                    let name = name.clone();
                     tokio::spawn(async move {
                         let within = Deadline::after(REFRESH_TIMEOUT);
                         // If this fails, the next request tries again.
@@ -111,7 +112,8 @@ impl TopicCache {
         {
             return Ok(cached.partitions);
         }
-        let (cluster, asked) = (Arc::clone(&self.0.cluster), [name.clone()]);
+        let cluster = Arc::clone(&self.0.cluster);
+        let asked = [name.clone()];
         let described = self.0.blocking.run(move || {
             let described = cluster.describe_topics(&asked, deadline);
             described.map(|topics| topics.into_values().next())

@@ -99,9 +99,10 @@ impl PartitionTail {
         let found = self.being_read.len() as u64;
         // Many offsets have no record, for example in a compacted log. Their number is not known
         // before.
-        self.span = match found * 2 < self.span {
-            true => self.span.saturating_mul(SPARSE_SPAN_GROWTH),
-            false => (self.span * SPAN_GROWTH).min(max_records as u64),
+        self.span = if found * 2 < self.span {
+            self.span.saturating_mul(SPARSE_SPAN_GROWTH)
+        } else {
+            (self.span * SPAN_GROWTH).min(max_records as u64)
         };
         self.read_from = self.reading_from;
         let newer = std::mem::take(&mut self.records);

@@ -148,7 +148,8 @@ impl RecordReader {
         let (jobs, mut next_job) = mpsc::channel::<Job>(1);
         let (report, opened) = oneshot::channel();
         let serve = move || {
-            let (login, closer) = (&kafka.accounts.own().login, kafka.closer.clone());
+            let login = &kafka.accounts.own().login;
+            let closer = kafka.closer.clone();
             let headroom = Headroom::NEEDED;
             let mut reading = match PartitionReader::create(
                 &kafka.config,
@@ -211,7 +212,8 @@ impl RecordReader {
     ) -> Result<Fetched, Error> {
         self.run(move |reading| {
             let start = wanted.first().map_or(0, |range| range.start);
-            let (records, end) = (Vec::new(), start);
+            let records = Vec::new();
+            let end = start;
             let mut fetched = Fetched { records, end };
             let result = reading.fetch(&at, &wanted, max_bytes, deadline, &mut fetched);
             reading.assign(Offsets::new())?;
@@ -245,7 +247,9 @@ impl Reading {
         if positions != self.positions {
             self.assign(positions)?;
         }
-        let (mut followed, mut bytes, mut wait) = (Followed::default(), 0, POLL_TIMEOUT);
+        let mut followed = Followed::default();
+        let mut bytes = 0;
+        let mut wait = POLL_TIMEOUT;
         let mut topic: Option<TopicName> = None;
         while bytes < max_bytes.max(1)
             && followed.records.len() < MAX_FOLLOWED_RECORDS
@@ -261,7 +265,8 @@ impl Reading {
                         continue;
                     };
                     bytes += record.size();
-                    let (at, next) = (record.topic_partition(), record.offset.next());
+                    let at = record.topic_partition();
+                    let next = record.offset.next();
                     followed.ended.remove(&at);
                     followed.records.push(record);
                     (at, Some(next))
@@ -303,7 +308,8 @@ impl Reading {
         deadline: Deadline,
         fetched: &mut Fetched,
     ) -> Result<(), Error> {
-        let (mut bytes, mut is_assigned) = (0, false);
+        let mut bytes = 0;
+        let mut is_assigned = false;
         self.reader.failures = FetchFailures::default();
         while bytes < max_bytes.max(1) {
             wanted = &wanted[wanted.partition_point(|range| range.end <= fetched.end)..];
@@ -311,7 +317,8 @@ impl Reading {
                 break;
             };
             if !is_assigned || next.start > fetched.end + self.max_gap {
-                (fetched.end, is_assigned) = (next.start, true);
+                fetched.end = next.start;
+                is_assigned = true;
                 let start = Offset::new(next.start).ok();
                 self.assign(start.map(|it| (at.clone(), it)).into_iter().collect())?;
             }

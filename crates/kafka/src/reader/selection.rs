@@ -37,7 +37,8 @@ pub(super) fn select_newest(
         .filter(|tail| left[*tail] > 0)
         .map(|tail| (time(tail, left[tail]), tail))
         .collect();
-    let (mut chosen, mut bytes) = (Vec::new(), 0);
+    let mut chosen = Vec::new();
+    let mut bytes = 0;
     let mut unread = Vec::new();
     while chosen.len() < limit
         && let Some((_, tail)) = next.pop()

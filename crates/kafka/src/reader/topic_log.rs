@@ -48,10 +48,8 @@ impl TopicLog {
         let of_run = || TopicId::new(crc32fast::hash(address).into());
         let id = id.or_else(|| kafka.config.has_embedded_broker.then(of_run)?);
         let account = kafka.accounts.get(identity).await?;
-        let (cluster, partitions) = (
-            Arc::clone(&account.cluster),
-            Partitions::all_of([(topic, count)]),
-        );
+        let cluster = Arc::clone(&account.cluster);
+        let partitions = Partitions::all_of([(topic, count)]);
         let bounds = account.blocking.run(move || {
             let lookup = cluster.offset_lookup();
             require_all(
@@ -126,9 +124,10 @@ impl TopicLog {
     ) -> Result<LogReader, Error> {
         let Kafka { config, closer, .. } = &*self.kafka;
         // The embedded broker responds only after the whole time, also if records arrive.
-        let fetch_wait = match config.has_embedded_broker {
-            true => fetch_wait.min(Duration::from_millis(20)),
-            false => fetch_wait,
+        let fetch_wait = if config.has_embedded_broker {
+            fetch_wait.min(Duration::from_millis(20))
+        } else {
+            fetch_wait
         };
         let fetch_wait = fetch_wait.as_millis().to_string();
         let properties = [

@@ -174,7 +174,8 @@ impl TopicTail {
         deadline: Deadline,
     ) -> Result<TailRecords, Error> {
         let registry = self.0.kafka.schemas.as_ref().map(|it| it.of(principal));
-        let (registry, format) = (registry.as_ref(), writer.format());
+        let registry = registry.as_ref();
+        let format = writer.format();
         if format.needs_schemas() && registry.is_none() {
             return Err(Error::SchemaRegistryNotConfigured);
         }
@@ -233,7 +234,8 @@ impl TopicTail {
         let schemas = newest.fetch_schemas(registry, format, deadline).await?;
         let is_partial = newest.is_partial;
         let encoding = memory.convert(Stop::Steps, move |allowance| {
-            let (records, schemas): (Vec<_>, _) = (newest.iter().collect(), &schemas);
+            let records: Vec<_> = newest.iter().collect();
+            let schemas = &schemas;
             let payloads = PayloadWriter { format, schemas };
             allowance.run(|| writer.write(&records, payloads, max_bytes))
         });
@@ -300,7 +302,8 @@ impl TailRead {
     /// Returns a Kafka consumer that can be used again, and the newest records.
     fn run(self) -> Result<(Option<PartitionReader>, NewestRecords), Error> {
         let mut tails = self.open_tails()?;
-        let (mut reader, mut schemas) = (None, KnownSchemas::default());
+        let mut reader = None;
+        let mut schemas = KnownSchemas::default();
         let search_time = MAX_SEARCH_TIME.min(self.deadline.remaining() / 2);
         let search_end = (!self.filter.is_empty()).then(|| Deadline::after(search_time));
         let mut is_partial = false;
@@ -441,7 +444,8 @@ impl TailRead {
         if self.filter.is_empty() {
             return Ok(true);
         }
-        let (registry, format) = (self.registry.as_ref(), self.format);
+        let registry = self.registry.as_ref();
+        let format = self.format;
         loop {
             let selected = self.select(record, PayloadWriter { format, schemas });
             schemas.release();
@@ -463,7 +467,8 @@ impl TailRead {
         inline
             .run(|| payloads.select(record, &self.filter))
             .or_else(|stop| {
-                let (it, filter) = (DetachedRecord::new(record, payloads), self.filter.clone());
+                let it = DetachedRecord::new(record, payloads);
+                let filter = self.filter.clone();
                 let selecting = self.memory.convert(stop, move |allowance| {
                     allowance.run(|| it.payloads().select(&it.record(), &filter))
                 });

@@ -50,7 +50,8 @@ impl OutputObserver for LogObserver {
     fn tick(&self) {
         for (kind, lines) in REPEAT_LIMITER.take_suppressed() {
             DROPPED_LINES.with_label_values(&[REPEATED]).inc_by(lines);
-            let (repeated, code) = (kind.message, kind.code);
+            let repeated = kind.message;
+            let code = kind.code;
             tracing::warn!(lines, repeated, code, "more such lines were left out");
         }
     }

@@ -112,7 +112,8 @@ impl RecentLines {
     pub fn add(&self, line: &impl Hash) -> bool {
         let mut hasher = DefaultHasher::new();
         line.hash(&mut hasher);
-        let (hash, now) = (hasher.finish(), Instant::now());
+        let hash = hasher.finish();
+        let now = Instant::now();
         let mut logged = self.0.lock();
         let is_recent = |at: &Instant| now.duration_since(*at) < REPEAT_INTERVAL;
         if logged.get(&hash).is_some_and(is_recent) {

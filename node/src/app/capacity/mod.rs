@@ -61,7 +61,8 @@ impl NodeLimits {
     }
 
     fn compute(config: &Config, open_files: u64) -> Self {
-        let (settings, connections) = (&config.limits, config.limits.connections());
+        let settings = &config.limits;
+        let connections = config.limits.connections();
         let session_bytes = settings.session_bytes(config.schema_registry.is_some());
         // A node that others cannot reach has no connections from them, and takes nothing over.
         let (session_bytes, eighths) = match config.cluster.bind {
@@ -87,7 +88,8 @@ impl NodeLimits {
 /// Measures what the process uses, keeps records within the free memory, and closes unused
 /// connections of these ports when other work needs their open files. Runs forever.
 pub(super) async fn watch(ports: Vec<PortConnections>, limits: NodeLimits, blocking: BlockingPool) {
-    let (capacity, mut was_full) = (Capacity::of_process(), false);
+    let capacity = Capacity::of_process();
+    let mut was_full = false;
     loop {
         let mut excess = capacity.next_excess().await;
         for port in &ports {

@@ -291,9 +291,10 @@ async fn read_from_server_that_stops(uses_tls: bool) {
     let was_delivered = loop {
         // The last part stays unread, however late the server reports the delivery.
         let is_last_part = received + READ_BYTES >= BYTES;
-        let wait = match is_last_part {
-            true => DEADLINE,
-            false => Duration::from_millis(5),
+        let wait = if is_last_part {
+            DEADLINE
+        } else {
+            Duration::from_millis(5)
         };
         if let Ok(end) = is_delivered.recv_timeout(wait) {
             break end;
@@ -358,17 +359,16 @@ async fn a_client_that_closes_abruptly_after_its_response_has_received_it() {
 
 #[actix_web::test]
 async fn only_clients_with_a_certificate_of_the_ca_are_served_if_it_is_required() {
-    let (ca, other_ca) = (CertificateIssuer::new(), CertificateIssuer::new());
+    let ca = CertificateIssuer::new();
+    let other_ca = CertificateIssuer::new();
     let files = TestFiles::write(&ca.issue_until(2040), Some(&ca));
     let address = start_server(Some(&files), |http| {
         let certificate = http.conn_data::<ClientCertificate>();
         HttpResponse::Ok().body(certificate.map(|shown| shown.der.to_vec()).unwrap())
     });
-    let (good, expired, foreign) = (
-        ca.issue_until(2040),
-        ca.issue_until(2020),
-        other_ca.issue_until(2040),
-    );
+    let good = ca.issue_until(2040);
+    let expired = ca.issue_until(2020);
+    let foreign = other_ca.issue_until(2040);
     for refused in [None, Some(&expired), Some(&foreign)] {
         let mut client = ca.connect(address, refused).await;
         // The server may have closed the connection already.
@@ -404,9 +404,10 @@ async fn another_node_must_connect_again_when_its_certificate_is_outdated() {
     let own = ca.issue_until(2040);
     let files = TestFiles::write(&own, Some(&ca));
     for is_outdated in [false, true] {
-        let services = match is_outdated {
-            true => sluice_services::Services::for_tests(Arc::new(FarFuture)),
-            false => sluice_services::Services::for_tests(Arc::new(SystemClock)),
+        let services = if is_outdated {
+            sluice_services::Services::for_tests(Arc::new(FarFuture))
+        } else {
+            sluice_services::Services::for_tests(Arc::new(SystemClock))
         };
         let connector = sluice_http::tls::PeerConnector::plain();
         let state = Arc::new(AppState::new(services, connector, 10, false).unwrap());

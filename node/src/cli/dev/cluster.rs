@@ -150,7 +150,8 @@ impl DevCluster {
                 });
             }
         }
-        let (http, admin) = (self.http[0].address(), self.admin.address());
+        let http = self.http[0].address();
+        let admin = self.admin.address();
         tracing::info!(%http, %admin, "listening");
         if has_demo {
             demo::start(http);

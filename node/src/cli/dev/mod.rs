@@ -255,10 +255,8 @@ mod tests {
         let broker = DevBroker::start(&parse(&[]).unwrap()).unwrap();
         let http_bind =
             |words: &[&str], env: &Env| parse(words).unwrap().flags(&broker, env).http_bind;
-        let (empty, env) = (
-            Env::new(),
-            Env::from([(HTTP_BIND_VARIABLE.to_owned(), "127.0.0.1:9".to_owned())]),
-        );
+        let empty = Env::new();
+        let env = Env::from([(HTTP_BIND_VARIABLE.to_owned(), "127.0.0.1:9".to_owned())]);
         assert_eq!(http_bind(&[], &empty).as_deref(), Some(DEFAULT_HTTP_BIND));
         assert_eq!(http_bind(&[], &env), None);
         let flag = ["--http", "[::1]:7"];

@@ -39,7 +39,8 @@ impl fmt::Display for Welcome<'_> {
                 _ => format!("{topic} ({partitions} partitions)"),
             })
             .collect();
-        let (url, admin) = (usable_url(self.http), usable_url(self.admin));
+        let url = usable_url(self.http);
+        let admin = usable_url(self.admin);
         let kind = match &self.broker.real {
             Some(kafka) => format!("Apache Kafka {}", kafka.version()),
             None => "an embedded broker".to_owned(),

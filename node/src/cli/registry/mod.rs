@@ -147,9 +147,10 @@ fn import_error_text(error: &ConsensusError) -> String {
 }
 
 fn read_file(path: &Path) -> Result<RegistryFile, String> {
-    let text = match path.as_os_str() == "-" {
-        true => io::read_to_string(io::stdin()),
-        false => std::fs::read_to_string(path),
+    let text = if path.as_os_str() == "-" {
+        io::read_to_string(io::stdin())
+    } else {
+        std::fs::read_to_string(path)
     };
     let text = text.map_err(|error| error.to_string())?;
     file::read(&text).map_err(|file_error| file_error.to_string())

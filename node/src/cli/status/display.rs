@@ -301,7 +301,8 @@ NODE";
                  "left": left},
             ]}))
         };
-        let (gone, failed) = (cluster_with(true), cluster_with(false));
+        let gone = cluster_with(true);
+        let failed = cluster_with(false);
         assert!(
             table(&gone).contains("n1    left   learner"),
             "{}",

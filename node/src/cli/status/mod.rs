@@ -87,9 +87,10 @@ async fn check(client: &Client, args: &Args) -> Result<(u8, Value, String), Fail
         readiness => readiness?,
     };
     let problems = display::problems(&cluster, &client.parse(&readiness)?);
-    let listed = match args.no_alerts {
-        true => String::new(),
-        false => add_alerts(client, ("limit", "1000"), &mut response).await?,
+    let listed = if args.no_alerts {
+        String::new()
+    } else {
+        add_alerts(client, ("limit", "1000"), &mut response).await?
     };
     let alerts = items(&response["alerts"]).iter();
     let serious = alerts.filter(|it| it["severity"] != "info").count();

@@ -25,7 +25,8 @@ impl TestLeader {
     /// Elected at 9 s in place of `a`, with which it had its last contact at 8 s.
     fn newly_elected() -> Self {
         let leader = "l".parse().unwrap();
-        let (timing, failover_rate) = (LivenessTiming::default(), FailoverRate::default());
+        let timing = LivenessTiming::default();
+        let failover_rate = FailoverRate::default();
         let previous_leader = Some(PreviousLeader {
             node: node("a"),
             last_contact_at: at(8_000),

@@ -63,7 +63,8 @@ fn assert_well_named(family: &MetricFamily) {
 async fn metrics_show_the_state_and_the_moves_of_nodes() {
     let mut nodes = TestNodes::of(3).await;
     let leader = nodes.leader().await;
-    let (owner, witness) = ((leader + 1) % 3, (leader + 2) % 3);
+    let owner = (leader + 1) % 3;
+    let witness = (leader + 2) % 3;
     for name in ["a", "b", "c"] {
         nodes.create_session(owner, name).await;
     }

@@ -31,7 +31,8 @@ async fn a_node_drains_and_comes_back_whoever_is_asked() {
 async fn a_dead_node_is_removed_and_nothing_else_is_done_to_it() {
     let mut nodes = TestNodes::of(3).await;
     let leader = nodes.leader().await;
-    let (other, witness) = ((leader + 1) % 3, (leader + 2) % 3);
+    let other = (leader + 1) % 3;
+    let witness = (leader + 2) % 3;
     let dead = nodes.crash(other).await.node();
     nodes.wait_until_dead(witness, &dead).await;
     let agent = nodes.agent(witness);
@@ -53,7 +54,8 @@ async fn a_voter_that_failed_counts_until_its_node_is_removed() {
     let mut nodes = TestNodes::of(4).await;
     nodes.run_membership();
     let leader = nodes.leader().await;
-    let (fails, witness) = ((leader + 1) % 4, (leader + 2) % 4);
+    let fails = (leader + 1) % 4;
+    let witness = (leader + 2) % 4;
     let failed = nodes.crash(fails).await;
     nodes.wait_until_dead(witness, &failed.node()).await;
     let voters = nodes.process(leader).consensus.status().voters;
@@ -190,7 +192,8 @@ async fn a_new_process_registers_only_when_a_follower_reaches_it_too() {
     let mut nodes = TestNodes::of(3).await;
     let leader = nodes.leader().await;
     let [follower, restarted] = [1, 2].map(|n| (leader + n) % 3);
-    let (from, to) = (nodes::address(follower), nodes::address(restarted));
+    let from = nodes::address(follower);
+    let to = nodes::address(restarted);
     nodes.network.hide_address(&from, &to);
     nodes.restart(restarted);
     always(Duration::from_secs(3), || {

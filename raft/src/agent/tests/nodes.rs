@@ -246,7 +246,8 @@ impl TestNodes {
             (0..self.processes.len()).partition(|n| numbers.contains(n));
         for one in &cut {
             for other in &rest {
-                let (one, other) = (address(*one), address(*other));
+                let one = address(*one);
+                let other = address(*other);
                 self.network.partition(&[&one], &[&other]);
             }
         }

@@ -41,7 +41,8 @@ async fn nodes_are_rebalanced_until_they_are_about_even() {
     let nodes = TestNodes::of(3).await;
     let leader = nodes.leader().await;
     // The leader has too many sessions itself, and asks itself to hand some over.
-    let (full, other) = (leader, (leader + 1) % 3);
+    let full = leader;
+    let other = (leader + 1) % 3;
     let names: Vec<String> = (0..18).map(|n| format!("s{n:02}")).collect();
     for (number, name) in names.iter().enumerate() {
         let owner = if number < 10 { full } else { other };

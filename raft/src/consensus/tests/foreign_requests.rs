@@ -57,7 +57,8 @@ async fn requests_for_other_clusters_or_members_are_refused() {
 async fn a_new_volume_belongs_to_the_first_cluster_that_knows_its_id() {
     let mut cluster = InProcessCluster::without_bootstrap(1, ConsensusTiming::default()).await;
     let id = cluster.member(0).raft_id();
-    let (first, second) = (ClusterId::random(), ClusterId::random());
+    let first = ClusterId::random();
+    let second = ClusterId::random();
     let taken = send(&cluster, &vote_request(Some(first), id)).await;
     assert!(matches!(taken, Response::Voted { .. }), "{taken:?}");
     let refused = Response::Refused(Refusal::OtherCluster { generation: 0 });

@@ -80,7 +80,8 @@ async fn requests_of_a_replaced_leader_are_no_leader_contact() {
         cluster: InProcessCluster::without_bootstrap(1, ConsensusTiming::default()).await,
         id: ClusterId::random(),
     };
-    let (replaced, leader) = (RaftId::random(), RaftId::random());
+    let replaced = RaftId::random();
+    let leader = RaftId::random();
     let stale = Vote::new_committed(4, replaced);
     let vote = Vote::new_committed(5, leader);
 
@@ -132,7 +133,8 @@ async fn a_follower_denies_pre_votes_while_it_hears_its_leader() {
         cluster: InProcessCluster::without_bootstrap(1, ConsensusTiming::default()).await,
         id: ClusterId::random(),
     };
-    let (leader, other) = (RaftId::random(), Vote::new(9, RaftId::random()));
+    let leader = RaftId::random();
+    let other = Vote::new(9, RaftId::random());
     let would_vote = async || match follower.receive(other, RequestBody::PreVote).await {
         (Response::PreVoted { is_granted }, _) => is_granted,
         (response, _) => panic!("{response:?}"),

@@ -64,7 +64,8 @@ async fn assert_one_cluster_forms(order: [usize; 3]) {
 async fn a_waiting_member_uses_the_latest_peer_list() {
     let mut cluster = InProcessCluster::without_bootstrap(1, short_intervals()).await;
     let initial_voters = Arc::new(AtomicUsize::new(3));
-    let (voters, calls) = (Arc::clone(&initial_voters), Arc::new(Notify::new()));
+    let voters = Arc::clone(&initial_voters);
+    let calls = Arc::new(Notify::new());
     let notify = Arc::clone(&calls);
     cluster.run_membership_with(0, move || {
         notify.notify_one();
@@ -250,10 +251,8 @@ async fn the_next_leader_completes_a_joint_configuration() {
         let network = &cluster.network;
         network.cut_one_way(&address(*unheard), &address(leader));
     }
-    let (three, four) = (
-        BTreeSet::from([ids[0], ids[1], ids[2]]),
-        BTreeSet::from(ids),
-    );
+    let three = BTreeSet::from([ids[0], ids[1], ids[2]]);
+    let four = BTreeSet::from(ids);
     let joint = [&three, &four];
     // The leader refuses the change if the one follower responds late, so it is repeated.
     let change = eventually("the change", || async {

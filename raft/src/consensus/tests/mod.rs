@@ -129,7 +129,8 @@ async fn a_majority_is_asked_once_for_all_reads_that_wait() {
     let cluster = InProcessCluster::of(3).await;
     let leader = cluster.registry(cluster.leader().await);
     cluster.network.set_delay(Duration::from_millis(20));
-    let (name, before) = (id("c"), cluster.network.call_count());
+    let name = id("c");
+    let before = cluster.network.call_count();
     let reads = (0..500).map(|_| leader.lookup_linearizable(&name));
     for read in join_all(reads).await {
         assert!(read.unwrap().is_none());

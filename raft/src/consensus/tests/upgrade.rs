@@ -37,7 +37,8 @@ impl BinaryFormat for Vec<NewSpec> {
 }
 
 fn old_specs() -> Vec<OldSpec> {
-    let (group, auto_commit) = ("g".to_owned(), true);
+    let group = "g".to_owned();
+    let auto_commit = true;
     vec![OldSpec { group, auto_commit }; 2]
 }
 
@@ -108,7 +109,8 @@ async fn a_new_field_is_written_only_when_all_nodes_can_read_it() {
         ..ConsensusTiming::default()
     };
     let mut cluster = InProcessCluster::with_timing(3, timing).await;
-    let (new, old) = (0, 2);
+    let new = 0;
+    let old = 2;
     for (member, version) in [2, 2, 1].into_iter().enumerate() {
         register(&cluster, member, 1, version).await;
     }

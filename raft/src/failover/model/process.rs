@@ -95,7 +95,8 @@ impl ProcessModel {
 
     /// Makes this process the leader. Returns whether it has followed the previous leader.
     pub(super) fn become_leader(&mut self, term: u64, now: u64) -> bool {
-        let (name, clock) = (self.id.name.clone(), self.clock(now));
+        let name = self.id.name.clone();
+        let clock = self.clock(now);
         let previous_leader = self.previous_leader();
         let was_follower = previous_leader.is_some();
         self.last_led_term = term;

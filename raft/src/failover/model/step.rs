@@ -46,7 +46,8 @@ impl ClusterModel {
             self.plan(node);
         }
         // The end of a leadership is noticed at some time.
-        let (term, is_noticed) = (self.term, self.is_fault_free || self.random_below(60) == 0);
+        let term = self.term;
+        let is_noticed = self.is_fault_free || self.random_below(60) == 0;
         if let Some(process) = &mut self.processes[node] {
             process
                 .leadership
@@ -58,7 +59,9 @@ impl ClusterModel {
     fn receive_leader_message(&mut self, node: usize) {
         let is_led = self.has_leader() && self.leader != node && self.takes_part(node);
         if is_led && (self.is_fault_free || self.random_below(4) > 0) {
-            let (leader, term, now) = (node_name(self.leader), self.term, self.now);
+            let leader = node_name(self.leader);
+            let term = self.term;
+            let now = self.now;
             if let Some(process) = &mut self.processes[node] {
                 process.record_leader_contact(leader, term, now);
             }
@@ -69,9 +72,10 @@ impl ClusterModel {
         if self.is_isolated[node] || self.is_raft_isolated[node] {
             return;
         }
-        let more = match self.is_lagging[node] {
-            true => usize::from(self.random_below(20) == 0),
-            false => usize::MAX,
+        let more = if self.is_lagging[node] {
+            usize::from(self.random_below(20) == 0)
+        } else {
+            usize::MAX
         };
         if let Some(process) = &mut self.processes[node] {
             let up_to = process.applied.saturating_add(more).min(self.log.len());
@@ -163,17 +167,16 @@ impl ClusterModel {
     }
 
     fn send_heartbeat(&mut self, node: usize) {
-        let (leader, learns) = (
-            self.leader,
-            self.is_fault_free || self.random_below(12) == 0,
-        );
+        let leader = self.leader;
+        let learns = self.is_fault_free || self.random_below(12) == 0;
         if let Some(process) = self.processes[node].as_mut().filter(|_| learns) {
             process.known_leader = leader;
         }
         let is_registered =
             |process: &&ProcessModel| process.registry.node_state(&process.id) != NodeState::Dead;
         if let Some(process) = self.processes[node].as_ref().filter(is_registered) {
-            let (from, to) = (process.id.clone(), process.known_leader);
+            let from = process.id.clone();
+            let to = process.known_leader;
             let sent_at = process.clock(self.now);
             self.send(ModelMessage::Heartbeat { from, to, sent_at });
         }

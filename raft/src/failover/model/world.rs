@@ -282,8 +282,10 @@ impl ClusterModel {
             return;
         }
         self.coverage.elections += 1;
-        (self.leader, self.term) = (node, self.term + 1);
-        let (term, now) = (self.term, self.now);
+        self.leader = node;
+        self.term = self.term + 1;
+        let term = self.term;
+        let now = self.now;
         if let Some(process) = &mut self.processes[node] {
             self.coverage.elected_followers += usize::from(process.become_leader(term, now));
         }

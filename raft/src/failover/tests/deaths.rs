@@ -16,7 +16,8 @@ fn a_silent_machine_is_declared_dead_five_seconds_after_its_last_heartbeat() {
 #[test]
 fn one_refusal_is_not_enough_and_a_heartbeat_undoes_it() {
     let mut cluster = FailoverCluster::new();
-    let (a, now) = (node("a"), cluster.instant());
+    let a = node("a");
+    let now = cluster.instant();
     cluster.liveness.mark_disconnected(&a);
     cluster
         .liveness
@@ -45,7 +46,8 @@ fn one_refusal_is_not_enough_and_a_heartbeat_undoes_it() {
 #[test]
 fn a_refusal_counts_for_nothing_while_heartbeats_come() {
     let mut cluster = FailoverCluster::new();
-    let (a, now) = (node("a"), cluster.instant());
+    let a = node("a");
+    let now = cluster.instant();
     for _ in 0..5 {
         cluster
             .liveness

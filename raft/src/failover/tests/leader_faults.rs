@@ -69,7 +69,8 @@ fn a_leader_that_was_cut_off_gives_everybody_time_to_be_heard_again() {
 fn a_leader_that_was_frozen_does_not_take_its_own_sleep_for_the_silence_of_others() {
     let mut cluster = FailoverCluster::new();
     cluster.now += 20_000;
-    let (now, long_ago) = (cluster.instant(), boot_instant(100_000));
+    let now = cluster.instant();
+    let long_ago = boot_instant(100_000);
     // After the freeze, it first receives an old confirmation, then a new one.
     cluster.liveness.record_confirmation(long_ago, now);
     assert_eq!(cluster.plan(), FailoverPlan::default());

@@ -485,7 +485,8 @@ proptest! {
 #[test]
 fn times_are_kept_to_the_millisecond() {
     let at = Timestamp::from_millis(-1);
-    let (claim, lost_rights) = (claim("c", 1), Vec::new());
+    let claim = claim("c", 1);
+    let lost_rights = Vec::new();
     let shape = EncodedEntry::from(entry(
         1,
         Command::Delete {

@@ -248,7 +248,8 @@ async fn a_log_with_a_flipped_bit_is_refused_or_has_what_was_written() {
     ] {
         assert!(perform(&mut log, step).await);
     }
-    let (written, killed) = (read_contents(&mut log).await, disk.copy());
+    let written = read_contents(&mut log).await;
+    let killed = disk.copy();
     drop(log);
     closed.wait().await;
     let mut rng = SplitMix64(1);
@@ -257,7 +258,8 @@ async fn a_log_with_a_flipped_bit_is_refused_or_has_what_was_written() {
         positions.retain(|at| end == "stop" || *at != LAST_TRANSACTION_FLAG);
         let mut refused = 0;
         for _ in 0..300 {
-            let (at, bit) = (positions[rng.below(positions.len())], rng.below(8));
+            let at = positions[rng.below(positions.len())];
+            let bit = rng.below(8);
             let Some((mut log, _, _)) = open(&disk.with_flipped_bit(at, bit)) else {
                 refused += 1;
                 continue;

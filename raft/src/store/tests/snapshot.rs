@@ -178,7 +178,8 @@ async fn every_torn_end_and_every_wrong_bit_is_noticed() {
 
 #[tokio::test]
 async fn a_snapshot_from_another_member_replaces_what_is_here() {
-    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let here = tempfile::tempdir().unwrap();
+    let there = tempfile::tempdir().unwrap();
     let mut other = open(there.path());
     other.append_and_apply(1..9).await;
     other.snapshot().await;

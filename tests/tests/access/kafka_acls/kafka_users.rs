@@ -76,7 +76,8 @@ impl KafkaUserFolder {
             let kafka = kafka.unwrap_or_default();
             let all = "read = [\"*\"]\nwrite = [\"*\"]\ngroups = [\"*\"]\nmanage_queues = [\"*\"]";
             writeln!(rules, "[role.role-{number}]\n{all}\n{kafka}").unwrap();
-            let (name, hash) = (principal.name, KeyHash::of(principal.key));
+            let name = principal.name;
+            let hash = KeyHash::of(principal.key);
             let keys = format!("keys = [\"{hash}\"]\nroles = [\"role-{number}\"]");
             writeln!(rules, "[principal.'{name}']\n{keys}").unwrap();
         }
@@ -231,12 +232,14 @@ async fn member_client_id(kafka: &TestKafka, group: &str) -> String {
 #[tokio::test]
 async fn kafka_decides_what_the_user_of_a_role_does_with_queues() {
     use AclOperation::{Create, Describe};
-    let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
+    let kafka = kafka().await;
+    let folder = KafkaUserFolder::create();
     let node = folder.start_node(kafka, "admin").await;
     let [billing, own] = ["billing", "own"].map(|name| PrincipalClient::new(name, node.client()));
     let topic = create_topic(kafka, "alice").await;
     let hidden = create_topic(kafka, "hidden").await;
-    let (seen_topic, seen_group) = (create_topic(kafka, "seen").await, unique("seen"));
+    let seen_topic = create_topic(kafka, "seen").await;
+    let seen_group = unique("seen");
     for resource in [Resource::Topic(&seen_topic), Resource::Group(&seen_group)] {
         kafka.allow("alice", &[Describe], resource).await.unwrap();
     }
@@ -303,7 +306,8 @@ async fn kafka_decides_what_the_user_of_a_role_does_with_queues() {
 #[tokio::test]
 async fn a_redriven_message_needs_the_acl_for_its_topic() {
     use AclOperation::{Describe, Read};
-    let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
+    let kafka = kafka().await;
+    let folder = KafkaUserFolder::create();
     let node = folder.start_node(kafka, "admin").await;
     let [billing, own] = ["billing", "own"].map(|name| PrincipalClient::new(name, node.client()));
     let topic = create_topic(kafka, "seen").await;
@@ -332,10 +336,13 @@ async fn a_redriven_message_needs_the_acl_for_its_topic() {
 /// user of the role.
 #[tokio::test]
 async fn kafka_sees_and_checks_the_user_of_the_role() {
-    let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
+    let kafka = kafka().await;
+    let folder = KafkaUserFolder::create();
     let node = folder.start_node(kafka, "admin").await;
     let client = |principal| PrincipalClient::new(principal, node.client());
-    let (billing, shop, own) = (client("billing"), client("shop"), client("own"));
+    let billing = client("billing");
+    let shop = client("shop");
+    let own = client("own");
     let topic = create_topic(kafka, "alice").await;
     let hidden = create_topic(kafka, "hidden").await;
 
@@ -377,14 +384,16 @@ async fn kafka_sees_and_checks_the_user_of_the_role() {
 /// The nodes themselves are `bob`, who may do nothing. So the session can go on only as `alice`.
 #[tokio::test]
 async fn a_session_keeps_its_kafka_user_when_its_owner_is_killed() {
-    let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
+    let kafka = kafka().await;
+    let folder = KafkaUserFolder::create();
     let mut builder = TestCluster::builder(&kafka.sasl_bootstrap());
     for (name, value) in folder.node_environment("bob") {
         builder = builder.env(name, value);
     }
     let cluster = builder.start().await;
     let client = |node| PrincipalClient::new("billing", cluster.client(node));
-    let (topic, group) = (create_topic(kafka, "alice").await, unique("alice.g"));
+    let topic = create_topic(kafka, "alice").await;
+    let group = unique("alice.g");
     let session = client(0).subscribe(&topic, &group).await.expect(200);
     let id = &session["consumer_id"];
     let polled = client(1)
@@ -407,10 +416,12 @@ async fn a_session_keeps_its_kafka_user_when_its_owner_is_killed() {
 
 #[tokio::test]
 async fn a_missing_password_is_reported_until_it_is_there() {
-    let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
+    let kafka = kafka().await;
+    let folder = KafkaUserFolder::create();
     let node = folder.start_node(kafka, "admin").await;
     let late = PrincipalClient::new("late", node.client());
-    let (topic, group) = (create_topic(kafka, "alice").await, unique("alice.g"));
+    let topic = create_topic(kafka, "alice").await;
+    let group = unique("alice.g");
     let refused = late.subscribe(&topic, &group).await;
     let refused = refused.expect_problem(503, "kafka_user_unavailable");
     assert_eq!(refused["kafka_user"], "late");
@@ -424,10 +435,12 @@ async fn a_missing_password_is_reported_until_it_is_there() {
 
 #[tokio::test]
 async fn a_session_whose_kafka_user_was_removed_ends_and_can_be_subscribed_again() {
-    let (kafka, folder) = (kafka().await, KafkaUserFolder::create());
+    let kafka = kafka().await;
+    let folder = KafkaUserFolder::create();
     let node = folder.start_node(kafka, "admin").await;
     let billing = PrincipalClient::new("billing", node.client());
-    let (topic, group) = (create_topic(kafka, "alice").await, unique("alice.g"));
+    let topic = create_topic(kafka, "alice").await;
+    let group = unique("alice.g");
     let session = billing.subscribe(&topic, &group).await.expect(200);
     folder.remove_users();
     eventually(DEADLINE, "the session ends", async || {

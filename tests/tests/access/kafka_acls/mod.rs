@@ -67,7 +67,8 @@ const GROUP_OPERATIONS: [AclOperation; 1] = [AclOperation::Read];
 impl AclFixture {
     async fn new() -> Self {
         let kafka = kafka().await;
-        let (topic, group) = (unique("orders"), unique("g"));
+        let topic = unique("orders");
+        let group = unique("g");
         kafka.create_topic(&topic, 1).await.expect("Kafka responds");
         kafka.fill(&topic, 10, 10).await.expect("Kafka responds");
         Self {
@@ -158,7 +159,8 @@ async fn a_wrong_password_is_reported_at_once_and_never_logged() {
     let place = AclFixture::new().await;
     let wrong = unique("not-the-password");
     let node = node_builder(place.kafka, &wrong).start().await;
-    let (client, id) = (node.client(), unique("c"));
+    let client = node.client();
+    let id = unique("c");
     for _ in 0..3 {
         let begun = Instant::now();
         let refused = expect_denied(client.subscribe(place.subscribe_body(&id)).await);
@@ -177,9 +179,12 @@ async fn a_wrong_password_is_reported_at_once_and_never_logged() {
 async fn polls_succeed_again_after_a_wrong_password_is_corrected() {
     let kafka = TestKafka::builder().sasl().start().await;
     let node = node_builder(&kafka, PASSWORD).start().await;
-    let (client, topic, group) = (node.client(), unique("orders"), unique("g"));
+    let client = node.client();
+    let topic = unique("orders");
+    let group = unique("g");
     kafka.create_topic(&topic, 1).await.unwrap();
-    let (of_topic, of_group) = (Resource::Topic(&topic), Resource::Group(&group));
+    let of_topic = Resource::Topic(&topic);
+    let of_group = Resource::Group(&group);
     kafka
         .allow("alice", &TOPIC_OPERATIONS, of_topic)
         .await
@@ -212,7 +217,8 @@ async fn polls_succeed_again_after_a_wrong_password_is_corrected() {
 #[tokio::test]
 async fn a_group_without_a_right_is_refused_until_it_is_granted() {
     let place = AclFixture::new().await;
-    let (client, id) = (client().await, unique("c"));
+    let client = client().await;
+    let id = unique("c");
     place.allow_topic(&TOPIC_OPERATIONS).await;
     let begun = Instant::now();
     let refused = expect_denied(client.subscribe(place.subscribe_body(&id)).await);
@@ -237,7 +243,8 @@ async fn a_group_without_a_right_is_refused_until_it_is_granted() {
 #[tokio::test]
 async fn a_group_whose_right_is_taken_back_refuses_commits_and_takes_them_again() {
     let place = AclFixture::new().await;
-    let (client, id) = (client().await, unique("c"));
+    let client = client().await;
+    let id = unique("c");
     place.allow_group().await;
     place.allow_topic(&TOPIC_OPERATIONS).await;
     client
@@ -276,7 +283,8 @@ async fn a_password_is_in_no_log_at_any_level() {
         .env("SLUICE_KAFKA__PROPERTIES__DEBUG", "security,conf,broker")
         .start()
         .await;
-    let (client, id) = (node.client(), unique("c"));
+    let client = node.client();
+    let id = unique("c");
     place.allow_group().await;
     place.allow_topic(&TOPIC_OPERATIONS).await;
     client

@@ -100,7 +100,8 @@ async fn no_request_notices_that_each_token_names_another_principal() {
     issuer.number_subjects();
     let kafka = TestKafka::builder().sasl().tokens_of(&issuer);
     let kafka = kafka.property("allow.everyone.if.no.acl.found", true);
-    let (kafka, topic) = (kafka.start().await, unique("orders"));
+    let kafka = kafka.start().await;
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
     let node = node_builder(&kafka, &issuer, SECRET);
     let node = node.env("SLUICE_LOG", "info").start().await;
@@ -109,7 +110,8 @@ async fn no_request_notices_that_each_token_names_another_principal() {
     let spec = json!({"group_id": unique("g"), "topics": [topic], "auto_offset_reset": "earliest"});
     let mut reader = CursorReader::subscribe(&client, spec).await;
     // The first logins end while the second token is in use.
-    let (last_token, mut written) = (issuer.requested_tokens() + 2, 0);
+    let last_token = issuer.requested_tokens() + 2;
+    let mut written = 0;
     while issuer.requested_tokens() < last_token {
         let body = json!({"records": [{"value": written}]});
         client.produce(&topic, &[], body).await.expect(200);

@@ -13,7 +13,8 @@ use crate::access::kafka_acls::{
 #[tokio::test]
 async fn a_topic_without_a_right_is_refused_until_it_is_granted() {
     let place = AclFixture::new().await;
-    let (client, id) = (client().await, unique("c"));
+    let client = client().await;
+    let id = unique("c");
     place.allow_group().await;
     let begun = Instant::now();
     let refused = expect_denied(client.subscribe(place.subscribe_body(&id)).await);
@@ -37,7 +38,8 @@ async fn a_topic_without_a_right_is_refused_until_it_is_granted() {
 #[tokio::test]
 async fn a_poll_of_a_topic_that_may_only_be_described_is_refused() {
     let place = AclFixture::new().await;
-    let (client, id) = (client().await, unique("c"));
+    let client = client().await;
+    let id = unique("c");
     place.allow_group().await;
     place.allow_topic(&[AclOperation::Describe]).await;
     // With `latest`, the start position must be committed first, so the subscribe is already
@@ -69,8 +71,10 @@ async fn a_poll_of_a_topic_that_may_only_be_described_is_refused() {
 
 #[tokio::test]
 async fn a_forbidden_topic_does_not_block_other_topics() {
-    let (place, other) = (AclFixture::new().await, AclFixture::new().await);
-    let (client, id) = (client().await, unique("c"));
+    let place = AclFixture::new().await;
+    let other = AclFixture::new().await;
+    let client = client().await;
+    let id = unique("c");
     place.allow_group().await;
     place.allow_topic(&TOPIC_OPERATIONS).await;
     other.allow_topic(&TOPIC_OPERATIONS).await;
@@ -122,7 +126,8 @@ async fn a_forbidden_topic_does_not_block_other_topics() {
 #[tokio::test]
 async fn a_topic_whose_right_is_taken_back_is_refused_and_read_on_when_it_returns() {
     let place = AclFixture::new().await;
-    let (client, id) = (client().await, unique("c"));
+    let client = client().await;
+    let id = unique("c");
     place.allow_group().await;
     place.allow_topic(&TOPIC_OPERATIONS).await;
     client
@@ -164,7 +169,8 @@ async fn a_topic_whose_right_is_taken_back_is_refused_and_read_on_when_it_return
 
 #[tokio::test]
 async fn a_topic_is_written_only_with_the_right_to() {
-    let (place, client) = (AclFixture::new().await, client().await);
+    let place = AclFixture::new().await;
+    let client = client().await;
     let produce = async || {
         let body = json!({"records": [{"value": 1}, {"value": 2}]});
         let began = Instant::now();

@@ -10,7 +10,9 @@ use crate::transactions::{expect_values, transaction};
 
 #[tokio::test]
 async fn each_missing_acl_is_named() {
-    let (kafka, prefix, topic) = (kafka().await, unique("sluice"), unique("orders"));
+    let kafka = kafka().await;
+    let prefix = unique("sluice");
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
     let password = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&password, "bob-secret").unwrap();

@@ -364,10 +364,8 @@ async fn every_route_of_the_admin_port_needs_the_right_for_it() {
 
 #[tokio::test]
 async fn every_route_applies_the_filter_of_a_role_or_refuses() {
-    let (node, topic) = (
-        NodeWithRules::shared().await,
-        create_topic("billing", 0).await,
-    );
+    let node = NodeWithRules::shared().await;
+    let topic = create_topic("billing", 0).await;
     let records = [("bob", "foreign"), ("alice2", "foreign"), ("alice", "hers")];
     let records = records.map(|(key, value)| TestRecord::value(value).key(key));
     TestKafka::shared()
@@ -377,7 +375,8 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
         .unwrap();
     let alice = node.client("alice").ending_streams_at("hers");
     let document = alice.call(Method::GET, "/openapi.json", ()).await;
-    let (mut applying, mut refusing) = (Vec::new(), Vec::new());
+    let mut applying = Vec::new();
+    let mut refusing = Vec::new();
     for (path, item) in document.expect(200)["paths"].as_object().unwrap() {
         for method in item.as_object().unwrap().keys() {
             let method = method.to_uppercase();
@@ -423,10 +422,8 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
         alice.call(Method::GET, &path, ()).await.expect(200).json,
         json!([])
     );
-    let (id, other) = (
-        subscribe(&alice, &billing_session(&topic)).await,
-        create_topic("billing", 1).await,
-    );
+    let id = subscribe(&alice, &billing_session(&topic)).await;
+    let other = create_topic("billing", 1).await;
     let refused = alice.assign(&id, json!({"topics": {&other: [0]}})).await;
     refused.expect_problem(403, "access_denied");
     alice
@@ -440,10 +437,8 @@ async fn every_route_applies_the_filter_of_a_role_or_refuses() {
 /// The document does not have these routes. A unit test keeps the page equal to the route table.
 #[tokio::test]
 async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
-    let (node, topic) = (
-        NodeWithRules::shared().await,
-        create_topic("billing", 0).await,
-    );
+    let node = NodeWithRules::shared().await;
+    let topic = create_topic("billing", 0).await;
     let records = [("bob", "foreign"), ("alice", "hers")];
     let records = records.map(|(key, value)| TestRecord::value(value).key(key));
     TestKafka::shared()
@@ -451,11 +446,9 @@ async fn every_route_of_the_rest_proxy_is_open_to_the_right_principal_only() {
         .produce(&topic, records)
         .await
         .unwrap();
-    let (alice, group, new_topic) = (
-        node.client("alice"),
-        unique("billing-group"),
-        unique("billing.new"),
-    );
+    let alice = node.client("alice");
+    let group = unique("billing-group");
+    let new_topic = unique("billing.new");
     let clusters = alice
         .call(Method::GET, "/v3/clusters", ())
         .await

@@ -22,7 +22,8 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
     let builder = builder.env("SLUICE_LIMITS__SESSIONS_PER_NODE", 4);
     let node = builder.start().await;
     let client = |principal| access.client(principal, &ApiClient::new(node.url()));
-    let (billing, topic) = (client("billing"), create_topic("billing", 0).await);
+    let billing = client("billing");
+    let topic = create_topic("billing", 0).await;
     let lasting_session = || {
         let mut body = billing_session(&topic);
         body["session_timeout_ms"] = json!(600_000);
@@ -32,7 +33,8 @@ async fn probes_commits_and_other_principals_get_through_whatever_one_client_hol
 
     let poll = json!({"topic": topic, "group_id": unique("billing-calls"), "timeout_ms": 300_000});
     let start_poll = || {
-        let (billing, poll) = (billing.clone(), poll.clone());
+        let billing = billing.clone();
+        let poll = poll.clone();
         tokio::spawn(async move { billing.call(Method::POST, "/consume", poll).await })
     };
     // Later, the polls could leave no open files for their session.
@@ -103,7 +105,8 @@ async fn an_ack_gets_through_while_waiting_requests_use_all_memory_for_bodies() 
         .await;
     let post = |action: &str, body: Value| {
         let request = client.request(Method::POST, &format!("{}/{action}", queue.path()));
-        let (client, request) = (client.clone(), request.body(padded(&body)));
+        let client = client.clone();
+        let request = request.body(padded(&body));
         tokio::spawn(async move { client.send(request).await })
     };
     for _ in 0..128 {
@@ -123,10 +126,8 @@ async fn an_ack_gets_through_while_waiting_requests_use_all_memory_for_bodies() 
 #[tokio::test]
 async fn the_slow_workers_of_one_principal_do_not_shrink_the_responses_of_another() {
     let kafka = TestKafka::shared().await;
-    let (large, small) = (
-        create_topic("shop", 0).await,
-        create_topic("billing", 0).await,
-    );
+    let large = create_topic("shop", 0).await;
+    let small = create_topic("billing", 0).await;
     let record = |_| TestRecord::value("x".repeat(900_000));
     kafka.produce(&large, (0..5).map(record)).await.unwrap();
     kafka.fill(&small, 100, 1_000).await.unwrap();

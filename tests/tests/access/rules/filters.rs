@@ -26,10 +26,8 @@ fn user_rules(issuer: &TestTokenIssuer, key: &str) -> String {
 
 #[tokio::test]
 async fn the_stream_of_a_user_has_only_her_records_also_after_the_owner_is_killed() {
-    let (kafka, issuer) = (
-        TestKafka::shared().await,
-        TestTokenIssuer::start().await.unwrap(),
-    );
+    let kafka = TestKafka::shared().await;
+    let issuer = TestTokenIssuer::start().await.unwrap();
     let access = AccessFile::create(&[], &user_rules(&issuer, "{claim.user.id}")).unwrap();
     let cluster = TestCluster::builder(kafka.bootstrap()).access(&access);
     let cluster = cluster
@@ -80,7 +78,8 @@ async fn the_stream_of_a_user_has_only_her_records_also_after_the_owner_is_kille
 
 #[tokio::test]
 async fn a_ticket_opens_only_streams_and_they_end_with_it_or_with_its_key() {
-    let (kafka, topic) = (TestKafka::shared().await, create_topic("billing", 0).await);
+    let kafka = TestKafka::shared().await;
+    let topic = create_topic("billing", 0).await;
     let rules = "[role.billing]\nread = ['*']\ngroups = ['*']";
     let access = AccessFile::create(&["billing"], rules).unwrap();
     let node = TestNode::builder()
@@ -88,7 +87,8 @@ async fn a_ticket_opens_only_streams_and_they_end_with_it_or_with_its_key() {
         .access(&access)
         .start()
         .await;
-    let (browser, billing) = (node.client(), access.client("billing", &node.client()));
+    let browser = node.client();
+    let billing = access.client("billing", &node.client());
     let id = subscribe(&billing, &billing_session(&topic)).await;
     let stream = |ticket: &str| {
         let path = format!("/api/consumers/{id}/stream?ticket={ticket}&max_records=1");

@@ -93,10 +93,8 @@ fn collector_file(folder: &TempDir) -> AccessFile {
 /// of the role.
 #[tokio::test]
 async fn kafka_sees_the_same_principal_and_user_when_calls_go_on_at_another_node() {
-    let (kafka, folder) = (
-        crate::access::kafka_acls::kafka().await,
-        tempfile::tempdir().unwrap(),
-    );
+    let kafka = crate::access::kafka_acls::kafka().await;
+    let folder = tempfile::tempdir().unwrap();
     let access = collector_file(&folder);
     let login = [
         ("SECURITY_PROTOCOL", "sasl_plaintext"),
@@ -109,7 +107,8 @@ async fn kafka_sees_the_same_principal_and_user_when_calls_go_on_at_another_node
         builder = builder.env(&format!("SLUICE_KAFKA__PROPERTIES__{name}"), value);
     }
     let cluster = builder.start().await;
-    let (topic, group) = (unique("orders"), unique("g"));
+    let topic = unique("orders");
+    let group = unique("g");
     kafka.create_topic(&topic, 1).await.unwrap();
     kafka.fill(&topic, 10, 0).await.unwrap();
     let consume = async |node: usize| {

@@ -33,7 +33,8 @@ struct QuotaFixture {
 impl QuotaFixture {
     async fn start(quota: &str, builder: TestNodeBuilder) -> Self {
         let kafka = TestKafka::shared().await;
-        let (topic, limited) = (unique("orders"), unique("limited"));
+        let topic = unique("orders");
+        let limited = unique("limited");
         // The broker learns of the quota before it learns of the topic.
         kafka.set_quota(&limited, quota, QUOTA).await.unwrap();
         kafka.create_topic(&topic, 1).await.unwrap();
@@ -104,7 +105,8 @@ async fn a_record_that_kafka_delays_beyond_the_timeout_is_written_once() {
     let builder = TestNode::builder().env(timeout, 1_000);
     let fixture = QuotaFixture::start("producer_byte_rate", builder).await;
     fixture.write(&fixture.limited, 13).await;
-    let (delayed_since, mut records) = (Instant::now(), 1);
+    let delayed_since = Instant::now();
+    let mut records = 1;
     while delayed_since.elapsed() < Duration::from_secs(4) {
         fixture.write(&fixture.limited, 0).await;
         records += 1;
@@ -116,7 +118,8 @@ async fn a_record_that_kafka_delays_beyond_the_timeout_is_written_once() {
 async fn a_record_that_exceeds_the_quota_is_read_when_the_quota_is_raised() {
     let quota = "consumer_byte_rate";
     let fixture = QuotaFixture::start(quota, TestNode::builder()).await;
-    let (kafka, limited) = (fixture.kafka, &fixture.limited);
+    let kafka = fixture.kafka;
+    let limited = &fixture.limited;
     fixture.write(OTHERS[0], 12).await;
     assert_eq!(fixture.consume(limited, 1_000).await, 0);
     for principal in OTHERS {

@@ -255,7 +255,8 @@ async fn receive_at_once(queue: &TestQueue) -> ApiResult {
 
 #[tokio::test]
 async fn the_in_flight_messages_of_one_principal_leave_capacity_for_those_of_others() {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
     kafka.fill(&topic, 5_000, 0).await.unwrap();
     let node = NodeWithQueues::start(&topic).await;
@@ -299,7 +300,8 @@ async fn start_waiting(queue: &TestQueue, requests: usize) {
 
 #[tokio::test]
 async fn the_waiting_requests_of_one_principal_leave_capacity_for_those_of_others() {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     kafka.create_topic(&topic, 1).await.unwrap();
     let node = NodeWithQueues::start(&topic).await;
     start_waiting(&node.billing, 2).await;

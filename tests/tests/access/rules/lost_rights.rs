@@ -13,7 +13,8 @@ fn rules(leaving: &str) -> String {
 
 #[tokio::test]
 async fn a_principal_that_loses_a_right_gives_its_in_flight_messages_back() {
-    let (kafka, topic) = (TestKafka::shared().await, create_topic("billing", 3).await);
+    let kafka = TestKafka::shared().await;
+    let topic = create_topic("billing", 3).await;
     let all_rights = rules("read = ['*']\ngroups = ['*']");
     let access = AccessFile::create(&["staying", "leaving"], &all_rights).unwrap();
     let node = TestNode::builder().kafka(kafka).access(&access);
@@ -45,7 +46,8 @@ async fn a_principal_that_loses_a_right_gives_its_in_flight_messages_back() {
 
 #[tokio::test]
 async fn a_worker_gives_its_last_delivery_back_if_the_queue_gets_a_topic_that_it_may_not_read() {
-    let (kafka, topic) = (TestKafka::shared().await, create_topic("billing", 1).await);
+    let kafka = TestKafka::shared().await;
+    let topic = create_topic("billing", 1).await;
     let rights = rules("read = ['billing*']\ngroups = ['*']");
     let access = AccessFile::create(&["staying", "leaving"], &rights).unwrap();
     let node = TestNode::builder().kafka(kafka).access(&access);

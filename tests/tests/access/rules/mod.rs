@@ -156,10 +156,8 @@ const NODE_NAME: &str = "guarded-0";
 /// Creates a topic with one partition and this number of records. `owner` begins its name, and is
 /// the role that can use it.
 async fn create_topic(owner: &str, records: u64) -> String {
-    let (kafka, topic) = (
-        TestKafka::shared().await,
-        unique(&format!("{owner}.orders")),
-    );
+    let kafka = TestKafka::shared().await;
+    let topic = unique(&format!("{owner}.orders"));
     kafka.create_topic(&topic, 1).await.unwrap();
     kafka.fill(&topic, records, 0).await.unwrap();
     topic

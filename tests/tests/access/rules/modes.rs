@@ -54,10 +54,8 @@ async fn rules_that_are_only_observed_refuse_nothing_until_they_are_enforced() {
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     let node = node.access(&access).start().await;
     assert_mode(&node, "observe", "the access rules are only observed").await;
-    let (billing, shop) = (
-        access.client("billing", &node.client()),
-        access.client("shop", &node.client()),
-    );
+    let billing = access.client("billing", &node.client());
+    let shop = access.client("shop", &node.client());
     let id = subscribe(&billing, &billing_session(&topic)).await;
     shop.position(&id).await.expect(200);
     let messages = format!("/messages/{topic}");

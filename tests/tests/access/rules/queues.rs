@@ -9,7 +9,8 @@ use super::{DEADLINE, NodeWithRules, create_topic};
 #[tokio::test]
 async fn without_the_right_for_its_name_nobody_learns_whether_a_queue_exists() {
     let node = NodeWithRules::shared().await;
-    let (topic, name) = (create_topic("billing", 0).await, unique("billing-queue"));
+    let topic = create_topic("billing", 0).await;
+    let name = unique("billing-queue");
     let queue = TestQueue::named(&node.client("billing"), &name, &[&topic]);
     queue.configure(json!({})).await.expect(200);
 
@@ -32,7 +33,8 @@ async fn without_the_right_for_its_name_nobody_learns_whether_a_queue_exists() {
 
 #[tokio::test]
 async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters() {
-    let (kafka, topic) = (TestKafka::shared().await, create_topic("billing", 1).await);
+    let kafka = TestKafka::shared().await;
+    let topic = create_topic("billing", 1).await;
     let rules = r#"
         [role.owner]
         read = ["billing.*"]
@@ -63,7 +65,8 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters(
     let missing = |refused: sluice_tests::ApiResult| {
         refused.expect_problem(403, "access_denied")["missing"].clone()
     };
-    let (write, manage) = (json!({"write": letters}), json!({"manage_queues": name}));
+    let write = json!({"write": letters});
+    let manage = json!({"manage_queues": name});
     let create = owner.receive_body(&json!({"timeout_ms": 0}));
 
     assert_eq!(missing(reader.configure(json!({})).await), json!([write]));

@@ -11,7 +11,8 @@ use super::{DEADLINE, NodeWithRules, RULES, billing_session, create_topic, subsc
 #[tokio::test]
 async fn requests_of_another_principal_do_not_keep_a_session_alive() {
     let node = NodeWithRules::shared().await;
-    let (billing, twin) = (node.client("billing"), node.client("twin"));
+    let billing = node.client("billing");
+    let twin = node.client("twin");
     let mut body = billing_session(&create_topic("billing", 0).await);
     body["session_timeout_ms"] = json!(1_000);
     let id = subscribe(&billing, &body).await;
@@ -28,7 +29,8 @@ async fn requests_of_another_principal_do_not_keep_a_session_alive() {
 async fn an_id_that_another_principal_uses_is_taken_and_nothing_more_is_said() {
     let node = NodeWithRules::shared().await;
     let topic = create_topic("billing", 0).await;
-    let (billing, twin) = (node.client("billing"), node.client("twin"));
+    let billing = node.client("billing");
+    let twin = node.client("twin");
     let mut body = billing_session(&topic);
     body["consumer_id"] = json!(unique("taken"));
     let id = subscribe(&billing, &body).await;
@@ -73,8 +75,10 @@ async fn consume_one(client: &ApiClient, topic: &str, group: &str) -> i64 {
 #[tokio::test]
 async fn principals_with_the_rights_share_the_session_of_one_call_reading() {
     let node = NodeWithRules::shared().await;
-    let (topic, group) = (create_topic("billing", 2).await, unique("billing-group"));
-    let (billing, twin) = (node.client("billing"), node.client("twin"));
+    let topic = create_topic("billing", 2).await;
+    let group = unique("billing-group");
+    let billing = node.client("billing");
+    let twin = node.client("twin");
     assert_eq!(consume_one(&billing, &topic, &group).await, 0);
     assert_eq!(consume_one(&twin, &topic, &group).await, 1);
 
@@ -89,7 +93,8 @@ async fn a_waiting_call_gets_no_message_after_its_principal_has_lost_the_right()
     let node = TestNode::builder().kafka(kafka).access(&access);
     let node = node.start().await;
     let [billing, twin] = ["billing", "twin"].map(|name| access.client(name, &node.client()));
-    let (topic, group) = (create_topic("billing", 0).await, unique("billing-group"));
+    let topic = create_topic("billing", 0).await;
+    let group = unique("billing-group");
     let body = json!({"topic": topic, "group_id": group, "timeout": 60});
     let waiting = billing.call(Method::POST, "/consume", body);
     let changing = async {

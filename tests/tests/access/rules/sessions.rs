@@ -100,7 +100,8 @@ impl RulesFixture {
     /// Reads without cursors until the session has returned this offset. Returns the offsets and
     /// the generations of all responses.
     async fn read_until(&self, principal: &str, id: &str, last: i64) -> (Vec<i64>, Vec<Value>) {
-        let (mut offsets, mut generations) = (Vec::new(), Vec::new());
+        let mut offsets = Vec::new();
+        let mut generations = Vec::new();
         eventually(DEADLINE, "all records arrive", async || {
             let response = self.poll(1, principal, id, 500).await.expect(200);
             let records = response.records().iter();
@@ -138,7 +139,9 @@ impl RulesFixture {
 #[tokio::test]
 async fn a_session_that_loses_a_right_ends_and_the_others_notice_nothing() {
     let fixture = RulesFixture::start("").await;
-    let (ending, other, group) = (unique("c"), unique("c"), unique("g"));
+    let ending = unique("c");
+    let other = unique("c");
+    let group = unique("g");
     fixture.kafka.fill(&fixture.topic, 20, 10).await.unwrap();
     let options = json!({"consumer_id": ending, "group_id": group, "auto_commit": true,
                          "auto_commit_interval_ms": 3_600_000});

@@ -40,15 +40,14 @@ async fn the_list_of_topics_has_those_that_the_principal_may_use() {
 async fn the_list_of_queues_has_those_that_the_principal_may_view() {
     let node = NodeWithRules::shared().await;
     let create = async |owner: &str| -> String {
-        let (topic, name) = (
-            create_topic(owner, 0).await,
-            unique(&format!("{owner}-queue")),
-        );
+        let topic = create_topic(owner, 0).await;
+        let name = unique(&format!("{owner}-queue"));
         let queue = TestQueue::named(&node.client(owner), &name, &[&topic]);
         queue.configure(json!({})).await.expect(200);
         name
     };
-    let [of_billing, of_shop] = [create("billing").await, create("shop").await];
+    let of_billing = create("billing").await;
+    let of_shop = create("shop").await;
     let listed = async |principal: &str| -> Vec<String> {
         let queues = node
             .client(principal)
@@ -74,10 +73,8 @@ async fn every_principal_gets_the_same_response_about_a_request_whose_node_was_l
     let access = AccessFile::create(&["billing", "twin"], RULES).unwrap();
     let node = TestNode::builder().kafka(TestKafka::shared().await);
     let node = node.access(&access).start().await;
-    let (billing, topic) = (
-        access.client("billing", &node.client()),
-        create_topic("billing", 0).await,
-    );
+    let billing = access.client("billing", &node.client());
+    let topic = create_topic("billing", 0).await;
     let record = json!({"records": [{"value": 1}]});
     let produced = billing.produce(&topic, &[("async", "true")], record).await;
     let produced = produced.expect(202);
@@ -157,7 +154,8 @@ async fn without_access_control_everybody_may_do_everything() {
 
 #[tokio::test]
 async fn no_client_sees_or_joins_the_group_of_a_writer() {
-    let (topic, writer) = (create_topic("billing", 0).await, unique("writer"));
+    let topic = create_topic("billing", 0).await;
+    let writer = unique("writer");
     let rules = "[role.billing]\nwrite = ['*']\n[role.all]\nread = ['*']\ngroups = ['*']";
     let access = AccessFile::create(&["billing", "all"], rules).unwrap();
     let node = TestNode::builder().kafka(TestKafka::shared().await);

@@ -101,10 +101,8 @@ async fn a_process_on_a_copy_of_a_volume_that_is_in_use_does_not_start() {
 #[tokio::test]
 async fn a_node_that_dns_does_not_know_is_found_at_the_ip_address_that_it_reports() {
     let cluster = start(NO_KAFKA, &[]).await;
-    let (port, volume) = (
-        ReservedPort::reserve().unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let port = ReservedPort::reserve().unwrap();
+    let volume = tempfile::tempdir().unwrap();
     let address = format!("replaced.invalid:{}", port.number());
     let builder = || {
         extra_node(&cluster, &node_name(3), volume.path())

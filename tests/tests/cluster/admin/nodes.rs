@@ -75,7 +75,8 @@ async fn a_dead_node_is_shown_removed_and_taken_in_again() {
     let cluster = start(NO_KAFKA, &[]).await;
     let dead = (leader_number(&cluster).await + 1) % 3;
     let admin = cluster.node(leader_number(&cluster).await).admin();
-    let (dead_name, living_name) = (node_name(dead), node_name((dead + 1) % 3));
+    let dead_name = node_name(dead);
+    let living_name = node_name((dead + 1) % 3);
     remove(&admin, &dead_name)
         .await
         .expect_problem(409, "node_not_dead");

@@ -26,9 +26,10 @@ async fn run_recover(
         .subcommand("recover")
         .arg("--data-dir")
         .arg(cluster.volume(number));
-    let command = match confirmed {
-        true => command.arg("--i-have-lost-a-majority"),
-        false => command,
+    let command = if confirmed {
+        command.arg("--i-have-lost-a-majority")
+    } else {
+        command
     };
     let (status, printed) = command.run(DEADLINE).await.unwrap();
     (status.code(), printed)
@@ -41,7 +42,8 @@ async fn one_node_goes_on_with_the_sessions_and_others_join_it_with_empty_volume
     kafka.create_topic(&topic, 1).await.unwrap();
     kafka.fill(&topic, 30, 0).await.unwrap();
     let cluster = start(kafka.bootstrap(), &[]).await;
-    let (lost, left) = ([0, 1], 2);
+    let lost = [0, 1];
+    let left = 2;
     let before = cluster_status(&cluster.node(left).admin()).await;
     let mut ids = Vec::new();
     for _ in 0..3 {
@@ -110,7 +112,8 @@ async fn one_node_goes_on_with_the_sessions_and_others_join_it_with_empty_volume
         .node(left)
         .wait_for_log("foreign request refused")
         .await;
-    let (client, former) = (cluster.client(0), "the volume belongs to a former cluster");
+    let client = cluster.client(0);
+    let former = "the volume belongs to a former cluster";
     cluster.node(0).wait_for_log(former).await;
     let ready = client.call(Method::GET, "/readyz", ()).await;
     ready.expect_problem(503, "volume_of_former_cluster");

@@ -82,8 +82,10 @@ async fn sessions_go_on_in_a_cluster_that_is_rebuilt_with_new_volumes() {
         client.commit(&id, ()).await.expect(200);
         id
     };
-    let (committed, sought, assigned, deleted) =
-        (begin().await, begin().await, begin().await, begin().await);
+    let committed = begin().await;
+    let sought = begin().await;
+    let assigned = begin().await;
+    let deleted = begin().await;
     let to = json!({"topic": &topic, "partition": 0, "offset": 3});
     client.seek(&sought, to).await.expect(200);
     let own = json!({"topics": {&topic: [0]}});
@@ -130,7 +132,8 @@ async fn sessions_go_on_in_a_cluster_that_is_rebuilt_with_new_volumes() {
     );
 
     // The sessions are imported on a node that is not the first peer.
-    let (new, address) = (1, cluster.network().address(1));
+    let new = 1;
+    let address = cluster.network().address(1);
     let (code, printed) = run_import(&cluster.volume(new), &file, new, &address).await;
     assert_eq!(code, Some(74), "{printed}");
     assert!(printed.contains("is not empty"), "{printed}");
@@ -181,7 +184,8 @@ async fn positions_that_a_stopped_node_has_left_are_carried_over_exactly() {
             .env("SLUICE_CLUSTER__DATA_DIR", data_dir.display());
         node.start().await
     };
-    let (old, new) = (folder.path().join("old"), folder.path().join("new"));
+    let old = folder.path().join("old");
+    let new = folder.path().join("new");
     let node = run(0, &old).await;
     let client = node.client();
     let body = json!({"group_id": unique("group"), "topics": [&topic],
@@ -219,7 +223,8 @@ async fn positions_that_a_stopped_node_has_left_are_carried_over_exactly() {
 #[tokio::test]
 async fn imported_queues_count_towards_the_limit_of_the_cluster() {
     let folder = tempfile::tempdir().unwrap();
-    let (file, volume) = (folder.path().join("export"), folder.path().join("volume"));
+    let file = folder.path().join("export");
+    let volume = folder.path().join("volume");
     let spec = json!({"topics": ["jobs"], "order": "none", "start": "earliest", "is_paused": false, "has_taken_over_group": false,
         "retry": {"max_deliveries": "unlimited", "backoff_ms": 1, "max_backoff_ms": 1}, "alert_after_ms": 1_000,
         "isolation_level": "read_committed", "dead_letter_topic": "letters"});
@@ -246,7 +251,8 @@ async fn imported_queues_count_towards_the_limit_of_the_cluster() {
 #[tokio::test]
 async fn invalid_exports_and_volumes_are_refused_and_unchanged() {
     let folder = tempfile::tempdir().unwrap();
-    let (empty, missing) = (folder.path().join("empty"), folder.path().join("missing"));
+    let empty = folder.path().join("empty");
+    let missing = folder.path().join("missing");
     fs::create_dir(&empty).unwrap();
     for path in [&empty, &missing] {
         let (code, printed) = run_export(path, None).await;

@@ -23,7 +23,8 @@ const BUDGET: (&str, &str) = ("SLUICE_LIMITS__INFLIGHT_RESPONSE_BYTES", "1MiB");
 
 /// Creates a topic with one partition and this number of records of this size.
 async fn topic(records: usize, bytes: usize) -> String {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     let settings = [("max.message.bytes", "10000000")];
     kafka.create_topic_with(&topic, 1, &settings).await.unwrap();
     produce(&topic, records, bytes).await;
@@ -102,7 +103,8 @@ async fn forwarded_polls_get_smaller_responses_when_the_budget_is_used_up() {
     let cluster = start(TestKafka::shared().await.bootstrap(), &[BUDGET]).await;
     let topic = topic(20, 20_000).await;
     let session = create_session_on(&cluster, 2, &topic).await;
-    let (entry, owner) = (cluster.client(0), cluster.client(2));
+    let entry = cluster.client(0);
+    let owner = cluster.client(2);
     let most = |records: usize| json!({"max_records": records, "max_bytes_total": 10_000_000});
     let mut slow = SlowDownload::start(&cluster).await;
     slow.run_during(async {
@@ -149,7 +151,9 @@ async fn a_response_that_has_no_capacity_any_more_stays_with_its_owner() {
     })
     .await;
     let waiting = tokio::spawn({
-        let (entry, session, body) = (entry.clone(), session.clone(), body.clone());
+        let entry = entry.clone();
+        let session = session.clone();
+        let body = body.clone();
         async move { entry.consume(&session, body).await }
     });
     // The waiting poll has told the owner that there is capacity for a large response.

@@ -33,10 +33,8 @@ fn node_line(printed: &str, number: usize) -> Vec<&str> {
 #[tokio::test]
 async fn a_cluster_is_shown_as_a_table_and_a_dead_node_in_the_exit_status() {
     let cluster = start(TestKafka::shared().await.bootstrap(), &[]).await;
-    let (leader, dead) = (
-        leader_number(&cluster).await,
-        (leader_number(&cluster).await + 1) % 3,
-    );
+    let leader = leader_number(&cluster).await;
+    let dead = (leader_number(&cluster).await + 1) % 3;
     let url = cluster.node(leader).admin_url();
     // The first check of Kafka may still run.
     let (code, printed) = run_status(&url, &["--wait", "30s"]).await;

@@ -54,7 +54,8 @@ async fn for_each_concurrently(
     at_once: usize,
     each: impl AsyncFn((usize, String)),
 ) {
-    let (all, each) = (stream::iter(ids.iter().cloned().enumerate()), &each);
+    let all = stream::iter(ids.iter().cloned().enumerate());
+    let each = &each;
     all.for_each_concurrent(at_once, |one| each(one)).await;
 }
 

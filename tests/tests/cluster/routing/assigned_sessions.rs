@@ -63,7 +63,8 @@ async fn a_poll_of_an_assigned_session_that_outlasts_the_lease_gets_no_records()
         .expect(200);
     assert_eq!(polled.records().len(), 10);
     let polling = tokio::spawn({
-        let (client, id) = (client.clone(), session.id.clone());
+        let client = client.clone();
+        let id = session.id.clone();
         async move { client.consume(&id, poll_body(10_000)).await }
     });
     wait_until_polling(&client, &session.id).await;

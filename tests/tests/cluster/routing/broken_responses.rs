@@ -33,9 +33,10 @@ async fn read_with_broken_responses(with_cursor: bool) {
     let mut came = Vec::new();
     let mut broken = 0;
     while came.len() < 8_000 {
-        let (polled, broke) = match broken < BROKEN_RESPONSES {
-            true => poll_with_broken_response(&cluster, [entry, owner], &id, &body).await,
-            false => (cluster.client(entry).consume(&id, &body).await, false),
+        let (polled, broke) = if broken < BROKEN_RESPONSES {
+            poll_with_broken_response(&cluster, [entry, owner], &id, &body).await
+        } else {
+            (cluster.client(entry).consume(&id, &body).await, false)
         };
         let polled = polled.expect(200);
         came.extend(partition_offsets(polled.records()));

@@ -31,7 +31,9 @@ async fn a_session_that_expires_without_a_majority_leaves_its_group_and_is_repor
     }
     let pair = owned.iter().find(|(_, ids)| ids.len() >= 2);
     let (left, ids) = pair.expect("sessions are spread");
-    let (left, again, unasked) = (*left, &ids[0], &ids[1]);
+    let left = *left;
+    let again = &ids[0];
+    let unasked = &ids[1];
     let client = cluster.client(left);
     let before = client.describe(again).await.expect(200);
     let group = before.str_field("group_id");
@@ -72,7 +74,8 @@ async fn a_session_that_expires_without_a_majority_leaves_its_group_and_is_repor
     // The client subscribes again, and has to wait.
     let subscribing = tokio::spawn({
         let same = json!({"consumer_id": again, "group_id": group, "session_timeout_ms": 10_000});
-        let (client, body) = (client.clone(), spec(&topic, &same));
+        let client = client.clone();
+        let body = spec(&topic, &same);
         async move { client.subscribe(body).await }
     });
     assert_eq!(

@@ -116,7 +116,8 @@ async fn a_request_is_found_by_its_id_and_its_trace_on_both_nodes() {
     let cluster = start_three(kafka).await;
     let topic = create_topic(kafka, 1).await;
     let (id, owner, entry) = create_session_with_entry(&cluster, &topic).await;
-    let (trace, parent) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
+    let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let parent = "00f067aa0ba902b7";
     let request_id = unique("request");
     cluster.network().refuse_connections(owner).await;
     let client = cluster.client(entry);
@@ -216,7 +217,8 @@ async fn the_owner_counts_the_time_that_a_request_has_had() {
     let cluster = start_three(kafka).await;
     let topic = create_topic(kafka, 0).await;
     let (id, owner, entry) = create_session_with_entry(&cluster, &topic).await;
-    let (client, request_id) = (cluster.client(entry), unique("request"));
+    let client = cluster.client(entry);
+    let request_id = unique("request");
     let responded = forwarded_requests(cluster.node(entry), "responded").await;
     // The leader still reaches the owner, so it does not declare it dead.
     cluster.network().drop_traffic(entry, owner);

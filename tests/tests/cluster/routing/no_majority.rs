@@ -332,7 +332,8 @@ async fn a_session_of_a_node_that_is_gone_waits_for_a_majority() {
     position.expect_problem(503, "owner_unavailable");
     client.delete(&id).await.expect_problem(503, "no_quorum");
     let polling = tokio::spawn({
-        let (client, id) = (client.clone(), id.clone());
+        let client = client.clone();
+        let id = id.clone();
         async move { client.consume(&id, poll_body(60_000)).await }
     });
 

@@ -19,7 +19,8 @@ const LONGER_THAN_WRITE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Writes a large and a small record, and polls them through another node than the owner. Returns
 /// the session's id and the connection, on which the response has begun.
 async fn start_large_response(cluster: &TestCluster, entry: usize) -> (String, RawConnection) {
-    let (kafka, topic) = (TestKafka::shared().await, unique("orders"));
+    let kafka = TestKafka::shared().await;
+    let topic = unique("orders");
     let settings = [("max.message.bytes", "10000000")];
     kafka.create_topic_with(&topic, 1, &settings).await.unwrap();
     // The large record is larger than all network buffers.
@@ -123,9 +124,10 @@ async fn a_session_does_not_wait_for_the_report_of_a_dead_entry_node() {
 /// Reads a large record at 10 kB per second for some time, and then the rest.
 async fn read_steadily(topic: &TestTopic, has_small_buffer: bool) {
     let session = topic.subscribe(json!({})).await;
-    let mut connection = match has_small_buffer {
-        true => RawConnection::open_with_small_buffer(topic.client()).await,
-        false => RawConnection::open(topic.client()).await,
+    let mut connection = if has_small_buffer {
+        RawConnection::open_with_small_buffer(topic.client()).await
+    } else {
+        RawConnection::open(topic.client()).await
     };
     let path = session.path("consume");
     connection.post(&path, &json!({"max_records": 1})).await;

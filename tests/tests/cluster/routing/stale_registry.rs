@@ -43,10 +43,8 @@ async fn a_lagging_node_does_not_serve_a_deleted_session() {
     let lagging = LaggingCluster::start(kafka).await;
     let cluster = &lagging.cluster;
     let topic = create_topic(kafka, 10).await;
-    let (leader, behind) = (
-        cluster.client(lagging.leader),
-        cluster.client(lagging.lagging),
-    );
+    let leader = cluster.client(lagging.leader);
+    let behind = cluster.client(lagging.lagging);
     let ids = [unique("session"), unique("session")];
     let body = |id: &str| spec(&topic, &json!({"consumer_id": id}));
     for id in &ids {

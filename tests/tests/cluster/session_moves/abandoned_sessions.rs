@@ -74,7 +74,8 @@ async fn an_abandoned_member_can_leave_only_after_the_next_owner_has_joined() {
     let mut fixture = MoveFixture::start(2).await;
     // With the range strategy, a rebalance waits for all members.
     fixture.spec.assignment_strategy = AssignmentStrategy::Range;
-    let (kafka, group) = (fixture.kafka, fixture.group.as_str());
+    let kafka = fixture.kafka;
+    let group = fixture.group.as_str();
     let native = || NativeMember::join(kafka, group, fixture.topic.as_str(), "range");
     let node = fixture.start_node();
     fixture.open_ready(&node).await;

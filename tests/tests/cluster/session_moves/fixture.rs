@@ -63,9 +63,10 @@ impl SessionRegistry for InMemoryRegistry {
 
     async fn check_claim(&self, claim: &Claim) -> Result<ClaimStatus, SessionRegistryError> {
         let held = self.session();
-        Ok(match held.epoch == claim.epoch {
-            true => ClaimStatus::Owner(held.record.clone()),
-            false => ClaimStatus::Fenced,
+        Ok(if held.epoch == claim.epoch {
+            ClaimStatus::Owner(held.record.clone())
+        } else {
+            ClaimStatus::Fenced
         })
     }
 
@@ -123,7 +124,8 @@ impl MoveFixture {
     /// Creates a topic with this number of partitions, and a session for it in the registry.
     pub(crate) async fn start(partitions: i32) -> Self {
         let kafka = TestKafka::shared().await;
-        let (topic, group) = (unique("orders"), unique("group"));
+        let topic = unique("orders");
+        let group = unique("group");
         kafka.create_topic(&topic, partitions).await.unwrap();
         let topic: TopicName = topic.parse().unwrap();
         let record = SessionMetadata {
@@ -153,7 +155,8 @@ impl MoveFixture {
 
     /// Writes the partition counts of the topic to the registry, as for a new session.
     pub(crate) async fn record_partition_counts(&self, node: &FakeNode) {
-        let (topics, identity) = ([self.topic.clone()], KafkaIdentity::NODE);
+        let topics = [self.topic.clone()];
+        let identity = KafkaIdentity::NODE;
         let described = node
             .kafka
             .describe_topics_with_ids(&topics, &identity, deadline());
@@ -209,7 +212,8 @@ impl MoveFixture {
             schema_registry: None,
             has_embedded_broker: false,
         };
-        let (registry, metrics) = (self.registry.clone(), prometheus::Registry::new());
+        let registry = self.registry.clone();
+        let metrics = prometheus::Registry::new();
         let users = Arc::new(NoKafkaUsers);
         let kafka = Kafka::start(config, users, &metrics).unwrap();
         let config = SessionsConfig {

@@ -27,7 +27,8 @@ async fn a_cursor_is_valid_at_the_next_owner() {
     for is_planned in [true, false] {
         let fixture = MoveFixture::start(1).await;
         fixture.fill(20).await;
-        let (one, other) = (fixture.start_node(), fixture.start_node());
+        let one = fixture.start_node();
+        let other = fixture.start_node();
         let session = fixture.open_ready(&one).await;
         let first = poll(&session, 5).await.unwrap();
         let lost = poll_after(&session, 5, Some(&first.cursor)).await.unwrap();
@@ -54,7 +55,8 @@ async fn a_part_of_a_response_can_be_committed_at_the_next_owner() {
     for is_planned in [true, false] {
         let fixture = MoveFixture::start(1).await;
         fixture.fill(20).await;
-        let (one, other) = (fixture.start_node(), fixture.start_node());
+        let one = fixture.start_node();
+        let other = fixture.start_node();
         let session = fixture.open_ready(&one).await;
         let first = poll(&session, 5).await.unwrap();
         let session = move_session(&fixture, &session, &other, is_planned).await;
@@ -71,7 +73,8 @@ async fn a_part_of_a_response_can_be_committed_at_the_next_owner() {
 async fn the_latest_response_counts_as_delivered_at_the_next_owner() {
     let fixture = MoveFixture::start(1).await;
     fixture.fill(20).await;
-    let (one, other) = (fixture.start_node(), fixture.start_node());
+    let one = fixture.start_node();
+    let other = fixture.start_node();
     let session = fixture.open_ready(&one).await;
     let first = poll(&session, 5).await.unwrap();
     let latest = poll_after(&session, 5, Some(&first.cursor)).await.unwrap();
@@ -90,7 +93,8 @@ async fn a_cursor_from_before_a_seek_is_ignored_by_the_next_owner() {
     for is_planned in [true, false] {
         let fixture = MoveFixture::start(1).await;
         fixture.fill(20).await;
-        let (one, other) = (fixture.start_node(), fixture.start_node());
+        let one = fixture.start_node();
+        let other = fixture.start_node();
         let session = fixture.open_ready(&one).await;
         let first = poll(&session, 5).await.unwrap();
         let target = SeekTarget::Offset(offset(15));
@@ -114,7 +118,8 @@ async fn a_client_that_subscribes_again_during_a_move_starts_at_the_commit() {
     for is_back_first in [false, true] {
         let fixture = MoveFixture::start(1).await;
         fixture.fill(20).await;
-        let (one, other) = (fixture.start_node(), fixture.start_node());
+        let one = fixture.start_node();
+        let other = fixture.start_node();
         let session = fixture.open_ready(&one).await;
         let first = poll(&session, 5).await.unwrap();
         let commit = Commit::Cursor(first.cursor);

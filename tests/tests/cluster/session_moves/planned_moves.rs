@@ -41,7 +41,8 @@ async fn move_session(
 async fn the_next_owner_continues_after_the_last_delivered_record() {
     let fixture = MoveFixture::start(1).await;
     fixture.fill(20).await;
-    let (one, other) = (fixture.start_node(), fixture.start_node());
+    let one = fixture.start_node();
+    let other = fixture.start_node();
     let session = fixture.open_ready(&one).await;
     let first = poll(&session, 5).await.unwrap();
     assert_eq!(first.partition_offsets, offsets_from(0, 5));
@@ -85,7 +86,8 @@ async fn the_next_owner_continues_after_the_last_delivered_record() {
 async fn the_next_owner_reports_the_records_that_are_not_committed() {
     let fixture = MoveFixture::start(1).await;
     fixture.fill(5).await;
-    let (one, other) = (fixture.start_node(), fixture.start_node());
+    let one = fixture.start_node();
+    let other = fixture.start_node();
     let session = fixture.open_ready(&one).await;
     poll_records(&session, 5).await;
     let _moved = move_session(&fixture, &session, &other).await;
@@ -120,7 +122,8 @@ async fn a_handed_over_position_is_after_the_transaction_marker() {
 async fn a_handed_over_position_is_used_for_the_first_assignment_only() {
     let fixture = MoveFixture::start(2).await;
     fixture.fill(20).await;
-    let (one, other) = (fixture.start_node(), fixture.start_node());
+    let one = fixture.start_node();
+    let other = fixture.start_node();
     let session = fixture.open_ready(&one).await;
     let mut read = 0;
     while read < 20 {
@@ -250,7 +253,8 @@ async fn acknowledged_records_are_committed_before_a_handover() {
     let mut fixture = MoveFixture::start(1).await;
     fixture.spec.auto_commit = true;
     fixture.fill(20).await;
-    let (one, other) = (fixture.start_node(), fixture.start_node());
+    let one = fixture.start_node();
+    let other = fixture.start_node();
     let session = fixture.open_ready(&one).await;
     poll(&session, 5).await.unwrap();
     poll(&session, 5).await.unwrap();
@@ -301,7 +305,8 @@ async fn a_session_that_never_had_partitions_hands_nothing_over() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_idle_time_of_a_session_continues_at_the_next_owner() {
     let fixture = MoveFixture::start(1).await;
-    let (one, other) = (fixture.start_node(), fixture.start_node());
+    let one = fixture.start_node();
+    let other = fixture.start_node();
     let session = fixture.open_ready(&one).await;
     let mut handed_over = hand_over(&session).await;
     handed_over.idle_time += Duration::from_secs(100);

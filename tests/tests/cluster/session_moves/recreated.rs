@@ -13,7 +13,8 @@ async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
     for (is_planned, is_sought) in [(true, false), (false, true), (false, false)] {
         let mut fixture = MoveFixture::start(1).await;
         fixture.spec.auto_offset_reset = OffsetReset::Latest;
-        let (one, other) = (fixture.start_node(), fixture.start_node());
+        let one = fixture.start_node();
+        let other = fixture.start_node();
         fixture.record_partition_counts(&one).await;
         let session = fixture.open_ready(&one).await;
         fixture.fill(5).await;
@@ -63,7 +64,8 @@ async fn the_next_owner_reads_the_new_topic_from_its_beginning() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_of_the_old_topic_does_not_start_a_partition_that_waits_for_a_seek() {
     let mut fixture = MoveFixture::start(1).await;
-    let (one, other) = (fixture.start_node(), fixture.start_node());
+    let one = fixture.start_node();
+    let other = fixture.start_node();
     fixture.record_partition_counts(&one).await;
     fixture.fill(5).await;
     let session = fixture.open_ready(&one).await;

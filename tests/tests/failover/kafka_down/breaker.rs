@@ -30,7 +30,9 @@ async fn produce(client: &ApiClient, topic: &str, is_async: bool) -> ApiResult {
 
 /// Sends every request that needs a broker, and checks that it is refused.
 async fn check_all_refused(reader: &OutageReader, group: &str) {
-    let (client, topic, id) = (&reader.client, &reader.topic, &reader.id);
+    let client = &reader.client;
+    let topic = &reader.topic;
+    let id = &reader.id;
     let new_session = json!({"group_id": unique("g"), "topics": [topic]});
     let same_session = json!({"group_id": group, "topics": [topic], "consumer_id": id,
         "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});
@@ -161,7 +163,8 @@ async fn a_node_that_alone_has_lost_kafka_still_forwards_requests_to_the_others(
     let ways = vec![kafka.proxied_bootstrap(), kafka.bootstrap().to_owned()];
     let cluster = TestCluster::builder(kafka.bootstrap()).nodes(2);
     let cluster = cluster.bootstrap_per_node(ways).start().await;
-    let (isolated, other) = (cluster.client(0), cluster.client(1));
+    let isolated = cluster.client(0);
+    let other = cluster.client(1);
     let id = eventually(DEADLINE, "node 1 has a session", async || {
         let body = json!({"group_id": unique("g"), "topics": [topic],
                           "auto_offset_reset": "earliest", "session_timeout_ms": 600_000});

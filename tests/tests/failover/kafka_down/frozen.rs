@@ -101,7 +101,8 @@ async fn a_delete_waits_for_no_broker() {
     let kafka = TestKafka::start().await;
     let topic = create_topic(&kafka, 1).await;
     let node = TestNode::builder().kafka(&kafka).start().await;
-    let (client, id) = (node.client(), unique("c"));
+    let client = node.client();
+    let id = unique("c");
     let body = json!({"group_id": unique("g"), "topics": [topic], "consumer_id": id});
     client.subscribe(&body).await.expect(200);
     kafka.freeze().unwrap();

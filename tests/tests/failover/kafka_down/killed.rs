@@ -65,7 +65,8 @@ async fn a_subscribe_during_which_kafka_dies_leaves_nothing_behind() {
     let topic = create_topic(&kafka, 1).await;
     let node = TestNode::builder().kafka(&kafka).start().await;
     let client = node.client();
-    let (group, id) = (unique("g"), unique("c"));
+    let group = unique("g");
+    let id = unique("c");
     let body = json!({"group_id": group, "topics": [topic], "consumer_id": id});
     let begun = Instant::now();
     let kill = async {
@@ -188,7 +189,8 @@ async fn a_delete_without_kafka_is_done_and_the_id_works_again_when_it_is_back()
     let kafka = TestKafka::start().await;
     let topic = create_topic(&kafka, 1).await;
     let node = TestNode::builder().kafka(&kafka).start().await;
-    let (client, id) = (node.client(), unique("c"));
+    let client = node.client();
+    let id = unique("c");
     let body = json!({"group_id": unique("g"), "topics": [topic], "consumer_id": id});
     client.subscribe(&body).await.expect(200);
     kafka.kill().unwrap();
@@ -251,7 +253,8 @@ async fn a_leader_that_ends_without_kafka_leaves_a_majority_to_the_other_node() 
     .await;
     kafka.kill().unwrap();
     eventually(DEADLINE, "both nodes have noticed the outage", async || {
-        let (one, other) = (cluster.client(0), cluster.client(1));
+        let one = cluster.client(0);
+        let other = cluster.client(1);
         kafka_status(&one).await == "degraded" && kafka_status(&other).await == "degraded"
     })
     .await;

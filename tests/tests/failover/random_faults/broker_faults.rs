@@ -32,9 +32,12 @@ const WITH_BROKER_FAULT: [NodeFault; 5] = [
 fn plan_round(rng: &mut SeededRng) -> Vec<(NodeFault, Option<BrokerFault>)> {
     let mut broker_faults = rng.shuffled(&BROKER_FAULTS);
     let node_faults = rng.shuffled(&NODE_FAULTS).into_iter();
-    let both = node_faults.map(|fault| match WITH_BROKER_FAULT.contains(&fault) {
-        true => (fault, broker_faults.pop()),
-        false => (fault, None),
+    let both = node_faults.map(|fault| {
+        if WITH_BROKER_FAULT.contains(&fault) {
+            (fault, broker_faults.pop())
+        } else {
+            (fault, None)
+        }
     });
     both.collect()
 }

@@ -95,13 +95,14 @@ async fn run_random_faults<F>(
     plan_round: impl Fn(&mut SeededRng) -> Vec<F>,
     inject_fault: impl AsyncFn(F, &TestCluster, &Traffic, &mut SeededRng),
 ) {
-    let cluster = match kafka
+    let cluster = if kafka
         .brokers()
         .iter()
         .any(|broker| broker.proxy().is_some())
     {
-        true => kafka.cluster_for_network_faults(),
-        false => TestCluster::builder(kafka.bootstrap()),
+        kafka.cluster_for_network_faults()
+    } else {
+        TestCluster::builder(kafka.bootstrap())
     };
     run_random_faults_on(cluster, kafka, allowed_errors, plan_round, inject_fault).await;
 }

@@ -15,7 +15,8 @@ use super::{
 /// Cuts off the leader of the topics, but not the coordinators. Sessions read from the new leader,
 /// and then move to nodes that ask the old one first.
 async fn move_to_outdated_leader(kafka: &TestKafka, cluster: &TestCluster, traffic: &Traffic) {
-    let (current, stale) = (&kafka.brokers()[0], &kafka.brokers()[1]);
+    let current = &kafka.brokers()[0];
+    let stale = &kafka.brokers()[1];
     let is_internal = |topic: &str| topic.starts_with("__");
     kafka.move_leaders(current, is_internal).await;
     kafka.move_leaders(stale, |topic| !is_internal(topic)).await;

@@ -131,7 +131,8 @@ async fn three_hundred_sessions_go_on_while_nodes_are_killed_drained_and_scaled_
             .enumerate()
         {
             // In three rounds, each fault hits each node once.
-            let (node, since) = ((round + step) % 3, begun.elapsed());
+            let node = (round + step) % 3;
+            let since = begun.elapsed();
             inject_fault(fault, node, &cluster, &groups).await;
             wait_for_voters(&cluster, 3).await;
             let open = cluster.nodes().iter().map(TestNode::open_files);

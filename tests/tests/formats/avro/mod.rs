@@ -63,7 +63,8 @@ impl AvroTopic {
     }
 
     async fn create_for(client: ApiClient) -> Self {
-        let (kafka, name) = (TestKafka::shared().await, unique("orders"));
+        let kafka = TestKafka::shared().await;
+        let name = unique("orders");
         kafka.create_topic(&name, 1).await.unwrap();
         Self {
             kafka,
@@ -152,9 +153,12 @@ impl AvroSession {
 #[track_caller]
 fn error_codes(response: &ApiResponse) -> Vec<Option<&str>> {
     let entries = response["offsets"].as_array().expect("offsets is a list");
-    let code = |entry: &'_ Value| match entry["offset"].is_i64() {
-        true => None,
-        false => Some(()),
+    let code = |entry: &'_ Value| {
+        if entry["offset"].is_i64() {
+            None
+        } else {
+            Some(())
+        }
     };
     let coded = |entry| code(entry).and_then(|()| entry["error"]["code"].as_str());
     entries.iter().map(coded).collect()

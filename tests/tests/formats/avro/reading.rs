@@ -54,7 +54,8 @@ async fn decimals_are_read_without_bytes_and_beyond_their_precision() {
 async fn the_one_call_api_reads_and_writes_avro() {
     let topic = AvroTopic::create().await;
     topic.register_value_schema(&note_schema()).await;
-    let (client, name) = (&topic.client, &topic.name);
+    let client = &topic.client;
+    let name = &topic.name;
     for text in ["first", "second"] {
         let body = json!({"topic": name, "value": {"text": text}, "value_format": "avro"});
         client

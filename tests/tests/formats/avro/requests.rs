@@ -28,7 +28,8 @@ impl AuthProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let shown = Arc::<Mutex<Vec<_>>>::default();
-        let (behind, seen) = (registry.address(), Arc::clone(&shown));
+        let behind = registry.address();
+        let seen = Arc::clone(&shown);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let seen = Arc::clone(&seen);
@@ -232,10 +233,8 @@ async fn bytes_that_only_look_like_avro_cause_few_requests() {
 
 #[tokio::test]
 async fn every_node_writes_and_reads_avro() {
-    let (kafka, registry) = (
-        TestKafka::shared().await,
-        TestSchemaRegistry::shared().await,
-    );
+    let kafka = TestKafka::shared().await;
+    let registry = TestSchemaRegistry::shared().await;
     let cluster = TestCluster::builder(kafka.bootstrap())
         .env(URL_VARIABLE, registry.url())
         .start()

@@ -194,7 +194,8 @@ async fn records_wait_for_a_registry_that_comes_back() {
 
     // A waiting poll returns when the registry is back.
     let waiting = tokio::spawn({
-        let (client, id) = (topic.client.clone(), session.id.clone());
+        let client = topic.client.clone();
+        let id = session.id.clone();
         async move { client.consume(&id, json!({"timeout_ms": 60_000})).await }
     });
     proxy.heal().await;
@@ -251,7 +252,8 @@ async fn a_session_rebalances_and_ends_while_it_waits_for_a_schema() {
     let first = topic.subscribe(json!({"group_id": group})).await;
     wait_until_blocked(&first).await;
     let waiting = tokio::spawn({
-        let (client, id) = (topic.client.clone(), first.id.clone());
+        let client = topic.client.clone();
+        let id = first.id.clone();
         async move { client.consume(&id, json!({"timeout_ms": 60_000})).await }
     });
     // Another member joins and this session is deleted. For both, it must take part in its group

@@ -65,7 +65,8 @@ async fn every_type_comes_back_as_it_was_written() {
 #[tokio::test]
 async fn keys_and_values_have_schemas_of_their_own() {
     let topic = AvroTopic::create().await;
-    let (keys, values) = (unique("keys"), unique("values"));
+    let keys = unique("keys");
+    let values = unique("values");
     let key_id = topic.registry.register(&keys, &json!("long")).await;
     let value_id = topic.registry.register(&values, &note_schema()).await;
     let query =
@@ -154,7 +155,8 @@ async fn a_new_version_of_a_subject_is_noticed() {
 #[tokio::test]
 async fn schemas_may_refer_to_others() {
     let topic = AvroTopic::create().await;
-    let (country, address) = (unique("country"), unique("address"));
+    let country = unique("country");
+    let address = unique("address");
     let registry = topic.registry;
     let schema = json!({"type": "enum", "name": "Country", "namespace": "geo",
         "symbols": ["DE", "FR"]});
@@ -191,7 +193,8 @@ async fn schemas_may_refer_to_others() {
 #[tokio::test]
 async fn names_may_come_from_schemas_that_are_referred_to_indirectly_and_in_several_versions() {
     let topic = AvroTopic::create().await;
-    let (money, line) = (unique("money"), unique("line"));
+    let money = unique("money");
+    let line = unique("line");
     let registry = topic.registry;
     let version = |fields: &[&str]| {
         let currency = json!({"type": "enum", "name": "Currency", "symbols": ["EUR", "USD"]});
@@ -304,9 +307,10 @@ async fn an_unusable_schema_is_reported_for_the_records_that_need_it() {
         let refused = topic.write_avro(&schema, &records).await;
         let refused = refused.expect_problem(422, "schema_not_found");
         assert_eq!(refused["schema"], named);
-        let advice = match named == subject {
-            true => "exists, but cannot be used: its type is PROTOBUF.",
-            false => "register it, or correct value_schema.",
+        let advice = if named == subject {
+            "exists, but cannot be used: its type is PROTOBUF."
+        } else {
+            "register it, or correct value_schema."
         };
         let detail = refused.str_field("detail");
         assert!(detail.contains(advice), "{detail}");

@@ -58,7 +58,8 @@ async fn a_consumer_continues_when_the_node_of_its_session_is_killed() {
     let client = dev.client();
     let subscribed = client.subscribe(body(&unique("g"))).await.expect(200);
     let id = subscribed.str_field("consumer_id");
-    let (mut cursor, mut offsets) = (subscribed["cursor"].clone(), BTreeMap::new());
+    let mut cursor = subscribed["cursor"].clone();
+    let mut offsets = BTreeMap::new();
     read_on(&client, id, &mut cursor, &mut offsets, 20).await;
 
     let pids = eventually(DEADLINE, "the nodes are printed", async || {

@@ -300,10 +300,8 @@ async fn a_wrong_cursor_does_not_end_the_poll_that_waits() {
 async fn another_sessions_cursor_is_refused() {
     let topic = TestTopic::create(1).await;
     topic.write(0, 1).await;
-    let (session, other) = (
-        topic.subscribe(json!({})).await,
-        topic.subscribe(json!({})).await,
-    );
+    let session = topic.subscribe(json!({})).await;
+    let other = topic.subscribe(json!({})).await;
     let foreign = cursor(&other.poll(json!({})).await);
     let refused = session.consume(after_cursor(&foreign)).await;
     let problem = refused.expect_problem(422, "invalid_field");
@@ -315,7 +313,8 @@ async fn another_sessions_cursor_is_refused() {
 async fn a_cursor_of_an_earlier_session_with_the_same_id_is_ignored() {
     let topic = TestTopic::create(1).await;
     topic.write(0, 5).await;
-    let (id, group) = (unique("consumer"), unique("group"));
+    let id = unique("consumer");
+    let group = unique("group");
     // The new session must not seem older than the earlier ones because of a lower group
     // generation.
     let mut old = String::new();

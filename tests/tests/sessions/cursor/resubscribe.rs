@@ -104,7 +104,8 @@ async fn a_late_repeated_subscribe_does_not_disturb_a_client_with_cursors() {
         topic.write(partition, 20).await;
     }
     let (session, same) = subscribe(&topic, json!({})).await;
-    let (mut read, mut last) = (Vec::new(), cursor(&session.subscribe_response));
+    let mut read = Vec::new();
+    let mut last = cursor(&session.subscribe_response);
     while read.len() < 40 {
         // The client does not receive this response.
         topic.subscribe(same.clone()).await;
@@ -258,10 +259,8 @@ async fn the_cursor_of_a_subscribe_without_partitions_is_valid_after_their_assig
     assert_eq!(second["assignment"], json!({}));
     first.delete().await;
 
-    let (id, start) = (
-        second.str_field("consumer_id"),
-        after_cursor(&cursor(&second)),
-    );
+    let id = second.str_field("consumer_id");
+    let start = after_cursor(&cursor(&second));
     for _ in 0..2 {
         let polled = client.consume(id, &start).await.expect(200);
         assert_eq!(partition_offsets(polled.records()), offsets_from(0, 5));

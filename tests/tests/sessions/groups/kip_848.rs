@@ -51,8 +51,10 @@ async fn read_and_commit(session: &mut CursorReader, count: usize) {
 
 #[tokio::test]
 async fn a_session_joins_reads_commits_and_leaves_a_kip_848_group() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     let client = node.client();
     let native = NativeMember::join_with_consumer_protocol(kafka, &group, &topic);
     wait_until_has_all(&native).await;
@@ -74,8 +76,10 @@ async fn a_session_joins_reads_commits_and_leaves_a_kip_848_group() {
 
 #[tokio::test]
 async fn a_group_that_changes_to_kip_848_and_back_keeps_its_session() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     let client = node.client();
     let mut session = CursorReader::subscribe(&client, spec(&group, &topic)).await;
     wait_for_shares(&client, &[session.id()], &topic, 4).await;
@@ -98,8 +102,10 @@ async fn a_group_that_changes_to_kip_848_and_back_keeps_its_session() {
 
 #[tokio::test]
 async fn a_session_continues_at_the_commits_of_a_group_that_changed_to_kip_848() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     let client = node.client();
     kafka.fill(&topic, 40, 0).await.unwrap();
     let mut session = CursorReader::subscribe(&client, spec(&group, &topic)).await;
@@ -118,8 +124,10 @@ async fn a_session_continues_at_the_commits_of_a_group_that_changed_to_kip_848()
 
 #[tokio::test]
 async fn sessions_in_a_kip_848_group_need_one_strategy_too() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     let client = node.client();
     let native = NativeMember::join_with_consumer_protocol(kafka, &group, &topic);
     wait_until_has_all(&native).await;

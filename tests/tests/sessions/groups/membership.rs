@@ -30,7 +30,8 @@ async fn a_slow_client_never_makes_the_group_rebalance() {
         )
         .start()
         .await;
-    let (topic, group) = (new_topic(kafka, 3).await, unique("group"));
+    let topic = new_topic(kafka, 3).await;
+    let group = unique("group");
     let client = node.client();
     let mut slow = spec(&group, &topic);
     slow["session_timeout_ms"] = json!(600_000);
@@ -92,8 +93,10 @@ async fn poll_without_reading(url: &str, id: &str) -> TcpStream {
 
 #[tokio::test]
 async fn commits_and_polls_that_meet_a_rebalance_wait_for_its_end() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 3).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 3).await;
+    let group = unique("group");
     let client = node.client();
     let mut spec = spec(&group, &topic);
     // With the range strategy, a rebalance stops all members until the slowest one has joined.
@@ -110,7 +113,8 @@ async fn commits_and_polls_that_meet_a_rebalance_wait_for_its_end() {
 
     native.pause_polling();
     let third = tokio::spawn({
-        let (client, spec) = (client.clone(), spec.clone());
+        let client = client.clone();
+        let spec = spec.clone();
         async move { CursorReader::subscribe(&client, spec).await }
     });
     eventually(DEADLINE, "the group rebalances", async || {

@@ -15,8 +15,10 @@ fn spec_with(group: &str, topic: &str, strategy: &str) -> Value {
 /// Checks that a session and a native member share a topic, whichever joins first. Each one gets
 /// all partitions when the other leaves.
 async fn check_sharing_with_native(strategy: &str) {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     let client = node.client();
     let native = NativeMember::join(kafka, &group, &topic, strategy);
     eventually(
@@ -88,9 +90,12 @@ async fn a_session_shares_partitions_with_a_native_roundrobin_member() {
 
 #[tokio::test]
 async fn another_strategy_than_the_groups_is_refused_and_nothing_is_left_behind() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 2).await, unique("group"));
-    let (client, id) = (node.client(), unique("consumer"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 2).await;
+    let group = unique("group");
+    let client = node.client();
+    let id = unique("consumer");
     let native = NativeMember::join(kafka, &group, &topic, "range");
     eventually(
         DEADLINE,
@@ -129,8 +134,10 @@ async fn another_strategy_than_the_groups_is_refused_and_nothing_is_left_behind(
 
 #[tokio::test]
 async fn sessions_of_two_strategies_cannot_be_in_one_group() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 2).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 2).await;
+    let group = unique("group");
     let client = node.client();
     let first = CursorReader::subscribe(&client, spec(&group, &topic)).await;
     let generation = generation(&client, &first).await;

@@ -77,7 +77,8 @@ async fn metadata_from_deleted_topic(topic: &TestTopic) -> String {
 
 /// Returns a new group that has committed the offset 5 with this metadata.
 async fn group_at_five(topic: &TestTopic, metadata: &str) -> String {
-    let (kafka, group) = (topic.kafka(), unique("group"));
+    let kafka = topic.kafka();
+    let group = unique("group");
     let committed = kafka.commit_with_metadata(&group, topic.name(), [(0, 5)], metadata);
     committed.await.unwrap();
     group
@@ -151,7 +152,8 @@ async fn a_commit_that_was_copied_from_another_cluster_is_used() {
 
 #[tokio::test]
 async fn a_manually_assigned_topic_that_was_created_again_is_read_from_its_beginning() {
-    let (subscribed, topic) = (TestTopic::create(1).await, TestTopic::create(1).await);
+    let subscribed = TestTopic::create(1).await;
+    let topic = TestTopic::create(1).await;
     topic.write(0, 5).await;
     let session = subscribed
         .subscribe(json!({"auto_offset_reset": "latest"}))

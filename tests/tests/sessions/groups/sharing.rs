@@ -13,8 +13,10 @@ use super::{DEADLINE, new_topic, read_to_end, spec, wait_for_shares};
 
 #[tokio::test]
 async fn two_sessions_of_a_group_share_its_partitions_and_read_everything_once() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     let client = node.client();
     let mut first = CursorReader::subscribe(&client, spec(&group, &topic)).await;
     let mut second = CursorReader::subscribe(&client, spec(&group, &topic)).await;
@@ -37,11 +39,14 @@ async fn two_sessions_of_a_group_share_its_partitions_and_read_everything_once()
 
 #[tokio::test]
 async fn members_that_come_and_go_while_records_flow_cost_none() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     let client = node.client();
     let mut steady = CursorReader::subscribe(&client, spec(&group, &topic)).await;
-    let (over, written) = (Cell::new(false), Cell::new(false));
+    let over = Cell::new(false);
+    let written = Cell::new(false);
     let produce = async {
         while !over.get() {
             kafka.fill(&topic, 40, 64).await.unwrap();
@@ -92,8 +97,10 @@ async fn is_fully_committed(kafka: &TestKafka, topic: &str, group: &str) -> bool
 
 #[tokio::test]
 async fn a_member_without_a_partition_gets_one_when_another_leaves() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 1).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 1).await;
+    let group = unique("group");
     let client = node.client();
     let first = CursorReader::subscribe(&client, spec(&group, &topic)).await;
     let begun = Instant::now();
@@ -126,8 +133,10 @@ async fn a_member_without_a_partition_gets_one_when_another_leaves() {
 
 #[tokio::test]
 async fn the_generation_stays_while_the_assignment_stays() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 2).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 2).await;
+    let group = unique("group");
     kafka.fill(&topic, 20, 0).await.unwrap();
     let client = node.client();
     let subscribed = client.subscribe(spec(&group, &topic)).await.expect(200);
@@ -184,8 +193,10 @@ async fn check_generations(strategy: &str) {
         spec["assignment_strategy"] = json!(strategy);
         spec
     };
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 4).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 4).await;
+    let group = unique("group");
     let client = node.client();
     let first = CursorReader::subscribe(&client, spec(&group, &topic)).await;
     let mut of_generation = BTreeMap::new();

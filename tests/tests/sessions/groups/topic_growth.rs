@@ -14,8 +14,10 @@ const GROWTH_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[tokio::test]
 async fn new_partitions_are_found_and_read_from_their_beginning_although_reset_is_latest() {
-    let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
-    let (topic, group) = (new_topic(kafka, 1).await, unique("group"));
+    let kafka = TestKafka::shared().await;
+    let node = TestNode::shared().await;
+    let topic = new_topic(kafka, 1).await;
+    let group = unique("group");
     kafka
         .produce(&topic, [TestRecord::value("old")])
         .await
@@ -66,7 +68,8 @@ async fn sessions_work_with_an_initial_rebalance_delay() {
         .start()
         .await;
     let node = TestNode::builder().kafka(&kafka).start().await;
-    let (topic, group) = (new_topic(&kafka, 4).await, unique("group"));
+    let topic = new_topic(&kafka, 4).await;
+    let group = unique("group");
     kafka.fill(&topic, 400, 0).await.unwrap();
     let client = node.client();
     let begun = Instant::now();

@@ -59,9 +59,10 @@ async fn a_session_shows_all_that_is_known_of_it() {
             .filter(|(name, value)| described[name.as_str()] != **value)
             .map(|(name, _)| format!("{name} is {}", described[name.as_str()]))
             .collect();
-        match differences.is_empty() {
-            true => Ok(described),
-            false => Err(differences),
+        if differences.is_empty() {
+            Ok(described)
+        } else {
+            Err(differences)
         }
     })
     .await;
@@ -101,7 +102,8 @@ async fn unknown_and_invalid_ids_are_404() {
 #[tokio::test]
 async fn the_admin_port_lists_the_sessions_of_a_group_page_by_page() {
     let names = SessionNames::new(1).await;
-    let (client, admin) = (names.node.client(), names.node.admin());
+    let client = names.node.client();
+    let admin = names.node.admin();
     let mut ids = BTreeSet::new();
     let prefix = unique("consumer");
     for number in 0..5 {
@@ -122,7 +124,9 @@ async fn the_admin_port_lists_the_sessions_of_a_group_page_by_page() {
     spec["group_id"] = json!(unique("group"));
     client.subscribe(spec).await.expect(200);
 
-    let (mut listed, mut sizes, mut cursor) = (Vec::new(), Vec::new(), None::<String>);
+    let mut listed = Vec::new();
+    let mut sizes = Vec::new();
+    let mut cursor = None::<String>;
     loop {
         let mut query = vec![("group_id", &*names.group), ("limit", "2")];
         query.extend(cursor.as_deref().map(|cursor| ("cursor", cursor)));

@@ -23,7 +23,8 @@ struct SessionNames {
 
 impl SessionNames {
     async fn new(partitions: i32) -> Self {
-        let (kafka, node) = (TestKafka::shared().await, TestNode::shared().await);
+        let kafka = TestKafka::shared().await;
+        let node = TestNode::shared().await;
         let topic = unique("orders");
         kafka
             .create_topic(&topic, partitions)

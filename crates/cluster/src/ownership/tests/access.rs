@@ -59,7 +59,8 @@ impl NodeFixture {
             principal: Some(principal(name)),
             ..spec(&["orders"])
         };
-        let (id, request) = (id.parse().unwrap(), request_of(name, SHOP));
+        let id = id.parse().unwrap();
+        let request = request_of(name, SHOP);
         let subscribing = self.ownership.subscribe(
             id,
             spec,

@@ -30,7 +30,8 @@ async fn a_delete_leaves_the_group_and_frees_the_id() {
 async fn of_concurrent_deletes_one_finds_the_session() {
     let node = node();
     node.subscribed().await;
-    let (id, other) = (id(), id());
+    let other = id();
+    let id = id();
     let (one, two) = tokio::join!(
         node.ownership.delete(&id, default_deadline(), &FROM_CLIENT),
         node.ownership
@@ -46,7 +47,8 @@ async fn of_concurrent_deletes_one_finds_the_session() {
 async fn a_delete_goes_on_when_its_client_hangs_up() {
     let node = node();
     node.subscribed().await;
-    let (ownership, id) = (node.ownership.clone(), id());
+    let ownership = node.ownership.clone();
+    let id = id();
     let delete = ownership.delete(&id, default_deadline(), &FROM_CLIENT);
     let hangs_up = Duration::from_millis(1);
     assert!(tokio::time::timeout(hangs_up, delete).await.is_err());
@@ -58,7 +60,8 @@ async fn a_delete_goes_on_when_its_client_hangs_up() {
 async fn a_waiting_request_learns_of_a_delete() {
     let node = node();
     node.subscribed().await;
-    let (ownership, id) = (node.ownership.clone(), id());
+    let ownership = node.ownership.clone();
+    let id = id();
     let poll = node.request(Duration::from_secs(20), default_deadline());
     let delete = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -144,7 +147,8 @@ async fn deletes_and_subscribes_at_any_moment_leave_one_session_or_none() {
             .delete(&id(), default_deadline(), &FROM_CLIENT)
             .await;
         let two = node.spawn_subscribe();
-        let (one, two) = (one.await.unwrap(), two.await.unwrap());
+        let one = one.await.unwrap();
+        let two = two.await.unwrap();
         assert!(two.is_ok(), "after {delay} ms: {deleted:?} {one:?} {two:?}");
         let session = node.registry.lookup(&id()).unwrap();
         assert!(session.is_active());
@@ -273,7 +277,8 @@ async fn an_expired_session_ends_as_by_delete() {
 async fn a_delete_that_meets_a_reopening_ends_the_reopened_session() {
     let node = node();
     node.subscribed().await;
-    let (ownership, id) = (node.ownership.clone(), id());
+    let ownership = node.ownership.clone();
+    let id = id();
     let delete = ownership.delete(&id, default_deadline(), &FROM_CLIENT);
     let reopened = async {
         // During the final commit of the session.

@@ -230,7 +230,8 @@ impl SessionHost for FakeHost {
         }
         self.log(FakeAction::Opened, &request.claim);
         if let Some(after) = session.behavior.panics_after {
-            let (host, id) = (self.clone(), request.claim.id);
+            let host = self.clone();
+            let id = request.claim.id;
             tokio::spawn(async move {
                 tokio::time::sleep(after).await;
                 host.end(&id, EndReason::Panicked).await;
@@ -376,7 +377,8 @@ impl RunningSession for FakeSession {
         let is_in_time = takes <= deadline.remaining();
         tokio::time::sleep(takes.min(deadline.remaining())).await;
         self.host.log(FakeAction::LeftGroup, &self.claim);
-        let (host, id) = (self.host.clone(), self.claim.id.clone());
+        let host = self.host.clone();
+        let id = self.claim.id.clone();
         let ends_after = self.behavior.ends_after;
         tokio::spawn(async move {
             tokio::time::sleep(ends_after).await;

@@ -192,7 +192,8 @@ async fn a_delete_and_a_move_of_one_session_do_not_undo_each_other() {
             .await
             .unwrap();
         let session = node.registry.lookup(&id()).unwrap();
-        let (ownership, id) = (node.ownership.clone(), id());
+        let ownership = node.ownership.clone();
+        let id = id();
         let delete = async {
             tokio::time::sleep(Duration::from_millis(first)).await;
             ownership
@@ -218,7 +219,8 @@ async fn an_id_that_is_deleted_as_it_moves_is_free_when_its_taker_has_left_the_g
         let new_owner = node_of(node.registry.clone(), node.register_other_node().await);
         node.subscribed().await;
         let session = node.registry.lookup(&id()).unwrap();
-        let (ownership, id) = (node.ownership.clone(), id());
+        let ownership = node.ownership.clone();
+        let id = id();
         let delete = async {
             tokio::time::sleep(Duration::from_millis(first)).await;
             ownership

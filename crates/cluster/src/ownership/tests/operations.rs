@@ -103,7 +103,8 @@ async fn a_description_shows_a_session_that_does_not_run() {
 async fn a_shutdown_ends_the_sessions_and_takes_no_more() {
     let node = node();
     node.subscribed().await;
-    let (ownership, id) = (node.ownership.clone(), id());
+    let ownership = node.ownership.clone();
+    let id = id();
     let poll = node.request(Duration::from_secs(20), default_deadline());
     let shutdown = async {
         tokio::time::sleep(Duration::from_millis(1)).await;

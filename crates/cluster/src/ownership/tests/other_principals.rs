@@ -33,7 +33,8 @@ async fn subscribe_as(
 #[tokio::test(start_paused = true)]
 async fn a_delete_of_another_principal_ends_neither_a_subscribe_nor_its_session() {
     for delay in 0..80 {
-        let (node, id) = (node(), id());
+        let node = node();
+        let id = id();
         let subscribing = subscribe_as(node.ownership.clone(), request_of("billing"));
         let subscribing = tokio::spawn(subscribing);
         tokio::time::sleep(Duration::from_millis(delay)).await;
@@ -51,7 +52,8 @@ async fn a_delete_of_another_principal_ends_neither_a_subscribe_nor_its_session(
 #[tokio::test(start_paused = true)]
 async fn a_delete_ends_the_subscribe_of_a_session_that_will_belong_to_nobody() {
     for delay in 1..80 {
-        let (node, id) = (node(), id());
+        let node = node();
+        let id = id();
         let subscribing = node.spawn_subscribe();
         tokio::time::sleep(Duration::from_millis(delay)).await;
         let billing = request_of("billing");
@@ -68,7 +70,8 @@ async fn a_delete_ends_the_subscribe_of_a_session_that_will_belong_to_nobody() {
 
 #[tokio::test(start_paused = true)]
 async fn a_session_without_an_owner_goes_on_for_a_principal_with_its_rights() {
-    let (node, id) = (node(), id());
+    let node = node();
+    let id = id();
     node.subscribed().await;
     let billing = request_of("billing");
     let joined = subscribe_as(node.ownership.clone(), billing).await;
@@ -95,7 +98,8 @@ async fn without_enforced_rules_the_session_of_a_principal_goes_on_for_everybody
 /// Otherwise, others could use up the quota of the principal in Kafka.
 #[tokio::test(start_paused = true)]
 async fn a_shared_session_with_the_name_of_a_principal_exists_only_for_this_principal() {
-    let (node, shop) = (node(), request_of("shop"));
+    let node = node();
+    let shop = request_of("shop");
     let rights = "read = [\"*\"]\ngroups = [\"*\"]\nown_kafka_clients = true";
     let billing = RoutedRequest::from_client(Caller::for_tests("billing", rights));
     for (owner, other, client_id) in [(&billing, &shop, "billing"), (&shop, &billing, "sluice")] {
@@ -105,7 +109,8 @@ async fn a_shared_session_with_the_name_of_a_principal_exists_only_for_this_prin
             client_id: client_id.to_owned(),
             ..spec(&["orders"])
         };
-        let (from, deadline) = (ResumeFrom::Committed, default_deadline());
+        let from = ResumeFrom::Committed;
+        let deadline = default_deadline();
         let ownership = &node.ownership;
         let subscribing =
             ownership.subscribe(id.clone(), spec, from, subscribe_until(deadline), owner);

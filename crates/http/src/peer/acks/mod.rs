@@ -378,7 +378,8 @@ impl AckOnDelivery for RemoteDeliveryAck {
 
 impl Drop for RemoteDeliveryAck {
     fn drop(&mut self) {
-        let (response_id, status) = (self.response_id, self.status);
+        let response_id = self.response_id;
+        let status = self.status;
         if let Some(owner) = self.responses.owners.remove(&response_id) {
             let update = AckUpdate {
                 response_id,

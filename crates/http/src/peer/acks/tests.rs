@@ -87,7 +87,8 @@ fn updates(count: usize) -> Vec<AckUpdate> {
 
 #[actix_web::test]
 async fn acks_queued_during_a_request_go_with_the_next() {
-    let (test_owner, acks) = (TestOwner::prepare(), ack_sender());
+    let test_owner = TestOwner::prepare();
+    let acks = ack_sender();
     let owner = test_owner.owner.clone();
     let mut received = test_owner.serve();
     let updates = updates(9);
@@ -108,7 +109,8 @@ async fn acks_queued_during_a_request_go_with_the_next() {
 
 #[actix_web::test]
 async fn undelivered_acks_are_sent_again_in_order() {
-    let (test_owner, acks) = (TestOwner::prepare(), ack_sender());
+    let test_owner = TestOwner::prepare();
+    let acks = ack_sender();
     let owner = test_owner.owner.clone();
     let mut received = test_owner.serve();
     let updates = updates(4);
@@ -126,7 +128,8 @@ async fn undelivered_acks_are_sent_again_in_order() {
 
 #[actix_web::test]
 async fn a_request_to_the_owner_carries_acks() {
-    let (test_owner, acks) = (TestOwner::prepare(), ack_sender());
+    let test_owner = TestOwner::prepare();
+    let acks = ack_sender();
     let owner = test_owner.owner.clone();
     let mut received = test_owner.serve();
     let updates = updates(MAX_PIGGYBACKED + 1);
@@ -147,7 +150,8 @@ async fn a_request_to_the_owner_carries_acks() {
 
 #[actix_web::test]
 async fn piggybacked_acks_are_sent_again_if_the_request_fails() {
-    let (test_owner, acks) = (TestOwner::prepare(), ack_sender());
+    let test_owner = TestOwner::prepare();
+    let acks = ack_sender();
     let owner = test_owner.owner.clone();
     let mut received = test_owner.serve();
     let updates = updates(2);
@@ -174,7 +178,8 @@ async fn piggybacked_acks_are_sent_again_if_the_request_fails() {
 
 #[actix_web::test]
 async fn acks_are_sent_again_if_the_owner_did_not_read_them() {
-    let (test_owner, acks) = (TestOwner::prepare(), ack_sender());
+    let test_owner = TestOwner::prepare();
+    let acks = ack_sender();
     let owner = test_owner.owner.clone();
     let mut received = test_owner.serve();
     let updates = updates(1);
@@ -222,7 +227,8 @@ async fn take_updates(acks: &AckSender, owner: &Owner) -> Vec<AckUpdate> {
 
 #[tokio::test(start_paused = true)]
 async fn progress_is_reported_until_the_client_has_the_response() {
-    let (acks, owner) = (ack_sender(), TestOwner::prepare().owner);
+    let acks = ack_sender();
+    let owner = TestOwner::prepare().owner;
     let responses = ResponsesInProgress::new(&acks);
     let ids = [Uuid::new_v4(), Uuid::new_v4()];
     let [delivered, lost] = ids.map(|response_id| responses.add(response_id, owner.clone()));

@@ -26,7 +26,8 @@ impl RawPeer {
     }
 
     async fn take(&self) -> PeerConnection {
-        let (pool, connector) = (ConnectionPool::of_thread(), PeerConnector::plain());
+        let pool = ConnectionPool::of_thread();
+        let connector = PeerConnector::plain();
         pool.take(&self.address, &connector).await.unwrap()
     }
 
@@ -162,7 +163,8 @@ async fn a_request_that_was_not_read_in_time_had_no_effect() {
 
 #[actix_web::test]
 async fn a_node_that_does_not_listen_is_unreachable() {
-    let (pool, address) = (ConnectionPool::of_thread(), "127.0.0.1:1".parse().unwrap());
+    let pool = ConnectionPool::of_thread();
+    let address = "127.0.0.1:1".parse().unwrap();
     let opened = pool.take(&address, &PeerConnector::plain()).await;
     assert!(matches!(opened, Err(PeerError::Unreachable(_))));
 }
@@ -175,13 +177,12 @@ async fn an_idle_connection_is_closed_when_the_other_node_closes_it_or_after_a_m
         let (_, _, mut body) = exchange(connection, &mut other_end, OK).await.unwrap();
         body.read_to_end().await.unwrap();
         peer.put(body);
-        match is_closed_by_peer {
-            true => other_end.shutdown().await.unwrap(),
-            false => {
-                tokio::time::pause();
-                tokio::time::advance(Duration::from_secs(60)).await;
-                tokio::time::resume();
-            }
+        if is_closed_by_peer {
+            other_end.shutdown().await.unwrap()
+        } else {
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(60)).await;
+            tokio::time::resume();
         }
         let closed = timeout(Duration::from_secs(30), is_closed(&mut other_end)).await;
         assert_eq!(closed, Ok(true));

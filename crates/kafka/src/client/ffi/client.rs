@@ -154,7 +154,8 @@ pub(crate) fn cached_watermarks<C: ConsumerContext>(
     partition: i32,
 ) -> Option<(i64, i64)> {
     let topic = CString::new(topic).ok()?;
-    let (mut low, mut high) = (0, 0);
+    let mut low = 0;
+    let mut high = 0;
     // SAFETY: client and topic live through the call, which writes the two numbers.
     let got = unsafe {
         sys::rd_kafka_get_watermark_offsets(

@@ -95,7 +95,8 @@ mod tests {
         leaders_known_to(client.client(), BROKERS, TOPIC, TIMEOUT).unwrap();
         assert_eq!(broker_count(client.client()), 30);
         // A poll passes log lines on only until its time is over.
-        let (started, mut threads) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut threads = 0;
         loop {
             while client.poll(Duration::from_millis(100)).is_some() {}
             let before = replace(&mut threads, client.context().0.load(Ordering::Relaxed));

@@ -238,7 +238,8 @@ mod wall_clock {
     #[unsafe(no_mangle)]
     extern "C" fn gettimeofday(time: &mut libc::timeval, _zone: *mut c_void) -> c_int {
         let millis = SystemClock.now().as_millis() + MILLIS_AHEAD.get();
-        (time.tv_sec, time.tv_usec) = (millis / 1000, millis % 1000 * 1000);
+        time.tv_sec = millis / 1000;
+        time.tv_usec = millis % 1000 * 1000;
         0
     }
 

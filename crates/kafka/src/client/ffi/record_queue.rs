@@ -91,7 +91,9 @@ impl<C: ConsumerContext> RecordQueue<C> {
                     partitions: copy_list(sys::rd_kafka_event_topic_partition_list(event)),
                 },
                 sys::RD_KAFKA_EVENT_LOG => {
-                    let (mut facility, mut line, mut level) = (ptr::null(), ptr::null(), 0);
+                    let mut facility = ptr::null();
+                    let mut line = ptr::null();
+                    let mut level = 0;
                     sys::rd_kafka_event_log(event, &mut facility, &mut line, &mut level);
                     forward_log(level, copy_text(facility).trim(), copy_text(line).trim());
                     QueueEvent::Other

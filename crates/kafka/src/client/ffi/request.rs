@@ -75,9 +75,10 @@ impl Request {
     }
 
     pub(crate) fn text(self, text: &str) -> Self {
-        let mut this = match self.is_flexible {
-            true => self.count(text.len()),
-            false => self.raw((text.len() as i16).to_be_bytes()),
+        let mut this = if self.is_flexible {
+            self.count(text.len())
+        } else {
+            self.raw((text.len() as i16).to_be_bytes())
         };
         this.body.put_slice(text.as_bytes());
         this
@@ -90,7 +91,8 @@ impl Request {
         broker: Option<i32>,
         wait: Duration,
     ) -> Result<Response, Code> {
-        let (mut reply, mut size) = (ptr::null_mut(), 0);
+        let mut reply = ptr::null_mut();
+        let mut size = 0;
         // SAFETY: the client and the body live through the call. The reply is null or has `size`
         // bytes, belongs to this function, and is freed once.
         unsafe {
@@ -152,9 +154,10 @@ impl Response {
 
     /// Null counts as empty.
     fn length(&mut self, fixed_size: usize) -> Result<usize, Code> {
-        match self.is_flexible {
-            true => Ok(self.varint()?.saturating_sub(1)),
-            false => Ok(self.int(fixed_size)?.max(0) as usize),
+        if self.is_flexible {
+            Ok(self.varint()?.saturating_sub(1))
+        } else {
+            Ok(self.int(fixed_size)?.max(0) as usize)
         }
     }
 
@@ -170,7 +173,8 @@ impl Response {
 
     pub(crate) fn skip_tagged_fields(&mut self) -> Result<(), Code> {
         for _ in 0..self.varint()? {
-            let (_tag, length) = (self.varint()?, self.varint()?);
+            let _tag = self.varint()?;
+            let length = self.varint()?;
             self.take(length)?;
         }
         Ok(())

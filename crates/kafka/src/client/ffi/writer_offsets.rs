@@ -31,7 +31,8 @@ pub(crate) fn send_offsets<C: ClientContext>(
     // SAFETY: client, name and list live through the calls, which copy what they keep. The metadata
     // and the error belong to this function, and are destroyed once.
     unsafe {
-        let (rk, wait) = (producer.native_ptr(), millis(wait));
+        let rk = producer.native_ptr();
+        let wait = millis(wait);
         let metadata = sys::rd_kafka_consumer_group_metadata_new(group.as_ptr());
         let error = sys::rd_kafka_send_offsets_to_transaction(rk, offsets.ptr(), metadata, wait);
         sys::rd_kafka_consumer_group_metadata_destroy(metadata);

@@ -96,7 +96,8 @@ fn presigned_url(
     region: &str,
     now: Timestamp,
 ) -> Result<String, Box<dyn Error>> {
-    let (id, secret) = (&credential.access_key_id, &credential.secret_access_key);
+    let id = &credential.access_key_id;
+    let secret = &credential.secret_access_key;
     let token = credential.session_token.clone();
     let identity = Credentials::new(id, secret, token, None, "sluice").into();
     let mut settings = SigningSettings::default();
@@ -114,7 +115,8 @@ fn presigned_url(
     let (signature, _) = sign(unsigned, &parameters.into())?.into_parts();
     let mut request = http::Request::get(url).body(())?;
     signature.apply_to_request_http1x(&mut request);
-    let (url, version) = (request.uri(), env!("CARGO_PKG_VERSION"));
+    let url = request.uri();
+    let version = env!("CARGO_PKG_VERSION");
     Ok(format!("{url}&User-Agent=sluice%2F{version}"))
 }
 
@@ -193,7 +195,8 @@ mod tests {
         };
         tokio::spawn(async move {
             while let Ok((connection, _)) = listener.accept().await {
-                let (mut connection, mut head) = (BufReader::new(connection), String::new());
+                let mut connection = BufReader::new(connection);
+                let mut head = String::new();
                 while connection.read_line(&mut head).await.unwrap() > 2 {}
                 let length = head
                     .lines()

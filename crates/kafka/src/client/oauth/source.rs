@@ -278,7 +278,8 @@ mod tests {
         fn start(&self) -> Arc<TokenSource> {
             let settings = TokenSettings::Oidc(OidcSettings::of_client("sluice", "hunter2").into());
             let source = Arc::new(TokenSource::new(settings));
-            let (renewed, provider) = (Arc::clone(&source), self.clone());
+            let renewed = Arc::clone(&source);
+            let provider = self.clone();
             tokio::spawn(renew(renewed, move || std::future::ready(provider.issue())));
             source
         }

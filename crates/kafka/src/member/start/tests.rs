@@ -197,10 +197,8 @@ fn handover_override(
 #[test]
 fn a_handover_takes_precedence_over_an_override() {
     let commit_at_write = commit(5, "");
-    let (handover, start_override) = (
-        handover_override(100, 1, Some(commit_at_write.clone())),
-        seek_override(50, 1, Some(commit_at_write.clone())),
-    );
+    let handover = handover_override(100, 1, Some(commit_at_write.clone()));
+    let start_override = seek_override(50, 1, Some(commit_at_write.clone()));
     let inputs = StartInputs {
         handed_over: Some(&handover),
         ..inputs(Some(&start_override), Some(&commit_at_write))
@@ -210,7 +208,8 @@ fn a_handover_takes_precedence_over_an_override() {
 
 #[test]
 fn a_handover_is_valid_until_the_next_commit() {
-    let (commit_at_write, later) = (commit(5, ""), commit(6, ""));
+    let commit_at_write = commit(5, "");
+    let later = commit(6, "");
     let handover = handover_override(100, 1, Some(commit_at_write.clone()));
     let start_override = seek_override(50, 1, Some(later.clone()));
     let now = |start_override, committed| StartInputs {

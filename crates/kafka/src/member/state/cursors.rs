@@ -88,9 +88,10 @@ impl SubscriptionState {
 
     /// Returns how many records a response may have, so that their partitions fit into its cursor.
     pub fn max_response_records(&self) -> usize {
-        match self.partition_states.len() > Cursor::MAX_PARTITIONS {
-            true => Cursor::MAX_PARTITIONS,
-            false => usize::MAX,
+        if self.partition_states.len() > Cursor::MAX_PARTITIONS {
+            Cursor::MAX_PARTITIONS
+        } else {
+            usize::MAX
         }
     }
 
@@ -165,8 +166,8 @@ impl SubscriptionState {
             ..ResponseStart::default()
         };
         for partition in &self.partition_states {
-            let (start, has_records) =
-                (partition.position, offset(partition) != partition.position);
+            let start = partition.position;
+            let has_records = offset(partition) != partition.position;
             if has_records {
                 response
                     .starts

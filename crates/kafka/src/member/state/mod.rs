@@ -487,7 +487,8 @@ pub fn split_assigned<T: Clone>(
     state: &SubscriptionState,
     requested: &PartitionMap<T>,
 ) -> (PartitionMap<T>, Partitions) {
-    let (mut assigned, mut not_assigned) = (PartitionMap::new(), Partitions::new());
+    let mut assigned = PartitionMap::new();
+    let mut not_assigned = Partitions::new();
     for (topic_partition, value) in requested.iter() {
         if state.has_partition(&topic_partition) {
             assigned.insert(&topic_partition, value.clone());

@@ -144,7 +144,9 @@ impl PartitionState {
     /// Reads the partition again from the offset `start`. Cursors that the client may already have
     /// stay valid.
     pub(super) fn rewind_to(&mut self, start: Offset) {
-        let (read_start, read_end, is_reset) = (self.read_start, self.read_end, self.is_reset);
+        let read_start = self.read_start;
+        let read_end = self.read_end;
+        let is_reset = self.is_reset;
         self.restart_at(start);
         self.read_start = read_start.min(start);
         self.read_end = read_end.max(start);

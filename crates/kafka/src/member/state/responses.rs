@@ -208,9 +208,10 @@ impl PartitionState {
     /// Returns the end of the partition's gap if the offset is in the gap, otherwise the offset
     /// itself.
     pub(super) fn offset_after_gap(&self, offset: Offset) -> Offset {
-        match self.gap.contains(&offset) {
-            true => self.gap.end,
-            false => offset,
+        if self.gap.contains(&offset) {
+            self.gap.end
+        } else {
+            offset
         }
     }
 }

@@ -68,14 +68,10 @@ impl SubscriptionState {
             positions.iter().filter_map(named).collect()
         };
         let response = &cursor.response;
-        let (starts, previous_ends) = (
-            by_partition(&response.starts),
-            by_partition(&response.previous_ends),
-        );
-        let (mut ends, valid) = (
-            by_partition(&cursor.positions),
-            self.valid_positions(cursor),
-        );
+        let starts = by_partition(&response.starts);
+        let previous_ends = by_partition(&response.previous_ends);
+        let mut ends = by_partition(&cursor.positions);
+        let valid = self.valid_positions(cursor);
         ends.retain(|_, _| response.is_known);
         for (at, start) in starts.iter() {
             if !ends.contains(&at) {
@@ -148,7 +144,8 @@ impl TransactionInput {
 
     /// Decides what follows from the offsets that the group has committed.
     pub(crate) fn decide(&self, commits: &PartitionMap<OffsetAndMetadata>) -> Decision {
-        let (mut offsets, mut is_superseded) = (Offsets::new(), false);
+        let mut offsets = Offsets::new();
+        let mut is_superseded = false;
         for (at, input) in self.partitions.iter() {
             let commit = commits.get(&at);
             let metadata = commit.and_then(|commit| CommitMetadata::parse(&commit.metadata));
@@ -168,9 +165,10 @@ impl TransactionInput {
                 offsets.insert(&at, input.end);
             }
         }
-        match is_superseded {
-            true => Decision::Superseded,
-            false => Decision::Commit(offsets),
+        if is_superseded {
+            Decision::Superseded
+        } else {
+            Decision::Commit(offsets)
         }
     }
 }

@@ -98,9 +98,11 @@ impl TransactionalProducer {
     /// Reads the committed offsets, and waits while a transaction with some of them is open.
     fn read_commits(&self, commit: &ConditionalCommit, step: Deadline) -> Result<Commits, Error> {
         let partitions = partition_list(&commit.partitions);
-        let (client, mut failures) = (self.client.client(), 0);
+        let client = self.client.client();
+        let mut failures = 0;
         loop {
-            let (group, wait) = (&commit.group, step.remaining());
+            let group = &commit.group;
+            let wait = step.remaining();
             let listed = ffi::group_offsets(client, group, Some(&partitions), true, None, wait);
             let error = match listed.and_then(to_commits) {
                 Ok(commits) => return Ok(commits),

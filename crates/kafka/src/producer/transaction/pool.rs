@@ -158,7 +158,8 @@ impl ProducerPool {
         work: impl Fn(&mut TransactionalProducer) -> Result<T, Failure> + Send + Sync + 'static,
     ) -> Result<T, Error> {
         let work = Arc::new(work);
-        let (mut failures, mut last_error) = (0, Error::KafkaTimeout);
+        let mut failures = 0;
+        let mut last_error = Error::KafkaTimeout;
         loop {
             let Ok(lease) = timeout_at(deadline.instant(), self.lease(&settings)).await else {
                 return Err(last_error);
@@ -249,7 +250,8 @@ impl ProducerPool {
     ) -> Result<(), Error> {
         // A transaction of this node must not be fenced.
         let _permit = self.fixed_ids.acquire(Some(&id)).await;
-        let (mut config, closer) = (self.config.clone(), self.closer.clone());
+        let mut config = self.config.clone();
+        let closer = self.closer.clone();
         login.apply(&mut config)?;
         let open = move || TransactionalProducer::open(config, id, closer, deadline).map(drop);
         self.blocking.run(open).await?.map_err(Failure::into_error)
@@ -305,7 +307,9 @@ impl Lease {
         settings: &ProducerSettings,
         deadline: Deadline,
     ) -> Result<TransactionalProducer, Failure> {
-        let (pool, number, settings) = (Arc::clone(&self.pool), self.slot.number, settings.clone());
+        let pool = Arc::clone(&self.pool);
+        let number = self.slot.number;
+        let settings = settings.clone();
         let opening = self
             .pool
             .blocking

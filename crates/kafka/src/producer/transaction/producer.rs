@@ -283,7 +283,8 @@ impl TransactionalProducer {
         offsets: &GroupOffsets<'_>,
         step: Deadline,
     ) -> Result<(), (Code, String)> {
-        let (producer, wait) = (&self.client, step.remaining());
+        let producer = &self.client;
+        let wait = step.remaining();
         match offsets.member {
             Some(member) => producer
                 .send_offsets_to_transaction(&offsets.offsets, member, wait)

@@ -139,7 +139,8 @@ impl Transactions {
             .try_grow(cost)
             .map_err(|_| Error::LimitReached(Limit::ProduceBufferBytes))?;
         charge.force_grow(trace_cost(&span, request.order.len()));
-        let (used_bytes, max_record_bytes) = (body.amount() + cost, shared.config.max_record_bytes);
+        let used_bytes = body.amount() + cost;
+        let max_record_bytes = shared.config.max_record_bytes;
         let mut converter = Converter::new(body, used_bytes, max_record_bytes, deadline);
         let mut converted = Vec::new();
         for topic in &request.topics {
@@ -159,7 +160,8 @@ impl Transactions {
         }
         converter.finish(&mut charge);
         let compression = request.topics.first().map(|topic| topic.compression);
-        let (request, size) = (Arc::clone(request), charge.amount() as usize);
+        let request = Arc::clone(request);
+        let size = charge.amount() as usize;
         let serialize = move || serialize(&request, converted, charge);
         let records = work::by_size(body.principal(), size, serialize).await??;
         Ok(PreparedTransaction {
@@ -188,13 +190,16 @@ impl Transactions {
     }
 
     fn pool(&self, user: Option<&KafkaUserName>) -> Result<Arc<ProducerPool>, Error> {
-        let (mut pools, user) = (self.0.pools.lock(), user.cloned());
+        let mut pools = self.0.pools.lock();
+        let user = user.cloned();
         if let Some(pool) = pools.get(&user) {
             return Ok(Arc::clone(pool));
         }
-        let (used_ids, owner) = (self.0.used_ids.clone(), user.clone());
+        let used_ids = self.0.used_ids.clone();
+        let owner = user.clone();
         let on_open = move |slot, id: &str| {
-            let (user, id) = (owner.clone(), id.to_owned());
+            let user = owner.clone();
+            let id = id.to_owned();
             used_ids.send_modify(|all| drop(all.insert((user.clone(), slot), UsedId { user, id })));
         };
         let ProducersInner { kafka, config, .. } = self.shared();
@@ -255,7 +260,8 @@ fn serialize(
     mut converted: Vec<(RecordSerializer, Vec<ProducerRecord>, RefusedRecords)>,
     charge: Reservation,
 ) -> Result<SerializedRecords, Error> {
-    let (mut all, mut bytes) = (Vec::with_capacity(request.order.len()), 0);
+    let mut all = Vec::with_capacity(request.order.len());
+    let mut bytes = 0;
     for (index, &(of_topic, in_topic)) in request.order.iter().enumerate() {
         let topic = &request.topics[of_topic].topic;
         let (serializer, records, refused) = &mut converted[of_topic];
@@ -310,7 +316,8 @@ impl PreparedTransaction {
         node: NodeId,
         deadline: Deadline,
     ) -> Result<Vec<RecordMetadata>, Error> {
-        let (records, started_at) = (Arc::clone(&self.records), Instant::now());
+        let records = Arc::clone(&self.records);
+        let started_at = Instant::now();
         let work = move |producer: &mut TransactionalProducer| producer.run(&records.all, deadline);
         let written = self.run(self.id_of(&node), deadline, work).await?;
         self.count_written(started_at);
@@ -327,7 +334,8 @@ impl PreparedTransaction {
         commit: ConditionalCommit,
         deadline: Deadline,
     ) -> Result<ConditionalResult, Error> {
-        let (records, started_at) = (Arc::clone(&self.records), Instant::now());
+        let records = Arc::clone(&self.records);
+        let started_at = Instant::now();
         let work = move |producer: &mut TransactionalProducer| {
             producer.run_conditional(&records.all, &commit, deadline)
         };
@@ -357,7 +365,8 @@ impl PreparedTransaction {
             compression: self.compression,
             is_unbatched: false,
         };
-        let (user, principal) = (self.user.as_ref(), self.principal.as_ref());
+        let user = self.user.as_ref();
+        let principal = self.principal.as_ref();
         let running = (self.transactions).run(user, principal, settings, deadline, work);
         let result = running.await;
         if let Err(Error::RecordRefused { topic, error, .. }) = &result

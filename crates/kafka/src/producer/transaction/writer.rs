@@ -220,7 +220,8 @@ impl Transactions {
         let recreating = async {
             loop {
                 sleep(TOPIC_CHECK_INTERVAL).await;
-                let (topics, topic) = (&account.producers.topics, writers_topic());
+                let topics = &account.producers.topics;
+                let topic = writers_topic();
                 let found = topics.refreshed_partition_count(&topic, deadline).await;
                 // The transaction may still be committed, so an error here must not end the request.
                 if matches!(found, Err(Error::TopicNotFound(_)))
@@ -274,7 +275,8 @@ impl PreparedTransaction {
         deadline: Deadline,
     ) -> Result<TransactionOutcome, Error> {
         let prefix = self.transactions.prefix();
-        let (group, records) = (writer.group(prefix), Arc::clone(&self.records));
+        let group = writer.group(prefix);
+        let records = Arc::clone(&self.records);
         let work = move |producer: &mut TransactionalProducer| -> Result<_, Failure> {
             let next = Some(LastWrite { sequence, checksum });
             let result = producer.run_for_writer(&group, next, &records.all, deadline)?;

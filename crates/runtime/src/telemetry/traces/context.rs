@@ -26,7 +26,10 @@ impl TraceContext {
             let is_valid = text.len() == length && text.bytes().all(is_hex);
             u128::from_str_radix(text, 16).ok().filter(|_| is_valid)
         };
-        let (version, trace_id, span_id, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+        let version = hex(2)?;
+        let trace_id = hex(32)?;
+        let span_id = hex(16)?;
+        let flags = hex(2)?;
         // Later versions can have more parts.
         let is_complete = parts.next().is_none() || version != 0;
         (is_complete && version != 0xff && trace_id != 0 && span_id != 0).then_some(Self {
@@ -39,7 +42,8 @@ impl TraceContext {
 
 impl From<TraceContext> for SpanContext {
     fn from(context: TraceContext) -> Self {
-        let (trace_id, span_id) = (context.trace_id.into(), context.span_id.into());
+        let trace_id = context.trace_id.into();
+        let span_id = context.span_id.into();
         let flags = TraceFlags::default().with_sampled(context.is_sampled);
         Self::new(trace_id, span_id, flags, true, TraceState::NONE)
     }

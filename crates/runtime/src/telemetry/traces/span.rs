@@ -82,15 +82,15 @@ impl TraceSpan {
         let span = export
             .tracer
             .build_with_context(builder, &within.unwrap_or_default());
-        let (context, recorded) = match span.is_recording() {
-            true => {
-                let (context, links) = (span.span_context().into(), Vec::new());
-                (
-                    Some(context),
-                    Some(Mutex::new(RecordedSpan { span, links })),
-                )
-            }
-            false => (parent, None),
+        let (context, recorded) = if span.is_recording() {
+            let context = span.span_context().into();
+            let links = Vec::new();
+            (
+                Some(context),
+                Some(Mutex::new(RecordedSpan { span, links })),
+            )
+        } else {
+            (parent, None)
         };
         Self(context.map(|context| Arc::new(OpenSpan { context, recorded })))
     }

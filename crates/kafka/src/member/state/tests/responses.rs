@@ -181,7 +181,8 @@ fn a_response_gets_no_cursor_that_does_not_cover_its_records() {
 #[test]
 fn the_cursor_covers_buffered_records_of_a_partition_that_has_left_its_log() {
     let mut state = with_response(&[10]);
-    let (first, end) = (offset(20), offset(30));
+    let first = offset(20);
+    let end = offset(30);
     let out_of_range = OutOfRange {
         position: Some(offset(11)),
         bounds: crate::client::LogBounds { first, end },
@@ -193,7 +194,8 @@ fn the_cursor_covers_buffered_records_of_a_partition_that_has_left_its_log() {
 
 #[test]
 fn the_text_of_a_cursor_covers_its_response_however_many_partitions_there_are() {
-    let (mut state, count) = (state(), 5_000);
+    let mut state = state();
+    let count = 5_000;
     let all: Vec<_> = (0..count).map(|partition| (partition, 10)).collect();
     state.assign(&offsets(&all), 3, true);
     let add = |state: &mut SubscriptionState, partition, record| {

@@ -295,7 +295,7 @@ impl SessionActor {
         };
         let mut assignment = self.assignment();
         // A new member may get its partitions only in the next rebalance, so the first subscribe
-        // waits for that. If there are more members than partitions, it waits in vain.
+        // waits for that. If there are more members than partitions, it may never get one.
         let has_none = self.member.state.partition_states().is_empty();
         let may_have_none = self.member.state.is_manual()
             || self.has_no_topics()

@@ -54,8 +54,8 @@ impl NodeShare {
     }
 }
 
-/// A leaky bucket: how much of a rate limit for requests or produced bytes was used. All times are
-/// measured from the same moment, which does not matter.
+/// A leaky bucket: how much of a rate limit for requests or produced bytes was used. Times are
+/// relative to an arbitrary epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bucket {
     /// The amount that was used and is not paid back yet, in billionths.

@@ -103,7 +103,7 @@ impl Rules {
     }
 
     /// Returns a sentence for each role or principal that has a `deny`, but may read the default
-    /// topic for the dead letters of a queue that somebody can create. A dead letter is a copy of
+    /// dead-letter topic of a queue that somebody can create. A dead letter is a copy of
     /// its record.
     pub fn warnings(&self) -> Vec<String> {
         let alone = self.roles.keys();

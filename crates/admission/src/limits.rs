@@ -202,7 +202,7 @@ impl NodeCount {
         }
     }
 
-    /// Returns the number of nodes, at least 1. `now` is always measured from the same moment.
+    /// Returns the number of nodes, at least 1. `now` is relative to an arbitrary epoch.
     pub(crate) fn get(&self, now: Duration) -> NonZeroU32 {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let due_at = self.due_at.load(Ordering::Relaxed);

@@ -17,8 +17,8 @@ use tokio::task::spawn_blocking;
 
 pub(crate) const MAX_TOKEN_BYTES: usize = 4096;
 
-/// The beginnings of the names of the headers that HTTP or the event needs.
-const OWN_HEADERS: [&str; 6] = [
+/// Reserved header prefixes.
+const RESERVED_HEADER_PREFIXES: [&str; 6] = [
     "host",
     "connection",
     "transfer-",
@@ -243,13 +243,16 @@ impl SecretFile {
             .map(|(name, text)| (&**name, "", &**text));
         let mut headers = HeaderMap::new();
         for (name, scheme, text) in tokens.chain(others) {
-            let is_own =
-                |name: &HeaderName| OWN_HEADERS.iter().any(|it| name.as_str().starts_with(it));
+            let is_own = |name: &HeaderName| {
+                RESERVED_HEADER_PREFIXES
+                    .iter()
+                    .any(|it| name.as_str().starts_with(it))
+            };
             let name = HeaderName::try_from(name).ok().filter(|name| !is_own(name));
             let name = name.ok_or_else(|| {
                 format!(
                     "needs valid names in headers, which do not begin with {}",
-                    listed(&OWN_HEADERS)
+                    listed(&RESERVED_HEADER_PREFIXES)
                 )
             })?;
             let value = HeaderValue::try_from(format!("{scheme}{text}")).ok();

@@ -1,6 +1,6 @@
 //! Encodes and decodes dead letters and the stored copies of messages.
 //!
-//! Whoever may write to the topic for dead letters can write any headers. So only a signature proves
+//! Whoever may write to the dead-letter topic can write any headers. So only a signature proves
 //! that a record was a message of the topic that it names.
 
 use std::str::FromStr;

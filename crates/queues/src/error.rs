@@ -23,15 +23,15 @@ pub enum Error {
     /// Kafka has a consumer group with the name under which the queue would publish its progress.
     #[error("kafka has a consumer group with the name {0}")]
     ConsumerGroupExists(GroupId),
-    /// The topic for dead letters is compacted. Kafka would delete dead letters with the same key, and
+    /// The dead-letter topic is compacted. Kafka would delete dead letters with the same key, and
     /// refuse those without a key.
-    #[error("the topic for dead letters {0} is compacted")]
+    #[error("the dead-letter topic {0} is compacted")]
     CompactedTopic(TopicName),
-    /// Kafka refuses to create the topic for dead letters, for example because its name differs from
+    /// Kafka refuses to create the dead-letter topic, for example because its name differs from
     /// that of another topic only in `.` and `_`.
-    #[error("kafka refuses to create the topic for dead letters {topic}: {reason}")]
+    #[error("kafka refuses to create the dead-letter topic {topic}: {reason}")]
     InvalidDeadLetterTopic { topic: TopicName, reason: String },
-    /// The topic for dead letters has no record at a position, or none that the queue can redrive.
+    /// The dead-letter topic has no record at a position, or none that the queue can redrive.
     /// The text says which of the two.
     #[error("{0}")]
     DeadLetterNotFound(String),

@@ -175,7 +175,7 @@ pub(crate) fn has_key(record: &Record, key: &str) -> bool {
 /// A dead letter, without its value.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DeadLetter {
-    /// In the topic for dead letters.
+    /// In the dead-letter topic.
     pub position: Position,
     /// The position of its message.
     pub origin: Position,

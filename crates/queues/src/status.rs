@@ -33,7 +33,7 @@ pub struct QueueStatus {
     pub waiting: u64,
     /// The message that has been in flight for the longest time.
     pub oldest: Option<InFlightMessage>,
-    /// The records in the topic for dead letters that are not redriven or discarded; `None` as for
+    /// The records in the dead-letter topic that are not redriven or discarded; `None` as for
     /// `depth`.
     pub dead_letters: Option<u64>,
     pub unwritten_dead_letters: u64,

@@ -41,7 +41,7 @@ pub trait Storage: Send + Sync + 'static {
     /// Returns the partition with the delivery log, and the compacted one with copies.
     fn own_partitions(&self) -> [TopicPartition; 2];
 
-    /// Creates the topic for dead letters unless it exists, and lets it accept a record of this size.
+    /// Creates the dead-letter topic unless it exists, and lets it accept a record of this size.
     async fn prepare_dead_letters(&self, spec: &QueueSpec, bytes: u64) -> Result<(), Error>;
 
     /// Describes the partitions of those topics that exist. If one of the `positions` is outside the

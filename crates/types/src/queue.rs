@@ -120,7 +120,7 @@ pub struct QueueSpec {
     pub tenant_header: Option<String>,
     /// Whether the queue delivers nothing for now.
     pub is_paused: bool,
-    /// The topic for dead letters. It is not one of `topics`.
+    /// The dead-letter topic. It is not one of `topics`.
     pub dead_letter_topic: TopicName,
     /// Set if the nodes deliver the messages to a URL.
     pub push: Option<PushSpec>,
@@ -146,7 +146,7 @@ impl QueueSpec {
         }
     }
 
-    /// Returns the topic for dead letters of a queue that names none.
+    /// Returns the dead-letter topic of a queue that names none.
     ///
     /// # Errors
     /// If the name of the queue cannot be part of the name of a topic.

@@ -152,7 +152,7 @@ async fn a_message_that_is_delivered_too_often_becomes_a_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_deleted_topic_for_dead_letters_is_created_again() {
+async fn a_deleted_dead_letter_topic_is_created_again() {
     let (topic, queue) = new_queue(1).await;
     queue.configure(json!({})).await.expect(200);
     let letters = letter_topic(&queue);
@@ -187,7 +187,7 @@ async fn a_dead_letter_that_cannot_be_written_stops_nothing_and_waits_for_anothe
 }
 
 #[tokio::test]
-async fn a_topic_for_dead_letters_that_kafka_does_not_create_is_named() {
+async fn a_dead_letter_topic_that_kafka_does_not_create_is_named() {
     let (_topic, queue) = new_queue(1).await;
     let letters = unique("letters.v1");
     let options = json!({"dead_letter_topic": letters});

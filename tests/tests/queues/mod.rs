@@ -114,7 +114,7 @@ async fn reject_next(queue: &TestQueue, count: usize) -> Vec<ReceivedMessage> {
     messages
 }
 
-/// Returns the name of the default topic for the dead letters of a queue.
+/// Returns the name of the default dead-letter topic of a queue.
 fn letter_topic(queue: &TestQueue) -> String {
     format!("{}.dead-letters", queue.name())
 }

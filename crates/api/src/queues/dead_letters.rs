@@ -80,7 +80,7 @@ impl Input for Search {
 operation! {
     /// Lists the dead letters that are not redriven or discarded, in each partition the newest first.
     ///
-    /// Each request searches a limited part of the topic for dead letters, so a page can be empty although
+    /// Each request searches a limited part of the dead-letter topic, so a page can be empty although
     /// `next` is not `null`. Records that others have written there are left out.
     LIST: GET "/api/queues/{queue}/dead-letters" => serve_here(list),
     effect: Read,
@@ -105,7 +105,7 @@ struct DeadLetterPage {
     searched: Searched,
 }
 
-/// A dead letter, with its position in the topic for dead letters.
+/// A dead letter, with its position in the dead-letter topic.
 #[derive(Serialize, ToSchema)]
 struct ListedDeadLetter {
     partition: ApiPartition,
@@ -153,7 +153,7 @@ async fn list(
 operation! {
     /// Counts the dead letters that are not redriven or discarded, by reason.
     ///
-    /// Each request searches a limited part of the topic for dead letters. While `next` is not `null`,
+    /// Each request searches a limited part of the dead-letter topic. While `next` is not `null`,
     /// continue there, and add up the counts.
     REASONS: GET "/api/queues/{queue}/dead-letters/reasons" => serve_here(count),
     effect: Read,
@@ -221,9 +221,9 @@ async fn count(
 #[deserr(error = FieldErrors)]
 #[schema(example = json!({"reason": "card declined"}))]
 struct DeadLetterSelection {
-    /// The partition of one dead letter in the topic for dead letters. Needs `offset`.
+    /// The partition of one dead letter in the dead-letter topic. Needs `offset`.
     partition: Option<ApiPartition>,
-    /// Its offset in the topic for dead letters. Needs `partition`.
+    /// Its offset in the dead-letter topic. Needs `partition`.
     offset: Option<ApiOffset>,
     /// Only dead letters with exactly this reason.
     reason: Option<Reason>,
@@ -369,8 +369,8 @@ async fn redrive(request: &RequestContext, input: Selected) -> Result<Reply, Pro
 operation! {
     /// Discards dead letters: one, or those with a reason, a key or a time.
     ///
-    /// They are no longer counted, and no redrive takes them. Their records stay in the topic for dead
-    /// letters. To discard all of them, send `{"from": "earliest"}`.
+    /// They are no longer counted, and no redrive takes them. Their records stay in the dead-letter
+    /// topic. To discard all of them, send `{"from": "earliest"}`.
     DISCARD: POST "/api/queues/{queue}/discard" => serve_here(discard),
     effect: WriteOnce,
     audit: DiscardDeadLetter,

@@ -229,7 +229,7 @@ impl ReceiveInput {
         let queues = &request.state().queues;
         let name = &self.queue.name;
         let template = &self.parameters.template;
-        // Checked here as well as at the creation, so that the audit log names the topic for dead letters.
+        // Checked here as well as at the creation, so that the audit log names the dead-letter topic.
         if let Some(topics) = &template.topics
             && queues.is_missing(name).await?
         {

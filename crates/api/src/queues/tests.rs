@@ -166,7 +166,7 @@ fn dead_letters_are_not_written_to_a_topic_of_their_queue() {
     }
     let body = json!({"topics": ["jobs.dead-letters"]});
     assert_eq!(error_fields(receive(body.clone())), ["topics"]);
-    // An existing queue may have another topic for its dead letters.
+    // An existing queue may have another dead-letter topic.
     let known = receive::parse(Some(body), &jobs(), false, FieldErrors::default());
     assert!(known.is_ok());
 }

@@ -17,7 +17,7 @@ use tracing::Instrument;
 use super::cluster_queues::{ClusterQueues, KnownQueue};
 use super::{Error, QueueAccess};
 
-/// The longest name of a queue. The name of its topic for dead letters is longer, and has at most
+/// The longest name of a queue. The name of its dead-letter topic is longer, and has at most
 /// 249 characters.
 const MAX_QUEUE_NAME_LENGTH: usize = 200;
 
@@ -58,7 +58,7 @@ pub struct QueueTemplate {
 pub fn default_dead_letter_topic(queue: &GroupId) -> Result<TopicName, Error> {
     let topic = QueueSpec::default_dead_letter_topic(queue);
     topic.map_err(|error: sluice_types::InvalidTopic| {
-        internal(format!("the topic for dead letters {error}"))
+        internal(format!("the dead-letter topic {error}"))
     })
 }
 
@@ -147,8 +147,8 @@ impl ClusterQueues {
         Ok(stored.map(Arc::new))
     }
 
-    /// Creates a queue, or changes its configuration. In any case, it creates the topic for dead
-    /// letters if that is missing. A paused queue stays paused.
+    /// Creates a queue, or changes its configuration. In any case, it creates the dead-letter
+    /// topic if that is missing. A paused queue stays paused.
     ///
     /// # Errors
     /// [`Error::NeedsRecovery`], [`Error::OtherOrder`], [`Error::AccessDenied`],

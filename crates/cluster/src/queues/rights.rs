@@ -48,7 +48,7 @@ impl QueueAccess {
     }
 }
 
-/// Returns the rights that are needed to give a queue these topics and this topic for dead letters.
+/// Returns the rights that are needed to give a queue these topics and this dead-letter topic.
 /// The node writes to the latter on behalf of the caller, and creates it.
 pub fn configure_rights<'a>(
     name: &'a GroupId,
@@ -180,7 +180,7 @@ impl ClusterQueues {
         let acls = admin.topic_acls(&[dead_letter_topic]).await?[0];
         if !acls.allows(AclOperation::Write) {
             return denied(format!(
-                "write to the topic for dead letters {dead_letter_topic}"
+                "write to the dead-letter topic {dead_letter_topic}"
             ));
         }
         let settings = TopicSettings {
@@ -192,9 +192,7 @@ impl ClusterQueues {
         {
             match error {
                 KafkaError::AccessDenied(_) => {
-                    return denied(format!(
-                        "create the topic for dead letters {dead_letter_topic}"
-                    ));
+                    return denied(format!("create the dead-letter topic {dead_letter_topic}"));
                 }
                 KafkaError::TopicExists(_) | KafkaError::TopicRefused(_) => {}
                 error => return Err(error.into()),

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_bytes_than_allowed_are_chosen_but_one_record_always() {
+    fn respects_max_bytes_but_returns_at_least_one_record() {
         let log = ((0..50).map(|at| (at, at)).collect(), 50);
         let (chosen, _) = read_newest(std::slice::from_ref(&log), 20, 8, 5 * SIZE);
         assert_eq!(chosen, merged(std::slice::from_ref(&log), 5));

@@ -32,7 +32,7 @@ use crate::{Error, Queue};
 
 /// How often rights, progress and memory are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Workers that have not asked for this long do not wait in vain.
+/// Workers that have not asked for this long no longer count as waiting for messages.
 const WORKER_PAUSE: Duration = Duration::from_secs(10);
 /// How long changes that nobody waits for can wait to share the next write.
 const LAZY_WRITE_DELAY: Duration = Duration::from_millis(100);

@@ -54,7 +54,7 @@ impl QueueChange<'_> {
 }
 
 impl KafkaStorage {
-    /// Checks that Kafka can have a new or changed queue, and creates its topic for dead letters. That
+    /// Checks that Kafka can have a new or changed queue, and creates its dead-letter topic. That
     /// comes last, so that a refused request leaves no topic behind.
     ///
     /// # Errors

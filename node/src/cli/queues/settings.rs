@@ -117,7 +117,7 @@ struct Settings {
     /// The record header that names the tenant, so that tenants take turns. An empty name removes it
     #[arg(long, value_name = "NAME")]
     tenant_header: Option<String>,
-    /// The topic for dead letters
+    /// The dead-letter topic
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<TopicName>,
 }

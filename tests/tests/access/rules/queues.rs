@@ -32,7 +32,7 @@ async fn without_the_right_for_its_name_nobody_learns_whether_a_queue_exists() {
 }
 
 #[tokio::test]
-async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters() {
+async fn a_worker_only_works_and_only_a_writer_creates_a_dead_letter_topic() {
     let kafka = TestKafka::shared().await;
     let topic = create_topic("billing", 1).await;
     let rules = r#"
@@ -134,7 +134,7 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_topic_for_dead_letters(
 
     eventually(
         DEADLINE,
-        "the audit log names the topic for dead letters, and the discarded one",
+        "the audit log names the dead-letter topic, and the discarded one",
         async || {
             let log = std::fs::read_to_string(node.folder().join("audit.log")).unwrap_or_default();
             let lines = log

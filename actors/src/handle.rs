@@ -327,6 +327,7 @@ impl SessionHandle {
     ///
     /// # Errors
     /// If the session has panicked as intended, or had already ended.
+    #[cfg(feature = "test-util")]
     pub async fn panic_for_tests(&self) -> Result<(), SessionError> {
         let deadline = Deadline::after(REPLY_GRACE);
         self.send_request(deadline, SessionRequest::Panic).await

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use sluice_types::{ConsumerId, GroupId, NodeId, NodeName, PrincipalName, QueueSpec, Timestamp};
 
 use crate::consensus::RegistryClient;
@@ -25,16 +24,11 @@ struct RegistryHandleInner {
     /// `None` if the registry exists only in this process.
     client: Option<RegistryClient>,
     /// The error that calls return instead of a result, set by tests.
-    injected_error: Mutex<Option<Error>>,
+    #[cfg(any(test, feature = "test-util"))]
+    injected_error: parking_lot::Mutex<Option<Error>>,
 }
 
 impl RegistryHandle {
-    /// Creates an empty registry that exists only in this process. As in any other registry, the
-    /// node must register before it can own a session.
-    pub fn in_memory() -> Self {
-        Self::new(Arc::new(Replica::new()), None)
-    }
-
     /// Creates a registry that exists only in this process, with this node registered.
     pub fn in_memory_with(node: NodeRegistration) -> Self {
         let replica = Replica::new();
@@ -57,7 +51,8 @@ impl RegistryHandle {
             inner: Arc::new(RegistryHandleInner {
                 replica,
                 client,
-                injected_error: Mutex::default(),
+                #[cfg(any(test, feature = "test-util"))]
+                injected_error: parking_lot::Mutex::default(),
             }),
         }
     }
@@ -76,6 +71,7 @@ impl RegistryHandle {
     /// [`Error::NoQuorum`]: nothing has changed. [`Error::OutcomeUnknown`]: propose the command
     /// again to learn its outcome. A command takes effect only once.
     pub async fn propose(&self, command: Command) -> Result<CommandOutcome, Error> {
+        #[cfg(any(test, feature = "test-util"))]
         self.check_injected_error()?;
         match &self.inner.client {
             Some(client) => client.propose(command).await,
@@ -94,6 +90,7 @@ impl RegistryHandle {
     /// # Errors
     /// [`Error::NoQuorum`].
     pub async fn catch_up(&self) -> Result<(), Error> {
+        #[cfg(any(test, feature = "test-util"))]
         self.check_injected_error()?;
         match &self.inner.client {
             Some(client) => client.catch_up().await,
@@ -263,7 +260,10 @@ impl RegistryHandle {
     pub fn watch_all(&self) -> RegistryWatch {
         self.inner.replica.watch_all()
     }
+}
 
+#[cfg(any(test, feature = "test-util"))]
+impl RegistryHandle {
     /// Makes calls behave as if the majority were lost, or were back. For tests.
     pub fn set_quorum_for_tests(&self, has_quorum: bool) {
         self.set_error_for_tests((!has_quorum).then_some(Error::NoQuorum));
@@ -319,7 +319,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_node_that_has_registered_owns_sessions() {
-        let registry = RegistryHandle::in_memory();
+        let registry = RegistryHandle::new(Arc::new(Replica::new()), None);
         let refused = registry.propose(create("c", 1)).await;
         assert_eq!(refused, Ok(CommandOutcome::NodeNotAlive));
         assert_eq!(registry.nodes(), []);

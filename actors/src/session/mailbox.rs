@@ -30,6 +30,7 @@ pub(crate) enum SessionRequest {
     /// Serves requests again, because the session is not moved.
     Resume,
     Renew,
+    #[cfg(feature = "test-util")]
     Panic(SessionReply<()>),
 }
 
@@ -53,9 +54,9 @@ impl SessionRequest {
             Self::Assignment(reply) => reply.is_closed(),
             Self::Snapshot(reply) => reply.is_closed(),
             Self::HandOver(reply) => reply.is_closed(),
-            Self::End(_) | Self::Abandon(..) | Self::Resume | Self::Renew | Self::Panic(..) => {
-                false
-            }
+            Self::End(_) | Self::Abandon(..) | Self::Resume | Self::Renew => false,
+            #[cfg(feature = "test-util")]
+            Self::Panic(..) => false,
         }
     }
 
@@ -69,8 +70,9 @@ impl SessionRequest {
             | Self::Abandon(..)
             | Self::Resume
             | Self::Renew
-            | Self::Snapshot(..)
-            | Self::Panic(..) => false,
+            | Self::Snapshot(..) => false,
+            #[cfg(feature = "test-util")]
+            Self::Panic(..) => false,
         }
     }
 
@@ -86,6 +88,7 @@ impl SessionRequest {
             Self::Abandon(_, reply) => drop(reply.send(false)),
             Self::Resume | Self::Renew => {}
             Self::Snapshot(reply) => drop(reply.send(Err(error))),
+            #[cfg(feature = "test-util")]
             Self::Panic(reply) => drop(reply.send(Err(error))),
         }
     }
@@ -194,6 +197,7 @@ impl Handler<SessionRequest> for SessionActor {
             SessionRequest::Renew => self.idle_timer.reset(),
             SessionRequest::Resume => self.cancel_handover(ctx),
             SessionRequest::Snapshot(reply) => self.snapshot(reply, ctx),
+            #[cfg(feature = "test-util")]
             SessionRequest::Panic(reply) => {
                 let _pending = reply;
                 panic!("panic requested by a test")

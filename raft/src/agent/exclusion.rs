@@ -8,12 +8,15 @@
 //! ```
 //! Each node decides for itself, and records the result in the registry, where everything that
 //! places work reads it. If no node reaches Kafka, neither condition holds, and nothing changes.
+//!
+//! For a node that registers, an unsteady contact counts as lost. It has no work yet that an
+//! exclusion would move, and would otherwise get some for a few seconds.
 
 use sluice_types::NodeId;
 use tokio::time::sleep;
 
-use super::NodeAgent;
 use super::heartbeat::HEARTBEAT_INTERVAL;
+use super::{NodeAgent, NodePhase};
 use crate::{Command, Node, NodeState};
 
 /// How well a node has reached Kafka lately.
@@ -55,13 +58,14 @@ impl NodeAgent {
 
     pub(super) async fn decide_exclusion(&self, node: &NodeId) {
         let was_excluded = *self.is_excluded.borrow();
+        let is_registered = self.status().phase == NodePhase::Registered;
         let is_excluded = match self.options.heartbeat_source.kafka_contact() {
             KafkaContact::New | KafkaContact::Stable => false,
             KafkaContact::Lost | KafkaContact::Unsteady if was_excluded => {
                 !self.other_working_nodes(node).is_empty()
             }
-            KafkaContact::Unsteady => false,
-            KafkaContact::Lost => {
+            KafkaContact::Unsteady if is_registered => false,
+            KafkaContact::Lost | KafkaContact::Unsteady => {
                 let summaries = self.heartbeat_summaries().await;
                 let others = self.other_working_nodes(node);
                 let mut others = others.iter().filter_map(|other| summaries.get(other));

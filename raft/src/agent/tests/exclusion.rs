@@ -79,7 +79,7 @@ async fn a_node_that_returns_without_kafka_is_excluded_from_its_registration_on(
     assert_excluded(&nodes, &[(leader, Stable, false)]).await;
     let before = nodes.process(silent).node();
     nodes.cut_off(&[silent]);
-    *nodes.process(silent).heartbeat_source.kafka_contact.lock() = Lost;
+    *nodes.process(silent).heartbeat_source.kafka_contact.lock() = Unsteady;
     nodes.wait_until_dead(leader, &before).await;
 
     nodes.network.heal();

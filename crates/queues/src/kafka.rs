@@ -1,11 +1,13 @@
 //! Connects queues to Kafka.
 //!
 //! ```text
-//!   topics.rs     checks that Kafka can have a queue, and creates and deletes its topics
-//!   log_topic.rs  the partitions and settings of a delivery log
-//!   identity.rs   whose log it is
+//!   topics.rs      checks that Kafka can have a queue, and creates and deletes its topics
+//!   log_topic.rs   the partitions and settings of a delivery log
+//!   identity.rs    whose log it is
+//!   group_mark.rs  whose offsets the queue's group has
 //! ```
 
+mod group_mark;
 mod identity;
 mod log_topic;
 mod topics;
@@ -39,9 +41,6 @@ pub use topics::QueueChange;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_BATCH_BYTES: &str = "max.message.bytes";
-/// The metadata of the offsets that a queue commits, which tells its group from one of consumers. The
-/// id of the Kafka cluster follows, because a mirror copies the group, but not the delivery log.
-const OFFSET_METADATA: &str = "sluice-queue:";
 
 /// The Kafka clients that all queues of a node share. They belong to the node's own user.
 pub struct QueueClients {
@@ -67,16 +66,19 @@ pub struct KafkaStorage {
     clients: Arc<QueueClients>,
     queue: GroupId,
     topic: TopicName,
+    registry_id: String,
     kafka_id: OnceCell<String>,
     readers: Readers,
 }
 
 impl KafkaStorage {
-    pub fn new(clients: &Arc<QueueClients>, queue: &GroupId) -> Self {
+    /// `registry_id` must be the same on all nodes, and change when the registry is lost.
+    pub fn new(clients: &Arc<QueueClients>, queue: &GroupId, registry_id: String) -> Self {
         Self {
             clients: Arc::clone(clients),
             queue: queue.clone(),
             topic: log_topic(queue),
+            registry_id,
             kafka_id: OnceCell::new(),
             readers: Readers::new(&clients.kafka),
         }
@@ -252,7 +254,7 @@ impl Storage for KafkaStorage {
     }
 
     async fn publish(&self, offsets: Offsets) -> Result<(), KafkaError> {
-        let metadata = format!("{OFFSET_METADATA}{}", self.kafka_id().await?);
+        let metadata = self.own_mark().await?.to_metadata();
         self.admin()
             .publish_offsets(self.queue.clone(), offsets, metadata)
             .await

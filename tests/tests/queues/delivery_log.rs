@@ -88,6 +88,11 @@ async fn a_queue_that_has_lost_its_log_waits_until_an_operator_chooses_a_start()
         .await
         .expect(200);
     topic.write(0, 2).await;
+    eventually(DEADLINE, "the queue has committed", async || {
+        let committed = topic.kafka().committed(queue.name(), topic.name()).await;
+        committed.is_ok_and(|offsets| !offsets.is_empty())
+    })
+    .await;
 
     let log = log_topic(queue.name());
     topic.kafka().delete_topic(&log).await.unwrap();
@@ -97,6 +102,9 @@ async fn a_queue_that_has_lost_its_log_waits_until_an_operator_chooses_a_start()
     let shown = queue.describe().await.expect(200);
     assert!(shown.str_field("kafka_error").contains(cause));
     assert_needs_recovery(&queue, cause).await;
+    // This node's registry lacks the queue, as after the loss of all volumes.
+    let other_node = TestNode::shared().await;
+    assert_needs_recovery(&queue.through(&other_node.client()), cause).await;
     let recovery = json!({"start": "earliest", "recover": true});
     queue.configure(recovery).await.expect(200);
     assert_eq!(offsets(&queue.receive_count(2, json!({})).await), [0, 1]);
@@ -105,7 +113,7 @@ async fn a_queue_that_has_lost_its_log_waits_until_an_operator_chooses_a_start()
 #[tokio::test]
 async fn a_queue_whose_group_was_mirrored_from_another_kafka_needs_a_recovery() {
     let (topic, queue) = new_queue(1).await;
-    let metadata = "sluice-queue:another-kafka";
+    let metadata = r#"sluice-queue:{"kafka":"another","log_prefix":"__sluice-","registry":"lost"}"#;
     let committed =
         topic
             .kafka()

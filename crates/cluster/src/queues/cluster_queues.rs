@@ -9,8 +9,8 @@ use sluice_access_rules::{AccessDenied, Caller, IdentifiedSender, Rules};
 use sluice_config::Config;
 use sluice_kafka::{Error as KafkaError, Kafka};
 use sluice_queues::{
-    ClusterIdentity, Memory, Metrics, Queue, QueueClients, QueueStatus, Received, ResponseLimit,
-    WorkerRights,
+    ClusterIdentity, KafkaStorage, Memory, Metrics, Queue, QueueClients, QueueStatus, Received,
+    ResponseLimit, WorkerRights,
 };
 use sluice_raft::{Node, QueueRevision, RegistryHandle};
 use sluice_runtime::{Budget, Count, Deadline, HeldBytes, ResponseBudget, register_scraped};
@@ -115,6 +115,16 @@ impl ClusterQueues {
             name: self.0.cluster_name.clone(),
             registry: self.0.registry.cluster_id().map(|id| id.to_string()),
         }
+    }
+
+    /// Returns the connection of a queue to Kafka. The node must have joined its cluster.
+    pub(super) fn storage(&self, name: &GroupId) -> KafkaStorage {
+        let registry_id = match self.0.registry.cluster_id() {
+            Some(id) => id.to_string(),
+            // The registry of a node without a volume ends with its process.
+            None => self.0.identity.node().to_string(),
+        };
+        KafkaStorage::new(&self.0.clients, name, registry_id)
     }
 
     pub fn metrics(&self) -> &Metrics {

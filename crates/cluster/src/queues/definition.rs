@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sluice_access_rules::Caller;
 use sluice_kafka::Error as KafkaError;
-use sluice_queues::{KafkaStorage, QueueChange};
+use sluice_queues::QueueChange;
 use sluice_raft::{Command, CommandOutcome, QueueEntry, QueueRevision, QueueStatus};
 use sluice_runtime::Deadline;
 use sluice_types::{GroupId, QueueOrder, QueueSpec, TopicName};
@@ -135,7 +135,7 @@ impl ClusterQueues {
         caller: &Caller,
         deadline: Deadline,
     ) -> Result<Option<Arc<QueueSpec>>, Error> {
-        let storage = KafkaStorage::new(&self.0.clients, name);
+        let storage = self.storage(name);
         let cluster = self.cluster();
         let stored = self
             .with_retries(deadline, || storage.stored_spec(&cluster))
@@ -219,7 +219,7 @@ impl ClusterQueues {
             }
             QueueStatus::Missing | QueueStatus::Active(_) => {}
         }
-        let storage = KafkaStorage::new(&self.0.clients, name);
+        let storage = self.storage(name);
         let cluster = self.cluster();
         let change = QueueChange {
             spec,
@@ -374,7 +374,7 @@ impl ClusterQueues {
         deadline: Deadline,
     ) -> Result<(), Error> {
         let registry = &self.0.registry;
-        let storage = KafkaStorage::new(&self.0.clients, name);
+        let storage = self.storage(name);
         let (QueueStatus::Active(spec) | QueueStatus::Deleting(spec)) = registry.queue(name).status
         else {
             return Ok(());

@@ -327,7 +327,7 @@ impl ClusterQueues {
     /// Checks the delivery log of a queue, and fences its previous owner.
     async fn claim(&self, name: &GroupId) -> Result<Opened, Error> {
         let this = &*self.0;
-        let storage = Arc::new(KafkaStorage::new(&this.clients, name));
+        let storage = Arc::new(self.storage(name));
         let stored = storage.check_log(&self.cluster()).await?;
         // Otherwise a node that is cut off would take the queue back again and again. It follows the
         // check, because a recovery sets the start before it creates the log.

@@ -8,8 +8,9 @@ use sluice_kafka::admin::{MetadataScope, TopicSettings};
 use sluice_types::{KafkaIdentity, Partitions, QueueSpec, TopicId, TopicName};
 use tokio::time::sleep;
 
-use super::identity::{LogIdentity, is_other_kafka};
-use super::{CLEANUP_POLICY, ClusterIdentity, KafkaStorage, MAX_BATCH_BYTES, OFFSET_METADATA};
+use super::group_mark::GroupMark;
+use super::identity::LogIdentity;
+use super::{CLEANUP_POLICY, ClusterIdentity, KafkaStorage, MAX_BATCH_BYTES};
 use crate::{Error, RecoveryCause, log};
 
 const DEFAULT_REPLICAS: &str = "default.replication.factor";
@@ -94,7 +95,7 @@ impl KafkaStorage {
     }
 
     /// Checks that the group with the name of a new queue has no consumers' offsets, and none that
-    /// show that the queue has run in another Kafka cluster.
+    /// show that the queue has run before.
     async fn check_group(
         &self,
         change: &QueueChange<'_>,
@@ -120,13 +121,11 @@ impl KafkaStorage {
             .admin()
             .committed(self.queue.clone(), partitions)
             .await?;
-        let kafka_id = self.kafka_id().await?;
+        let own = self.own_mark().await?;
         for (_, (_, metadata)) in committed.iter() {
-            let origin = metadata
-                .strip_prefix(OFFSET_METADATA)
-                .ok_or_else(of_consumers)?;
-            if is_other_kafka(origin, kafka_id) && !change.is_recovery {
-                return Err(RecoveryCause::OtherKafka.into());
+            let found = GroupMark::from_metadata(metadata).ok_or_else(of_consumers)?;
+            if !change.is_recovery {
+                own.check_fresh_start(&found)?;
             }
         }
         Ok(())

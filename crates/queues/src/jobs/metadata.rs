@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sluice_kafka::{Error as KafkaError, ReadPattern};
 use sluice_types::TopicPartition;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::{CHECK_INTERVAL, JobResult};
 use crate::Error;
@@ -15,9 +15,6 @@ use crate::shared::{IDLE_TIME, Inner, Refresh, Shared};
 const BUSY_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// In less time than this, no topic is created again or gains partitions, and is then written and read.
 const SHAPES_VALID: Duration = Duration::from_millis(100);
-/// If Kafka does not describe the topics within this time, the scan goes on without that for a while.
-const SHAPES_TIMEOUT: Duration = Duration::from_millis(500);
-const SHAPES_PAUSE: Duration = Duration::from_secs(5);
 
 impl Inner {
     pub(super) fn refresh_interval(&self, shared: &Shared) -> Duration {
@@ -106,27 +103,25 @@ impl Inner {
 
     /// Checks that records which were just read are from the topics as the queue knows them. A Kafka
     /// consumer continues at its old offset in a topic that was created again.
-    pub(super) async fn has_same_topics(&self) -> bool {
+    pub(super) async fn has_same_topics(&self) -> Result<bool, Error> {
         let topics = {
             let shared = self.lock();
             if shared
                 .topics_valid_until
                 .is_some_and(|it| Instant::now() < it)
             {
-                return true;
+                return Ok(true);
             }
             Vec::from_iter(shared.engine.spec().topics.iter().cloned())
         };
         let asked_at = Instant::now();
-        let shapes = timeout(SHAPES_TIMEOUT, self.parts.storage.topic_shapes(topics)).await;
+        let shapes = self.parts.storage.topic_shapes(topics).await?;
         let mut shared = self.lock();
-        let valid_for = match shapes {
-            Ok(Ok(shapes)) if !shared.engine.knows_topics(&shapes) => return false,
-            Ok(Ok(_)) => SHAPES_VALID,
-            Ok(Err(_)) | Err(_) => SHAPES_PAUSE,
-        };
-        shared.topics_valid_until = Some(asked_at + valid_for);
-        true
+        let is_same = shared.engine.knows_topics(&shapes);
+        if is_same {
+            shared.topics_valid_until = Some(asked_at + SHAPES_VALID);
+        }
+        Ok(is_same)
     }
 
     /// Checks that the new leader of a partition has all records that were scanned.

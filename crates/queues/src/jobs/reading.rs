@@ -101,7 +101,7 @@ impl Inner {
             self.note(error.into());
         }
         let has_advanced = followed.positions != positions;
-        if has_advanced && !self.has_same_topics().await {
+        if has_advanced && !self.has_same_topics().await? {
             followed.is_outdated = true;
         } else {
             self.take_followed(&from, &mut followed).await?;
@@ -164,7 +164,7 @@ impl Inner {
                     partition.records = fetched.records.into();
                 }
             }
-            if !self.has_same_topics().await {
+            if !self.has_same_topics().await? {
                 return self.refresh_metadata().await;
             }
             if let Some(change) = self.take_merged(&mut partitions) {

@@ -371,13 +371,11 @@ impl Storage for Connection {
         Ok(found)
     }
 
-    /// It never fails: the queue would go on without it, and could not promise anything about topics that
-    /// change at that moment.
     async fn topic_shapes(
         &self,
         topics: Vec<TopicName>,
     ) -> Result<BTreeMap<TopicName, TopicShape>, Error> {
-        sleep(ms(1)).await;
+        self.travel().await?;
         let shape = |topic: &TopicName| TopicShape {
             partitions: self.broker.partition_count(topic.as_str()) as usize,
             id: self.broker.logs.lock()[&partition(topic.as_str(), 0)].topic_id(),

@@ -346,6 +346,7 @@ impl Engine {
             if source.barrier.is_some_and(|end| end > offsets.end) {
                 self.source_mut(id).barrier = Some(offsets.end).filter(|end| *end > next);
             }
+            self.forget_skipped_from(id, offsets.end);
             let view = self.view_mut(id);
             view.first = offsets.start;
             view.end = offsets.end.max(next);
@@ -353,6 +354,16 @@ impl Engine {
             self.skip_to(id, offsets.start);
         }
         shortened
+    }
+
+    /// Forgets the cancelled offsets that a partition has lost, because new records will get them.
+    fn forget_skipped_from(&mut self, id: SourceId, end: i64) {
+        let source = &self.state.sources[&id];
+        let lost = end..i64::MAX;
+        // The queue can write and redrive a dead letter while it asks for the end of that partition.
+        if source.kind == SourceKind::Topic && source.skipped.overlaps(&lost) {
+            self.source_mut(id).skipped.remove(lost);
+        }
     }
 
     /// Adds sources for the partitions of a topic that have none.

@@ -74,6 +74,25 @@ fn a_queue_continues_where_a_partition_has_lost_its_end() {
 }
 
 #[test]
+fn a_new_record_is_delivered_at_the_offset_of_a_cancelled_one_that_was_never_scanned() {
+    run(15, async {
+        // The backlog is too large for this memory, so the scan does not reach its end.
+        let world = World::start(spec(QueueOrder::None), 1).await;
+        world.produce_many(5_000, JOB);
+        world.scan().await;
+        assert_eq!(world.cancel(4_998).await, Cancelled::Cancelled);
+        assert_eq!(world.cancel(4_999).await, Cancelled::Cancelled);
+
+        world.broker.lose_tail(&partition(TOPIC, 0), 1);
+        sleep(secs(15)).await;
+        assert_eq!(world.produce(JOB), 4_999);
+
+        let delivered = numbers(&world.drain(secs(5)).await);
+        assert_eq!(delivered, Vec::from_iter((0..4_998).chain([5_000])));
+    });
+}
+
+#[test]
 fn keys_keep_their_order_when_the_topic_gains_a_partition() {
     run(4, async {
         let world = World::start(spec(QueueOrder::Key), 1 << 20).await;

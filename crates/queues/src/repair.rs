@@ -13,8 +13,8 @@ use crate::{
     Position, Queue,
 };
 
-/// How long a cancel by key waits until the queue has scanned the newest records.
-const CANCEL_CATCH_UP_TIME: Duration = Duration::from_secs(3);
+/// How long an action waits until the queue has scanned the newest records.
+const ACTION_CATCH_UP_TIME: Duration = Duration::from_secs(3);
 
 impl Queue {
     async fn ids_at(&self, position: &Position) -> Result<Vec<Id>, Error> {
@@ -58,6 +58,10 @@ impl Queue {
             state: MessageState::Finished,
         };
         for id in self.ids_at(position).await? {
+            let is_unread = this.lock().engine.is_unread(id);
+            if is_unread && matches!(intervention, Intervention::RunNow) {
+                this.catch_up(Instant::now() + ACTION_CATCH_UP_TIME).await?;
+            }
             let mut record = None;
             if this.lock().engine.is_unread(id) {
                 record = this.record_at(position).await?;
@@ -85,7 +89,7 @@ impl Queue {
         deadline: Instant,
     ) -> Result<CancelledByKey, Error> {
         let this = &*self.0;
-        let catching_up = this.catch_up(deadline.min(Instant::now() + CANCEL_CATCH_UP_TIME));
+        let catching_up = this.catch_up(deadline.min(Instant::now() + ACTION_CATCH_UP_TIME));
         let mut result = CancelledByKey {
             is_complete: catching_up.await?,
             count: 0,

@@ -51,6 +51,9 @@ impl Engine {
         } else {
             MessageState::Finished
         };
+        // Earlier messages of its key may not have been scanned either.
+        let may_overtake =
+            self.has_key_order() && unread.as_ref().is_some_and(|it| it.key.is_some());
         let is_applied = match (intervention, state) {
             (_, MessageState::Dead | MessageState::Finished) => {
                 return Ok(Intervened {
@@ -58,6 +61,7 @@ impl Engine {
                     state: MessageState::Finished,
                 });
             }
+            (Intervention::RunNow, _) if may_overtake => false,
             (Intervention::RunNow, MessageState::Delayed | MessageState::Retrying)
             | (Intervention::TakeBack, MessageState::InFlight)
             | (Intervention::Reject(_), _) => true,

@@ -148,3 +148,22 @@ fn a_message_that_the_queue_has_no_memory_to_read_is_found_and_rejected() {
         assert_eq!(world.status().await.depth, Some(10_000));
     });
 }
+
+#[test]
+fn a_reminder_that_was_not_scanned_is_not_run_before_the_earlier_messages_of_its_key() {
+    run(16, async {
+        let world = World::start(spec(QueueOrder::Key), 1).await;
+        world.produce_many(5_000, JOB);
+        world.produce(keyed(1));
+        let offset = world.produce(Job {
+            delay: secs(3_600),
+            ..keyed(1)
+        });
+
+        let queue = world.queue().await;
+        let run_now = Intervention::RunNow;
+        let result = queue.intervene(&position(offset), &run_now).await;
+
+        assert!(!result.unwrap().is_applied);
+    });
+}

@@ -151,11 +151,12 @@ impl Lookup<'_> {
         position: &Position,
         after: Option<&SearchCursor>,
     ) -> Result<Option<SearchCursor>, Error> {
-        let ids = {
-            let engine = &self.queue.lock().engine;
-            engine.identify(&position.at, position.offset.get())?;
-            engine.ids_at(position)?
-        };
+        // The engine also knows topics that were taken out, which the client may have no right to read.
+        if !self.queue.reads(&position.at.topic) {
+            let reason = format!("the queue does not read {}", position.at);
+            return Err(Error::MessageNotFound(reason));
+        }
+        let ids = self.queue.lock().engine.ids_at(position)?;
         let record = self.queue.record_at(position).await?;
         let mut unfinished = self.unfinished_among(ids.iter().copied().collect()).await?;
         if let Some(message) = self.first_of(&ids, &mut unfinished, record.as_ref()) {
@@ -311,7 +312,7 @@ impl Lookup<'_> {
         }
         let mut candidates = Vec::new();
         for record in batch.records.iter().filter(|it| self.may_match(it)) {
-            let Some(dead_letter) = self.queue.dead_letters.describe(record) else {
+            let Some(dead_letter) = self.queue.visible_dead_letter(record) else {
                 continue;
             };
             let id = Id {
@@ -322,6 +323,7 @@ impl Lookup<'_> {
             let is_open = engine.is_unread(id);
             let is_match = match self.query {
                 MessageQuery::Position(position) => dead_letter.origin == *position,
+                MessageQuery::Key { .. } if dead_letter.key.is_none() => false,
                 MessageQuery::Key { .. } => is_open || !self.is_listed(&dead_letter.origin),
                 MessageQuery::State(_) => is_open,
             };
@@ -437,6 +439,7 @@ impl Inner {
         messages: &mut Vec<Summary>,
         found: impl FnMut(Id, &Record),
     ) -> Result<Option<u64>, Error> {
+        let _turn = self.searching.lock().await;
         let Some(load) = self.lock().engine.plan_inspection(messages, FETCH_BYTES) else {
             return Ok(None);
         };

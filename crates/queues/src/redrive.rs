@@ -35,12 +35,13 @@ impl Queue {
     /// Returns the dead letter in a record, if the queue has written it and it matches a filter.
     fn matching(&self, filter: &DeadLetterFilter, record: &Record) -> Option<DeadLetter> {
         let record = Some(record).filter(|it| filter.may_match(it))?;
-        let dead_letter = self.0.dead_letters.describe(record)?;
+        let dead_letter = self.0.visible_dead_letter(record)?;
+        let has_key = filter.key.is_none() || dead_letter.key.is_some();
         let has_reason = filter
             .reason
             .as_ref()
             .is_none_or(|it| *it == dead_letter.reason);
-        has_reason.then_some(dead_letter)
+        (has_key && has_reason).then_some(dead_letter)
     }
 
     /// Returns the offsets of the dead-letter topic that may be open, from a cursor on.

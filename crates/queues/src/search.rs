@@ -5,14 +5,14 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sluice_kafka::{ReadPattern, Record};
-use sluice_types::IsolationLevel;
+use sluice_kafka::{Error as KafkaError, ReadPattern, Record};
+use sluice_types::{IsolationLevel, TopicName};
 use tokio::time::{Instant, timeout_at};
 
 use crate::engine::{Engine, SourceRange};
 use crate::shared::Inner;
 use crate::state::{Entry, SourceId, Stored};
-use crate::{Error, Position, Searched};
+use crate::{DeadLetter, Error, Position, Searched};
 
 /// What one request can read.
 const MAX_RECORDS: u64 = 100_000;
@@ -189,6 +189,7 @@ impl<'a> BackwardScan<'a> {
             return Ok(None);
         };
         let parts = &self.queue.parts;
+        let _turn = self.queue.searching.lock().await;
         let _memory = parts.memory.reserve_in_transit(FETCH_BYTES);
         let pattern = ReadPattern::Ranges(self.isolation);
         let end = range.offsets.end;
@@ -244,7 +245,40 @@ impl Inner {
             .parts
             .storage
             .fetch(pattern, position.at.clone(), wanted, 0);
-        Ok(fetching.await?.records.pop())
+        match fetching.await {
+            Ok(mut fetched) => Ok(fetched.records.pop()),
+            Err(KafkaError::KafkaTimeout) if self.is_held_back(position) => {
+                let at = &position.at;
+                let reason = format!("an open transaction holds back offset {offset} of {at}");
+                Err(Error::MessageNotFound(reason))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns whether the scan waits for an open transaction at or before a position.
+    fn is_held_back(&self, position: &Position) -> bool {
+        let ranges = self.lock().engine.searchable_ranges();
+        ranges
+            .iter()
+            .any(|it| it.at == position.at && it.offsets.end <= position.offset.get())
+    }
+
+    /// Returns the dead letter in a record, if the queue has written it.
+    ///
+    /// A request is only checked against the topics that the queue has now. So a dead letter from a
+    /// topic that was taken out shows neither its key nor the reason that a worker gave.
+    pub(crate) fn visible_dead_letter(&self, record: &Record) -> Option<DeadLetter> {
+        let mut dead_letter = self.dead_letters.describe(record)?;
+        if !self.reads(&dead_letter.origin.at.topic) {
+            dead_letter.key = None;
+            dead_letter.reason.clone_from(&dead_letter.cause);
+        }
+        Some(dead_letter)
+    }
+
+    pub(crate) fn reads(&self, topic: &TopicName) -> bool {
+        self.lock().engine.spec().topics.contains(topic)
     }
 
     /// Waits until the queue has scanned the records that exist now. Returns false if it has not by the

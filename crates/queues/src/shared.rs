@@ -36,6 +36,9 @@ pub(crate) struct Inner {
     changed: Notify,
     pub last_refresh: tokio::sync::Mutex<Refresh>,
     pub redriving: tokio::sync::Mutex<()>,
+    /// Held while a search fetches records. However many searches run, they reserve the memory of one
+    /// fetch, and the queue's own reads wait for only one.
+    pub searching: tokio::sync::Mutex<()>,
     /// A token that is cloned for each response that is being sent.
     pub sending: Arc<()>,
 }
@@ -240,6 +243,7 @@ impl Inner {
             changed: Notify::new(),
             last_refresh: no_refresh.into(),
             redriving: Default::default(),
+            searching: Default::default(),
             sending: Arc::default(),
         }
     }

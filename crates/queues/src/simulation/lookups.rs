@@ -1,7 +1,10 @@
 //! Tests that operators find messages wherever the queue keeps them, and can act on them there.
 
+use tokio::task::JoinSet;
+
 use super::*;
 use crate::MessageState::{Dead, Delayed, Finished, Waiting};
+use crate::search::FETCH_BYTES;
 use crate::{InspectedMessage, Intervention, MessageQuery, MessageState, PageRequest};
 
 fn by_key(key: u32) -> MessageQuery {
@@ -165,5 +168,68 @@ fn a_reminder_that_was_not_scanned_is_not_run_before_the_earlier_messages_of_its
         let result = queue.intervene(&position(offset), &run_now).await;
 
         assert!(!result.unwrap().is_applied);
+    });
+}
+
+#[test]
+fn concurrent_searches_reserve_the_memory_of_one_fetch() {
+    run(4, async {
+        let world = World::start(spec(QueueOrder::None), SMALL_NODE).await;
+        world.produce_many(10, keyed(1));
+        world.scan().await;
+        let memory = world.memory.lock().clone();
+        let before = memory.used();
+
+        let mut searches = JoinSet::new();
+        for _ in 0..20 {
+            let world = Arc::clone(&world);
+            searches.spawn(async move { search(&world, &by_key(1), 100).await });
+        }
+
+        while !searches.is_empty() {
+            assert!(memory.used() < before + 2 * FETCH_BYTES);
+            if let Some(searched) = searches.try_join_next() {
+                let (found, _) = searched.unwrap();
+                assert_eq!(found.len(), 10);
+            }
+            sleep(ms(1)).await;
+        }
+    });
+}
+
+#[test]
+fn a_topic_that_was_taken_out_shows_no_keys_and_no_reasons() {
+    run(5, async {
+        let world = World::start(spec(QueueOrder::None), SMALL_NODE).await;
+        world.produce(keyed(1));
+        let message = world.receive(secs(5)).await.unwrap();
+        let reject = Action::Reject(Some("private".into()));
+        world.finish(&message, &reject).await;
+        sleep(secs(1)).await;
+
+        let without_topic = QueueSpec {
+            topics: [kafka::OTHER_TOPIC.parse().unwrap()].into(),
+            ..spec(QueueOrder::None)
+        };
+        world.set_spec(without_topic).await;
+
+        let (dead, _) = search(&world, &MessageQuery::State(Dead), 10).await;
+        assert_eq!(dead[0].key, None);
+        assert_eq!(dead[0].reason.as_deref(), Some("rejected"));
+        assert!(states(&world, &by_key(1)).await.is_empty());
+        let queue = world.queue().await;
+        let page = PageRequest {
+            limit: 1,
+            after: None,
+        };
+        let filter = DeadLetterFilter {
+            key: Some("1".to_owned()),
+            ..DeadLetterFilter::default()
+        };
+        let listing = queue.list_dead_letters(&filter, &page, far_deadline());
+        assert!(listing.await.unwrap().items.is_empty());
+        let query = MessageQuery::Position(position(0));
+        let found = queue.find_messages(&query, &page, far_deadline()).await;
+        assert!(matches!(found, Err(Error::MessageNotFound(_))));
     });
 }

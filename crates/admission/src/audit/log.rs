@@ -91,6 +91,7 @@ impl AuditLog {
         let is_single = match (request.operation.outcome, request.operation.action.kind()) {
             (AuditedOutcome::Refused, _) => log.summaries.lock().allows_single_refusal(),
             (_, ActionKind::Change) => true,
+            _ if request.selection.is_some() => true,
             (AuditedOutcome::WouldRefuse, _) | (_, ActionKind::Records) => false,
             (_, ActionKind::View) => return,
         };
@@ -247,7 +248,6 @@ mod tests {
             },
             session: None,
             target: None,
-            dead_letter: None,
             selection: None,
             push: None,
             moves: None,

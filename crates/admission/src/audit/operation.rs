@@ -4,9 +4,7 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 use sluice_access_rules::CredentialKind;
-use sluice_types::{
-    ConsumerId, GroupId, NodeName, Offset, Partition, PrincipalName, Right, TopicName,
-};
+use sluice_types::{ConsumerId, GroupId, NodeName, PrincipalName, Right, TopicName};
 
 /// The maximum number of topics that a line lists.
 const MAX_TOPICS: usize = 100;
@@ -154,10 +152,8 @@ pub struct AuditedRequest<'a> {
     /// The node that was drained or removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<NodeName>,
-    /// The position of the one dead letter that was redriven or discarded.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dead_letter: Option<(Partition, Offset)>,
-    /// Which messages of a queue the request is about. It has no keys and no reasons.
+    /// Which messages of a queue the request is about. It has no keys and no reasons. A request
+    /// with a selection gets a line of its own, whatever its action is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selection: Option<serde_json::Value>,
     /// The partitions in which a group was moved, each with its offsets and its result.
@@ -213,6 +209,8 @@ pub enum AuditedAction {
     CommitQueue,
     /// Creates a queue, or changes its configuration.
     ConfigureQueue,
+    PauseQueue,
+    ResumeQueue,
     /// Gives the dead letters of a queue back to it.
     RedriveQueue,
     DiscardDeadLetter,
@@ -264,6 +262,8 @@ impl AuditedAction {
             | Self::Delete
             | Self::EndSession
             | Self::ConfigureQueue
+            | Self::PauseQueue
+            | Self::ResumeQueue
             | Self::RunMessage
             | Self::TakeBackMessage
             | Self::RejectMessage

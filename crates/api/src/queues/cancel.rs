@@ -3,7 +3,7 @@
 use sluice_cluster::operations::{Cancel, CancelByKey};
 use sluice_queues::Cancelled;
 
-use super::search::{Key, POSITION_FIELDS, position};
+use super::search::{Key, POSITION_FIELDS, RecordPosition, position};
 use super::{ApiQueueName, MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
 
@@ -107,6 +107,13 @@ async fn cancel(
     request: &RequestContext,
     CancelInput { queue, target }: CancelInput,
 ) -> Result<Reply, Problem> {
+    // Applications cancel many messages, so the audit log only sums their requests.
+    if request.port() == PortKind::Admin {
+        request.note_selection(|| match &target {
+            Target::Position(Cancel(position)) => json!(RecordPosition::from(position.clone())),
+            Target::Key(_) => json!({"by_key": true}),
+        });
+    }
     let mut result = CancelResult::default();
     match target {
         Target::Position(command) => {

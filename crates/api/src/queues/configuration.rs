@@ -255,13 +255,16 @@ async fn configure(request: &RequestContext, input: ConfigureQueue) -> Result<Re
         push::complete(request, push).await?;
     }
     start::resolve(request, name, &mut spec, input.mode).await?;
+    if spec.start != QueueStart::Earliest {
+        request.note_selection(|| json!({"start": ApiQueueStart(spec.start.clone())}));
+    }
     let queues = &request.state().queues;
     let spec = Arc::new(spec);
     let known = queues
         .put(name, &spec, input.mode, request.caller(), deadline)
         .await?;
-    // Records that are written after the response must not be skipped.
-    if spec.start == QueueStart::Latest || input.mode == PutMode::Recover {
+    // Until the owner has stored where the queue starts, new records or another PUT could move that.
+    if spec.start != QueueStart::Earliest || input.mode == PutMode::Recover {
         wait_until_started(request, name, &known).await?;
     }
     describe_queue(request, name, &known).await

@@ -7,7 +7,7 @@ use sluice_cluster::queues::QueueAccess;
 use sluice_monitor::EventKind;
 use sluice_queues::{Action, DeadLetterAction, DeadLetterFilter, PageRequest, TakenDeadLetters};
 
-use super::search::{After, Key, RecordPosition, Searched};
+use super::search::{After, Key, RecordPosition, Searched, page_request};
 use super::time::{FromTime, UntilTime, check_range};
 use super::{ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
 use crate::prelude::*;
@@ -65,10 +65,7 @@ impl Input for Search {
         Ok(Self {
             queue,
             filter: filter(query.reason, query.key, query.from, query.until),
-            page: PageRequest {
-                limit: query.limit.0.get(),
-                after: query.after.map(|after| after.0),
-            },
+            page: page_request(query.limit, query.after),
         })
     }
 
@@ -123,16 +120,12 @@ struct ListedDeadLetter {
     origin: RecordPosition,
 }
 
-async fn list(
-    request: &RequestContext,
-    Search {
-        queue,
-        filter,
-        page,
-    }: Search,
-) -> Result<Reply, Problem> {
-    let command = ListDeadLetters { filter, page };
-    let page = queue.at_owner(request, |_| command).await?;
+async fn list(request: &RequestContext, search: Search) -> Result<Reply, Problem> {
+    let command = ListDeadLetters {
+        filter: search.filter,
+        page: search.page,
+    };
+    let page = search.queue.at_owner(request, |_| command).await?;
     let dead_letters = page.items.into_iter().map(|it| ListedDeadLetter {
         partition: ApiPartition(it.position.at.partition),
         offset: ApiOffset(it.position.offset),
@@ -192,16 +185,12 @@ struct ReasonCount {
     last_at: i64,
 }
 
-async fn count(
-    request: &RequestContext,
-    Search {
-        queue,
-        filter,
-        page,
-    }: Search,
-) -> Result<Reply, Problem> {
-    let command = CountDeadLetters { filter, page };
-    let counts = queue.at_owner(request, |_| command).await?;
+async fn count(request: &RequestContext, search: Search) -> Result<Reply, Problem> {
+    let command = CountDeadLetters {
+        filter: search.filter,
+        page: search.page,
+    };
+    let counts = search.queue.at_owner(request, |_| command).await?;
     let reasons = counts.reasons.items.into_iter().map(|it| ReasonCount {
         reason: it.reason,
         count: it.count,
@@ -280,7 +269,7 @@ async fn take(
     if let Some((ApiPartition(partition), ApiOffset(offset))) =
         selection.partition.zip(selection.offset)
     {
-        request.note_dead_letter((partition, offset));
+        request.note_selection(|| json!({"partition": partition, "offset": offset}));
         let taking = queue.at_owner(request, |spec| {
             let topic = spec.dead_letter_topic.clone();
             TakeDeadLetter(TopicPartition { topic, partition }, offset, action)

@@ -1,13 +1,14 @@
 //! Looks up messages, and lets an operator act on one of them.
 
 use sluice_cluster::operations::{FindMessages, Intervene};
-use sluice_cluster::queues::QueueAccess;
-use sluice_queues::{
-    Action, InspectedMessage, Intervention, MessageQuery, MessageState, PageRequest, Position,
-};
+use sluice_queues::{Action, InspectedMessage, Intervention, MessageQuery, MessageState};
 
-use super::search::{After, Key, POSITION_FIELDS, RecordPosition, Searched, position};
-use super::{ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, RequestedQueue};
+use super::search::{
+    After, Key, POSITION_FIELDS, RecordPosition, Searched, page_request, position,
+};
+use super::{
+    ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, ManagerBody, ManagerRequest, RequestedQueue,
+};
 use crate::prelude::*;
 
 operation! {
@@ -163,10 +164,7 @@ impl Input for Lookup {
             }
             _ => query_without_position(given.key, state)?,
         };
-        let page = PageRequest {
-            limit: given.limit.0.get(),
-            after: given.after.map(|after| after.0),
-        };
+        let page = page_request(given.limit, given.after);
         let command = FindMessages { query, page };
         Ok(Self { queue, command })
     }
@@ -226,31 +224,14 @@ struct ActionResult {
     state: ApiMessageState,
 }
 
-/// A request to act on the message at a position.
-struct OneMessage {
-    queue: RequestedQueue,
-    position: Position,
-}
-
-impl Input for OneMessage {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
-        let body = request.read_required_json().await?;
-        let body = Fields::<MessagePosition>::from_body(body, request.query_errors()).parse()?;
-        let position = position(body.topic, body.partition.0, body.offset.0);
-        Ok(Self { queue, position })
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.queue.rights_with([])
-    }
-}
+impl ManagerBody for MessagePosition {}
 
 async fn intervene(
     request: &RequestContext,
-    OneMessage { queue, position }: OneMessage,
+    ManagerRequest { queue, body }: ManagerRequest<MessagePosition>,
     intervention: Intervention,
 ) -> Result<Reply, Problem> {
+    let position = position(body.topic, body.partition.0, body.offset.0);
     request.note_selection(|| json!(RecordPosition::from(position.clone())));
     let command = Intervene {
         position,
@@ -277,7 +258,10 @@ operation! {
     }
 }
 
-async fn run(request: &RequestContext, message: OneMessage) -> Result<Reply, Problem> {
+async fn run(
+    request: &RequestContext,
+    message: ManagerRequest<MessagePosition>,
+) -> Result<Reply, Problem> {
     intervene(request, message, Intervention::RunNow).await
 }
 
@@ -298,7 +282,10 @@ operation! {
     }
 }
 
-async fn take_back(request: &RequestContext, message: OneMessage) -> Result<Reply, Problem> {
+async fn take_back(
+    request: &RequestContext,
+    message: ManagerRequest<MessagePosition>,
+) -> Result<Reply, Problem> {
     intervene(request, message, Intervention::TakeBack).await
 }
 
@@ -333,29 +320,18 @@ struct RejectAtRequest {
     reason: Option<Text<{ Action::MAX_REASON_LENGTH }>>,
 }
 
-struct Rejection {
-    message: OneMessage,
-    reason: Option<String>,
-}
+impl ManagerBody for RejectAtRequest {}
 
-impl Input for Rejection {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
-        let body = request.read_required_json().await?;
-        let body = Fields::<RejectAtRequest>::from_body(body, request.query_errors()).parse()?;
-        let position = position(body.topic, body.partition.0, body.offset.0);
-        Ok(Self {
-            message: OneMessage { queue, position },
-            reason: body.reason.map(|reason| reason.0),
-        })
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.message.required_rights()
-    }
-}
-
-async fn reject(request: &RequestContext, input: Rejection) -> Result<Reply, Problem> {
-    let reason = input.reason.map(Into::into);
-    intervene(request, input.message, Intervention::Reject(reason)).await
+async fn reject(
+    request: &RequestContext,
+    ManagerRequest { queue, body }: ManagerRequest<RejectAtRequest>,
+) -> Result<Reply, Problem> {
+    let reason = body.reason.map(|reason| reason.0.into());
+    let body = MessagePosition {
+        topic: body.topic,
+        partition: body.partition,
+        offset: body.offset,
+    };
+    let message = ManagerRequest { queue, body };
+    intervene(request, message, Intervention::Reject(reason)).await
 }

@@ -286,6 +286,33 @@ impl RequestedQueue {
     }
 }
 
+/// The JSON body of a request that manages a queue.
+trait ManagerBody: RequestType {
+    /// Adds the errors that concern several fields.
+    fn check(_: &mut Fields<Self>) {}
+}
+
+/// A request that manages a queue and needs a body.
+struct ManagerRequest<T> {
+    queue: RequestedQueue,
+    body: T,
+}
+
+impl<T: ManagerBody> Input for ManagerRequest<T> {
+    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
+        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
+        let body = request.read_required_json().await?;
+        let mut fields = Fields::<T>::from_body(body, request.query_errors());
+        T::check(&mut fields);
+        let body = fields.parse()?;
+        Ok(Self { queue, body })
+    }
+
+    fn required_rights(&self) -> RequiredRights<'_> {
+        self.queue.rights_with([])
+    }
+}
+
 /// A request that manages a queue and has no fields.
 struct ManagedQueue(RequestedQueue);
 

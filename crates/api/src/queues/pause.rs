@@ -17,7 +17,7 @@ operation! {
     /// requests. Messages that are in flight can still be finished.
     PAUSE: POST "/api/queues/{queue}/pause" => serve_here(set_paused::<true>),
     effect: Write,
-    audit: ConfigureQueue,
+    audit: PauseQueue,
     response_type: Other,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, PAUSE_ERRORS],
     openapi: {
@@ -31,7 +31,7 @@ operation! {
     /// Resumes the queue.
     RESUME: POST "/api/queues/{queue}/resume" => serve_here(set_paused::<false>),
     effect: Write,
-    audit: ConfigureQueue,
+    audit: ResumeQueue,
     response_type: Other,
     errors: &[BODY_ERRORS, KAFKA_ERRORS, PAUSE_ERRORS],
     openapi: {

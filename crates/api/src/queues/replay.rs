@@ -1,13 +1,15 @@
 //! Starts, lists and stops the replays of a queue.
 
 use sluice_cluster::operations::{ListReplays, PreviewReplay, StartReplay, StopReplay};
-use sluice_cluster::queues::QueueAccess;
 use sluice_monitor::EventKind;
 use sluice_queues::{ReplayId, ReplaySelection, ReplayState, ReplayStatus};
 
 use super::search::Key;
 use super::time::{FromTime, UntilTime, check_range};
-use super::{ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, ManagedQueue, RequestedQueue};
+use super::{
+    ApiQueueName, INSPECT_ERRORS, MANAGE_ERRORS, ManagedQueue, ManagerBody, ManagerRequest,
+    RequestedQueue,
+};
 use crate::prelude::*;
 
 operation! {
@@ -152,29 +154,15 @@ impl From<ReplayStatus> for Replay {
     }
 }
 
-struct ReplayInput {
-    queue: RequestedQueue,
-    body: ReplayRequest,
-}
-
-impl Input for ReplayInput {
-    async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
-        let queue = RequestedQueue::with_access(request, QueueAccess::Manage)?;
-        let body = request.read_required_json().await?;
-        let mut fields = Fields::<ReplayRequest>::from_body(body, request.query_errors());
-        check_range(&mut fields);
-        let body = fields.parse()?;
-        Ok(Self { queue, body })
-    }
-
-    fn required_rights(&self) -> RequiredRights<'_> {
-        self.queue.rights_with([])
+impl ManagerBody for ReplayRequest {
+    fn check(fields: &mut Fields<Self>) {
+        check_range(fields);
     }
 }
 
 async fn replay(
     request: &RequestContext,
-    ReplayInput { queue, body }: ReplayInput,
+    ManagerRequest { queue, body }: ManagerRequest<ReplayRequest>,
 ) -> Result<Reply, Problem> {
     let selection = ReplaySelection {
         from: body.from.0,

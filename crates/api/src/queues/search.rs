@@ -1,6 +1,6 @@
 //! Defines what the searches for messages and dead letters share.
 
-use sluice_queues::{Position, SearchCursor};
+use sluice_queues::{PageRequest, Position, SearchCursor};
 
 use crate::prelude::*;
 
@@ -20,6 +20,13 @@ impl After {
     fn parse(text: &str) -> Result<Self, String> {
         let cursor = SearchCursor::parse(text).map(Self);
         cursor.ok_or_else(|| "must be the next of an earlier response".to_owned())
+    }
+}
+
+pub(super) fn page_request(limit: Limit<100>, after: Option<After>) -> PageRequest {
+    PageRequest {
+        limit: limit.0.get(),
+        after: after.map(|after| after.0),
     }
 }
 

@@ -135,12 +135,12 @@ pub(super) async fn resolve(
         let is_own_recovery = group == name && mode == PutMode::Recover;
         if request.state().queues.lookup(group).is_some() && !is_own_recovery {
             let message = format!(
-                "must be a consumer group, but {group} is a queue, whose offsets do not say which of the later messages are finished"
+                "must be a consumer group, but {group} is a queue, whose offsets do not say which of the later messages are finished: choose another start for the new topics"
             );
             return Err(invalid_field("start.group", message));
         }
     }
-    if !is_given {
+    if !is_given || (is_unchanged && new_topics.is_empty()) {
         *offsets = earlier_offsets.unwrap_or_default();
         offsets.retain(|at, _| spec.topics.contains(&at.topic));
     }

@@ -112,7 +112,6 @@ impl RecordStream {
             operation: self.operation.clone(),
             session: None,
             target: None,
-            dead_letter: None,
             selection: None,
             moves: None,
             push: None,

@@ -16,7 +16,7 @@ use sluice_admission::audit::{
 };
 use sluice_config::HttpSettings;
 use sluice_runtime::telemetry::RecentLines;
-use sluice_types::{ConsumerId, GroupId, NodeName, Offset, Partition};
+use sluice_types::{ConsumerId, GroupId, NodeName};
 use tokio::time::Instant;
 
 use crate::error::Code;
@@ -61,7 +61,6 @@ pub(crate) struct KnownDetails {
     pub group: Option<GroupId>,
     pub session: Option<ConsumerId>,
     pub target: Option<NodeName>,
-    pub dead_letter: Option<(Partition, Offset)>,
     pub selection: Option<serde_json::Value>,
     pub moves: Option<serde_json::Value>,
     pub push: Option<serde_json::Value>,
@@ -109,12 +108,6 @@ impl RequestContext {
             }
             details.session = session;
         });
-    }
-
-    /// Notes for the audit log that the request is about the dead letter at this position.
-    pub fn note_dead_letter(&self, letter: (Partition, Offset)) {
-        self.details
-            .add(|details| details.dead_letter = Some(letter));
     }
 
     /// Notes for the audit log which messages of a queue the request is about.
@@ -297,7 +290,6 @@ impl<'a> RequestRecord<'a> {
             operation,
             session: details.session,
             target: details.target,
-            dead_letter: details.dead_letter,
             selection: details.selection,
             moves: details.moves,
             push: details.push,

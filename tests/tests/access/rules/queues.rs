@@ -99,12 +99,15 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_dead_letter_topic() {
         for action in [
             "retry",
             "pause",
+            "resume",
             "purge",
             "redrive",
             "discard",
             "replay",
             "commit",
             "messages/run",
+            "messages/take-back",
+            "messages/reject",
         ] {
             assert_eq!(
                 missing(queue.post(action, json!({})).await),
@@ -122,6 +125,7 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_dead_letter_topic() {
     let letter = json!({"partition": 0, "offset": 0});
     owner.post("discard", letter).await.expect(200);
     owner.post("retry", json!({})).await.expect(200);
+    owner.post("pause", json!({})).await.expect(204);
     owner.post("purge", json!({})).await.expect(204);
     assert_eq!(
         missing(worker.describe().await),
@@ -151,10 +155,11 @@ async fn a_worker_only_works_and_only_a_writer_creates_a_dead_letter_topic() {
             (names_it("receive")
                 && names_it("configure_queue")
                 && has("action", json!("retry_queue"))
+                && has("action", json!("pause_queue"))
                 && has("action", json!("purge_queue"))
                 && has("action", json!("replay_queue"))
                 && !log.contains("secret-key")
-                && has("dead_letter", json!([0, 0])))
+                && has("selection", json!({"partition": 0, "offset": 0})))
             .then_some(())
             .ok_or(log)
         },

@@ -173,7 +173,8 @@ impl Monitor {
         })
     }
 
-    /// Checks again the alerts that the list of nodes, which is always current, could contradict.
+    /// Checks again the alerts that the list of nodes or `/readyz`, which are always current, could
+    /// contradict.
     fn is_over(&self, alert: &Alert) -> bool {
         let is_back = |name: &NodeName| {
             let node = self.registry().node(name);
@@ -181,6 +182,11 @@ impl Monitor {
         };
         match alert.kind.as_str() {
             "no_quorum" => !Metrics(self.metrics.gather()).lacks_quorum(),
+            "not_ready" => {
+                let metrics = Metrics(self.metrics.gather());
+                let mut rules = self.node_rules.lock();
+                rules.of_probes(&metrics, Instant::now()).is_none()
+            }
             "node_dead" => alert.nodes.iter().all(is_back),
             _ => false,
         }

@@ -182,7 +182,7 @@ impl NodeRules {
     }
 
     /// A node is not ready if its last probe within a minute has failed.
-    fn of_probes(&mut self, metrics: &Metrics, now: Instant) -> Option<Alert> {
+    pub(crate) fn of_probes(&mut self, metrics: &Metrics, now: Instant) -> Option<Alert> {
         let mut totals = HashMap::<_, f64>::new();
         for series in metrics.series(REQUESTS) {
             let is_probe = matches!(label(series, "status"), "200" | "503");

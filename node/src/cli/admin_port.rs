@@ -10,7 +10,7 @@ use serde_json::Value;
 use sluice_runtime::{http_client_builder, root_cause};
 
 use super::exit_status::{EXIT_REFUSED, EXIT_UNAVAILABLE, EXIT_USAGE};
-use super::terminal::{print_stderr, print_stdout, printable, show_progress};
+use super::terminal::{cell, print_stderr, print_stdout, printable, show_progress};
 
 /// The URL of the admin port with the default configuration.
 const DEFAULT_ADMIN_URL: &str = "http://127.0.0.1:9091";
@@ -80,9 +80,13 @@ impl Failure {
             Some(..429 | 501) => (EXIT_REFUSED, ""),
             _ => (EXIT_UNAVAILABLE, ""),
         };
+        let mut message = format!("{}: {}{advice}", text("code"), text("detail"));
+        if text("code") == "topic_not_found" && problem["topics"].is_array() {
+            message += &format!(" Topics: {}", cell("", &problem["topics"]));
+        }
         Self {
             exit_status,
-            message: format!("{}: {}{advice}", text("code"), text("detail")),
+            message,
             problem,
         }
     }

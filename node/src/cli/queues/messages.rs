@@ -66,7 +66,7 @@ pub(super) fn position_text(of: &Value) -> String {
 pub(super) struct SearchArgs {
     pub(super) queue: GroupId,
     /// TOPIC/PARTITION/OFFSET, such as orders/0/17
-    #[arg(value_parser = Position::parse, required_unless_present_any = ["key", "state"], conflicts_with_all = ["key", "state"])]
+    #[arg(value_parser = Position::parse, conflicts_with_all = ["key", "state"])]
     position: Option<Position>,
     /// The messages with this key
     #[arg(long)]

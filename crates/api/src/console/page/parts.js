@@ -211,7 +211,7 @@ export function Action({ label, question, method = 'POST', path, body, done, dan
         if (!next) break;
         response = await send(path, { method, body: { ...first.body, after: next } });
       }
-      const result = done?.(await response.json());
+      const result = done?.(response.status === 204 ? null : await response.json());
       setState(open => (open && result ? { result } : open));
       if (!result) dialog.current?.close();
       document.dispatchEvent(new Event('changed'));

@@ -120,7 +120,7 @@ function Status({ queue, alerts }) {
 
 /** Describes the response to a commit. If a consumer would not continue exactly, that is an error. */
 function committed({ in_flight, repeated, skipped }) {
-  if (!in_flight && !repeated && !skipped) return 'A consumer that continues at these offsets skips and repeats nothing.';
+  if (!in_flight && !repeated && !skipped) return 'The offsets are committed. A consumer that continues there skips and repeats nothing.';
   throw new Error(
     `The offsets are committed, but a consumer would repeat ${count(repeated, 'message')} and skip ${number(skipped)}. Workers still have ${number(in_flight)}.`,
   );
@@ -136,6 +136,10 @@ function Actions({ queue }) {
   const whilePaused = html`
     <${Action} key="commit" label="Commit offsets" question="Commit the offsets of ${name}?" path="${path}/commit" done=${committed}>
       <p>A native consumer of the group ${name} can then continue where the queue is.</p>
+    <//>
+    <${Action} key="delete" danger label="Delete" question="Delete ${name}?" method="DELETE" path=${path} done=${() => void location.assign(link('queues'))}>
+      <p>Its progress and its delayed messages are lost, and its dead letters can no longer be redriven. Its topics stay.</p>
+      <p>Stop its workers first. They may create the queue again, and repeat all finished work.</p>
     <//>
     <${Action} key="resume" label="Resume" question="Resume ${name}?" path="${path}/resume"><p>Its messages are delivered again.</p><//>`;
   const pause = html`

@@ -66,7 +66,7 @@ export function StartReplay({ name }) {
 }
 
 export function RunningReplay({ name }) {
-  const replay = useData(`api/queues/${name}/replays`).data?.replays.find(it => it.state === 'running');
+  const replay = useData(`api/queues/${name}/replays`).data?.replays.find(it => ['running', 'stopping'].includes(it.state));
   const stop =
     replay &&
     html`
@@ -76,7 +76,7 @@ export function RunningReplay({ name }) {
   return (
     replay &&
     html`
-      <${Notice} tone="plain" title="Replaying: ${progress(replay)}" action=${stop}>
+      <${Notice} tone="plain" title="${replay.state === 'running' ? 'Replaying' : 'Stopping the replay'}: ${progress(replay)}" action=${stop}>
         The records ${range(replay)}${replay.key != null && `, with the key ${replay.key}`}.
         <progress max=${replay.records} value=${done(replay)} />
       <//>`

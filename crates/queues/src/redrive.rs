@@ -160,8 +160,8 @@ impl Queue {
     /// where the dead letters end when it gets there, so it ends even if they fail again at once.
     ///
     /// # Errors
-    /// [`Error::InvalidCursor`], [`Error::Closed`], and those of Kafka. Some dead letters may have been
-    /// taken then.
+    /// [`Error::InvalidCursor`] and those of Kafka, if it has taken none. After [`Error::Closed`], it may
+    /// have taken some.
     pub async fn take_dead_letters(
         &self,
         filter: &DeadLetterFilter,
@@ -186,7 +186,15 @@ impl Queue {
                 if is_full {
                     return Err(KafkaError::LimitReached(Limit::QueueStateBytes).into());
                 }
-                taken.count += self.take_first_of(&mut range, filter, action).await?;
+                match self.take_first_of(&mut range, filter, action).await {
+                    Ok(count) => taken.count += count,
+                    // This error would tell the client that nothing has changed.
+                    Err(Error::Kafka(_)) if has_advanced => {
+                        taken.next = Some(SearchCursor::of_range(PART, &range));
+                        return Ok(taken);
+                    }
+                    Err(error) => return Err(error),
+                }
                 has_advanced = true;
             }
         }

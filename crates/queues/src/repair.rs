@@ -82,7 +82,7 @@ impl Queue {
     /// Ends the messages with a key that were produced with a delay, and still wait for it.
     ///
     /// # Errors
-    /// [`Error::Closed`], and those of Kafka. Some messages may have been cancelled then.
+    /// Those of Kafka, if it has cancelled none. After [`Error::Closed`], it may have cancelled some.
     pub async fn cancel_by_key(
         &self,
         key: &str,
@@ -110,9 +110,16 @@ impl Queue {
                 break;
             }
             for page in pages {
-                let entries = this.read_page(page).await?.unwrap_or_default();
-                result.count += this.change(|engine| engine.cancel_paged(page, &entries, &hashes));
                 searched.insert(page);
+                // An error would tell the client that nothing has changed.
+                let Ok(entries) = this.read_page(page).await else {
+                    result.is_complete = false;
+                    break;
+                };
+                if let Some(entries) = entries {
+                    result.count +=
+                        this.change(|engine| engine.cancel_paged(page, &entries, &hashes));
+                }
                 if budget.is_spent() {
                     break;
                 }

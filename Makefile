@@ -89,6 +89,8 @@ bench: ### run the main benchmarks
 bench-%: ### run one benchmark; bench-help lists them
 	ulimit -n $$(ulimit -Hn); $(BENCH) $* $(ARGS)
 
+bench-queue: $(TOOLS)/nats-server
+
 bench-clients: $(TOOLS)/bench ## measure the client libraries beside BullMQ, and print a table (Python, Node; Debian: redis-server)
 	$(TOOLS)/bench/bin/python clients/bench/run $(ARGS)
 
@@ -178,6 +180,10 @@ contract: $(TOOLS)/python ## test both ports against their /openapi.json, with s
 # Separate, because it does not work with the versions that the other Go tools need.
 $(TOOLS)/actionlint:
 	GOBIN=$(CURDIR)/$(TOOLS) go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+
+$(TOOLS)/nats-server:
+	$(call needs,go,Go)
+	GOBIN=$(CURDIR)/$(TOOLS) go install github.com/nats-io/nats-server/v2@v2.15.3
 
 $(TOOLS)/shfmt:
 	$(call needs,go,Go)

@@ -1,5 +1,6 @@
 //! Runs other servers beside the nodes, such as haproxy and nginx.
 
+use std::ffi::OsStr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::ports::ReservedPort;
 use crate::process::ChildProcess;
 use crate::run_dir::RunDir;
 
-/// A server from a Debian package. It ends when this is dropped.
+/// A server that is not ours. It ends when this is dropped.
 #[derive(Debug)]
 pub struct TestServer {
     process: ChildProcess,
@@ -20,12 +21,15 @@ pub struct TestServer {
 
 impl TestServer {
     /// Starts `program` with `arguments` and the path of a file that has `config`. In all of them,
-    /// `{address}` stands for a free address, and `{folder}` for an empty folder.
+    /// `{address}` stands for a free address, and `{folder}` for an empty folder. A name without a
+    /// folder is that of a program in `/usr/sbin`.
     ///
     /// # Panics
     /// If the program is not installed, or does not listen within a minute.
-    pub async fn start(program: &str, arguments: &[&str], config: &str) -> Self {
+    pub async fn start(program: impl AsRef<Path>, arguments: &[&str], config: &str) -> Self {
         let path = Path::new("/usr/sbin").join(program);
+        let program = path.file_name().and_then(OsStr::to_str);
+        let program = program.expect("a program has a name");
         assert!(path.exists(), "this needs {path:?}: install {program}");
         let folder = RunDir::create(program).expect("a folder can be created");
         let port = ReservedPort::reserve().expect("a port is free");
@@ -57,8 +61,13 @@ impl TestServer {
         }
     }
 
+    /// Returns its host and port.
+    pub fn address(&self) -> String {
+        self.port.address()
+    }
+
     pub fn url(&self) -> String {
-        format!("http://{}", self.port.address())
+        format!("http://{}", self.address())
     }
 
     pub fn pid(&self) -> u32 {

@@ -114,7 +114,8 @@ impl DirectCluster {
         owner.expect("the owner is a node of this cluster")
     }
 
-    fn node_number(&self, node: &str) -> Option<usize> {
+    /// Returns the number of the node with this name.
+    pub(crate) fn node_number(&self, node: &str) -> Option<usize> {
         (0..self.nodes.len()).find(|number| node_name(*number) == node)
     }
 }

@@ -8,7 +8,8 @@ use sluice_tests::cpu_time::CpuTime;
 use sluice_tests::{TestNode, TestQueue};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::WorkResult;
+use super::share_groups::WorkResult;
+use super::worker::{assert_confirmed, receipts};
 use crate::common::{KeepAliveConnection, percentile};
 
 /// The time before a measurement in which all workers get their first messages.
@@ -44,9 +45,10 @@ impl HttpWorkers<'_> {
         let end = start + Duration::from_secs(self.seconds);
         let path = queue.path();
         let working = connections.into_iter().map(async |connection| {
-            let times = match in_one_request {
-                true => self.acknowledge_with_receive(connection, &path, end).await,
-                false => self.receive_and_acknowledge(connection, &path, end).await,
+            let times = if in_one_request {
+                self.acknowledge_with_receive(connection, &path, end).await
+            } else {
+                self.receive_and_acknowledge(connection, &path, end).await
             };
             let measured = times
                 .into_iter()
@@ -88,12 +90,14 @@ impl HttpWorkers<'_> {
         path: &str,
         end: Instant,
     ) -> Vec<(Instant, f64)> {
-        let (receive, ack) = (format!("{path}/receive"), format!("{path}/ack"));
+        let receive = format!("{path}/receive");
+        let ack = format!("{path}/ack");
         let request = json!({"max_records": self.batch}).to_string();
         let mut times = Vec::new();
         while Instant::now() < end {
             let received = receipts(connection.post(&receive, &request).await);
-            let (count, body) = (received.len(), json!({"receipts": received}).to_string());
+            let count = received.len();
+            let body = json!({"receipts": received}).to_string();
             self.work().await;
             let sent = Instant::now();
             assert_confirmed(connection.post(&ack, &body).await);
@@ -128,24 +132,9 @@ impl HttpWorkers<'_> {
 }
 
 pub(super) fn queue_settings(is_ordered: bool) -> Value {
-    match is_ordered {
-        true => json!({"order": "key"}),
-        false => json!({}),
+    if is_ordered {
+        json!({"order": "key"})
+    } else {
+        json!({})
     }
-}
-
-fn receipts(response: &[u8]) -> Vec<&str> {
-    let messages = text(response).split(r#""receipt":""#).skip(1);
-    let receipts = Vec::from_iter(messages.filter_map(|rest| rest.split('"').next()));
-    assert!(!receipts.is_empty(), "the queue is empty: see --messages");
-    receipts
-}
-
-fn assert_confirmed(response: &[u8]) {
-    let response = text(response);
-    assert!(response.contains(r#"["confirmed""#), "{response}");
-}
-
-fn text(response: &[u8]) -> &str {
-    std::str::from_utf8(response).expect("a response is text")
 }

@@ -3,7 +3,8 @@
 use sluice_tests::kafka::JavaProgram;
 use sluice_tests::{Error, TestKafka, unique};
 
-use super::{Options, WorkResult};
+use super::Options;
+use super::share_groups::WorkResult;
 
 /// How a small Java process is started. The heap grows only with what is in use.
 const JVM_OPTIONS: [&str; 5] = [

@@ -1,228 +1,112 @@
-//! Measures how fast the workers of a queue get through its messages over HTTP, compared with
-//! Kafka's own Java share consumers, and how fast push is. See `docs/internals/benchmarks.md`.
+//! Measures queues. See `docs/internals/benchmarks.md`.
 
+mod backlog;
+mod fairness;
 mod http_workers;
 mod java_workers;
+mod jetstream;
 mod limited;
+mod measured_cluster;
 mod push;
+mod reading;
+mod reminders;
+mod share_groups;
+mod speed;
+mod worker;
 
-use std::fmt;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use clap::Args;
-use serde::Deserialize;
-use sluice_tests::{Error, TestKafka, TestNode, unique};
+use clap::{Args, ValueEnum};
+use sluice_tests::{Error, TestKafka, unique};
 
-use crate::common::{Summary, Table, turns};
-use http_workers::HttpWorkers;
-use java_workers::JavaWorkers;
-
-/// Measures how fast workers get through a queue, compared with Java share consumers
+/// Measures the speed and fairness of queues, and how much they read from Kafka
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// The numbers of HTTP clients
-    #[arg(long, env = "BENCH_CLIENTS", value_delimiter = ',', default_values_t = [100, 1_000, 3_000])]
-    clients: Vec<usize>,
+    /// The parts to run. The default is all parts
+    #[arg(long, value_enum)]
+    part: Vec<Part>,
+    /// In `speed`, `reading` and `fairness`, run only the cases whose names contain this text
+    #[arg(long, default_value = "")]
+    only: String,
     /// The number of rounds. In each round, every side is measured once
     #[arg(long, env = "BENCH_ROUNDS", default_value_t = 3)]
     rounds: usize,
+    /// The number of reminders in `reminders`
+    #[arg(long, default_value_t = 1_000_000)]
+    reminders: usize,
+    /// The numbers of HTTP clients
+    #[arg(long, help_heading = TIMED_PARTS, env = "BENCH_CLIENTS", value_delimiter = ',', default_values_t = [100, 1_000, 3_000])]
+    clients: Vec<usize>,
     /// The duration of each measurement in seconds
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, help_heading = TIMED_PARTS, default_value_t = 5)]
     seconds: u64,
     /// How long a worker needs for a message, in milliseconds
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, help_heading = TIMED_PARTS, default_value_t = 20)]
     work_ms: u64,
     /// The number of messages in the topic. Each measurement begins with the first one
-    #[arg(long, default_value_t = 1_000_000)]
+    #[arg(long, help_heading = TIMED_PARTS, default_value_t = 1_000_000)]
     messages: u64,
     /// The number of partitions
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, help_heading = TIMED_PARTS, default_value_t = 8)]
     partitions: i32,
-    /// Measure only push, and the workers with which it is compared
-    #[arg(long)]
-    only_push: bool,
     /// Another build of the program, with which push and its workers are compared
-    #[arg(long)]
+    #[arg(long, help_heading = TIMED_PARTS)]
     base: Option<PathBuf>,
 }
 
-/// The workers of one side.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum WorkerSide {
-    /// Each worker receives one message, and then acknowledges it.
-    Http,
-    /// Each worker acknowledges its message with the request for the next one.
-    HttpOneRequest,
-    /// A worker receives 100 messages at a time, as a client library does for its handlers.
-    HttpBatches,
-    /// Each worker has a share consumer of its own.
-    JavaConsumers,
-    /// All workers get their messages from one share consumer.
-    JavaBatches,
+const TIMED_PARTS: &str = "Options of push and share-groups";
+
+/// A part of the benchmark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Works off a backlog in key order, beside NATS JetStream
+    Speed,
+    /// Counts the bytes that a queue reads from Kafka for even and uneven keys
+    Reading,
+    /// Measures how late reminders are that were written in random order
+    Reminders,
+    /// Counts the messages of a backlog that go before that of a new tenant or key
+    Fairness,
+    /// Measures push, also to endpoints with a limit
+    Push,
+    /// Compares workers with Kafka's share consumers for Java
+    ShareGroups,
 }
 
-const SIDES: [WorkerSide; 5] = [
-    WorkerSide::Http,
-    WorkerSide::HttpOneRequest,
-    WorkerSide::HttpBatches,
-    WorkerSide::JavaConsumers,
-    WorkerSide::JavaBatches,
-];
-
-impl fmt::Display for WorkerSide {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Http => "Sluice, receive and ack",
-            Self::HttpOneRequest => "Sluice, ack with receive",
-            Self::HttpBatches => "Sluice, 100 messages a request",
-            Self::JavaConsumers => "Java, a consumer for each worker",
-            Self::JavaBatches => "Java, one consumer, in batches",
-        })
-    }
-}
-
-/// The result of one side in one round.
-#[derive(Debug, Clone, Copy, Deserialize)]
-struct WorkResult {
-    messages_per_second: f64,
-    /// How long a worker waits until Kafka has confirmed its acknowledgement.
-    ack_p50_ms: f64,
-    ack_p99_ms: f64,
-    /// The CPU time of the node, or of the Java process.
-    cpu_seconds: f64,
-    messages: u64,
-    /// The memory (RSS) of that process in the end.
-    memory_kib: u64,
-}
-
-/// A benchmark with one number of HTTP clients.
-struct QueueBenchmark<'a> {
-    http: HttpWorkers<'a>,
-    java: &'a JavaWorkers<'a>,
-    clients: usize,
-    /// How many Java consumers use as much memory as the node needs for its clients.
-    consumers: usize,
-}
-
-impl QueueBenchmark<'_> {
-    async fn run(&self, side: WorkerSide) -> Result<WorkResult, Error> {
-        match side {
-            WorkerSide::Http => Ok(self.http.run(self.clients, false).await),
-            WorkerSide::HttpOneRequest => Ok(self.http.run(self.clients, true).await),
-            WorkerSide::HttpBatches => {
-                let http = HttpWorkers {
-                    batch: 100,
-                    ..self.http
-                };
-                Ok(http.run(self.clients.div_ceil(100), false).await)
-            }
-            WorkerSide::JavaConsumers => self.java.run(self.consumers, 1).await,
-            WorkerSide::JavaBatches => self.java.run(1, self.clients).await,
-        }
+impl Options {
+    fn runs(&self, part: Part) -> bool {
+        self.part.is_empty() || self.part.contains(&part)
     }
 
-    /// Returns how many messages a side works on at the same time.
-    fn workers(&self, side: WorkerSide) -> usize {
-        match side {
-            WorkerSide::JavaConsumers => self.consumers,
-            _ => self.clients,
-        }
-    }
-
-    async fn add_rows(&self, rounds: usize, table: &mut Table) -> Result<(), Error> {
-        let mut results: [Vec<WorkResult>; SIDES.len()] = Default::default();
-        for (_, side) in turns(rounds, SIDES.len()) {
-            let result = self.run(SIDES[side]).await?;
-            let (name, rate) = (SIDES[side], result.messages_per_second);
-            eprintln!("{} clients: {name}: {rate:.0} messages/s", self.clients);
-            results[side].push(result);
-        }
-        let of = |wanted: WorkerSide| {
-            let index = SIDES.iter().position(|side| *side == wanted);
-            &results[index.expect("the side is in the list")]
-        };
-        for (side, own) in SIDES.iter().zip(&results) {
-            let over = |figure: fn(&WorkResult) -> f64| Summary::of(own.iter().map(figure));
-            let java = of(WorkerSide::JavaConsumers).iter();
-            let ratios = own.iter().zip(java);
-            let ratios =
-                ratios.map(|(own, java)| own.messages_per_second / java.messages_per_second);
-            let acks = |figure: fn(&WorkResult) -> f64| match side {
-                // This request also waits for the next message.
-                WorkerSide::HttpOneRequest => String::new(),
-                _ => format!("{:.1}", over(figure).median),
-            };
-            table.row([
-                side.to_string(),
-                self.workers(*side).to_string(),
-                format!("{:.0}", over(|result| result.messages_per_second)),
-                format!("{:.2}", Summary::of(ratios)),
-                acks(|result| result.ack_p50_ms),
-                acks(|result| result.ack_p99_ms),
-                format!(
-                    "{:.0}",
-                    over(|result| 1e6 * result.cpu_seconds / result.messages as f64).median
-                ),
-                format!(
-                    "{:.0}",
-                    over(|result| result.memory_kib as f64 / 1024.0).median
-                ),
-            ]);
-        }
-        Ok(())
+    async fn filled_topic(&self, kafka: &TestKafka) -> Result<String, Error> {
+        let topic = unique("queue");
+        kafka.create_topic(&topic, self.partitions).await?;
+        kafka.fill(&topic, self.messages, 100).await?;
+        Ok(topic)
     }
 }
 
 pub(crate) async fn run(kafka: &TestKafka, options: Options) -> Result<(), Error> {
-    let topic = unique("queue");
-    kafka.create_topic(&topic, options.partitions).await?;
-    kafka.fill(&topic, options.messages, 100).await?;
-    push::run(kafka, &topic, &options).await?;
-    limited::run(kafka, &topic, options.seconds).await;
-    if options.only_push {
-        return Ok(());
+    if options.runs(Part::Speed) {
+        speed::run(kafka, &options).await?;
     }
-    let java = JavaWorkers::prepare(kafka, &topic, &options).await?;
-    let mut table = Table::new([
-        "side",
-        "workers",
-        "messages/s",
-        "x Java consumers",
-        "ack p50 ms",
-        "p99",
-        "CPU µs per message",
-        "RSS MiB",
-    ]);
-    for clients in &options.clients {
-        // Memory that an earlier node has used for more clients does not count.
-        let node = TestNode::builder().kafka(kafka).start().await;
-        let idle = node.rss_bytes();
-        let http = HttpWorkers {
-            node: &node,
-            topic: &topic,
-            work: Duration::from_millis(options.work_ms),
-            seconds: options.seconds,
-            is_ordered: false,
-            batch: 1,
-        };
-        let first = http.run(*clients, false).await;
-        let used_kib = first.memory_kib.saturating_sub(idle / 1024);
-        let benchmark = QueueBenchmark {
-            http,
-            clients: *clients,
-            consumers: java.consumers_in(used_kib),
-            java: &java,
-        };
-        benchmark.add_rows(options.rounds, &mut table).await?;
+    if options.runs(Part::Reading) {
+        reading::run(kafka, &options).await?;
     }
-    println!(
-        "{} ms of work for each message, {} rounds of {} s: median (min-max); {:.0} KiB for each Java consumer\n",
-        options.work_ms,
-        options.rounds,
-        options.seconds,
-        java.kib_per_consumer()
-    );
-    println!("{table}");
+    if options.runs(Part::Reminders) {
+        reminders::run(kafka, &options).await?;
+    }
+    if options.runs(Part::Fairness) {
+        fairness::run(kafka, &options).await?;
+    }
+    if options.runs(Part::Push) {
+        let topic = options.filled_topic(kafka).await?;
+        push::run(kafka, &topic, &options).await?;
+        limited::run(kafka, &topic, options.seconds).await;
+    }
+    if options.runs(Part::ShareGroups) {
+        let topic = options.filled_topic(kafka).await?;
+        share_groups::run(kafka, &topic, &options).await?;
+    }
     Ok(())
 }

@@ -58,7 +58,8 @@ impl CountingEndpoint {
         options: &Options,
     ) -> f64 {
         let count = || self.requests.load(Ordering::Relaxed);
-        let (queue, earlier) = (TestQueue::new(&node.client(), &[topic]), count());
+        let queue = TestQueue::new(&node.client(), &[topic]);
+        let earlier = count();
         let mut settings = queue_settings(is_ordered);
         settings["push"] =
             json!({"url": self.endpoint.url(), "concurrency": concurrency, "secret": "bench"});
@@ -88,11 +89,8 @@ pub(super) async fn run(kafka: &TestKafka, topic: &str, options: &Options) -> Re
         kafka.produce(&one_partition, (0..KEYS).map(record)).await?;
     }
     let [quick, slow] = [Duration::ZERO, SLOW_RESPONSE].map(CountingEndpoint::start);
-    let (urls, secrets) = (
-        [&quick, &slow].map(|it| it.endpoint.url()),
-        tempfile::tempdir(),
-    );
-    let secrets = secrets.expect("a folder can be created");
+    let urls = [&quick, &slow].map(|it| it.endpoint.url());
+    let secrets = tempfile::tempdir().expect("a folder can be created");
     let secret = format!(
         "urls = {urls:?}\nsigning_keys = ['whsec_{}']",
         "A".repeat(32)

@@ -65,7 +65,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return self.reply(422, {"type": "urn:sluice:error:schema_not_found", "code": "schema_not_found"})
         if fault == "half":
             records = json.loads(body)["records"]
-            written = iter(json.load(self.forward(json.dumps({"records": records[::2]})))["offsets"])
+            response = self.forward(json.dumps({"records": records[::2]}))
+            if response.status != 200:
+                faults.insert(0, fault)
+                return self.reply(response.status, json.load(response))
+            written = iter(json.load(response)["offsets"])
             timeout = {"error": {"code": "kafka_timeout", "detail": "It was not sent."}}
             entries = [timeout if index % 2 else next(written) for index in range(len(records))]
             return self.reply(200, {"failed": len(records) // 2, "offsets": entries})

@@ -252,6 +252,11 @@ impl RegistryHandle {
         self.inner.replica.watch(id)
     }
 
+    /// Watches the nodes. Changes of sessions and queues do not notify it.
+    pub fn watch_nodes(&self) -> RegistryWatch {
+        self.inner.replica.watch_nodes()
+    }
+
     pub fn watch_queues(&self) -> RegistryWatch {
         self.inner.replica.watch_queues()
     }

@@ -109,6 +109,10 @@ impl Replica {
         self.watchers.watch_all()
     }
 
+    pub(crate) fn watch_nodes(&self) -> RegistryWatch {
+        self.watchers.watch_nodes()
+    }
+
     pub(crate) fn watch_queues(&self) -> RegistryWatch {
         self.watchers.watch_queues()
     }

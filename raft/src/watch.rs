@@ -56,6 +56,7 @@ impl RegistryWatch {
 pub(crate) struct Watchers {
     sessions: Mutex<HashMap<ConsumerId, watch::Sender<Option<SessionView>>>>,
     change_count: watch::Sender<u64>,
+    node_change_count: watch::Sender<u64>,
     queue_change_count: watch::Sender<u64>,
 }
 
@@ -65,6 +66,7 @@ impl Watchers {
         Self {
             sessions: Mutex::default(),
             change_count: watch::Sender::new(0),
+            node_change_count: watch::Sender::new(0),
             queue_change_count: watch::Sender::new(0),
         }
     }
@@ -107,8 +109,8 @@ impl Watchers {
         self.change_count.send_modify(|count| *count += 1);
     }
 
-    /// Notifies the watches that any session may have changed. `current` returns a session as it is
-    /// now. A watch is also notified if its session is unchanged but `is_affected` returns `true`.
+    /// Notifies the watches that any node or session may have changed. `current` returns a session as
+    /// it is now. A watch is also notified if its session is unchanged but `is_affected` returns `true`.
     pub(crate) fn publish_all(
         &self,
         current: impl Fn(&ConsumerId) -> Option<SessionView>,
@@ -126,6 +128,7 @@ impl Watchers {
             }
         }
         self.change_count.send_modify(|count| *count += 1);
+        self.node_change_count.send_modify(|count| *count += 1);
     }
 
     /// Notifies the watches that a queue may have changed.
@@ -137,6 +140,12 @@ impl Watchers {
     pub(crate) fn watch_all(&self) -> RegistryWatch {
         RegistryWatch {
             receiver: self.change_count.subscribe(),
+        }
+    }
+
+    pub(crate) fn watch_nodes(&self) -> RegistryWatch {
+        RegistryWatch {
+            receiver: self.node_change_count.subscribe(),
         }
     }
 

@@ -122,7 +122,7 @@ impl<H: SessionHost> Ownership<H> {
     /// Waits until this incarnation of a node has ended, according to the local copy of the
     /// registry.
     pub async fn wait_until_dead(&self, node: &NodeId) {
-        let mut changes = self.core.registry.watch_all();
+        let mut changes = self.core.registry.watch_nodes();
         loop {
             let known = self.core.registry.node(&node.name);
             if !known.is_some_and(|known| known.id == *node && known.state != NodeState::Dead) {
@@ -135,7 +135,7 @@ impl<H: SessionHost> Ownership<H> {
     /// Calls `on_death` whenever an incarnation of a node ends, according to the local copy of the
     /// registry. Never returns.
     pub async fn watch_deaths(&self, on_death: impl Fn(&NodeName)) {
-        let mut changes = self.core.registry.watch_all();
+        let mut changes = self.core.registry.watch_nodes();
         let mut before: Vec<NodeId> = Vec::new();
         loop {
             let nodes = self.core.registry.nodes().into_iter();

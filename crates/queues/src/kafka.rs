@@ -21,8 +21,8 @@ use async_trait::async_trait;
 use sluice_kafka::admin::{Admin, MetadataScope};
 use sluice_kafka::client::require_all;
 use sluice_kafka::{
-    Error as KafkaError, Fetched, Followed, Kafka, NewRecord, ProducerConfig, ReadPattern,
-    RecordWriter,
+    Compression, Error as KafkaError, Fetched, Followed, Kafka, NewRecord, ProducerConfig,
+    ReadPattern, RecordWriter,
 };
 use sluice_runtime::Deadline;
 use sluice_types::{
@@ -45,6 +45,7 @@ const MAX_BATCH_BYTES: &str = "max.message.bytes";
 /// The Kafka clients that all queues of a node share. They belong to the node's own user.
 pub struct QueueClients {
     kafka: Arc<Kafka>,
+    /// For frames. Workers wait for each, and most are small, so they are not compressed.
     log: RecordWriter,
     /// For dead letters and copies, which can be large and can be refused.
     records: RecordWriter,
@@ -52,11 +53,12 @@ pub struct QueueClients {
 
 impl QueueClients {
     pub fn new(kafka: &Arc<Kafka>, config: &ProducerConfig) -> Arc<Self> {
-        let [log, records] = [(); 2].map(|()| RecordWriter::new(Arc::clone(kafka), config.clone()));
+        let writer =
+            |compression| RecordWriter::new(Arc::clone(kafka), config.clone(), compression);
         Arc::new(Self {
             kafka: Arc::clone(kafka),
-            log,
-            records,
+            log: writer(Compression::None),
+            records: writer(Compression::Zstd),
         })
     }
 }

@@ -90,30 +90,43 @@ pub struct Receipt {
 
 impl Receipt {
     const PREFIX: &str = "msg_";
+    /// The length of its fields and their checksum, before they are encoded as Base64.
+    const BYTES: usize = 24;
+
+    fn checksum(fields: &[u8], queue: &GroupId) -> [u8; 4] {
+        let checksum = crc32fast::hash(fields) ^ crc32fast::hash(queue.as_str().as_bytes());
+        checksum.to_be_bytes()
+    }
 
     /// Returns the text that clients get. It ends with a checksum, which covers the queue's name.
     pub fn to_text(self, queue: &GroupId) -> String {
-        let mut bytes = Vec::with_capacity(24);
+        let mut bytes = Vec::with_capacity(Self::BYTES);
         bytes.extend(self.token.queue.to_be_bytes());
         bytes.extend(self.token.message.to_be_bytes());
         bytes.extend(self.token.lease.to_be_bytes());
         bytes.extend(self.id.source.0.to_be_bytes());
         bytes.extend(self.id.offset.to_be_bytes());
-        let checksum = crc32fast::hash(&bytes) ^ crc32fast::hash(queue.as_str().as_bytes());
-        bytes.extend(checksum.to_be_bytes());
-        format!("{}{}", Self::PREFIX, URL_SAFE_NO_PAD.encode(bytes))
+        bytes.extend(Self::checksum(&bytes, queue));
+        let mut text = String::with_capacity(2 * Self::BYTES);
+        text.push_str(Self::PREFIX);
+        URL_SAFE_NO_PAD.encode_string(bytes, &mut text);
+        text
     }
 
     /// Returns `None` unless the text is exactly a receipt of this queue.
     pub fn parse(text: &str, queue: &GroupId) -> Option<Self> {
-        let bytes = URL_SAFE_NO_PAD
-            .decode(text.strip_prefix(Self::PREFIX)?)
-            .ok()?;
-        let (queue_number, rest) = bytes.split_first_chunk()?;
+        let encoded = text.strip_prefix(Self::PREFIX)?;
+        let mut bytes = [0; Self::BYTES];
+        let length = URL_SAFE_NO_PAD.decode_slice(encoded, &mut bytes).ok()?;
+        let (fields, checksum) = bytes.split_last_chunk()?;
+        if length != Self::BYTES || *checksum != Self::checksum(fields, queue) {
+            return None;
+        }
+        let (queue_number, rest) = fields.split_first_chunk()?;
         let (message, rest) = rest.split_first_chunk()?;
         let (lease, rest) = rest.split_first_chunk()?;
         let (source, rest) = rest.split_first_chunk()?;
-        let receipt = Self {
+        Some(Self {
             token: Token {
                 queue: u16::from_be_bytes(*queue_number),
                 message: u32::from_be_bytes(*message),
@@ -123,8 +136,7 @@ impl Receipt {
                 source: SourceId(u32::from_be_bytes(*source)),
                 offset: i64::from_be_bytes(*rest.first_chunk()?),
             },
-        };
-        (receipt.to_text(queue) == text).then_some(receipt)
+        })
     }
 }
 

@@ -51,14 +51,16 @@ type Client = ClosedOnDrop<LibrdkafkaClient<ThreadedProducer<LoggingContext>>>;
 pub struct RecordWriter {
     kafka: Arc<Kafka>,
     config: ProducerConfig,
+    compression: Compression,
     client: Mutex<Option<Arc<Client>>>,
 }
 
 impl RecordWriter {
-    pub fn new(kafka: Arc<Kafka>, config: ProducerConfig) -> Self {
+    pub fn new(kafka: Arc<Kafka>, config: ProducerConfig, compression: Compression) -> Self {
         Self {
             kafka,
             config,
+            compression,
             client: Mutex::default(),
         }
     }
@@ -73,7 +75,8 @@ impl RecordWriter {
         }
         let kafka = &self.kafka;
         let mut config =
-            (self.config).client_config(&kafka.config, Compression::Zstd, Linger::Configured);
+            self.config
+                .client_config(&kafka.config, self.compression, Linger::Configured);
         // The other name of `linger.ms`.
         config.remove("queue.buffering.max.ms");
         for (name, value) in PROPERTIES {

@@ -44,7 +44,7 @@ pub(super) struct Indexes {
     pub unloaded: BTreeSet<Unloaded>,
     pub starved: BTreeSet<Starved>,
     /// The keys with a message in a lane or in an entry. Their backlogs are blocked.
-    pub taken_keys: BTreeSet<KeyHash>,
+    pub taken_keys: Set<KeyHash>,
     /// Those of them that are not expected to advance soon.
     pub slow_keys: Set<KeyHash>,
     /// When the stages end, other than [`Stage::Delayed`].

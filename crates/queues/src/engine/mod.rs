@@ -78,8 +78,9 @@ const MAX_UNWRITTEN_CHANGES: usize = 5_000;
 /// A queue can always use this much for its state, and deliver this many messages at a time.
 const MIN_STATE_BYTES: u64 = 16 << 10;
 const MIN_OPEN_ENTRIES: usize = 16;
-/// The memory for a key, and for a range of offsets or keys, in a B-tree.
-const KEY_BYTES: u64 = 15;
+/// The memory for a key in a hash table that has just doubled.
+const KEY_BYTES: u64 = 21;
+/// The memory for a range of offsets or keys in a B-tree.
 const RANGE_BYTES: u64 = 50;
 
 /// The bytes that the engine uses.
@@ -274,6 +275,7 @@ impl Engine {
         shrink(&mut self.state.entries);
         shrink(&mut self.prefixes);
         shrink(&mut self.records);
+        self.indexes.taken_keys.shrink_to_fit();
     }
 
     pub(crate) fn has_changes(&self) -> bool {

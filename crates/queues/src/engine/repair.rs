@@ -92,7 +92,7 @@ impl Engine {
         match intervention {
             Intervention::RunNow => {
                 let stage = match self.state.entries[&id].stage {
-                    // It joins the end of its key's line, like any message that is due.
+                    // It joins the end of its key's backlog, like any message that is due.
                     Stage::Delayed { .. } => Stage::Delayed { until: self.now },
                     _ => self.ready(ReadyCause::Retry),
                 };

@@ -168,7 +168,7 @@ pub fn spend(steps: usize) -> Result<(), Stop> {
             return Some(Stop::Steps);
         };
         left.steps = rest;
-        left.spent = left.spent + steps as u64;
+        left.spent += steps as u64;
         if left.spent < meter.next_check {
             return None;
         }

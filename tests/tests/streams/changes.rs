@@ -49,7 +49,7 @@ async fn records_that_are_removed_while_a_client_reads_are_reported_too() {
                 (&json!(expected), &json!(299))
             );
             expected = 299;
-            gaps = gaps + 1;
+            gaps += 1;
         } else {
             assert_eq!(event.data["offset"], expected, "{}", event.name);
             expected += 1;

@@ -1,10 +1,10 @@
 //! Runs queues in key order on three nodes, and counts what they read from Kafka.
 
 use std::fs;
-use std::time::Instant;
 
 use serde_json::{Value, json};
 use sluice_tests::{ApiClient, Error, TestKafka, TestNode, TestQueue};
+use tokio::time::Instant;
 
 use crate::common::DirectCluster;
 

@@ -1,9 +1,10 @@
 //! Measures how late reminders are that were written in random order, and what they cost to read.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde_json::json;
 use sluice_tests::{Error, TestKafka};
+use sluice_types::{Clock, SystemClock};
 use tokio::time::sleep;
 
 use super::Options;
@@ -39,8 +40,7 @@ impl Worker for TimingWorker {
 }
 
 fn since_epoch() -> Duration {
-    let elapsed = SystemTime::UNIX_EPOCH.elapsed();
-    elapsed.expect("the clock is after 1970")
+    Duration::from_millis(SystemClock.now().as_millis().cast_unsigned())
 }
 
 fn time_for(count: usize, per_second: usize) -> Duration {

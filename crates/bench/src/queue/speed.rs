@@ -1,9 +1,10 @@
 //! Measures how fast workers get through a backlog in key order, beside NATS JetStream without order.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 use sluice_tests::{Error, TestKafka};
+use tokio::time::Instant;
 
 use super::Options;
 use super::backlog::{Backlog, Keys};
@@ -186,6 +187,7 @@ pub(super) async fn run(kafka: &TestKafka, options: &Options) -> Result<(), Erro
             jetstream: &jetstream,
             stream: jetstream.fill(backlog.records, VALUE_BYTES).await,
         };
+        eprintln!("measuring {}", case.name);
         prepared.add_row(options.rounds, &mut table).await;
     }
     println!("{table}");

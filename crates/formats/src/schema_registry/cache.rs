@@ -93,8 +93,8 @@ impl SchemaCache {
                     if let Some(owned) = owned.filter(|it| total > self.limit && **it > share)
                         && let Some((schema, bytes)) = take_unused(&mut entries, *id)
                     {
-                        *owned = *owned - bytes;
-                        total = total - bytes;
+                        *owned -= bytes;
+                        total -= bytes;
                         removed.push(schema);
                     }
                 }

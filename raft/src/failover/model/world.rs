@@ -283,7 +283,7 @@ impl ClusterModel {
         }
         self.coverage.elections += 1;
         self.leader = node;
-        self.term = self.term + 1;
+        self.term += 1;
         let term = self.term;
         let now = self.now;
         if let Some(process) = &mut self.processes[node] {

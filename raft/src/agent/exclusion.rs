@@ -59,9 +59,11 @@ impl NodeAgent {
     pub(super) async fn decide_exclusion(&self, node: &NodeId) {
         let was_excluded = *self.is_excluded.borrow();
         let is_registered = self.status().phase == NodePhase::Registered;
+        // A new leader has no heartbeats yet, from which a new process could learn it again.
+        let inherits_exclusion = !is_registered && self.is_excluded_in_registry(node);
         let is_excluded = match self.options.heartbeat_source.kafka_contact() {
             KafkaContact::New | KafkaContact::Stable => false,
-            KafkaContact::Lost | KafkaContact::Unsteady if was_excluded => {
+            KafkaContact::Lost | KafkaContact::Unsteady if was_excluded || inherits_exclusion => {
                 !self.other_working_nodes(node).is_empty()
             }
             KafkaContact::Unsteady if is_registered => false,
@@ -80,6 +82,12 @@ impl NodeAgent {
                 tracing::info!("no longer excluded")
             }
         }
+    }
+
+    /// Returns whether the last registered incarnation of this node is excluded.
+    fn is_excluded_in_registry(&self, own: &NodeId) -> bool {
+        let registry = self.consensus.replica.read();
+        registry.node(&own.name).is_some_and(|it| it.is_excluded)
     }
 
     /// Returns the other nodes that are neither dead nor excluded.

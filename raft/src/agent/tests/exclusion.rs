@@ -93,3 +93,25 @@ async fn a_node_that_returns_without_kafka_is_excluded_from_its_registration_on(
     assert!(returned.is_excluded);
     assert_eq!(returned.revision, 0);
 }
+
+/// With one thread, the new process does nothing before the test has set its contact.
+#[tokio::test]
+async fn a_restart_does_not_end_an_exclusion_while_no_node_is_known_to_reach_kafka() {
+    let mut nodes = TestNodes::of(3).await;
+    let leader = nodes.leader().await;
+    let excluded = (leader + 1) % 3;
+    assert_excluded(&nodes, &[(leader, Stable, false), (excluded, Lost, true)]).await;
+    assert_excluded(&nodes, &[(leader, New, false), (excluded, Lost, true)]).await;
+    let before = nodes.process(excluded).node();
+
+    nodes.restart(excluded);
+    let contact = &nodes.process(excluded).heartbeat_source.kafka_contact;
+    *contact.lock() = Lost;
+
+    let restarted = eventually("the node is registered again", || async {
+        let known = nodes.registry(leader).node(&before.name);
+        known.filter(|known| known.id != before)
+    })
+    .await;
+    assert!(restarted.is_excluded);
+}

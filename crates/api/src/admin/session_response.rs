@@ -79,7 +79,7 @@ impl ListedConsumer {
 
 /// All that is known about a session.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"consumer": null, "partitions": [], "requests": [], "events": [{"id": "5f0c9e2a41d37b86-7", "at": 1704537600000i64, "kind": "expired", "reason": "session_timeout", "detail": "No request came for 10 min (session_timeout_ms).", "node": "sluice-0", "consumer_id": "demo-1", "group_id": "demo", "principal": null}]}))]
+#[schema(example = json!({"consumer": null, "partitions": [], "requests": [], "events": [{"id": "5f0c9e2a41d37b86-7", "at": 1704537600000i64, "kind": "expired", "reason": "session_timeout", "detail": "No request came for 10 min (session_timeout_ms).", "node": "sluice-0", "consumer_id": "demo-1", "group_id": "demo", "queue": null, "principal": null}]}))]
 pub(super) struct InspectedConsumer {
     /// `null` if the session has ended. Its first event says why.
     #[schema(required)]

@@ -151,10 +151,11 @@ async fn workers_keep_their_messages_when_the_owner_stops() {
 }
 
 /// Writes records that are due within the time `spread`, then some that wait for hours, then one
-/// without a delay. With this memory, about 3,000 of them fit. Returns the topic of the delivery log.
-async fn pass_waiting_messages(soon: i64, spread: Duration, late: i64) -> String {
+/// without a delay. Each MiB of `memory` holds the entries of about 500 of them, or the pages of 20,000.
+/// Returns the topic of the delivery log.
+async fn pass_waiting_messages(soon: i64, spread: Duration, late: i64, memory: &str) -> String {
     let (cluster, owner, queues) =
-        start_configured(0, "none", |it| it.env("SLUICE_LIMITS__QUEUE_BYTES", "4MiB")).await;
+        start_configured(0, "none", |it| it.env("SLUICE_LIMITS__QUEUE_BYTES", memory)).await;
     let kafka = TestKafka::shared().await;
     let body = queues[0].receive_body(&json!({}));
     let now = || SystemClock.now().as_millis();
@@ -202,13 +203,13 @@ async fn pass_waiting_messages(soon: i64, spread: Duration, late: i64) -> String
 
 #[tokio::test]
 async fn more_delayed_messages_than_fit_into_memory_hold_up_no_other() {
-    pass_waiting_messages(3_000, Duration::from_secs(8), 17_000).await;
+    pass_waiting_messages(3_000, Duration::from_secs(8), 17_000, "4MiB").await;
 }
 
 #[tokio::test]
 #[ignore = "takes four minutes: make soak"]
 async fn delayed_messages_survive_the_truncation_of_the_delivery_log() {
-    let log = pass_waiting_messages(20_000, Duration::from_secs(180), 100_000).await;
+    let log = pass_waiting_messages(20_000, Duration::from_secs(180), 100_000, "12MiB").await;
     let watermarks = TestKafka::shared().await.watermarks(&log).await.unwrap();
     assert!(watermarks[&0].0 > 0, "{watermarks:?}");
 }

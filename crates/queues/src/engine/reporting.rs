@@ -66,7 +66,6 @@ impl Engine {
     pub(crate) fn status(&self, wall: Timestamp) -> QueueStatus {
         let topics = self.topic_sources().filter(|it| it.view.exists);
         let dead_letters = self.dead_letter_sources().filter(|it| it.view.exists);
-        let stalls = self.views.values().filter_map(|it| it.stalled_since);
         let losses = self.state.losses;
         let mut status = QueueStatus {
             dead_letters: Some(
@@ -79,7 +78,7 @@ impl Engine {
             compacted: losses.compacted,
             finished_total: self.totals.finished,
             failed_total: self.totals.failed,
-            stalled_ms: stalls.min().map(|since| self.millis_since(since)),
+            stalled_ms: self.longest_stall().map(|it| it.as_millis() as u64),
             is_full: self.is_full(),
             is_read_ahead_limited: self.is_read_ahead_limited(),
             oldest: self.oldest_in_flight(),

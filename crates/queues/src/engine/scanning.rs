@@ -438,6 +438,12 @@ impl Engine {
         }
     }
 
+    /// Returns for how long a partition has been stalled, if any is.
+    pub(crate) fn longest_stall(&self) -> Option<Duration> {
+        let stalls = self.views.values().filter_map(|it| it.stalled_since);
+        stalls.min().map(|since| self.now - since)
+    }
+
     /// Returns each source once that has been stalled for this long.
     pub(crate) fn take_stall(&mut self, time: Duration) -> Option<&Source> {
         let is_long = |since: QueueTime| since + time <= self.now;

@@ -34,6 +34,8 @@ use crate::{Error, Queue};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Workers that have not asked for this long no longer count as waiting for messages.
 const WORKER_PAUSE: Duration = Duration::from_secs(10);
+/// How long the scan of a partition can be stalled until its consumer is replaced: see `readers.rs`.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long changes that nobody waits for can wait to share the next write.
 const LAZY_WRITE_DELAY: Duration = Duration::from_millis(100);
 /// The pause of a job after an error.
@@ -87,6 +89,7 @@ struct Planner<'a> {
     /// When the changes that nobody waits for must be written.
     write_at: Option<Instant>,
     refreshed_at: Instant,
+    follower_replaced_at: Instant,
 }
 
 impl Drop for Planner<'_> {
@@ -106,6 +109,7 @@ impl Queue {
             check_at: Instant::now(),
             write_at: None,
             refreshed_at: Instant::now(),
+            follower_replaced_at: Instant::now(),
         };
         planner.jobs.start(Kind::Publish, this.publish_progress());
         let mut timer = pin!(sleep_until(Instant::now()));
@@ -167,6 +171,12 @@ impl Planner<'_> {
         while let Some(Source { at, next, .. }) = engine.take_stall(2 * this.parts.refresh_interval)
         {
             tracing::warn!(partition = %at, offset = next, "a queue is stalled: its workers get no record");
+        }
+        if engine.longest_stall() >= Some(STALL_TIMEOUT)
+            && self.follower_replaced_at.elapsed() >= STALL_TIMEOUT
+        {
+            self.follower_replaced_at = Instant::now();
+            this.parts.storage.stop_following();
         }
         if !has_workers {
             engine.drop_deliverable_records();

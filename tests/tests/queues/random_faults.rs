@@ -149,7 +149,8 @@ async fn hundreds_of_workers_lose_nothing_for_ten_minutes() {
 async fn late_requests_and_outdated_brokers_lose_no_message() {
     let kafka = TestKafka::start_for_network_faults().await;
     let mut rng = SeededRng::from_env();
-    let cluster = kafka.cluster_for_network_faults();
+    // Any node can become the owner, and its requests must pass the proxies.
+    let cluster = TestCluster::builder(&kafka.proxied_bootstrap());
     let workload = QueueWorkload::start(cluster, &kafka, 40, &mut rng).await;
     workload.repeat_acknowledgements();
     let faults = NetworkFault::all(&[ApiKey::Produce, ApiKey::Fetch, ApiKey::ListOffsets]);

@@ -184,6 +184,14 @@ impl RegistryHandle {
         self.inner.replica.read().nodes().cloned().collect()
     }
 
+    /// Returns the node with the highest rank, from this node's replica. One without a rank is left out.
+    pub fn highest_ranked_node<R: Ord>(&self, rank: impl Fn(&Node) -> Option<R>) -> Option<Node> {
+        let registry = self.inner.replica.read();
+        let ranked = registry.nodes().filter_map(|it| Some((rank(it)?, it)));
+        let (_, node) = ranked.max_by(|(one, _), (other, _)| one.cmp(other))?;
+        Some(node.clone())
+    }
+
     /// Returns whether a node may have ended within this time, without stopping in order. The time
     /// counts from when this node learned of it, so it depends on no wall clock.
     pub fn has_node_ended_within(&self, time: Duration) -> bool {

@@ -189,12 +189,11 @@ impl Pushers {
     /// Returns the queues with push that this node owns, unless they are paused.
     fn assignments(&self) -> HashMap<GroupId, Assignment> {
         let parts = &self.shared.parts;
-        let nodes = parts.registry.nodes();
         let mut assignments = HashMap::new();
         for (queue, spec) in parts.registry.queues() {
             if let Some(push) = spec.push.clone()
                 && !spec.is_paused
-                && parts.queues.owns(&queue, &nodes)
+                && parts.queues.owns(&queue)
             {
                 assignments.insert(queue, Assignment { spec, push });
             }

@@ -145,23 +145,9 @@ pub(super) fn parse(
     is_new: bool,
     errors: FieldErrors,
 ) -> Result<ReceiveParameters, Problem> {
-    let dead_letter_topic = default_dead_letter_topic(queue)?;
     let mut fields = Fields::<ReceiveRequest>::from_body(body, errors);
-    if is_new
-        && named_topics(&fields)
-            .iter()
-            .any(|topic| topic == dead_letter_topic.as_str())
-    {
-        let message = format!(
-            "must not have {dead_letter_topic}, where the dead letters of this queue are written by default"
-        );
-        fields.add_error("topics", message);
-    }
-    if is_new && !named_topics(&fields).is_empty() && looks_internal(&dead_letter_topic) {
-        let message = format!(
-            "cannot create this queue, because its dead letters would go to {dead_letter_topic}, {INTERNAL_NAME}: create it with PUT and another dead_letter_topic"
-        );
-        fields.add_error("topics", message);
+    if is_new {
+        check_dead_letter_topic(&mut fields, &default_dead_letter_topic(queue)?);
     }
     let receipts = parse_receipts(&mut fields, "ack", queue);
     let body = fields.parse()?;
@@ -181,6 +167,24 @@ pub(super) fn parse(
             .with(body.protobuf_names.with_defaults(body.protobuf_defaults)),
         headers_format: body.headers_format.0,
     })
+}
+
+/// Checks that a new queue with the topics of the request can have this dead-letter topic.
+fn check_dead_letter_topic(fields: &mut Fields<ReceiveRequest>, dead_letter_topic: &TopicName) {
+    let topics = named_topics(fields);
+    let has_topics = !topics.is_empty();
+    if topics.iter().any(|it| it == dead_letter_topic.as_str()) {
+        let message = format!(
+            "must not have {dead_letter_topic}, where the dead letters of this queue are written by default"
+        );
+        fields.add_error("topics", message);
+    }
+    if has_topics && looks_internal(dead_letter_topic) {
+        let message = format!(
+            "cannot create this queue, because its dead letters would go to {dead_letter_topic}, {INTERNAL_NAME}: create it with PUT and another dead_letter_topic"
+        );
+        fields.add_error("topics", message);
+    }
 }
 
 /// A response that is being written is counted in steps of this size.

@@ -232,7 +232,7 @@ impl<P: Peers> Operations<'_, P> {
     async fn status_with_error(&self, name: &GroupId) -> Option<QueueStatus> {
         let query = StatusQuery(Some(name.clone()));
         let owner = self.queues.owner(name)?;
-        let mut statuses = if self.queues.owns(name, std::slice::from_ref(&owner)) {
+        let mut statuses = if self.queues.owns(name) {
             self.queues.statuses(&query)
         } else {
             let deadline = Deadline::after(STATUS_TIMEOUT).instant();
@@ -267,7 +267,7 @@ impl ClusterQueues {
             let Finish(receipts, action) = &at.command;
             let outcomes = match (self.local(name), self.owner(name)) {
                 (Some(Ok(queue)), _) => queue.finish(receipts, action).await.ok(),
-                (_, Some(owner)) if !self.owns(name, std::slice::from_ref(&owner)) => {
+                (_, Some(owner)) if !self.owns(name) => {
                     peers
                         .ask(&owner, &at, Deadline::after(PEER_TIMEOUT).instant())
                         .await

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use sluice_access_rules::{AccessDenied, Caller, IdentifiedSender, Rules};
+use sluice_access_rules::{Caller, IdentifiedSender, Rules};
 use sluice_config::Config;
 use sluice_kafka::{Error as KafkaError, Kafka};
 use sluice_queues::{
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::definition::RunningDeletions;
-use super::owning::{Owned, QueueGauges, choose_node};
+use super::owning::{Owned, QueueGauges, Rank};
 use super::{Error, QueueAccess};
 use crate::NodeIdentity;
 use crate::operations::AckOnDelivery;
@@ -133,7 +133,8 @@ impl ClusterQueues {
 
     /// Returns the owner of a queue, according to the local copy of the registry.
     pub fn owner(&self, name: &GroupId) -> Option<Node> {
-        choose_node(name, &self.nodes()).cloned()
+        let registry = &self.0.registry;
+        registry.highest_ranked_node(|node| Rank::of(name, node))
     }
 
     pub fn owner_name(&self, name: &GroupId) -> Option<NodeName> {
@@ -192,19 +193,6 @@ impl ClusterQueues {
             .lookup_from(name, QueueRevision::default())
             .await?
             .is_none())
-    }
-
-    /// Returns a queue from the local copy of the registry, if the caller may work on it.
-    pub(crate) fn lookup_for(
-        &self,
-        name: &GroupId,
-        caller: &Caller,
-    ) -> Result<Option<KnownQueue>, AccessDenied> {
-        let known = self.lookup(name);
-        if let Some(known) = &known {
-            caller.check(&QueueAccess::Work.rights(name, &known.spec.topics))?;
-        }
-        Ok(known)
     }
 
     /// Returns a queue, with all changes that were answered before, if the access rules and Kafka

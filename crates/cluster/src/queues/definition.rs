@@ -97,11 +97,12 @@ impl ClusterQueues {
                 && template.order.is_none_or(|it| it == spec.order)
         };
         // A queue that this node knows works without a majority.
-        if !self.lookup_for(name, caller)?.is_some_and(|it| fits(&it)) {
-            self.0.registry.catch_up().await?;
+        if let Some(known) = self.lookup(name).filter(fits) {
+            return self.authorize_worker(name, &known, caller, deadline).await;
         }
+        self.0.registry.catch_up().await?;
         loop {
-            if let Some(known) = self.lookup_for(name, caller)? {
+            if let Some(known) = self.lookup(name) {
                 self.authorize_worker(name, &known, caller, deadline)
                     .await?;
                 return fits(&known).then_some(()).ok_or(Error::Differs(known.spec));

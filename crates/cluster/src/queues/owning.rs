@@ -108,13 +108,21 @@ struct Opened {
     has_run: bool,
 }
 
-/// Chooses the owner of a queue. A node that drains is chosen only if all do.
-pub(super) fn choose_node<'a>(queue: &GroupId, nodes: &'a [Node]) -> Option<&'a Node> {
-    let hash = |name: &str| u64::from(crc32fast::hash(name.as_bytes()));
-    let working = nodes
-        .iter()
-        .filter(|node| node.state != NodeState::Dead && !node.is_excluded);
-    working.max_by_key(|node| {
+/// The claim of a node to a queue. The node with the highest one is the owner.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    /// A node that drains is chosen only if all do.
+    is_alive: bool,
+    weight: u64,
+}
+
+impl Rank {
+    /// Returns `None` for a node that can own no queue.
+    pub(super) fn of(queue: &GroupId, node: &Node) -> Option<Self> {
+        if node.state == NodeState::Dead || node.is_excluded {
+            return None;
+        }
+        let hash = |name: &str| u64::from(crc32fast::hash(name.as_bytes()));
         // The finalizer of SplitMix64. Checksums alone would order similar names alike.
         let mut weight = hash(queue.as_str()) << 32 | hash(node.id.name.as_str());
         for (shift, factor) in [
@@ -124,8 +132,11 @@ pub(super) fn choose_node<'a>(queue: &GroupId, nodes: &'a [Node]) -> Option<&'a 
         ] {
             weight = (weight ^ weight >> shift).wrapping_mul(factor);
         }
-        (node.state == NodeState::Alive, weight)
-    })
+        Some(Self {
+            is_alive: node.state == NodeState::Alive,
+            weight,
+        })
+    }
 }
 
 impl ClusterQueues {
@@ -145,8 +156,9 @@ impl ClusterQueues {
     }
 
     /// Returns whether this node owns a queue, according to its copy of the registry.
-    pub fn owns(&self, name: &GroupId, nodes: &[Node]) -> bool {
-        choose_node(name, nodes).is_some_and(|node| self.0.identity.is(&node.id))
+    pub fn owns(&self, name: &GroupId) -> bool {
+        let owner = self.owner(name);
+        owner.is_some_and(|node| self.0.identity.is(&node.id))
     }
 
     /// Responds to a [`StatusQuery`]. A query for all queues also has them measured again. The status
@@ -203,19 +215,18 @@ impl ClusterQueues {
     }
 
     fn reconcile(&self, peers: &(impl Peers + Clone)) {
-        let nodes = self.nodes();
         let mut slots = self.0.owned.slots.lock();
         let mut queues = BTreeMap::from_iter(self.0.registry.queues());
         slots.retain(|name, slot| {
             match (queues.get(name), &slot.queue) {
                 (None, _) => slot.task.abort(),
-                (Some(_), _) if !self.owns(name, &nodes) => slot.stop = None,
+                (Some(_), _) if !self.owns(name) => slot.stop = None,
                 (Some(spec), Some(Ok(queue))) => queue.set_spec(spec),
                 (Some(_), _) => {}
             }
             !slot.task.is_finished()
         });
-        queues.retain(|name, _| !slots.contains_key(name) && self.owns(name, &nodes));
+        queues.retain(|name, _| !slots.contains_key(name) && self.owns(name));
         for name in queues.into_keys() {
             let (stop, stopped) = oneshot::channel();
             let span = tracing::info_span!(parent: None, "queue", queue = %name);
@@ -332,7 +343,7 @@ impl ClusterQueues {
         // Otherwise a node that is cut off would take the queue back again and again. It follows the
         // check, because a recovery sets the start before it creates the log.
         this.registry.catch_up().await.map_err(|_| Error::Closed)?;
-        let known = self.lookup(name).filter(|_| self.owns(name, &self.nodes()));
+        let known = self.lookup(name).filter(|_| self.owns(name));
         let spec = known.ok_or(Error::Closed)?.spec;
         if stored.spec.as_ref() != Some(&*spec) {
             storage.store_spec(&spec).await?;

@@ -9,7 +9,7 @@ use sluice_tests::{TestNode, TestQueue};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::share_groups::WorkResult;
-use super::worker::{assert_confirmed, receipts};
+use super::worker::{HttpWorker, QUEUE_IS_EMPTY, Worker, assert_confirmed, receipts};
 use crate::common::{KeepAliveConnection, percentile};
 
 /// The time before a measurement in which all workers get their first messages.
@@ -111,20 +111,18 @@ impl HttpWorkers<'_> {
     /// for each message. The time includes the wait for the next message.
     async fn acknowledge_with_receive(
         &self,
-        mut connection: KeepAliveConnection,
+        connection: KeepAliveConnection,
         path: &str,
         end: Instant,
     ) -> Vec<(Instant, f64)> {
-        let path = format!("{path}/receive");
+        let mut worker = HttpWorker::new(connection, path, 1);
         let mut times = Vec::new();
-        let mut last = receipts(connection.post(&path, "{}").await)[0].to_owned();
+        worker.next_batch().await;
         while Instant::now() < end {
             self.work().await;
             let sent = Instant::now();
-            let body = format!(r#"{{"ack":["{last}"]}}"#);
-            let response = connection.post(&path, &body).await;
-            assert_confirmed(response);
-            last = receipts(response)[0].to_owned();
+            let count = worker.next_batch().await;
+            assert!(count > 0, "{QUEUE_IS_EMPTY}");
             times.push((Instant::now(), sent.elapsed().as_secs_f64() * 1000.0));
         }
         times

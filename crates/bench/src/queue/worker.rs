@@ -9,6 +9,8 @@ use sluice_tests::{ApiClient, TestQueue};
 
 use crate::common::KeepAliveConnection;
 
+pub(super) const QUEUE_IS_EMPTY: &str = "the queue is empty: see --messages";
+
 /// A client that does nothing with its messages.
 pub(super) trait Worker {
     /// Acknowledges its messages, waits for the confirmation, and takes the next ones. Returns
@@ -39,6 +41,17 @@ pub(super) struct HttpWorker {
 }
 
 impl HttpWorker {
+    /// Returns a worker that asks for `batch` messages at a time.
+    pub(super) fn new(connection: KeepAliveConnection, queue_path: &str, batch: usize) -> Self {
+        Self {
+            connection,
+            path: format!("{queue_path}/receive"),
+            batch,
+            request: format!(r#"{{"max_records":{batch}}}"#),
+            has_messages: false,
+        }
+    }
+
     /// Connects `count` workers to a node. Each asks for `batch` messages at a time.
     pub(super) async fn connect(
         node: &ApiClient,
@@ -48,13 +61,8 @@ impl HttpWorker {
     ) -> Vec<Self> {
         let mut workers = Vec::new();
         for _ in 0..count {
-            workers.push(Self {
-                connection: KeepAliveConnection::open(node).await,
-                path: format!("{}/receive", queue.path()),
-                batch,
-                request: format!(r#"{{"max_records":{batch}}}"#),
-                has_messages: false,
-            });
+            let connection = KeepAliveConnection::open(node).await;
+            workers.push(Self::new(connection, &queue.path(), batch));
         }
         workers
     }
@@ -96,7 +104,7 @@ pub(super) fn texts_of<'a>(json: &'a str, name: &str) -> Vec<&'a str> {
 
 pub(super) fn receipts(response: &[u8]) -> Vec<&str> {
     let receipts = texts_of(text(response), "receipt");
-    assert!(!receipts.is_empty(), "the queue is empty: see --messages");
+    assert!(!receipts.is_empty(), "{QUEUE_IS_EMPTY}");
     receipts
 }
 

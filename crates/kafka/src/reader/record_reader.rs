@@ -53,6 +53,8 @@ impl ReadPattern {
             _ => "262144",
         };
         properties.push(("fetch.message.max.bytes", fetch_bytes));
+        properties.push(("queued.max.messages.kbytes", "256"));
+        properties.push(("fetch.queue.backoff.ms", "1"));
         properties
     }
 

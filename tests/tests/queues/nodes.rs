@@ -151,7 +151,7 @@ async fn workers_keep_their_messages_when_the_owner_stops() {
 }
 
 /// Writes records that are due within the time `spread`, then some that wait for hours, then one
-/// without a delay. Each MiB of `memory` holds the entries of about 500 of them, or the pages of 20,000.
+/// without a delay. Each MiB of `memory` holds the entries of about 500 of them, or the pages of 14,000.
 /// Returns the topic of the delivery log.
 async fn pass_waiting_messages(soon: i64, spread: Duration, late: i64, memory: &str) -> String {
     let (cluster, owner, queues) =

@@ -69,7 +69,8 @@ struct QueueConfiguration {
     #[schema(default = json!(QueueSpec::DEFAULT_ALERT_AFTER_MS))]
     alert_after_ms: Integer<1_000, 2_592_000_000>,
     /// The record header that names the tenant of a message: 1 to 100 characters. Tenants take turns.
-    /// By default, the queue has no tenants.
+    /// By default, the queue has no tenants. After a change, waiting messages that the queue has
+    /// already read keep their old tenants.
     tenant_header: Option<Text<100>>,
     /// Where dead letters are written, by default the name of the queue and `.dead-letters`. It must
     /// not be one of `topics`, and not begin with `__`.

@@ -106,7 +106,8 @@ pub(super) struct QueueDescription {
     stuck_count: u64,
     #[schema(required)]
     tenant_header: Option<String>,
-    /// The five tenants with the most waiting messages; empty without `tenant_header`.
+    /// The five tenants with the most waiting messages, among those that the queue has read; empty
+    /// without `tenant_header`. Retries and delayed messages do not count.
     tenants: Vec<TenantBacklog>,
     #[schema(value_type = Vec<ApiTopicName>)]
     topics: BTreeSet<TopicName>,

@@ -355,6 +355,11 @@ impl Engine {
         self.free_entry_bytes() > self.limits.entries / 2
     }
 
+    /// Returns whether a record that is overdue when it is scanned can get an entry, and thus pass a backlog.
+    pub(super) fn has_room_for_overdue(&self) -> bool {
+        self.indexes.due_count < MAX_DUE && self.has_spare_memory()
+    }
+
     /// Returns the page to read now.
     pub(crate) fn due_page(&self) -> Option<Stored> {
         let first = self.indexes.pages.first()?;

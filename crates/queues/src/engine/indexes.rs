@@ -28,6 +28,8 @@ pub(super) struct Unloaded {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Starved {
     pub flow: FlowId,
+    /// Lanes are sorted apart. They have the new keys, which must not wait for the loads of busy ones.
+    pub is_lane: bool,
     pub position: Position,
     pub holder: Holder,
 }
@@ -71,7 +73,7 @@ struct BacklogListing {
     unloaded: Option<Unloaded>,
     starved: Option<Starved>,
     /// Only for a key. A lane gets a turn with each record.
-    turn: Option<FlowId>,
+    has_turn: bool,
     state_bytes: u64,
     record_bytes: u64,
 }
@@ -168,9 +170,7 @@ impl Engine {
 
         let is_lane = matches!(id, BacklogId::Lane { .. });
         let is_blocked = self.is_blocked(id);
-        if prefix.is_some() && !is_lane && !is_blocked {
-            listing.turn = backlog.first().map(|first| self.flow_of(&first));
-        }
+        listing.has_turn = prefix.is_some() && !is_lane && !is_blocked;
         let Some(next) = self.next_unloaded(id) else {
             return listing;
         };
@@ -181,6 +181,7 @@ impl Engine {
             if is_lane || (prefix.is_none() && !is_blocked) {
                 listing.starved = Some(Starved {
                     flow: self.flow_of(&next),
+                    is_lane,
                     position,
                     holder,
                 });
@@ -204,8 +205,12 @@ impl Engine {
             before.record_bytes,
             after.record_bytes,
         );
-        if let (None, Some(flow)) = (before.turn, after.turn) {
-            indexes.schedule.push_back(flow, Holder::Backlog(id));
+        if after.has_turn
+            && !before.has_turn
+            && let Some(first) = self.state.backlogs[&id].first()
+        {
+            let flow = self.flow_of(&first);
+            self.indexes.schedule.push_back(flow, Holder::Backlog(id));
         }
     }
 
@@ -272,6 +277,7 @@ impl Engine {
         let holder = Holder::Entry(id);
         listing.starved = flow.map(|flow| Starved {
             flow,
+            is_lane: false,
             position,
             holder,
         });

@@ -11,6 +11,7 @@
 //! memory.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +23,8 @@ use super::Engine;
 use super::indexes::{Starved, Unloaded};
 use super::schedule::Holder;
 use crate::state::{
-    BacklogId, Change, Cursor, Entry, Fingerprint, Id, Map, SourceId, SourceKind, Stage, Storing,
-    Summary, TenantId,
+    Backlog, BacklogId, Change, Cursor, Entry, Fingerprint, Id, Map, SourceId, SourceKind, Stage,
+    Storing, Summary, TenantId,
 };
 use crate::time::{QueueTime, millis};
 
@@ -33,11 +34,11 @@ const MAX_CREDITED_TIME: Duration = Duration::from_secs(1);
 /// What a load reads beyond its range: Kafka sends whole batches, and fills its last response.
 const LOAD_OVERHEAD: i64 = 256 << 10;
 /// The most bytes of one load.
-const MAX_LOAD_BYTES: u64 = 4 << 20;
+const MAX_LOAD_BYTES: u64 = 8 << 20;
 /// How many offsets a load of copies covers. Those that are due together are stored together.
 const COPIES_WINDOW: i64 = 64;
-/// A flow with this many turns needs no more records for its lanes.
-const ENOUGH_TURNS: usize = 2_000;
+/// A lane with this many records needs no more.
+const LONG_PREFIX: usize = 2_000;
 /// A lane with fewer records than this keeps a scanned one as long as any memory is free.
 const SHORT_PREFIX: usize = 16;
 /// How many flows and keys one plan looks at.
@@ -135,12 +136,38 @@ fn size_of_slot(slot: &Slot) -> u64 {
 /// The records of the first messages of a backlog. It is not empty, and begins with a record.
 pub(super) struct Prefix {
     slots: VecDeque<Slot>,
-    /// The place in the backlog after the last slot.
-    end: Cursor,
+    /// The message after the last slot, if the backlog has one.
+    next: Option<Summary>,
+    /// The place in the backlog after `next`, or else at its end.
+    after_next: Cursor,
     bytes: u64,
 }
 
 impl Prefix {
+    fn before(backlog: &Backlog) -> Self {
+        let mut after_next = backlog.front();
+        Self {
+            slots: VecDeque::with_capacity(1),
+            next: backlog.read(&mut after_next),
+            after_next,
+            bytes: 0,
+        }
+    }
+
+    /// Must be called when a message has been appended to its backlog.
+    pub(super) fn note_appended(&mut self, backlog: &Backlog) {
+        if self.next.is_none() {
+            self.next = backlog.read(&mut self.after_next);
+        }
+    }
+
+    /// Adds the slot of the next message, and returns that message.
+    fn push(&mut self, backlog: &Backlog, slot: Slot) -> Option<Summary> {
+        self.bytes += size_of_slot(&slot);
+        self.slots.push_back(slot);
+        mem::replace(&mut self.next, backlog.read(&mut self.after_next))
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -229,12 +256,10 @@ impl Engine {
 
     /// Returns the first message of a backlog that is not in its prefix.
     pub(super) fn next_unloaded(&self, id: BacklogId) -> Option<Summary> {
-        let backlog = self.state.backlogs.get(&id)?;
-        let prefix = self.prefixes.get(&id);
-        if prefix.is_some_and(|it| it.slots.len() as u64 == backlog.len()) {
-            return None;
+        match self.prefixes.get(&id) {
+            Some(prefix) => prefix.next,
+            None => self.state.backlogs.get(&id)?.first(),
         }
-        backlog.read(&mut prefix.map_or(backlog.front(), |it| it.end))
     }
 
     fn unloaded_in(&self, place: Place, offsets: Range<i64>) -> impl Iterator<Item = Unloaded> {
@@ -256,9 +281,12 @@ impl Engine {
         if used <= self.limits.records / 2 {
             return true;
         }
-        let loaded = self.prefixes.get(&backlog).map_or(0, |it| it.slots.len());
         let is_lane = matches!(backlog, BacklogId::Lane { .. });
-        is_lane && loaded < SHORT_PREFIX && used < self.limits.records
+        is_lane && self.prefix_length(backlog) < SHORT_PREFIX && used < self.limits.records
+    }
+
+    fn prefix_length(&self, id: BacklogId) -> usize {
+        self.prefixes.get(&id).map_or(0, |it| it.slots.len())
     }
 
     /// Gives the next message of a backlog its record. The caller updates the indexes.
@@ -272,14 +300,9 @@ impl Engine {
 
     fn push_slot(&mut self, id: BacklogId, slot: Slot) -> Option<Summary> {
         let backlog = self.state.backlogs.get(&id)?;
-        let prefix = self.prefixes.entry(id).or_insert_with(|| Prefix {
-            slots: VecDeque::with_capacity(1),
-            end: backlog.front(),
-            bytes: 0,
-        });
-        prefix.bytes += size_of_slot(&slot);
-        prefix.slots.push_back(slot);
-        backlog.read(&mut prefix.end)
+        let prefix = self.prefixes.entry(id);
+        let prefix = prefix.or_insert_with(|| Prefix::before(backlog));
+        prefix.push(backlog, slot)
     }
 
     /// Takes the first message of a backlog, if its record is in memory. Its key is taken afterwards.
@@ -344,7 +367,7 @@ impl Engine {
         };
         if let Some(backlog) = self.state.backlogs.get(&id) {
             let mut cursor = backlog.front();
-            while let Some(Err(loss)) = prefix.slots.front().cloned() {
+            while let Some(&Err(loss)) = prefix.slots.front() {
                 prefix.pop();
                 lost.extend(backlog.read(&mut cursor).map(|message| (message, loss)));
             }
@@ -404,7 +427,7 @@ impl Engine {
         self.plan_load_for(after_failure?)
     }
 
-    /// Returns the oldest starved message of the next flow and place.
+    /// Returns the oldest starved message of the next flow, kind of holder, and place.
     fn next_starved(&self, reader: Reader) -> Option<Starved> {
         let starved = &self.indexes.starved;
         let following = self.loader.last_examined.get(&reader).and_then(|last| {
@@ -423,14 +446,15 @@ impl Engine {
             self.take_loaded(place, offset..offset + 1, &[], Gaps::Explained);
             return None;
         }
-        let turns = self.indexes.schedule.len_of(starved.flow);
-        let is_lane = matches!(starved.holder, Holder::Backlog(BacklogId::Lane { .. }));
-        if is_lane && turns >= ENOUGH_TURNS {
+        if let Holder::Backlog(id) = starved.holder
+            && self.prefix_length(id) >= LONG_PREFIX
+        {
             return None;
         }
-        self.update_credit(turns == 0);
+        let is_flow_empty = !self.indexes.schedule.has_turn(starved.flow);
+        self.update_credit(is_flow_empty);
         let max_bytes = (self.limits.records / 8).min(MAX_LOAD_BYTES);
-        if !self.make_room(max_bytes, turns == 0) {
+        if !self.make_room(max_bytes, is_flow_empty) {
             return None;
         }
         let window = match place {

@@ -8,7 +8,8 @@ use sluice_types::{Offset, Offsets, Timestamp, TopicPartition};
 
 use super::Engine;
 use crate::state::{
-    Backlog, BacklogId, Entry, Id, KeyHash, Map, SourceKind, Stage, Summary, TenantId, label,
+    Backlog, BacklogId, Entry, Id, KeyHash, Map, SourceKind, Stage, Summary, TenantId, TenantLabel,
+    label,
 };
 use crate::time::QueueTime;
 use crate::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
@@ -60,6 +61,12 @@ impl Engine {
     pub(crate) fn is_empty(&self) -> bool {
         let state = &self.state;
         state.entries.is_empty() && state.backlogs.is_empty() && state.pages.is_empty()
+    }
+
+    /// Returns whether a worker may be working on a message.
+    pub(crate) fn has_open_lease(&self) -> bool {
+        let mut entries = self.state.entries.values();
+        entries.any(|it| it.open_lease().is_some())
     }
 
     /// Returns the part of the status that the engine knows. `wall` is the current time.
@@ -275,34 +282,30 @@ impl Engine {
 
     /// The backlog of a key counts for the tenant of its first message.
     fn largest_tenants(&self) -> Vec<TenantBacklog> {
-        #[derive(Default)]
-        struct Sum<'a> {
-            name: Option<&'a str>,
-            waiting: u64,
-        }
         if self.spec.tenant_header.is_none() {
             return Vec::new();
         }
-        let mut sums = Map::<TenantId, Sum<'_>>::default();
+        let mut tenants = Map::<TenantId, TenantBacklog>::default();
         for active in self.active_backlogs() {
-            let sum = sums.entry(active.first.tenant).or_default();
-            sum.waiting += active.backlog.len();
-            // A key may have begun with another tenant.
-            if sum.name.is_none() || matches!(active.id, BacklogId::Lane { .. }) {
-                sum.name = active.backlog.labels.tenant.as_deref();
+            let tenant = tenants.entry(active.first.tenant).or_default();
+            tenant.waiting += active.backlog.len();
+            if tenant.name.is_none() {
+                tenant.name = self.tenant_of(&active).map(String::from);
             }
         }
-        let named = sums.into_iter().filter_map(|(id, sum)| match id {
-            TenantId::UNNAMED => Some(Sum { name: None, ..sum }),
-            _ => sum.name.is_some().then_some(sum),
-        });
-        lowest(named.collect(), |it| (Reverse(it.waiting), it.name))
-            .into_iter()
-            .map(|it| TenantBacklog {
-                name: it.name.map(str::to_owned),
-                waiting: it.waiting,
-            })
-            .collect()
+        tenants.retain(|id, it| it.name.is_some() || *id == TenantId::UNNAMED);
+        let tenants = Vec::from_iter(tenants.values());
+        let largest = lowest(tenants, |it| (Reverse(it.waiting), &it.name));
+        largest.into_iter().cloned().collect()
+    }
+
+    /// Returns the name of the tenant of a backlog's first message, if its label or its record has it.
+    fn tenant_of(&self, active: &ActiveBacklog<'_>) -> Option<Box<str>> {
+        let is_right = |it: &TenantLabel| it.id == active.first.tenant;
+        let of_record = || self.tenant_label(self.prefixes.get(&active.id)?.first()?);
+        let of_backlog = active.backlog.labels.tenant.clone().filter(is_right);
+        let tenant = of_backlog.or_else(of_record).filter(is_right)?;
+        Some(tenant.name)
     }
 
     /// Returns for each partition the first offset of a message that is neither delayed nor retrying.

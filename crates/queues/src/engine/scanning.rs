@@ -18,8 +18,8 @@ use super::Engine;
 use super::sources::KnownSource;
 use crate::message::deliver_at;
 use crate::state::{
-    BacklogId, Change, Entry, Fingerprint, Id, KeyHash, Labels, Source, SourceId, Stage, Storing,
-    Summary, TenantId, label,
+    BacklogId, Change, Entry, Fingerprint, Id, KeyHash, Labels, Source, SourceId, SourceKind,
+    Stage, Storing, Summary, TenantId, TenantLabel, label,
 };
 use crate::time::QueueTime;
 
@@ -317,13 +317,17 @@ impl Engine {
         let due = due.map(|time| self.queue_time(time, wall));
         if let Some(until) = due {
             self.end_delays();
-            if until > self.now || self.has_earlier_reminder(until) {
+            let is_new = self.state.sources[&id.source].kind == SourceKind::Topic;
+            let passes_backlog = is_new && self.has_room_for_overdue();
+            if until > self.now || self.has_earlier_reminder(until) || passes_backlog {
                 let entry = Entry {
                     storing: Storing::NotBefore(self.now + GATHER_TIME),
                     ..Entry::new(message, Stage::Delayed { until })
                 };
                 let has_room = self.indexes.record_bytes < self.limits.records;
-                return self.put(entry, has_room.then(|| Arc::new(record)));
+                self.put(entry, has_room.then(|| Arc::new(record)));
+                // If it is overdue, it must precede the next record with its key.
+                return self.end_delays();
             }
         }
         let backlog = match self.order_key(&message) {
@@ -363,7 +367,7 @@ impl Engine {
         };
         Labels {
             key: key.map(label),
-            tenant: self.tenant_name(record).map(label),
+            tenant: self.tenant_label(record),
         }
     }
 
@@ -382,6 +386,9 @@ impl Engine {
                 message,
                 labels,
             });
+            if let Some(prefix) = engine.prefixes.get_mut(&backlog) {
+                prefix.note_appended(&engine.state.backlogs[&backlog]);
+            }
             if let Some(record) = record.filter(|_| engine.is_active(message.id.source)) {
                 engine.push_record(backlog, record);
             }
@@ -416,6 +423,13 @@ impl Engine {
         let name = self.spec.tenant_header.as_deref()?.as_bytes();
         let headers = record.headers.iter();
         headers.filter(|it| it.name == name).last()?.value
+    }
+
+    pub(super) fn tenant_label(&self, record: &Record) -> Option<TenantLabel> {
+        Some(TenantLabel {
+            id: self.tenant_id(record),
+            name: label(self.tenant_name(record)?),
+        })
     }
 
     fn tenant_id(&self, record: &Record) -> TenantId {

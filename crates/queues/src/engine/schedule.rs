@@ -57,11 +57,9 @@ impl Schedule {
         self.flows.values().flatten().any(|it| it.class == class)
     }
 
-    /// Returns how many turns a flow has.
-    pub(super) fn len_of(&self, id: FlowId) -> usize {
+    pub(super) fn has_turn(&self, id: FlowId) -> bool {
         let mut flows = self.flows.get(&id.tenant).into_iter().flatten();
-        let flow = flows.find(|it| it.class == id.class);
-        flow.map_or(0, |it| it.turns.len())
+        flows.any(|it| it.class == id.class)
     }
 
     pub(super) fn push_back(&mut self, id: FlowId, holder: Holder) {

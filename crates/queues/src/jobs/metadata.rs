@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{CHECK_INTERVAL, JobResult};
 use crate::Error;
 use crate::engine::{EpochChange, Shortened};
-use crate::shared::{IDLE_TIME, Inner, Refresh, Shared};
+use crate::shared::{IDLE_TIME, Inner, NotedError, Refresh, Shared};
 
 const BUSY_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// In less time than this, no topic is created again or gains partitions, and is then written and read.
@@ -38,9 +38,13 @@ impl Inner {
         let missing = self.lock().engine.missing_topics();
         match result {
             Err(error @ Error::Kafka(KafkaError::AccessDenied(_))) => self.note(error),
-            Ok(()) if was_missing && !missing.is_empty() => {
-                self.note(KafkaError::TopicNotFound(missing).into());
+            Ok(()) if missing.is_empty() => {
+                let is_mended = |noted: &mut NotedError| {
+                    matches!(noted.error, Error::Kafka(KafkaError::TopicNotFound(_)))
+                };
+                self.lock().kafka_error.take_if(is_mended);
             }
+            Ok(()) if was_missing => self.note(KafkaError::TopicNotFound(missing).into()),
             _ => {}
         }
         Ok(())

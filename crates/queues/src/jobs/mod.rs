@@ -90,6 +90,8 @@ struct Planner<'a> {
     write_at: Option<Instant>,
     refreshed_at: Instant,
     follower_replaced_at: Instant,
+    /// When a check has last found a message in flight.
+    lease_seen_at: Option<Instant>,
 }
 
 impl Drop for Planner<'_> {
@@ -110,6 +112,7 @@ impl Queue {
             write_at: None,
             refreshed_at: Instant::now(),
             follower_replaced_at: Instant::now(),
+            lease_seen_at: None,
         };
         planner.jobs.start(Kind::Publish, this.publish_progress());
         let mut timer = pin!(sleep_until(Instant::now()));
@@ -178,7 +181,14 @@ impl Planner<'_> {
             self.follower_replaced_at = Instant::now();
             this.parts.storage.stop_following();
         }
-        if !has_workers {
+        if engine.has_open_lease() {
+            self.lease_seen_at = Some(Instant::now());
+        }
+        // The turns end with the records, so these stay while a long job runs.
+        let was_working = self
+            .lease_seen_at
+            .is_some_and(|at| at.elapsed() < IDLE_TIME);
+        if !has_workers && !was_working {
             engine.drop_deliverable_records();
             engine.drop_copied_records();
         }

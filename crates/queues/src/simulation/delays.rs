@@ -65,6 +65,23 @@ fn a_reminder_behind_a_backlog_is_copied_and_punctual() {
 }
 
 #[test]
+fn a_reminder_that_became_due_while_the_queue_had_no_owner_passes_a_backlog() {
+    run(13, async {
+        let world = World::start(spec(QueueOrder::None), SMALL_NODE).await;
+        world.produce_many(2_000, JOB);
+        world.kill_owner().await;
+        let reminder = world.produce(delayed(secs(2)));
+        sleep(secs(5)).await;
+        world.start_owner();
+        world.scan().await;
+
+        let next = world.receive_many(2, secs(1)).await;
+
+        assert!(next.iter().any(|it| it.offset.get() == reminder));
+    });
+}
+
+#[test]
 fn overdue_reminders_count_in_the_depth() {
     run(4, async {
         let world = World::start(spec(QueueOrder::None), SMALL_NODE).await;

@@ -73,6 +73,69 @@ fn a_new_key_waits_for_one_turn_of_the_busy_ones() {
     });
 }
 
+/// Receives until a message comes, and replaces each other one with a new job. Returns their number.
+async fn deliveries_before(world: &World, number: u32, replacement: Job) -> usize {
+    let mut others = 0;
+    loop {
+        let messages = world.receive_many(50, secs(5)).await;
+        if messages.iter().any(|it| number_of(it) == number) {
+            return others;
+        }
+        assert!(others < 20_000, "the message starves");
+        others += messages.len();
+        world.finish_many(&messages, &Action::Acknowledge).await;
+        world.produce_many(messages.len(), replacement);
+    }
+}
+
+#[test]
+fn a_busy_partition_does_not_keep_another_one_from_being_loaded() {
+    run(9, async {
+        let world = World::start(spec(QueueOrder::None), 64 << 20).await;
+        world.produce_many(5_000, JOB);
+        world.produce(Job {
+            partition: 1,
+            ..JOB
+        });
+        world.scan().await;
+        assert!(deliveries_before(&world, 5_000, JOB).await < 6_000);
+    });
+}
+
+#[test]
+fn a_new_key_whose_record_is_not_in_memory_does_not_wait_for_the_backlog() {
+    run(10, async {
+        let world = World::start(spec(QueueOrder::Key), SMALL_NODE).await;
+        for number in 0..30_000 {
+            world.produce(keyed(number % 3_000));
+        }
+        world.produce(keyed(4_711));
+        world.scan().await;
+        assert!(deliveries_before(&world, 30_000, keyed(0)).await < 2 * 3_000);
+    });
+}
+
+#[test]
+fn tenants_take_turns_although_a_job_takes_minutes() {
+    run(11, async {
+        let world = World::start(spec(QueueOrder::None), SMALL_NODE).await;
+        for tenant in 0..3 {
+            world.produce_many(100, of_tenant(tenant));
+        }
+        world.scan().await;
+        let mut tenants = Vec::new();
+        for _ in 0..6 {
+            let message = world.receive(secs(5)).await.unwrap();
+            world.finish(&message, &Action::Extend(secs(600))).await;
+            sleep(secs(300)).await;
+            world.ack(&message).await;
+            sleep(secs(2)).await;
+            tenants.push(number_of(&message) / 100);
+        }
+        assert_eq!(tenants, [0, 1, 2, 0, 1, 2]);
+    });
+}
+
 #[test]
 fn a_new_tenant_is_next_behind_the_backlog_of_another() {
     for order in [QueueOrder::None, QueueOrder::Key] {
@@ -108,6 +171,27 @@ fn a_key_keeps_its_order_across_tenants() {
         let delivered = world.drain(secs(1)).await;
         let with_key = delivered.iter().filter(|it| it.key.is_some());
         assert_eq!(Vec::from_iter(with_key.map(|it| number_of(it))), [100, 101]);
+    });
+}
+
+#[test]
+fn the_backlog_of_a_key_counts_for_the_tenant_of_its_next_message() {
+    run(12, async {
+        let world = World::start(spec(QueueOrder::Key), SMALL_NODE).await;
+        for tenant in [1, 1, 2, 2, 2] {
+            world.produce(Job {
+                key: Some(7),
+                ..of_tenant(tenant)
+            });
+        }
+        for _ in 0..2 {
+            world.ack(&world.receive(secs(5)).await.unwrap()).await;
+        }
+
+        let tenants = world.status().await.tenants;
+
+        let shown = tenants.iter().map(|it| (it.name.as_deref(), it.waiting));
+        assert_eq!(Vec::from_iter(shown), [(Some("2"), 3)]);
     });
 }
 

@@ -18,11 +18,18 @@ pub(crate) enum BacklogId {
     Key(KeyHash),
 }
 
-/// The texts by which operators know the first message of a backlog.
+/// The texts by which operators know the message with which a backlog has begun.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Labels {
     pub key: Option<Box<str>>,
-    pub tenant: Option<Box<str>>,
+    pub tenant: Option<TenantLabel>,
+}
+
+/// The name of a tenant. Later messages of a key can belong to other tenants.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct TenantLabel {
+    pub id: TenantId,
+    pub name: Box<str>,
 }
 
 /// The fields of a message that the next one is likely to share, or to be close to.
@@ -149,7 +156,8 @@ impl Backlog {
 
     /// Returns the bytes that it takes in memory.
     pub(crate) fn size(&self) -> u64 {
-        let labels = [&self.labels.key, &self.labels.tenant];
+        let tenant = self.labels.tenant.as_ref().map(|it| &it.name);
+        let labels = [self.labels.key.as_ref(), tenant];
         let label_bytes: usize = labels.into_iter().flatten().map(|it| it.len()).sum();
         (BACKLOG_BYTES + label_bytes + self.bytes.capacity()) as u64
     }

@@ -23,7 +23,7 @@ use sluice_types::{Timestamp, TopicId, TopicName, TopicPartition};
 
 use crate::time::QueueTime;
 use crate::{ReplayId, ReplaySelection, ReplayedPartition};
-pub(crate) use backlog::{Backlog, BacklogId, Cursor, Labels};
+pub(crate) use backlog::{Backlog, BacklogId, Cursor, Labels, TenantLabel};
 pub(crate) use entry::{
     DeadLetterCause, ENTRY_BYTES, Entry, Lease, ReadyCause, Stage, Storing, Token,
 };

@@ -1,8 +1,13 @@
 //! Parses the times in requests to queues.
 
+use std::ops::Range;
+
 use crate::prelude::*;
 
-const EXPECTED: &str = "a time in UTC such as 2026-01-31T12:00:00Z, or milliseconds since 1970";
+const EXPECTED: &str =
+    "a time in UTC such as 2026-01-31T12:00:00Z, or milliseconds (not seconds) since 1970";
+/// The years 2001 to 2286 in seconds. As milliseconds, they would select all records without a warning.
+const PROBABLY_SECONDS: Range<i64> = 1_000_000_000..10_000_000_000;
 
 /// A time, as text or as a number.
 #[derive(Deserr)]
@@ -62,7 +67,23 @@ fn parse_bound(value: &Value, unbounded: &str) -> Result<Option<Timestamp>, Stri
 fn parse_time(value: &Value) -> Option<Timestamp> {
     let millis = value.as_i64().or_else(|| value.as_str()?.parse().ok());
     match millis {
-        Some(millis) => (millis >= 0).then(|| Timestamp::from_millis(millis)),
+        Some(millis) if millis < 0 || PROBABLY_SECONDS.contains(&millis) => None,
+        Some(millis) => Some(Timestamp::from_millis(millis)),
         None => Timestamp::parse_rfc3339(value.as_str()?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_in_seconds_is_refused() {
+        assert!(FromTime::parse(&json!(1_798_761_600_000_i64)).is_ok());
+        assert!(FromTime::parse(&json!(0)).is_ok());
+
+        let refused = FromTime::parse(&json!(1_798_761_600)).err().unwrap();
+
+        assert!(refused.contains("not seconds"), "{refused}");
     }
 }

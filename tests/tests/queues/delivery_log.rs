@@ -1,10 +1,12 @@
 //! Tests delivery logs that are missing, have wrong settings or belong to another cluster.
 
+use futures::future::join_all;
 use reqwest::Method;
 use serde_json::json;
 use sluice_tests::kafka::TestRecord;
 use sluice_tests::{SeededRng, TestCluster, TestKafka, TestNode, TestQueue, TestTopic, eventually};
 use sluice_types::{Clock, SystemClock};
+use tokio::time::Instant;
 
 use super::{DEADLINE, log_topic, new_queue, offsets, wait_for_description, wait_until_copied};
 
@@ -166,6 +168,7 @@ async fn a_log_with_wrong_settings_is_corrected_or_refused() {
     wait_until_copied(&topic, &queue).await;
 }
 
+/// Prints how long the other queues need to deliver after a restart of their node.
 #[tokio::test]
 #[ignore = "starts two brokers: make soak"]
 async fn a_log_has_the_replicas_of_its_topic_and_one_without_a_leader_stops_only_its_queue() {
@@ -199,8 +202,11 @@ async fn a_log_has_the_replicas_of_its_topic_and_one_without_a_leader_stops_only
     cluster.kill(0).await;
     cluster.restart(0).await;
 
-    for queue in &replicated {
-        let messages = queue.receive_count(1, json!({})).await;
+    let restarted_at = Instant::now();
+    let receiving = replicated.iter().map(|it| it.receive_count(1, json!({})));
+    let received = join_all(receiving).await;
+    eprintln!("delivered after {:.1?}", restarted_at.elapsed());
+    for (queue, messages) in replicated.iter().zip(received) {
         queue.finish("reject", &messages, json!({})).await;
         wait_for_description(queue, "dead_letters", 1).await;
     }

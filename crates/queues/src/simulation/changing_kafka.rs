@@ -1,6 +1,6 @@
 //! Tests a queue whose records vanish, and whose offsets come to name other records.
 
-use super::kafka::{OTHER_TOPIC, copies, log};
+use super::kafka::{Metadata, OTHER_TOPIC, copies, log};
 use super::*;
 
 #[test]
@@ -25,6 +25,40 @@ fn a_recreated_topic_delivers_each_new_record_once_and_counts_the_rest() {
         assert_eq!(new, Vec::from_iter(800..1_700));
         let lost = world.status().await.lost as usize;
         assert_eq!(first.len() + old.len() + lost, 800);
+    });
+}
+
+#[test]
+fn no_record_is_taken_in_while_kafka_cannot_tell_whether_its_topic_was_recreated() {
+    run(17, async {
+        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
+        world.produce_many(5, JOB);
+        assert_eq!(world.drain(secs(1)).await.len(), 5);
+
+        world.broker.set_metadata(Metadata::TimesOut);
+        sleep(ms(200)).await;
+        world.broker.recreate(TOPIC);
+        world.produce_many(10, JOB);
+        assert!(world.receive(secs(20)).await.is_none());
+        world.broker.set_metadata(Metadata::Complete);
+
+        let delivered = world.drain(secs(15)).await;
+        assert_eq!(numbers(&delivered), Vec::from_iter(5..15));
+    });
+}
+
+#[test]
+fn a_missing_topic_is_reported_until_it_is_back() {
+    run(18, async {
+        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
+        world.broker.set_metadata(Metadata::Without(TOPIC));
+        assert!(world.receive(secs(15)).await.is_none());
+        assert!(world.status().await.kafka_error.is_some());
+
+        world.broker.set_metadata(Metadata::Complete);
+        assert!(world.receive(secs(15)).await.is_none());
+
+        assert_eq!(world.status().await.kafka_error, None);
     });
 }
 

@@ -76,6 +76,14 @@ impl Log {
     }
 }
 
+/// What Kafka does with requests for metadata, while it serves fetches and writes.
+#[derive(Clone, Copy)]
+pub(super) enum Metadata {
+    Complete,
+    Without(&'static str),
+    TimesOut,
+}
+
 pub(super) struct Broker {
     start: Instant,
     logs: Mutex<BTreeMap<TopicPartition, Log>>,
@@ -85,6 +93,7 @@ pub(super) struct Broker {
     has_faults: AtomicBool,
     /// The topic whose fetches and writes time out.
     offline: Mutex<Option<&'static str>>,
+    metadata: Mutex<Metadata>,
     connections: AtomicUsize,
     bytes_read: AtomicU64,
     published: Mutex<Offsets>,
@@ -104,6 +113,7 @@ impl Default for Broker {
             produced: Notify::new(),
             has_faults: false.into(),
             offline: Mutex::default(),
+            metadata: Metadata::Complete.into(),
             connections: 0.into(),
             bytes_read: 0.into(),
             published: Mutex::default(),
@@ -123,6 +133,10 @@ impl Broker {
 
     pub(super) fn set_offline(&self, topic: &'static str) {
         *self.offline.lock() = Some(topic);
+    }
+
+    pub(super) fn set_metadata(&self, metadata: Metadata) {
+        *self.metadata.lock() = metadata;
     }
 
     pub(super) fn set_log_offline(&self) {
@@ -343,6 +357,18 @@ impl Connection {
         Ok(())
     }
 
+    /// Sends a request for metadata. Returns those of the topics that the response has.
+    async fn find_topics(&self, mut topics: Vec<TopicName>) -> Result<Vec<TopicName>, Error> {
+        self.travel().await?;
+        let metadata = *self.broker.metadata.lock();
+        match metadata {
+            Metadata::Complete => {}
+            Metadata::Without(missing) => topics.retain(|it| it.as_str() != missing),
+            Metadata::TimesOut => return self.time_out().await,
+        }
+        Ok(topics)
+    }
+
     async fn time_out<T>(&self) -> Result<T, Error> {
         sleep(ms(5_000)).await;
         Err(Error::KafkaTimeout)
@@ -364,7 +390,7 @@ impl Storage for Connection {
         topics: Vec<TopicName>,
         _: Offsets,
     ) -> Result<PartitionMap<PartitionMetadata>, Error> {
-        self.travel().await?;
+        let topics = self.find_topics(topics).await?;
         let mut found = PartitionMap::new();
         for (at, log) in self.broker.logs.lock().iter() {
             if topics.contains(&at.topic) {
@@ -383,7 +409,7 @@ impl Storage for Connection {
         &self,
         topics: Vec<TopicName>,
     ) -> Result<BTreeMap<TopicName, TopicShape>, Error> {
-        self.travel().await?;
+        let topics = self.find_topics(topics).await?;
         let shape = |topic: &TopicName| TopicShape {
             partitions: self.broker.partition_count(topic.as_str()) as usize,
             id: self.broker.logs.lock()[&partition(topic.as_str(), 0)].topic_id(),

@@ -82,7 +82,7 @@ pub struct StuckMessage {
 }
 
 /// The waiting messages of a tenant.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TenantBacklog {
     /// As in [`BlockedKey::key`]; `None` for the records without the header.
     pub name: Option<String>,

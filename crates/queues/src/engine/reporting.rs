@@ -1,5 +1,6 @@
 //! Describes a queue for operators and for Kafka's lag tools.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,8 +9,7 @@ use sluice_types::{Offset, Offsets, Timestamp, TopicPartition};
 
 use super::Engine;
 use crate::state::{
-    Backlog, BacklogId, Entry, Id, KeyHash, Map, SourceKind, Stage, Summary, TenantId, TenantLabel,
-    label,
+    Backlog, BacklogId, Entry, Id, KeyHash, Map, SourceKind, Stage, Summary, TenantId, label,
 };
 use crate::time::QueueTime;
 use crate::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
@@ -282,30 +282,43 @@ impl Engine {
 
     /// The backlog of a key counts for the tenant of its first message.
     fn largest_tenants(&self) -> Vec<TenantBacklog> {
+        #[derive(Default)]
+        struct Sum<'a> {
+            name: Option<Cow<'a, str>>,
+            waiting: u64,
+        }
         if self.spec.tenant_header.is_none() {
             return Vec::new();
         }
-        let mut tenants = Map::<TenantId, TenantBacklog>::default();
+        let mut sums = Map::<TenantId, Sum<'_>>::default();
         for active in self.active_backlogs() {
-            let tenant = tenants.entry(active.first.tenant).or_default();
-            tenant.waiting += active.backlog.len();
-            if tenant.name.is_none() {
-                tenant.name = self.tenant_of(&active).map(String::from);
+            let sum = sums.entry(active.first.tenant).or_default();
+            sum.waiting += active.backlog.len();
+            if sum.name.is_none() {
+                sum.name = self.tenant_of(&active);
             }
         }
-        tenants.retain(|id, it| it.name.is_some() || *id == TenantId::UNNAMED);
-        let tenants = Vec::from_iter(tenants.values());
-        let largest = lowest(tenants, |it| (Reverse(it.waiting), &it.name));
-        largest.into_iter().cloned().collect()
+        sums.retain(|id, it| it.name.is_some() || *id == TenantId::UNNAMED);
+        let sums = Vec::from_iter(sums.values());
+        lowest(sums, |it| (Reverse(it.waiting), &it.name))
+            .into_iter()
+            .map(|it| TenantBacklog {
+                name: it.name.as_deref().map(str::to_owned),
+                waiting: it.waiting,
+            })
+            .collect()
     }
 
     /// Returns the name of the tenant of a backlog's first message, if its label or its record has it.
-    fn tenant_of(&self, active: &ActiveBacklog<'_>) -> Option<Box<str>> {
-        let is_right = |it: &TenantLabel| it.id == active.first.tenant;
-        let of_record = || self.tenant_label(self.prefixes.get(&active.id)?.first()?);
-        let of_backlog = active.backlog.labels.tenant.clone().filter(is_right);
-        let tenant = of_backlog.or_else(of_record).filter(is_right)?;
-        Some(tenant.name)
+    fn tenant_of<'a>(&self, active: &ActiveBacklog<'a>) -> Option<Cow<'a, str>> {
+        let tenant = active.first.tenant;
+        if let Some(label) = &active.backlog.labels.tenant
+            && label.id == tenant
+        {
+            return Some(Cow::Borrowed(&label.name));
+        }
+        let label = self.tenant_label(self.prefixes.get(&active.id)?.first()?)?;
+        (label.id == tenant).then(|| Cow::Owned(label.name.into()))
     }
 
     /// Returns for each partition the first offset of a message that is neither delayed nor retrying.

@@ -139,7 +139,7 @@ balancers: ## the same behind haproxy, nginx, Traefik and Caddy (Debian: haproxy
 	for name in haproxy nginx traefik caddy; do tests/checks/check-balancer --balancer $$name $(ARGS) || exit; done
 
 senders: ## write with a real Alertmanager, syslog-ng and webhook libraries (Debian: prometheus-alertmanager syslog-ng-mod-http)
-	tests/checks/check-senders
+	tests/checks/check-senders $(ARGS)
 
 push: $(TOOLS)/push ## run the guide to push, and push through a rate limit of nginx to the Go SDK of CloudEvents (Python, Go; Debian: nginx-light)
 	$(TOOLS)/push/bin/python tests/checks/check-push $(ARGS)
@@ -166,13 +166,13 @@ pictures: ## as console and readme, and replace their pictures in docs/images (D
 	$(MAKE) readme ARGS="--picture docs/images/shop.png"
 
 stream-clients: $(TOOLS)/python ## follow a topic through nginx with Chromium and with SSE libraries, and kill nodes (Debian: chromium nginx-light)
-	$(TOOLS)/python/bin/python tests/checks/check-stream-clients
+	$(TOOLS)/python/bin/python tests/checks/check-stream-clients $(ARGS)
 
 serializers: $(TOOLS)/serializers ## exchange records with Confluent's serializers for Python and JavaScript, through a real schema registry
-	$(TOOLS)/serializers/bin/python tests/checks/check-serializers
+	$(TOOLS)/serializers/bin/python tests/checks/check-serializers $(ARGS)
 
 rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python 3.12 as PYTHON, Node; Debian: haproxy)
-	tests/checks/check-rest-clients
+	tests/checks/check-rest-clients $(ARGS)
 
 contract: $(TOOLS)/python ## test both ports against their /openapi.json, with schemathesis and three nodes
 	$(TOOLS)/python/bin/python tests/checks/check-contract $(ARGS)

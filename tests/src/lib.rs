@@ -69,6 +69,8 @@ pub mod traffic;
 mod wait;
 pub mod workspace;
 
+use sluice_librdkafka as _;
+
 pub use access_file::AccessFile;
 pub use client::{ApiClient, ApiResponse, ApiResult};
 pub use cluster::TestCluster;

@@ -518,16 +518,7 @@ pub(super) async fn connect(
         env.kafka.accounts.login(user)?.apply(&mut config)?;
     }
     let closer = env.kafka.closer.clone();
-    // The embedded broker does not end a fetch when a record arrives. A session of another Kafka user
-    // keeps asking for topic ids through its own connections.
-    let may_idle = !env.kafka.config.has_embedded_broker && kafka_user.is_none();
-    let create = move || {
-        let consumer = KafkaConsumer::create(&config, closer, move || wake.notify_one())?;
-        if may_idle {
-            consumer.allow_idle();
-        }
-        Ok::<_, Error>(consumer)
-    };
+    let create = move || KafkaConsumer::create(&config, closer, move || wake.notify_one());
     let consumer = env.kafka.blocking.run(create).await??;
     if *mode == AssignmentMode::Subscribed {
         consumer.subscribe(&open_request.spec.topics)?;
@@ -537,11 +528,8 @@ pub(super) async fn connect(
         open_request.spec.isolation_level == IsolationLevel::ReadCommitted && kafka_user.is_none();
     let cluster = can_use_cluster.then(|| env.kafka.accounts.own().cluster.clone());
     let stamp = open_request.creation_stamp;
-    let connection = Arc::new(GroupConnection::new(consumer, cluster, stamp, manual));
-    if may_idle && *mode == AssignmentMode::Subscribed {
-        env.kafka.watch_group(&connection);
-    }
-    Ok(connection)
+    let connection = GroupConnection::new(consumer, cluster, stamp, manual);
+    Ok(Arc::new(connection))
 }
 
 /// Returns who assigns the partitions of a session in this mode.

@@ -391,10 +391,6 @@ impl SessionActor {
         let Some(permit) = self.env.kafka.accounts.breaker().begin_session_check() else {
             return;
         };
-        // A request would make it replace a connection, which may not be possible now.
-        if connection.consumer.is_idle() {
-            return self.env.kafka.accounts.breaker().note_response();
-        }
         let probing = self.probe_broker(connection).into_actor(self);
         ctx.spawn(probing.map(move |has_response, actor, _| {
             if has_response {

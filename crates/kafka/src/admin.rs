@@ -433,7 +433,7 @@ impl Admin<'_> {
     pub async fn list_groups(&self) -> Result<Vec<GroupId>, Error> {
         self.require_real_broker("describe groups")?;
         self.run(|cluster, deadline| {
-            let ids = ffi::list_groups(cluster.native(), false, deadline.remaining());
+            let ids = ffi::list_groups(cluster.native(), deadline.remaining());
             let ids = ids.map_err(code_to_error)?;
             let mut ids: Vec<GroupId> = ids.iter().filter_map(|id| id.parse().ok()).collect();
             ids.sort();

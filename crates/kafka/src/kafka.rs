@@ -16,7 +16,7 @@ use crate::accounts::KafkaAccounts;
 use crate::client::{
     Closer, KafkaCluster, KafkaUsers, ReachabilityCache, TopicIdCache, member_timeout,
 };
-use crate::member::{GroupWatch, ignore_refusal};
+use crate::member::ignore_refusal;
 use crate::{Config, Error, Feature, LostCommits};
 
 /// How long a broker may take to answer a check.
@@ -38,7 +38,6 @@ pub struct Kafka {
     pub topic_id_cache: TopicIdCache,
     pub lost_commits: Arc<LostCommits>,
     pub schemas: Option<CachedSchemaRegistry>,
-    pub(crate) group_watch: GroupWatch,
     reachability: ReachabilityCache,
     logged_features: Once,
 }
@@ -70,7 +69,6 @@ impl Kafka {
             topic_id_cache: TopicIdCache::default(),
             lost_commits: Arc::default(),
             schemas,
-            group_watch: GroupWatch::default(),
             reachability: ReachabilityCache::default(),
             logged_features: Once::new(),
         }))

@@ -32,6 +32,8 @@ mod producer;
 mod reader;
 mod sample_broker;
 
+use sluice_librdkafka as _;
+
 pub use client::{
     Feature, InvalidProperty, KafkaCredentials, KafkaUsers, NoKafkaUsers, SeekTarget, check_login,
     check_property, consumer_bytes, consumer_count, exit_without_cleanup, limit_consumer_memory,

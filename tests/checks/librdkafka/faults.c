@@ -2,8 +2,8 @@
  *
  * Each round has its own seed and cluster:
  *
- *   faults --> repair --> all catch up --> all become idle --> faults --> repair --> all catch up
- *          --> faults --> all close
+ *   faults --> repair --> all catch up --> a few faults --> repair --> all catch up --> faults
+ *          --> all close
  *
  * It fails if a consumer skips or repeats an offset, does not catch up, or does not close. A seed
  * determines the faults, but not the timing of the threads.
@@ -40,17 +40,14 @@ void sluice_close(rd_kafka_queue_t *queue);
 rd_kafka_event_t *sluice_poll(rd_kafka_queue_t *queue, int timeout_ms);
 void sluice_limit_memory(int64_t bytes);
 void sluice_limit_descriptors(int limit);
-void sluice_allow_idle(rd_kafka_t *rk);
-int sluice_is_idle(rd_kafka_t *rk);
 
 static struct consumer {
-        rd_kafka_t *_Atomic rk;
+        rd_kafka_t *rk;
         rd_kafka_queue_t *queue;
         int64_t next[PARTITIONS];
         bool is_paused[PARTITIONS];
         /* Whether the application takes no records. */
         bool is_slow;
-        atomic_int timer_runs;
 } consumers[CONSUMERS];
 
 static unsigned seed, random_state;
@@ -81,14 +78,6 @@ int gettimeofday(struct timeval *restrict result, void *restrict zone) {
         clock_gettime(CLOCK_REALTIME, &time);
         *result = (struct timeval){time.tv_sec + wall_clock_ahead_s, time.tv_nsec / 1000};
         return 0;
-}
-
-/* The linker puts this between the one-second timer and the function (--wrap). */
-void __real_sluice_retry_threads(rd_kafka_t *rk);
-void __wrap_sluice_retry_threads(rd_kafka_t *rk) {
-        for (int c = 0; c < CONSUMERS; c++)
-                consumers[c].timer_runs += consumers[c].rk == rk;
-        __real_sluice_retry_threads(rk);
 }
 
 static void on_alarm(int signal) {
@@ -176,7 +165,6 @@ static void open_consumer(struct consumer *consumer) {
         consumer->queue               = rd_kafka_queue_get_consumer(consumer->rk);
         results[consumer - consumers] = rd_kafka_queue_new(consumer->rk);
         sluice_open(consumer->queue);
-        sluice_allow_idle(consumer->rk);
         for (int p = 0; p < PARTITIONS; p++) {
                 consumer->is_paused[p] = false;
                 change(consumer, p, rd_kafka_incremental_assign);
@@ -342,19 +330,6 @@ static void catch_up(void) {
                               (long)consumers[c].next[p], (long)ends[p]);
 }
 
-static void become_idle(void) {
-        for (int c = 0; c < CONSUMERS; c++)
-                AWAIT(sluice_is_idle(consumers[c].rk), "a consumer does not become idle");
-        for (int c = 0; c < CONSUMERS; c++)
-                consumers[c].timer_runs = 0;
-        /* The timer runs with each of the five refreshes of the metadata. */
-        for (const double end = now() + 10; now() < end;)
-                step(2000);
-        for (int c = 0; c < CONSUMERS; c++)
-                if (consumers[c].timer_runs < 3)
-                        FAIL("the timer of an idle consumer is postponed again and again");
-}
-
 static void run_round(void) {
         static const char *const codecs[] = {"gzip", "snappy", "lz4", "zstd"};
         rd_kafka_t *host                  = new_client(RD_KAFKA_PRODUCER, (const char *[]){NULL});
@@ -375,7 +350,6 @@ static void run_round(void) {
         cause_faults(200);
         repair();
         catch_up();
-        become_idle();
         cause_faults(1 + pick(10));
         repair();
         catch_up();

@@ -10,7 +10,6 @@
 //! fairness.rs      partitions advance evenly
 //! fetch_buffer.rs  what a session fetches while it is not polled
 //! fetch_errors.rs  partitions for which the broker responds with an error
-//! idle.rs          sessions that have nothing to do
 //! commit/          commits
 //! seek.rs          seeks
 //! groups/          sessions as members of consumer groups
@@ -29,7 +28,6 @@ mod fetch_buffer;
 mod fetch_errors;
 mod filter;
 mod groups;
-mod idle;
 mod lifecycle;
 mod panics;
 mod seek;

@@ -90,23 +90,6 @@ impl KafkaConsumer {
         &self.parts.consumer
     }
 
-    /// Lets the consumer send fewer requests while no records arrive, and leave out the brokers that
-    /// it does not use. See `crates/kafka/idle.c`.
-    pub fn allow_idle(&self) {
-        ffi::allow_idle(self.consumer().client());
-    }
-
-    /// Returns whether no records have arrived for a while, and Kafka has kept responding.
-    pub fn is_idle(&self) -> bool {
-        ffi::is_idle(self.consumer().client())
-    }
-
-    /// Sets whether the group is known not to rebalance. If so, an idle consumer sends fewer
-    /// heartbeats.
-    pub(crate) fn set_group_stable(&self, is_stable: bool) {
-        ffi::set_group_stable(self.consumer().client(), is_stable);
-    }
-
     /// Replaces the password for broker connections that are opened later. A certificate cannot be
     /// replaced.
     pub fn set_credentials(&self, credentials: &KafkaCredentials) {

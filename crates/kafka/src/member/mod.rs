@@ -14,7 +14,6 @@
 //!   fetch_buffer.rs  records from the Kafka consumer that nobody wants yet
 //!   cursor.rs        the positions as the text that clients get
 //!   transaction.rs   commits offsets together with their output
-//!   group_watch.rs   notices rebalances for idle members
 //!   topic_ids.rs     detects topics that were created again
 //! ```
 //!
@@ -29,7 +28,6 @@ mod connection;
 mod cursor;
 mod fetch_buffer;
 mod group_member;
-mod group_watch;
 mod ops;
 mod positions;
 mod start;
@@ -51,7 +49,6 @@ pub use fetch_buffer::{DrainControl, FetchSummary};
 pub use group_member::{
     AssignmentStatus, GroupMember, MemberSettings, TopicIdsResult, no_broker_error,
 };
-pub(crate) use group_watch::GroupWatch;
 pub use ops::{
     MemberOp, MemberOpResult, NextOp, QueuedMemberOp, QueuedRequest, RequestPrecondition,
     RequestQueue,

@@ -233,18 +233,11 @@ pub(crate) fn topic_configs<C: ClientContext>(
 /// Returns the ids of all consumer groups. It fails if one broker does.
 pub(crate) fn list_groups<C: ClientContext>(
     client: &Client<C>,
-    only_rebalancing: bool,
     wait: Duration,
 ) -> Result<Vec<String>, Code> {
-    let state =
-        sys::rd_kafka_consumer_group_state_t::RD_KAFKA_CONSUMER_GROUP_STATE_PREPARING_REBALANCE;
-    // SAFETY: the options copy the state, which is valid for this operation. A successful event has
-    // a result.
+    // SAFETY: the client lives through the call. A successful event has a result.
     unsafe {
         let send = |options: *mut _, queue| {
-            if only_rebalancing {
-                sys::rd_kafka_AdminOptions_set_match_consumer_group_states(options, &state, 1);
-            }
             sys::rd_kafka_ListConsumerGroups(client.native_ptr(), options, queue);
         };
         admin_request(

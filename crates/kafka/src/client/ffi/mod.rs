@@ -6,7 +6,6 @@
 //! commit_queue.rs  commits whose results come for each partition and on their own queue, so that
 //!                  they never wait behind unread records
 //! client.rs        versions, token, membership, positions, and the write status of a record
-//! idle.rs          consumers that have nothing to do
 //! responses.rs     which broker has responded to a client, and which responses were lost
 //! topic_ids.rs     the ids of topics, and their leaders as one broker knows them
 //! writer_offsets.rs  offsets of groups without members
@@ -20,13 +19,14 @@ mod admin;
 mod client;
 mod commit_queue;
 mod conversion;
-mod idle;
 #[cfg(test)]
 mod patch_tests;
 mod process;
 mod record_queue;
 mod request;
 mod responses;
+#[cfg(test)]
+mod thread_tests;
 mod topic_ids;
 mod writer_offsets;
 
@@ -43,7 +43,6 @@ pub(crate) use client::{
 };
 pub(crate) use commit_queue::CommitQueue;
 pub(crate) use conversion::read_list;
-pub(crate) use idle::{allow_idle, broker_count, is_idle, set_group_stable};
 pub(crate) use process::trim_memory;
 pub use process::{exit_without_cleanup, limit_descriptors, limit_retained_memory};
 pub(crate) use record_queue::{

@@ -1,4 +1,4 @@
-//! Tests patches of librdkafka (`crates/kafka/patches`) that have no function in this module.
+//! Tests patches of librdkafka (`crates/librdkafka/patches`) that have no function in this module.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;

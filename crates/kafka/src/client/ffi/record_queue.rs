@@ -19,7 +19,7 @@ use crate::client::forward_log;
 static CONSUMER_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// The queue of librdkafka with the records and events of a consumer. Its partitions take turns,
-/// see `crates/kafka/fair_fetch.c`.
+/// see `crates/librdkafka/fair_fetch.c`.
 ///
 /// Unlike [`BaseConsumer::poll`], it returns every event. So only [`poll`](Self::poll) may take
 /// events from the queue until the consumer is closed.
@@ -223,7 +223,7 @@ impl Drop for LargeMemory {
 }
 
 unsafe extern "C" {
-    // Defined in `crates/kafka/fair_fetch.c`.
+    // Defined in `crates/librdkafka/fair_fetch.c`.
     safe static SLUICE_LARGE_BATCH: i64;
     safe static SLUICE_SMALL_BYTES: i64;
     safe static SLUICE_CONSUMER_BYTES: i64;

@@ -14,7 +14,7 @@ use super::conversion::{borrow_bytes, error_code};
 use super::writer_offsets::millis;
 
 unsafe extern "C" {
-    /// Defined in `crates/kafka/request.c`.
+    /// Defined in `crates/librdkafka/request.c`.
     fn sluice_request(
         client: *mut sys::rd_kafka_t,
         broker: i32,

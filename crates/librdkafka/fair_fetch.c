@@ -842,7 +842,6 @@ int sluice_plan_fetch(rd_kafka_broker_t *rkb, rd_ts_t now) {
                         rktp->rktp_sluice.max_bytes = bytes_to_request(rktp, first_bytes);
                         rd_kafka_broker_active_toppar_add(rkb, rktp, "planned");
                 }
-                wait_ms = sluice_fetch_wait(rkb, wait_ms, now);
         }
         rd_list_destroy(&selected);
         return wait_ms;

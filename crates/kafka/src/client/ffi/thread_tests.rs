@@ -1,0 +1,156 @@
+//! Tests the patches of librdkafka that start, end and wake the threads of brokers.
+
+use std::mem::replace;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+use rdkafka::mocking::MockCluster;
+use rdkafka::{ClientConfig, ClientContext, Offset, TopicPartitionList};
+use tokio::time::Instant;
+
+use super::leaders_known_to;
+use crate::mock_broker::{MockBroker, TOPIC};
+
+const BROKERS: i32 = 30;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A counter of the log lines that contain a text.
+struct LogLines {
+    text: &'static str,
+    count: AtomicUsize,
+}
+
+impl LogLines {
+    fn containing(text: &'static str) -> Self {
+        Self {
+            text,
+            count: AtomicUsize::new(0),
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
+    }
+}
+
+impl ClientContext for LogLines {
+    fn log(&self, _: RDKafkaLogLevel, _facility: &str, line: &str) {
+        if line.contains(self.text) {
+            self.count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl ConsumerContext for LogLines {}
+
+/// Broker 1 is the bootstrap server, and the only replica of the topic.
+fn large_cluster() -> (MockBroker, ClientConfig) {
+    let cluster = MockCluster::new(BROKERS).unwrap();
+    cluster.create_topic(TOPIC, 1, 1).unwrap();
+    cluster.partition_leader(TOPIC, 0, Some(1)).unwrap();
+    let servers = cluster.bootstrap_servers();
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", servers.split(',').next().unwrap());
+    (cluster, config)
+}
+
+#[test]
+fn only_the_brokers_that_a_client_uses_get_a_thread() {
+    let (_cluster, mut config) = large_cluster();
+    let client: BaseConsumer<_> = config
+        .set("debug", "broker")
+        // One attempt to connect is then enough, also on a slow machine.
+        .set("reconnect.backoff.ms", "2000")
+        .set_log_level(RDKafkaLogLevel::Debug)
+        .create_with_context(LogLines::containing("Enter main broker thread"))
+        .unwrap();
+    leaders_known_to(client.client(), BROKERS, TOPIC, TIMEOUT).unwrap();
+    // A poll passes log lines on only until its time is over.
+    let started = Instant::now();
+    let mut threads = 0;
+    loop {
+        while client.poll(Duration::from_millis(100)).is_some() {}
+        let before = replace(&mut threads, client.context().count());
+        if threads >= 2 && threads == before {
+            break;
+        }
+        assert!(started.elapsed() < TIMEOUT, "{threads} threads");
+    }
+    assert!(threads < 15, "{threads}");
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn clients_close_although_no_thread_can_start() {
+    use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+
+    unsafe extern "C" {
+        fn pthread_setattr_default_np(attributes: *const libc::pthread_attr_t) -> libc::c_int;
+    }
+    let test = "clients_close_although_no_thread_can_start";
+    if !super::patch_tests::is_in_own_process(test) {
+        return;
+    }
+    let producer: BaseProducer = ClientConfig::new().create().unwrap();
+    let consumer: BaseConsumer<_> = ClientConfig::new()
+        .set("group.id", "unused")
+        .create_with_context(LogLines::containing("Unable to create broker thread"))
+        .unwrap();
+    // SAFETY: the attributes are initialised first, and the clients live through the calls.
+    unsafe {
+        // No such stack can be allocated. Rust's threads set their own size.
+        let mut attributes = std::mem::zeroed();
+        libc::pthread_attr_init(&raw mut attributes);
+        libc::pthread_attr_setstacksize(&raw mut attributes, usize::MAX / 4);
+        assert_eq!(pthread_setattr_default_np(&raw const attributes), 0);
+        for client in [
+            producer.client().native_ptr(),
+            consumer.client().native_ptr(),
+        ] {
+            rdkafka::bindings::rd_kafka_brokers_add(client, c"127.0.0.1:1,127.0.0.1:2".as_ptr());
+        }
+    }
+    let record = BaseRecord::<(), str>::to(TOPIC).payload("x");
+    producer.send(record).unwrap();
+    let mut list = TopicPartitionList::new();
+    (list.add_partition_offset(TOPIC, 0, Offset::Offset(0))).unwrap();
+    consumer.assign(&list).unwrap();
+    let started = Instant::now();
+    while consumer.context().count() == 0 {
+        assert!(started.elapsed() < TIMEOUT, "no start of a thread failed");
+        consumer.poll(Duration::from_millis(10));
+    }
+
+    let (sender, closed) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        drop((producer, consumer));
+        let created = (ClientConfig::new().set("group.id", "unused")).create::<BaseConsumer>();
+        sender.send(created.err()).unwrap();
+    });
+    let error = closed.recv_timeout(TIMEOUT).unwrap().unwrap().to_string();
+    assert!(error.contains("Failed to create thread"), "{error}");
+}
+
+#[test]
+fn a_resume_wakes_the_thread_of_the_broker() {
+    let (_cluster, mut config) = large_cluster();
+    let consumer: BaseConsumer<_> = config
+        .set("group.id", "unused")
+        .set("debug", "queue")
+        .set_log_level(RDKafkaLogLevel::Debug)
+        .create_with_context(LogLines::containing("Wake-up: version bump"))
+        .unwrap();
+    let mut list = TopicPartitionList::new();
+    (list.add_partition_offset(TOPIC, 0, Offset::Offset(0))).unwrap();
+    consumer.assign(&list).unwrap();
+    let started = Instant::now();
+    // The partition has no broker at first.
+    while consumer.context().count() == 0 {
+        assert!(started.elapsed() < TIMEOUT, "no thread was woken");
+        consumer.pause(&list).unwrap();
+        consumer.resume(&list).unwrap();
+        consumer.poll(Duration::from_millis(10));
+    }
+}

@@ -1,0 +1,15 @@
+//! Links librdkafka with our patches. `docs/internals/librdkafka.md` says what they change, and why.
+//!
+//! ```text
+//!   patches/      changes to the source that rdkafka-sys contains
+//!   fair_fetch.c  reads partitions in turn, and limits the memory of all consumers
+//!   request.c     sends the requests that librdkafka's API lacks
+//!   build.rs      applies the patches to a copy of the source, and compiles it
+//! ```
+//!
+//! The crate has no items. A program that calls rdkafka must link it, directly or through another
+//! crate, with `use sluice_librdkafka as _;`.
+
+use libz_sys as _;
+use openssl_sys as _;
+use zstd_sys as _;

@@ -22,6 +22,10 @@ fn main() {
 }
 
 fn build() -> Result<()> {
+    // Cargo.toml has the version of the source.
+    for input in OWN_FILES.iter().chain(&["patches", "Cargo.toml"]) {
+        println!("cargo::rerun-if-changed={input}");
+    }
     check_override()?;
     let copy = Path::new(&env::var("OUT_DIR")?).join("librdkafka");
     if copy.exists() {
@@ -89,8 +93,9 @@ fn apply_changes(copy: &Path) -> Result<()> {
 
 /// Runs librdkafka's own build, with the optimisation level of cargo's profile.
 fn compile(copy: &Path) -> Result<()> {
-    let mut c_flags = format!("-O{} -g0", env::var("OPT_LEVEL")?);
-    let mut linker_flags = String::new();
+    let level = env::var("OPT_LEVEL")?;
+    let mut c_flags = format!("-O{level} -g0 {}", user_flags("CFLAGS"));
+    let mut linker_flags = user_flags("LDFLAGS");
     for library in dependencies()? {
         c_flags += &format!(" -I{}", library.headers);
         linker_flags += &format!(" -L{}", library.binaries);
@@ -106,6 +111,11 @@ fn compile(copy: &Path) -> Result<()> {
         .env("MAKEFLAGS", env::var("CARGO_MAKEFLAGS")?)
         .current_dir(copy.join("src")))?;
     Ok(())
+}
+
+fn user_flags(variable: &str) -> String {
+    println!("cargo::rerun-if-env-changed={variable}");
+    env::var(variable).unwrap_or_default()
 }
 
 /// The folders of a C library that librdkafka uses.

@@ -11,7 +11,7 @@ use kacrab_protocol::ProtocolError;
 use kacrab_protocol::frame::decode_response_envelope;
 use kacrab_protocol::generated::{
     ApiKey, ApiVersionsResponseData, FetchResponseData, FindCoordinatorResponseData,
-    HeartbeatResponseData, ListOffsetsResponseData, MetadataResponseData, ProduceResponseData,
+    ListOffsetsResponseData, MetadataResponseData, ProduceResponseData,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -60,7 +60,6 @@ kafka_responses! {
     ApiVersions: ApiVersionsResponseData,
     Fetch: FetchResponseData,
     FindCoordinator: FindCoordinatorResponseData,
-    Heartbeat: HeartbeatResponseData,
     ListOffsets: ListOffsetsResponseData,
     Metadata: MetadataResponseData,
     Produce: ProduceResponseData,

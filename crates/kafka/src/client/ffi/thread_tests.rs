@@ -134,6 +134,60 @@ fn clients_close_although_no_thread_can_start() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn an_outage_takes_few_threads_and_is_reported() {
+    use std::sync::Arc;
+
+    use rdkafka::error::RDKafkaErrorCode;
+
+    use crate::client::QueueEvent;
+
+    /// Counts the threads of the brokers that are known from metadata.
+    fn broker_threads() -> usize {
+        let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        tasks
+            .filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok())
+            .filter(|name| name.starts_with("rdk:broker") && name.trim() != "rdk:broker-1")
+            .count()
+    }
+
+    if !super::patch_tests::is_in_own_process("an_outage_takes_few_threads_and_is_reported") {
+        return;
+    }
+    let (cluster, mut config) = large_cluster();
+    let consumer: BaseConsumer = config
+        .set("group.id", "unused")
+        // Time for twelve attempts, since they are 500 ms apart.
+        .set("socket.connection.setup.timeout.ms", "6000")
+        .set("reconnect.backoff.ms", "20")
+        .create()
+        .unwrap();
+    let consumer = Arc::new(consumer);
+    let queue = super::RecordQueue::new(consumer.clone()).unwrap();
+    consumer.fetch_metadata(Some(TOPIC), TIMEOUT).unwrap();
+
+    // The brokers accept new connections, but do not respond.
+    for broker in 1..=BROKERS {
+        cluster.broker_round_trip_time(broker, TIMEOUT).unwrap();
+    }
+    for broker in 1..=BROKERS {
+        cluster.broker_down(broker).unwrap();
+        cluster.broker_up(broker).unwrap();
+    }
+    let started = Instant::now();
+    loop {
+        // Four attempts, and threads that are just ending.
+        assert!(broker_threads() <= 8);
+        assert!(started.elapsed() < TIMEOUT, "the outage is not reported");
+        if let Some(QueueEvent::Failed { error, .. }) = queue.poll(Duration::from_millis(100))
+            && error == RDKafkaErrorCode::AllBrokersDown
+        {
+            break;
+        }
+    }
+}
+
+#[test]
 fn a_resume_wakes_the_thread_of_the_broker() {
     let (_cluster, mut config) = large_cluster();
     let consumer: BaseConsumer<_> = config

@@ -30,7 +30,7 @@ impl fmt::Display for RaftId {
     }
 }
 
-/// openraft requires a default. No volume uses this id.
+/// No volume uses this id.
 impl Default for RaftId {
     fn default() -> Self {
         Self::from_number(0)

@@ -11,6 +11,9 @@
 //! The node counts its lease from the time at which it sent the heartbeat, which is before the
 //! leader received it. So every lease ends by t0 + 3 s, whichever clock is used. A leader that has
 //! led for 3 s therefore knows that no lease of an earlier leader is still valid.
+//!
+//! None of this depends on how long voters wait before they elect another leader. So it also holds
+//! if the leader transfers the leadership, and its successor is elected at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,15 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft::error::{InstallSnapshotError, RaftError};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::agent::{HeartbeatReceiver, NodeAgent};
-use crate::net::frame::{Refusal, Request, RequestBody, Response};
+use crate::net::frame::{Refusal, Request, RequestBody, Response, SnapshotChunk};
+use crate::net::{SnapshotBuffer, SnapshotProgress};
 use crate::store::codec::{decode, encode};
 use crate::types::Vote;
 use crate::{ClusterId, Consensus, RaftId};
@@ -27,6 +25,7 @@ const MAX_LOGGED_REFUSALS: usize = 256;
 pub struct RaftServer {
     pub(crate) consensus: Arc<Consensus>,
     heartbeat_receiver: Arc<HeartbeatReceiver>,
+    snapshot_buffer: SnapshotBuffer,
     logged_refusals: Mutex<HashSet<(RaftId, Option<ClusterId>, Refusal)>>,
 }
 
@@ -43,6 +42,7 @@ impl RaftServer {
         Self {
             consensus,
             heartbeat_receiver,
+            snapshot_buffer: SnapshotBuffer::default(),
             logged_refusals: Mutex::default(),
         }
     }
@@ -146,50 +146,25 @@ impl RaftServer {
                 };
                 let response = raft.append_entries(request).await.ok()?;
                 // A leader whose entries do not fit the log is still the leader to follow.
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                if !matches!(response, Err(AppendError::HigherVote(_))) {
                     last_leader_contact.record(from, vote.leader_id().term);
                 }
                 response.into()
             }
-            RequestBody::RequestVote { vote, last_log_id } => {
-                let request = VoteRequest {
-                    vote: vote.into(),
-                    last_log_id: last_log_id.map(Into::into),
-                };
-                raft.vote(request).await.ok()?.into()
-            }
-            RequestBody::InstallSnapshot {
+            RequestBody::RequestVote(request) => raft.vote(request.into()).await.ok()?.into(),
+            RequestBody::PreVote(request) => raft.pre_vote(request.into()).await.ok()?.into(),
+            RequestBody::InstallSnapshot(chunk) => self.receive_snapshot_chunk(chunk).await?,
+            RequestBody::TransferLeadership {
                 vote,
-                meta,
-                offset,
-                data,
-                is_last,
+                successor,
+                last_log_id,
             } => {
-                let vote: Vote = vote.into();
-                let request = InstallSnapshotRequest {
-                    vote,
-                    meta: meta.into(),
-                    offset,
-                    data: data.0,
-                    done: is_last,
-                };
-                match raft.install_snapshot(request).await {
-                    Ok(response) => {
-                        // A replaced leader gets the higher vote as a response, not an error.
-                        if vote >= response.vote {
-                            last_leader_contact.record(from, vote.leader_id().term);
-                        }
-                        Response::ChunkReceived {
-                            vote: response.vote.into(),
-                        }
-                    }
-                    Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(error))) => {
-                        Response::UnexpectedChunk {
-                            expected_offset: error.expect.offset,
-                        }
-                    }
-                    Err(RaftError::Fatal(_)) => return None,
+                let last_log_id = last_log_id.map(Into::into);
+                let request = TransferLeaderRequest::new(vote.into(), successor, last_log_id);
+                if let Err(error) = raft.handle_transfer_leader(request).await.ok()? {
+                    tracing::info!(%error, "cannot take over the leadership");
                 }
+                Response::TransferReceived
             }
             RequestBody::Propose {
                 command,
@@ -208,7 +183,7 @@ impl RaftServer {
                 cluster_id: identity.cluster_id(),
                 is_in_cluster: raft.is_initialized().await.ok()?,
                 leader: leader_handle
-                    .acting_leader()
+                    .leader()
                     .map(|(id, member)| (id, member.into())),
             },
             RequestBody::Join { member: other, .. } => {
@@ -218,12 +193,24 @@ impl RaftServer {
                 self.heartbeat_receiver.handle_heartbeat(heartbeat)
             }
             RequestBody::HeartbeatSummaries => self.heartbeat_receiver.heartbeat_summaries(),
-            RequestBody::PreVote => Response::PreVoted {
-                is_granted: last_leader_contact.would_vote(leader_handle),
-            },
             RequestBody::CallBack { address } => Response::CalledBack {
                 failure: self.consensus.try_reach(from, &address).await.err(),
             },
+        })
+    }
+
+    /// Returns `None` if Raft has stopped.
+    async fn receive_snapshot_chunk(&self, chunk: SnapshotChunk) -> Option<Response> {
+        let vote = Vote::from(chunk.vote);
+        let snapshot = match self.snapshot_buffer.add(chunk) {
+            SnapshotProgress::Complete(snapshot) => snapshot,
+            SnapshotProgress::Incomplete => return Some(Response::ChunkReceived),
+            SnapshotProgress::UnexpectedChunk => return Some(Response::UnexpectedChunk),
+        };
+        let raft = self.consensus.leader_handle.raft();
+        let response = raft.install_full_snapshot(vote, snapshot).await.ok()?;
+        Some(Response::SnapshotReceived {
+            vote: response.vote.into(),
         })
     }
 }

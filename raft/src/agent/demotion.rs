@@ -4,7 +4,7 @@
 //!   drains ──▶ is there another member that can vote?
 //!                 │ yes                          │ no: all nodes stop, or this is the only one
 //!                 ▼                              ▼
-//!              leader? ── step down           stays a voter: the same
+//!              leader? ── transfer            stays a voter: the same
 //!                 │  ▲                        cluster comes back
 //!                 ▼  │ elected again
 //!              the leader makes it a learner
@@ -20,13 +20,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::NodeAgent;
 use crate::consensus::LeaderHandle;
-use crate::{ConsensusStatus, NodeState, Registry};
+use crate::{ConsensusStatus, NodeState, RaftId, Registry};
 
 /// Time between two checks of the voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The limit on how long another member may need to take over the leadership: two elections, in
-/// case the first fails.
+/// The limit on how long another member may need to take over the leadership: the transfer,
+/// and normal elections if it fails.
 pub(super) const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long draining members leave an election to others. This is longer than an election takes.
@@ -60,8 +60,7 @@ enum DemotionState {
 impl NodeAgent {
     /// Waits until this member is not a voter any more, if the cluster can do without its vote.
     /// This is the last step of a node that [drains](Self::drain) before its process ends. If this
-    /// member is the leader, it gives up the leadership. Until another is elected, the registry
-    /// serves no requests, and callers retry.
+    /// member is the leader, it transfers the leadership to another voter.
     ///
     /// A node that does not drain, or whose incarnation has ended, stays a voter. A cluster of one
     /// returns at once. If the future is dropped, the member may or may not be a voter.
@@ -71,10 +70,16 @@ impl NodeAgent {
             match self.demotion_state() {
                 DemotionState::NotVoter => return DemotionResult::NotVoter,
                 DemotionState::Impossible => {
-                    self.transfer_leadership(deadline).await;
+                    self.step_down(deadline).await;
                     return DemotionResult::StaysVoter;
                 }
-                DemotionState::Pending => self.transfer_leadership(deadline).await,
+                DemotionState::Pending => {
+                    // A draining successor would transfer the leadership back, and no leader would
+                    // last long enough to change the voters.
+                    if let Some(successor) = self.alive_successor() {
+                        self.transfer_leadership(successor, deadline).await;
+                    }
+                }
             }
             let now = Instant::now();
             if now >= deadline {
@@ -84,14 +89,29 @@ impl NodeAgent {
         }
     }
 
-    /// Gives up the leadership if this member is the leader and there is another voter.
-    pub(super) async fn transfer_leadership(&self, deadline: Instant) {
-        let status = self.consensus.status();
-        if !status.is_leader || status.voters.len() < 2 {
-            return;
+    /// Transfers the leadership if this member is the leader and another voter responds. A voter
+    /// that drains is the last choice.
+    pub(super) async fn step_down(&self, deadline: Instant) {
+        let successors = self.consensus.leader_handle.possible_successors();
+        if let Some(successor) = self.alive_successor().or(successors.first().copied()) {
+            self.transfer_leadership(successor, deadline).await;
         }
+    }
+
+    /// Returns the best successor whose node is alive and does not drain.
+    fn alive_successor(&self) -> Option<RaftId> {
+        let successors = self.consensus.leader_handle.possible_successors();
+        let registry = self.consensus.replica.read();
+        successors.into_iter().find(|id| {
+            let mut nodes = registry.nodes();
+            nodes.any(|node| node.raft_id == *id && node.state == NodeState::Alive)
+        })
+    }
+
+    async fn transfer_leadership(&self, successor: RaftId, deadline: Instant) {
         let until = deadline.min(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT);
-        let has_successor = self.consensus.leader_handle.step_down(until).await;
+        let leader_handle = &self.consensus.leader_handle;
+        let has_successor = leader_handle.transfer_leadership(successor, until).await;
         tracing::info!(has_successor, "tried to step down as leader");
     }
 
@@ -162,7 +182,7 @@ mod tests {
 
     use super::*;
     use crate::registry::tests::{change_node, node, registration};
-    use crate::{Command, RaftId, RaftMember};
+    use crate::{Command, RaftMember};
 
     /// Checks the result for node 1 of three nodes, with these voters and these states of the
     /// nodes.

@@ -44,9 +44,6 @@ impl HeartbeatReceiver {
     }
 
     pub(crate) fn handle_heartbeat(&self, heartbeat: Heartbeat) -> Response {
-        if self.leader_handle.is_stepping_down() {
-            return not_leader_response(None);
-        }
         let applied = self.replica.applied();
         let node = heartbeat.node.clone();
         let response = self.with_view(|view, registry, now| {

@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use openraft::async_runtime::WatchReceiver;
 use sluice_types::{Clock, ConsumerId, NodeId, NodeName};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout_at};
 
@@ -130,7 +131,7 @@ impl LeaderLoop {
     /// Waits until this member is the leader, and returns the term; `None` if Raft has stopped.
     async fn wait_until_elected(&self) -> Option<u64> {
         let mut metrics = self.leader_handle.raft().metrics();
-        let elected = metrics.wait_for(|now| now.running_state.is_err() || now.state.is_leader());
+        let elected = metrics.wait_until(|now| now.running_state.is_err() || now.state.is_leader());
         let metrics = elected.await.ok()?;
         metrics
             .running_state
@@ -141,7 +142,7 @@ impl LeaderLoop {
     /// Waits until this member is not the leader of this term any more.
     async fn wait_for_term_end(&self, term_number: u64) {
         let mut metrics = self.leader_handle.raft().metrics();
-        let is_over = metrics.wait_for(|now| {
+        let is_over = metrics.wait_until(|now| {
             let leads = now.state.is_leader() && now.current_term == term_number;
             !leads || now.running_state.is_err()
         });
@@ -179,8 +180,7 @@ impl LeaderLoop {
         let mut probes = FuturesUnordered::new();
         let mut proposals: Option<BoxFuture<'_, ()>> = None;
         loop {
-            // A leader that steps down leaves the next steps to the next leader.
-            let may_plan = proposals.is_none() && !self.leader_handle.is_stepping_down();
+            let may_plan = proposals.is_none();
             let plan = self.next_actions(term_guard, may_plan);
             for (node, address) in plan.probes {
                 probes.push(self.probe_node(node, address));
@@ -244,7 +244,7 @@ impl LeaderLoop {
     /// Returns all members: voters and learners.
     fn member_ids(&self) -> BTreeSet<RaftId> {
         let metrics = self.leader_handle.raft().metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership().nodes();
         members.map(|(id, _)| *id).collect()
     }
@@ -351,7 +351,7 @@ impl LeaderLoop {
     /// [left](super::report::has_left).
     fn is_leaving(&self, id: &NodeId) -> bool {
         let metrics = self.leader_handle.raft().metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let mut voters = metrics.membership_config.membership().voter_ids();
         let registry = self.replica.read();
         let node = registry.node(&id.name).filter(|node| node.id == *id);

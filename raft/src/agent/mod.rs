@@ -72,10 +72,8 @@ pub struct NodeAgent {
 }
 
 impl NodeAgent {
-    /// Creates a new incarnation of the node. It registers when it [runs](Self::run), and starts no
-    /// Raft election before.
+    /// Creates a new incarnation of the node. It registers when it [runs](Self::run).
     pub fn new(consensus: Arc<Consensus>, options: AgentOptions) -> Self {
-        consensus.leader_handle.set_has_pre_votes(false);
         let heartbeat_receiver = HeartbeatReceiver::new(&consensus, options.wall_clock.clone());
         let status = NodeStatus::new(options.name.clone());
         Self {
@@ -115,7 +113,7 @@ impl NodeAgent {
                 () = leader.run() => {}
                 () = self.run_incarnations() => {}
                 () = self.run_candidacy_deferral() => {}
-                () = self.run_elections() => {}
+                () = self.run_early_elections() => {}
                 () = self.consensus.count_raft_events() => {}
             }
         })

@@ -309,7 +309,7 @@ impl NodeAgent {
             let name = &registered.id.name;
             let address = &registered.address;
             tracing::error!(%name, %address, "another process uses this node's name");
-            self.transfer_leadership(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT)
+            self.step_down(Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT)
                 .await;
         }
         sleep(NAME_CHECK_INTERVAL).await;

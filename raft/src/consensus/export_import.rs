@@ -15,16 +15,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use openraft::CommittedLeaderId;
 use openraft::storage::RaftLogStorage;
 
 use super::recovery::{
     RestoredCluster, apply_whole_log, initial_snapshot_meta, write_identity, write_snapshot,
+    write_vote,
 };
 use super::{ConsensusError, open_volume};
 use crate::replica::Replica;
 use crate::store::Volume;
-use crate::types::{LogId, RaftMember};
+use crate::types::{LeaderId, LogId, RaftMember};
 use crate::{
     ClusterId, ExportedQueue, QueueStatus, RaftId, Registry, Session, SessionView, VolumeError,
 };
@@ -132,10 +132,15 @@ async fn write_volume(
     };
     let (volume, machine) = open_volume(data_dir, Arc::new(Replica::new())).await?;
     let mut log = volume.log;
-    let begin = LogId::new(CommittedLeaderId::new(1, imported.raft_id), 1);
+    let leader_id = LeaderId {
+        term: 1,
+        node_id: imported.raft_id,
+    };
+    let begin = LogId::new(leader_id, 1);
     let purged = log.purge(begin).await;
     purged.map_err(|error| ConsensusError::Stopped(error.to_string()))?;
     write_identity(&log, &imported).await?;
+    write_vote(&mut log, begin, imported.raft_id).await?;
     let meta = initial_snapshot_meta(begin, imported.raft_id, member);
     write_snapshot(&volume.snapshots, meta, registry).await?;
     drop((log, machine, volume.snapshots));

@@ -1,18 +1,19 @@
-//! Carries out requests that only the Raft leader can serve: proposals, linearizable reads and
-//! membership changes.
+//! Carries out requests that only the Raft leader can serve: proposals, linearizable reads,
+//! membership changes and leadership transfers.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
-use tokio::time::{Instant, timeout};
+use openraft::async_runtime::WatchReceiver;
+use openraft::{ChangeMembers, Instant as _};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::ConsensusTiming;
-use super::leadership::{KnownLeader, LeadershipState, ReadIndex};
 use super::proposal_queue::{ProposalQueue, ProposalResult};
-use super::read_index_queue::ReadIndexQueue;
+use super::read_index::{KnownLeader, ReadIndex, confirm_leadership};
 use crate::net::frame::Response;
-use crate::types::{Raft, RaftMember};
+use crate::types::{Raft, RaftMember, RaftMetrics};
 use crate::{Command, RaftId};
 
 /// Time limit for one membership change. After that, the leader decides the next change from the
@@ -33,54 +34,42 @@ pub(crate) enum AddMemberResult {
 /// leader, requests get `NotLeader`.
 #[derive(Clone)]
 pub(crate) struct LeaderHandle {
-    leadership: LeadershipState,
+    raft: Raft,
     proposal_queue: ProposalQueue,
-    read_index_queue: ReadIndexQueue,
 }
 
 impl LeaderHandle {
-    /// Starts the tasks that serve the queued proposals and linearizable reads. They end when the
-    /// last clone is dropped.
+    /// Starts the task that writes the queued proposals. It ends when the last clone is dropped.
     pub(crate) fn new(raft: Raft, timing: &ConsensusTiming) -> Self {
-        let leadership = LeadershipState::new(raft, timing);
         Self {
-            proposal_queue: ProposalQueue::start(leadership.clone(), timing.request_timeout),
-            read_index_queue: ReadIndexQueue::start(leadership.clone()),
-            leadership,
+            proposal_queue: ProposalQueue::start(raft.clone(), timing),
+            raft,
         }
     }
 
     /// Returns the Raft instance of this member.
     pub(crate) fn raft(&self) -> &Raft {
-        self.leadership.raft()
+        &self.raft
     }
 
     /// Returns whether this member considers itself the leader. Another may have replaced it
     /// already.
     pub(crate) fn is_leader(&self) -> bool {
-        self.leadership.is_leader()
-    }
-
-    /// Returns whether this member is giving up the leadership.
-    pub(crate) fn is_stepping_down(&self) -> bool {
-        self.leadership.is_stepping_down()
+        self.raft.metrics().borrow_watched().state.is_leader()
     }
 
     /// Returns the current Raft term, as far as this member knows.
     pub(crate) fn term(&self) -> u64 {
-        self.raft().metrics().borrow().current_term
+        self.raft.metrics().borrow_watched().current_term
     }
 
     /// Returns the leader, as far as this member knows.
     pub(crate) fn leader(&self) -> Option<KnownLeader> {
-        self.leadership.leader()
-    }
-
-    /// Returns the leader, as far as this member knows; `None` if it is this member and it is
-    /// stepping down.
-    pub(crate) fn acting_leader(&self) -> Option<KnownLeader> {
-        self.leader()
-            .filter(|_| !(self.is_leader() && self.is_stepping_down()))
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader?;
+        let member = metrics.membership_config.membership().get_node(&leader)?;
+        Some((leader, member.clone()))
     }
 
     /// Proposes the command for the Raft log, and returns its result at `deadline` at the latest.
@@ -91,34 +80,58 @@ impl LeaderHandle {
     /// Returns the read index: a linearizable read must wait until all log entries before it are
     /// applied. Then it sees everything that was acknowledged before this call.
     pub(crate) async fn read_index(&self, deadline: Instant) -> ReadIndex {
-        self.read_index_queue.read_index(deadline).await
+        confirm_leadership(&self.raft, Duration::ZERO, deadline).await
     }
 
-    /// Gives up the leadership; see [`LeadershipState::step_down`].
-    pub(crate) async fn step_down(&self, deadline: Instant) -> bool {
-        self.leadership.step_down(deadline).await
+    /// Returns the other voters that have lately responded to this leader. Those with the longest
+    /// log come first, and among them the one that has responded last. The list is empty on a
+    /// member that is not the leader.
+    pub(crate) fn possible_successors(&self) -> Vec<RaftId> {
+        let max_silence = Duration::from_millis(self.raft.config().election_timeout_max);
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let responded_at = |id: &RaftId| *metrics.heartbeat.as_ref()?.get(id)?;
+        let last_log_id = |id: &RaftId| *metrics.replication.as_ref()?.get(id)?;
+        let voters = metrics.membership_config.membership().voter_ids();
+        let mut successors: Vec<RaftId> = voters
+            .filter(|id| *id != metrics.id)
+            .filter(|id| responded_at(id).is_some_and(|at| at.elapsed() < max_silence))
+            .collect();
+        successors.sort_by_key(|id| Reverse((last_log_id(id), responded_at(id))));
+        successors
     }
 
-    /// Returns whether this member may start an election.
-    pub(crate) fn can_campaign(&self) -> bool {
-        self.leadership.can_campaign()
+    /// Asks the voter `successor` to take over the leadership. Returns whether another member is
+    /// the leader by `deadline`.
+    ///
+    /// This member serves no more proposals or reads in its term. If the successor does not take
+    /// over, there is a normal election, which this member can win too.
+    pub(crate) async fn transfer_leadership(&self, successor: RaftId, deadline: Instant) -> bool {
+        if self
+            .raft
+            .trigger()
+            .transfer_leader(successor)
+            .await
+            .is_err()
+        {
+            return false;
+        }
+        let has_other_leader =
+            |now: &RaftMetrics| now.current_leader.is_some_and(|leader| leader != now.id);
+        let mut metrics = self.raft.metrics();
+        let elected = timeout_at(deadline, metrics.wait_until(has_other_leader));
+        matches!(elected.await, Ok(Ok(_)))
     }
 
-    /// Returns whether a majority has confirmed the leadership in a check that began within this
-    /// time.
-    pub(crate) fn was_confirmed_within(&self, time: Duration) -> bool {
-        self.leadership.was_confirmed_within(time)
-    }
-
-    /// Sets whether a majority would vote for this member. If not, it starts no election.
-    pub(crate) fn set_has_pre_votes(&self, has_pre_votes: bool) {
-        self.leadership.set_has_pre_votes(has_pre_votes);
-    }
-
-    /// Sets whether this member leaves elections to others; see
-    /// [`LeadershipState::set_defers_candidacy`].
+    /// Sets whether this member leaves elections to others. It still votes, it stays the leader if
+    /// it is one, and it takes over if the leader names it as its successor.
     pub(crate) fn set_defers_candidacy(&self, defers_candidacy: bool) {
-        self.leadership.set_defers_candidacy(defers_candidacy);
+        let config = self.raft.runtime_config();
+        let may_campaign = !defers_candidacy;
+        // Each call of `elect` wakes up openraft's task.
+        if config.is_elect_enabled() != may_campaign {
+            config.elect(may_campaign);
+        }
     }
 
     /// Adds a member to the cluster as a learner, or updates its name and address.
@@ -127,8 +140,8 @@ impl LeaderHandle {
             return AddMemberResult::NotLeader(self.leader());
         }
         let known_member = {
-            let metrics = self.raft().metrics();
-            let metrics = metrics.borrow();
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
             metrics
                 .membership_config
                 .membership()
@@ -167,7 +180,7 @@ impl LeaderHandle {
             ReadIndex::NotLeader(_) => return Err("this member is not the leader".to_owned()),
             ReadIndex::NoQuorum => return Err("no majority responded".to_owned()),
         }
-        match timeout(CHANGE_TIMEOUT, self.raft().change_membership(change, true)).await {
+        match timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, true)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("the change timed out".to_owned()),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
 use sluice_types::{Clock, NodeId};
 use tokio::time::{Instant, sleep};
 
@@ -71,7 +72,7 @@ impl Consensus {
         clock: &dyn Clock,
     ) {
         let mut observations = MemberObservations::default();
-        while self.raft.metrics().borrow().running_state.is_ok() {
+        while self.raft.metrics().borrow_watched().running_state.is_ok() {
             if self.leader_handle.is_leader() {
                 self.update_members(&mut observations, &is_silent, clock)
                     .await;
@@ -346,7 +347,7 @@ impl Consensus {
         };
         let metrics = self.raft.metrics();
         let configs = metrics
-            .borrow()
+            .borrow_watched()
             .membership_config
             .membership()
             .get_joint_config()
@@ -395,7 +396,7 @@ impl Consensus {
     /// Returns the members that have nearly the whole log, including this one.
     fn caught_up_members(&self) -> BTreeSet<RaftId> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or_default();
         let replication = metrics.replication.iter().flatten();
         let near = replication.filter(|(_, matched)| {

@@ -9,7 +9,7 @@
 //!           │ the leader                                           │
 //!           ▼                                                      │
 //!   LeaderHandle  ◀────────────────────────────────────────────────┘
-//!           │ leadership.rs: a majority confirms the leader, then
+//!           │ read_index.rs: a majority confirms the leader, then
 //!           │ proposal_queue.rs: all queued proposals go into one log entry
 //!           ▼
 //!        openraft ──▶ store ──▶ Replica ──▶ lookup, watch, changes, list
@@ -17,8 +17,8 @@
 //!
 //! A cluster of one works in the same way, without other members.
 //!
-//! `pre_vote.rs` decides whether this member may start an election, and starts one early if the
-//! leader is certainly gone.
+//! `leader_contact.rs` records when the leader was last heard, so that an election can start early
+//! if the leader is certainly gone.
 //!
 //! `membership_loop.rs` checks the membership at intervals. A member that is in no cluster follows
 //! `bootstrap.rs`, the leader follows `membership.rs`. Both are pure.
@@ -26,14 +26,13 @@
 mod bootstrap;
 mod duplicate_volume;
 mod export_import;
+mod leader_contact;
 mod leader_handle;
-mod leadership;
 mod membership;
 mod membership_loop;
 mod options;
-mod pre_vote;
 mod proposal_queue;
-mod read_index_queue;
+mod read_index;
 mod recovery;
 mod registry_client;
 #[cfg(test)]
@@ -48,26 +47,26 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft::error::{InitializeError, RaftError};
-use openraft::storage::RaftLogStorage;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{InitializeError, RaftError};
 use tokio::sync::Mutex;
 use tokio::task;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 pub use export_import::{ExportedRegistry, export, import};
+pub(crate) use leader_contact::{LastLeaderContact, LeaderStatus};
 pub(crate) use leader_handle::{LeaderHandle, not_leader_response};
-pub(crate) use leadership::ReadIndex;
 pub use options::{ConsensusTiming, Options};
-pub(crate) use pre_vote::{LastLeaderContact, LeaderStatus};
 pub(crate) use proposal_queue::ProposalResult;
+pub(crate) use read_index::ReadIndex;
 pub use recovery::{RestoredCluster, recover};
 pub(crate) use registry_client::RegistryClient;
 
 use crate::metrics::Counters;
 use crate::net::RaftClient;
 use crate::replica::Replica;
-use crate::store::{CloseSignal, LogStore, RaftIdentity, StateMachine, Volume};
-use crate::types::{Raft, RaftMember, StorageError, Vote};
+use crate::store::{CloseSignal, RaftIdentity, StateMachine, Volume};
+use crate::types::{Raft, RaftMember};
 use crate::{DiskSpace, FailureWatch, RaftId, StoreFailure, VolumeError};
 
 /// The reason why a Raft member cannot start, or a cluster cannot be formed.
@@ -131,9 +130,6 @@ pub struct Consensus {
     pub(crate) last_leader_contact: Arc<LastLeaderContact>,
     /// How long the leader must be silent before this member may start an early election.
     early_election_timeout: Duration,
-    /// Whether this member was the leader when its process ended, and has not started an election
-    /// since.
-    led_before_restart: AtomicBool,
     has_former_volume: AtomicBool,
     pub(crate) cluster_name: String,
     pub(crate) timing: ConsensusTiming,
@@ -165,6 +161,7 @@ impl Consensus {
         let data_dir = options.data_dir.clone();
         let (mut volume, mut machine) = open_volume(options.data_dir, replica.clone()).await?;
         volume.log.blocks_runtime = options.timing.is_deterministic;
+        volume.snapshots.expect_leader_snapshots();
         let identity = Arc::new(RaftIdentity::load_or_create(volume.log.clone()).await?);
         let raft_client = RaftClient::new(options.transport, identity.clone());
         let raft_id = identity.raft_id();
@@ -173,7 +170,6 @@ impl Consensus {
         let name = &options.cluster_name;
         duplicate_volume::check(&raft_client, raft_id, member, name, &mut log, &mut machine)
             .await?;
-        let led_before_restart = demote_to_follower(&mut log, raft_id).await?;
         let raft = Raft::new(raft_id, Arc::new(config), raft_client.clone(), log, machine).await;
         let raft = raft.map_err(|error| match volume.failure.first_failure() {
             Some(failure) => ConsensusError::Store(failure),
@@ -189,15 +185,11 @@ impl Consensus {
             &options.timing,
             counters.clone(),
         );
-        let last_leader_contact = Arc::new(LastLeaderContact::new(
-            options.timing.leader_lease(options.ordinal),
-        ));
         Ok(Self {
             raft,
             registry_client,
-            last_leader_contact,
+            last_leader_contact: Arc::default(),
             early_election_timeout: options.timing.early_election_timeout(options.ordinal),
-            led_before_restart: led_before_restart.into(),
             has_former_volume: false.into(),
             identity,
             leader_handle,
@@ -269,21 +261,32 @@ impl Consensus {
         }
     }
 
-    /// Gives up the leadership, if this member is the leader. Returns true when it is not the
-    /// leader any more. Returns false if no other member has taken over within the time: this
-    /// member then continues as the leader.
+    /// Transfers the leadership to another voter, if this member is the leader. Returns true when
+    /// it is not the leader any more. Returns false if no other member has taken over in time.
     ///
-    /// Until another member is elected, the registry serves no requests, and callers retry. If the
-    /// future is dropped, this member stops stepping down.
+    /// While no other voter responds, this member continues as the leader. Once the transfer has
+    /// begun, the registry serves no requests until a leader is elected, and callers retry. If the
+    /// future is dropped, that transfer continues.
     pub async fn step_down(&self, within: Duration) -> bool {
-        !self.leader_handle.is_leader()
-            || self.leader_handle.step_down(Instant::now() + within).await
+        let deadline = Instant::now() + within;
+        while self.leader_handle.is_leader() {
+            if let Some(successor) = self.leader_handle.possible_successors().first() {
+                let transfer = self.leader_handle.transfer_leadership(*successor, deadline);
+                return transfer.await;
+            }
+            let now = Instant::now();
+            if now >= deadline {
+                return false;
+            }
+            sleep_until(deadline.min(now + self.timing.heartbeat_interval)).await;
+        }
+        true
     }
 
     /// Returns the state of the Raft cluster, as far as this member knows.
     pub fn status(&self) -> ConsensusStatus {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let members = membership.nodes();
         ConsensusStatus {
@@ -301,14 +304,14 @@ impl Consensus {
     /// Returns the index of the last entry in this member's log, or 0 if there is none.
     pub(crate) fn last_log_index(&self) -> u64 {
         let metrics = self.raft.metrics();
-        metrics.borrow().last_log_index.unwrap_or(0)
+        metrics.borrow_watched().last_log_index.unwrap_or(0)
     }
 
     /// Counts new leaders and new snapshots until Raft has stopped. Never returns.
     pub(crate) async fn count_raft_events(&self) {
         let mut metrics = self.raft.metrics();
         let mut leader = None;
-        let mut snapshot = metrics.borrow().snapshot;
+        let mut snapshot = metrics.borrow_watched().snapshot;
         loop {
             {
                 let now = metrics.borrow_and_update();
@@ -332,7 +335,7 @@ impl Consensus {
     /// members are not notified. A second call does nothing.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            if let Err(error) = self.raft.shutdown().await {
+            if let Err(error) = self.raft.try_shutdown().await {
                 tracing::warn!(%error, "the consensus did not shut down cleanly");
             }
             self.identity.release_volume().await;
@@ -347,28 +350,6 @@ impl fmt::Debug for Consensus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.status().fmt(f)
     }
-}
-
-/// Makes a member that was the leader when its process ended a follower. Returns whether it was the
-/// leader.
-///
-/// openraft would let it continue as the leader of the same term. But it does not know which
-/// entries of that term were committed: the commit index is stored later than the entries, and the
-/// restarted leader has written no entry from which it could tell. It would serve an old state, and
-/// report sessions as unknown that were created since. A new term begins with such an entry.
-async fn demote_to_follower(log: &mut LogStore, raft_id: RaftId) -> Result<bool, ConsensusError> {
-    let stopped = |error: StorageError| ConsensusError::Stopped(error.to_string());
-    let Some(vote) = log.read_vote().await.map_err(stopped)? else {
-        return Ok(false);
-    };
-    let leader = vote.leader_id();
-    if !vote.is_committed() || leader.voted_for() != Some(raft_id) {
-        return Ok(false);
-    }
-    // The member keeps the vote for itself, so that it votes for no other member in that term.
-    let candidate = Vote::new(leader.term, raft_id);
-    log.save_vote(&candidate).await.map_err(stopped)?;
-    Ok(true)
 }
 
 /// Opens the volume on a thread that may block.

@@ -15,13 +15,6 @@ use crate::types::RaftMember;
 /// on.
 const ELECTION_SLOTS: u64 = 8;
 
-/// How many log entries a member may lack before it is sent a snapshot instead, as a multiple of
-/// `snapshot_every`.
-const MAX_LAG_SNAPSHOTS: u64 = 2;
-
-/// Maximum size of a snapshot chunk in bytes. A frame carries one chunk.
-const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
-
 pub struct Options {
     /// The directory of its volume. It is created if it does not exist.
     pub data_dir: PathBuf,
@@ -100,7 +93,7 @@ impl Default for ConsensusTiming {
 }
 
 impl ConsensusTiming {
-    /// Returns how long a majority's confirmation of the leadership counts.
+    /// Returns how old a majority's confirmation of the leader may be when a command is appended.
     pub(super) fn confirmation_validity(&self) -> Duration {
         self.heartbeat_interval / 2
     }
@@ -116,8 +109,8 @@ impl ConsensusTiming {
     }
 
     /// Returns how long after the last contact with a leader this member refuses its vote to
-    /// others.
-    pub(super) fn leader_lease(&self, ordinal: u64) -> Duration {
+    /// others, except to a successor that the leader has named.
+    fn leader_lease(&self, ordinal: u64) -> Duration {
         let (begin, width) = self.election_slot(ordinal);
         begin + width
     }
@@ -147,10 +140,12 @@ impl ConsensusTiming {
             election_timeout_min: millis(begin),
             election_timeout_max: millis(self.leader_lease(ordinal)),
             install_snapshot_timeout: millis(self.snapshot_chunk_timeout),
-            snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
-            replication_lag_threshold: self.snapshot_every.saturating_mul(MAX_LAG_SNAPSHOTS),
             max_in_snapshot_log_to_keep: self.snapshot_every / 5,
+            enable_pre_vote: Some(true),
+            // Otherwise a restarted leader would start an election without a pre-vote, and could
+            // depose its successor.
+            enable_leader_restore: Some(false),
             ..Config::default()
         };
         let config = config.validate();

@@ -5,21 +5,26 @@
 //! ```
 //!
 //! Proposals that arrive while an entry is being written go into the next one. So they share the
-//! cost of a disk sync on the leader and on a majority.
+//! cost of a disk sync on the leader and on a majority. openraft itself combines writes only if no
+//! other request comes between them, such as a read or the confirmation of the next write.
 //!
 //! An entry in the leader's log cannot be taken back, even if no majority ever receives it. So a
 //! majority must confirm the leadership first: a leader that is cut off reports that, and changes
 //! nothing.
 
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::leadership::{KnownLeader, LeadershipState, ReadIndex};
+use super::ConsensusTiming;
+use super::read_index::{KnownLeader, ReadIndex, confirm_leadership, leader_in};
 use crate::store::codec::encoded_length;
+use crate::types::{CommandBatch, Raft};
 use crate::{Command, CommandOutcome};
 
 /// Maximum number of queued proposals. Further callers wait for a free place.
@@ -32,7 +37,7 @@ const MAX_BATCH_COMMANDS: usize = 256;
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// The result of proposing a command to the Raft log.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum ProposalResult {
     /// The command has been applied, in the entry before `next_index`.
     Applied {
@@ -70,15 +75,16 @@ impl OnceFlag {
 }
 
 impl ProposalQueue {
-    /// Starts the task that writes the proposals to the Raft log. It waits at most `write_timeout`
-    /// for each entry.
-    pub(super) fn start(leadership: LeadershipState, write_timeout: Duration) -> Self {
+    /// Starts the task that writes the proposals to the Raft log. It ends when the last clone is
+    /// dropped.
+    pub(super) fn start(raft: Raft, timing: &ConsensusTiming) -> Self {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_PROPOSALS);
         let writer = ProposalWriter {
-            leadership,
+            raft,
             receiver,
             left_over: None,
-            write_timeout,
+            confirmation_validity: timing.confirmation_validity(),
+            write_timeout: timing.request_timeout,
         };
         tokio::spawn(writer.run());
         Self(sender)
@@ -109,10 +115,11 @@ impl ProposalQueue {
 }
 
 struct ProposalWriter {
-    leadership: LeadershipState,
+    raft: Raft,
     receiver: mpsc::Receiver<QueuedProposal>,
     /// The proposal that did not fit into the last entry.
     left_over: Option<QueuedProposal>,
+    confirmation_validity: Duration,
     write_timeout: Duration,
 }
 
@@ -120,9 +127,12 @@ impl ProposalWriter {
     async fn run(mut self) {
         while let Some(batch) = self.next_batch().await {
             let deadline = Instant::now() + self.write_timeout;
-            match self.leadership.check_leadership(deadline).await {
-                Ok(()) => self.write_batch(batch).await,
-                Err(refused) => reject_batch(batch, &refused),
+            match confirm_leadership(&self.raft, self.confirmation_validity, deadline).await {
+                ReadIndex::Confirmed(_) => self.write_batch(batch).await,
+                ReadIndex::NotLeader(leader) => {
+                    reject_batch(batch, ProposalResult::NotLeader(leader));
+                }
+                ReadIndex::NoQuorum => reject_batch(batch, ProposalResult::NoQuorum),
             }
         }
     }
@@ -161,19 +171,19 @@ impl ProposalWriter {
             .into_iter()
             .map(|proposal| (proposal.command, proposal.reply_sender))
             .unzip();
-        // An entry stays in the log after a timeout. And openraft also returns "not leader" if
-        // another leader was elected after the entry was written: that leader may have kept the
-        // entry.
-        let written = timeout(
-            self.write_timeout,
-            self.leadership.raft().client_write(commands),
-        );
-        let Ok(Ok(response)) = written.await else {
-            send_results(
-                reply_senders,
-                std::iter::repeat_with(|| ProposalResult::OutcomeUnknown),
-            );
-            return;
+        let written = self.raft.client_write(CommandBatch(commands));
+        let response = match timeout(self.write_timeout, written).await {
+            Ok(Ok(response)) => response,
+            // openraft has refused the entry before appending it.
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(refusal)))) => {
+                let refused = ProposalResult::NotLeader(leader_in(refusal));
+                return send_results(reply_senders, iter::repeat(refused));
+            }
+            // An entry stays in the log after a timeout. If it was removed from this log, the next
+            // leader may still have it.
+            Ok(Err(_)) | Err(_) => {
+                return send_results(reply_senders, iter::repeat(ProposalResult::OutcomeUnknown));
+            }
         };
         let next_index = response.log_id.index + 1;
         let applied = response.data.into_iter();
@@ -187,17 +197,9 @@ impl ProposalWriter {
     }
 }
 
-fn reject_batch(batch: Vec<QueuedProposal>, refused: &ReadIndex) {
-    let leader = match refused {
-        ReadIndex::NotLeader(leader) => Some(leader.clone()),
-        ReadIndex::NoQuorum | ReadIndex::Confirmed(_) => None,
-    };
+fn reject_batch(batch: Vec<QueuedProposal>, result: ProposalResult) {
     let reply_senders = batch.into_iter().map(|proposal| proposal.reply_sender);
-    let refusal = || match &leader {
-        Some(leader) => ProposalResult::NotLeader(leader.clone()),
-        None => ProposalResult::NoQuorum,
-    };
-    send_results(reply_senders, std::iter::repeat_with(refusal));
+    send_results(reply_senders, iter::repeat(result));
 }
 
 /// Sends each caller its result. A caller that has given up gets none.

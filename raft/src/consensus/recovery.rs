@@ -12,7 +12,8 @@
 //! refuses the member, and the recovery can be repeated. With the old identity, the member could
 //! return to the former cluster with different data, and nobody would notice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use super::{ConsensusError, open_volume};
 use crate::replica::Replica;
 use crate::store::codec::records::VolumeIdentity;
 use crate::store::{LogStore, SnapshotStore, StateMachine, StoreFailure, next_index, snapshot};
-use crate::types::{LogId, Membership, RaftMember, SnapshotMeta, StorageError, StoredMembership};
+use crate::types::{LogId, Membership, RaftMember, SnapshotMeta, StoredMembership, Vote};
 use crate::{ClusterId, Command, RaftId, Registry};
 
 /// The cluster that a recovery or an import has created.
@@ -81,6 +82,7 @@ async fn recover_volume(
     let begin = LogId::new(last.leader_id, last.index + 1);
     let meta = initial_snapshot_meta(begin, recovered.raft_id, member);
     write_identity(&log, &recovered).await?;
+    write_vote(&mut log, begin, recovered.raft_id).await?;
     write_snapshot(&volume.snapshots, meta, registry).await?;
     log.purge(begin).await.map_err(|e| stopped(&e))?;
     drop((log, machine, volume.snapshots));
@@ -94,11 +96,12 @@ pub(super) async fn apply_whole_log(
     log: &mut LogStore,
     machine: &mut StateMachine,
 ) -> Result<Option<LogId>, ConsensusError> {
-    let stopped = |error: StorageError| ConsensusError::Stopped(error.to_string());
+    let stopped = |error: io::Error| ConsensusError::Stopped(error.to_string());
     let (applied, _) = machine.applied_state().await.map_err(stopped)?;
     let entries = log.try_get_log_entries(next_index(applied)..).await;
-    let entries = entries.map_err(stopped)?;
-    machine.apply(entries).await.map_err(stopped)?;
+    for entry in entries.map_err(stopped)? {
+        machine.apply_entry(entry);
+    }
     let (last, _) = machine.applied_state().await.map_err(stopped)?;
     Ok(last)
 }
@@ -110,12 +113,10 @@ pub(super) fn initial_snapshot_meta(
     raft_id: RaftId,
     member: RaftMember,
 ) -> SnapshotMeta {
-    let voters = vec![BTreeSet::from([raft_id])];
-    let membership = Membership::new(voters, BTreeMap::from([(raft_id, member)]));
+    let membership = Membership::from(BTreeMap::from([(raft_id, member)]));
     SnapshotMeta {
         last_log_id: Some(begin),
         last_membership: StoredMembership::new(Some(begin), membership),
-        snapshot_id: begin.to_string(),
     }
 }
 
@@ -147,4 +148,16 @@ pub(super) async fn write_identity(
         cluster_id: Some(recovered.cluster_id),
     })
     .await
+}
+
+/// Lets the only voter vote for itself, in a term after that of `begin`. With its own vote, it
+/// starts an election at once.
+pub(super) async fn write_vote(
+    log: &mut LogStore,
+    begin: LogId,
+    raft_id: RaftId,
+) -> Result<(), ConsensusError> {
+    let vote = Vote::new(begin.leader_id.term + 1, raft_id);
+    let saved = log.save_vote(&vote).await;
+    saved.map_err(|error| ConsensusError::Stopped(error.to_string()))
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::ConsensusTiming;
 use super::leader_handle::LeaderHandle;
-use super::leadership::ReadIndex;
 use super::proposal_queue::ProposalResult;
+use super::read_index::ReadIndex;
 use crate::metrics::Counters;
 use crate::net::frame::{RequestBody, Response};
 use crate::net::{RaftClient, RequestError, RequestResult};
@@ -216,7 +217,7 @@ impl RegistryClient {
         let is_other = |now: Option<RaftId>| now.is_some_and(|now| now != leader);
         tokio::select! {
             response = self.raft_client.send_request(&member.address, to, body, deadline) => response,
-            _ = metrics.wait_for(|now| is_other(now.current_leader)) => {
+            _ = metrics.wait_until(|now| is_other(now.current_leader)) => {
                 Err(RequestError::OutcomeUnknown("there is another leader now".to_owned()))
             }
         }
@@ -229,11 +230,11 @@ impl RegistryClient {
         if metrics.borrow_and_update().running_state.is_err() {
             return false;
         }
-        let leader = metrics.borrow().current_leader;
+        let leader = metrics.borrow_watched().current_leader;
         let until = deadline.min(Instant::now() + RETRY_DELAY);
         tokio::select! {
             () = sleep_until(until) => {}
-            _ = metrics.wait_for(|now| now.current_leader != leader) => {}
+            _ = metrics.wait_until(|now| now.current_leader != leader) => {}
         }
         Instant::now() + MIN_ATTEMPT_TIME < deadline
     }

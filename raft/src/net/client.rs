@@ -3,28 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{
-    InstallSnapshotError, NetworkError, PayloadTooLarge, RPCError, RaftError, RemoteError,
-    SnapshotMismatch, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, SnapshotSegmentId};
-use tokio::time::{Instant, timeout};
+use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use tokio::time::Instant;
 
 use super::frame::{Refusal, Request, RequestBody, Response};
-use super::{Transport, TransportError};
+use super::{Transport, TransportError, snapshot_chunks};
 use crate::store::RaftIdentity;
 use crate::store::codec::{CodecError, decode, encode};
-use crate::types::{LogId, RaftMember, TypeConfig};
+use crate::types::{LogId, RaftMember, Snapshot, TypeConfig, Vote};
 use crate::{ClusterId, RaftId};
 
 /// How long openraft waits after it could not reach a member. It is short, because a restarted node
 /// should hear from its leader before it starts an election.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Time limit for a request with log entries, in heartbeat intervals. If it were as short as that
+/// of a heartbeat, a busy member would get the same entries again while it still writes them.
+const ENTRIES_TIMEOUT_HEARTBEATS: u32 = 4;
 
 /// The reason why a request to another Raft member has no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -117,6 +118,7 @@ impl RaftNetworkFactory<TypeConfig> for RaftClient {
             client: self.clone(),
             target,
             address: member.address.clone(),
+            max_entries: usize::MAX,
         }
     }
 }
@@ -126,17 +128,20 @@ pub(crate) struct RaftConnection {
     client: RaftClient,
     target: RaftId,
     address: String,
+    /// How many entries the next request may carry. If the network or the member needs too long for
+    /// a request, the same entries would time out again, and the member would never catch up.
+    max_entries: usize,
 }
 
-type RpcError<E> = RPCError<RaftId, RaftMember, RaftError<RaftId, E>>;
+type RpcError = RPCError<TypeConfig>;
 
 impl RaftConnection {
-    async fn send_request<E: std::error::Error>(
+    async fn send_request(
         &self,
         body: RequestBody,
-        option: &RPCOption,
-    ) -> Result<Response, RpcError<E>> {
-        let deadline = Instant::now() + option.hard_ttl();
+        timeout: Duration,
+    ) -> Result<Response, RpcError> {
+        let deadline = Instant::now() + timeout;
         let response = self
             .client
             .send_request(&self.address, Some(self.target), body, deadline);
@@ -148,75 +153,12 @@ impl RaftConnection {
         })
     }
 
-    fn unexpected_response<E: std::error::Error>(&self, response: &Response) -> RpcError<E> {
-        let error = AnyError::error(format!("{} returned {response:?}", self.target));
-        RPCError::Network(NetworkError::from(error))
-    }
-}
-
-impl RaftNetwork<TypeConfig> for RaftConnection {
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<RaftId>, RpcError<openraft::error::Infallible>> {
-        let entry_count = request.entries.len() as u64;
-        let sending = self.send_request(request.into(), &option);
-        let response = match entry_count {
-            0 | 1 => sending.await?,
-            // openraft gives up each request after a heartbeat interval, and then sends the same entries
-            // again. If the network or the member needs longer for them, the member would never catch up.
-            _ => match timeout(option.soft_ttl(), sending).await {
-                Ok(response) => response?,
-                Err(_) => {
-                    let half = PayloadTooLarge::new_entries_hint(entry_count / 2);
-                    return Err(RPCError::PayloadTooLarge(half));
-                }
-            },
-        };
-        match response {
-            Response::Appended => Ok(AppendEntriesResponse::Success),
-            Response::AppendedUpTo(last) => {
-                let last = last.map(LogId::from);
-                Ok(AppendEntriesResponse::PartialSuccess(last))
-            }
-            Response::AppendConflict => Ok(AppendEntriesResponse::Conflict),
-            Response::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
-            other => Err(self.unexpected_response(&other)),
-        }
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        request: InstallSnapshotRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<RaftId>, RpcError<InstallSnapshotError>> {
-        let id = request.meta.snapshot_id.clone();
-        let sent = request.offset;
-        match self.send_request(request.into(), &option).await? {
-            Response::ChunkReceived { vote } => Ok(InstallSnapshotResponse { vote: vote.into() }),
-            Response::UnexpectedChunk { expected_offset } => {
-                let part = |offset| SnapshotSegmentId {
-                    id: id.clone(),
-                    offset,
-                };
-                let error = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch {
-                    expect: part(expected_offset),
-                    got: part(sent),
-                });
-                let error = RaftError::APIError(error);
-                Err(RPCError::RemoteError(RemoteError::new(self.target, error)))
-            }
-            other => Err(self.unexpected_response(&other)),
-        }
-    }
-
-    async fn vote(
-        &mut self,
-        request: VoteRequest<RaftId>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<RaftId>, RpcError<openraft::error::Infallible>> {
-        match self.send_request(request.into(), &option).await? {
+    async fn request_vote(
+        &self,
+        body: RequestBody,
+        option: &RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        match self.send_request(body, option.hard_ttl()).await? {
             Response::Voted {
                 vote,
                 is_granted,
@@ -230,7 +172,110 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(UNREACHABLE_BACKOFF))
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: &Snapshot,
+        option: &RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, RpcError> {
+        for chunk in snapshot_chunks::split(vote, snapshot) {
+            let body = RequestBody::InstallSnapshot(chunk);
+            match self.send_request(body, option.hard_ttl()).await? {
+                Response::ChunkReceived => {}
+                Response::SnapshotReceived { vote } => {
+                    return Ok(SnapshotResponse::new(vote.into()));
+                }
+                other => return Err(self.unexpected_response(&other)),
+            }
+        }
+        Err(self.unexpected_response(&Response::ChunkReceived))
+    }
+
+    fn unexpected_response(&self, response: &Response) -> RpcError {
+        let message = format!("{} returned {response:?}", self.target);
+        RPCError::Network(NetworkError::from_string(message))
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for RaftConnection {
+    type SnapshotData = Vec<u8>;
+
+    async fn append_entries(
+        &mut self,
+        mut request: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        // The response names the last entry that has arrived, and openraft continues after it.
+        request.entries.truncate(self.max_entries);
+        let entry_count = request.entries.len();
+        let heartbeat_interval = option.hard_ttl();
+        let timeout = match entry_count {
+            0 => heartbeat_interval,
+            _ => heartbeat_interval * ENTRIES_TIMEOUT_HEARTBEATS,
+        };
+        let response = self.send_request(request.into(), timeout).await;
+        match response {
+            Ok(_) => self.max_entries = self.max_entries.saturating_mul(2),
+            Err(RPCError::Network(_)) if entry_count > 0 => {
+                self.max_entries = entry_count.div_ceil(2);
+            }
+            Err(_) => {}
+        }
+        match response? {
+            Response::Appended(last) => Ok(Ok(last.map(LogId::from))),
+            Response::AppendConflict(missing) => Ok(Err(AppendError::Conflict {
+                log_id: missing.into(),
+                hint: None,
+            })),
+            Response::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote.into()))),
+            other => Err(self.unexpected_response(&other)),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        tokio::select! {
+            response = self.send_snapshot(vote, &snapshot, &option) => Ok(response?),
+            closed = cancel => Err(closed.into()),
+        }
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let body = RequestBody::RequestVote(request.into());
+        self.request_vote(body, &option).await
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let body = RequestBody::PreVote(request.into());
+        self.request_vote(body, &option).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
+        match self.send_request(request.into(), option.hard_ttl()).await? {
+            // openraft would only log a refusal, which the receiver does itself.
+            Response::TransferReceived => Ok(Ok(())),
+            other => Err(self.unexpected_response(&other)),
+        }
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(UNREACHABLE_BACKOFF)))
     }
 }

@@ -5,7 +5,8 @@
 use std::fmt;
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -44,18 +45,8 @@ pub(crate) enum RequestBody {
         leader_commit: Option<EncodedLogId>,
     },
     /// A candidate's request for a vote.
-    RequestVote {
-        vote: EncodedVote,
-        last_log_id: Option<EncodedLogId>,
-    },
-    /// A chunk of the leader's snapshot.
-    InstallSnapshot {
-        vote: EncodedVote,
-        meta: EncodedSnapshotMeta,
-        offset: u64,
-        data: Blob,
-        is_last: bool,
-    },
+    RequestVote(EncodedVoteRequest),
+    InstallSnapshot(SnapshotChunk),
     /// A proposal for the leader.
     Propose {
         command: Command,
@@ -83,10 +74,17 @@ pub(crate) enum RequestBody {
     /// Asks the leader what it knows about the nodes.
     HeartbeatSummaries,
     /// Asks whether the receiver would vote for the sender in an election.
-    PreVote,
+    PreVote(EncodedVoteRequest),
     /// Asks the receiver to try whether it reaches the sender at this address.
     CallBack {
         address: String,
+    },
+    /// Tells a voter that the leader has named a successor, which starts an election at once.
+    TransferLeadership {
+        vote: EncodedVote,
+        successor: RaftId,
+        /// The entry that the successor must have first.
+        last_log_id: Option<EncodedLogId>,
     },
 }
 
@@ -96,14 +94,15 @@ impl RequestBody {
         match self {
             Self::Identify { cluster_name } | Self::Join { cluster_name, .. } => Some(cluster_name),
             Self::AppendEntries { .. }
-            | Self::RequestVote { .. }
-            | Self::InstallSnapshot { .. }
+            | Self::RequestVote(_)
+            | Self::InstallSnapshot(_)
             | Self::Propose { .. }
             | Self::ReadIndex { .. }
             | Self::Heartbeat(_)
             | Self::HeartbeatSummaries
-            | Self::PreVote
-            | Self::CallBack { .. } => None,
+            | Self::PreVote(_)
+            | Self::CallBack { .. }
+            | Self::TransferLeadership { .. } => None,
         }
     }
 }
@@ -111,24 +110,24 @@ impl RequestBody {
 /// The response of a Raft member. Append-only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Response {
-    /// The entries are on the volume.
-    Appended,
     /// The entries up to this one are on the volume.
-    AppendedUpTo(Option<EncodedLogId>),
-    /// The receiver does not have the entry before these entries.
-    AppendConflict,
+    Appended(Option<EncodedLogId>),
+    /// The receiver does not have this entry, which comes before the entries of the request.
+    AppendConflict(EncodedLogId),
     /// The receiver has seen a higher vote (openraft's term and candidate) than the sender's.
     HigherVote(EncodedVote),
-    /// The response to a vote request.
+    /// The response to a vote request or a pre-vote request.
     Voted {
         vote: EncodedVote,
         is_granted: bool,
         last_log_id: Option<EncodedLogId>,
     },
-    /// The snapshot chunk has been accepted, unless this vote is higher than the sender's.
-    ChunkReceived { vote: EncodedVote },
+    /// The snapshot chunk has been accepted, and the next one is expected.
+    ChunkReceived,
     /// Another chunk was expected: the leader starts the snapshot again.
-    UnexpectedChunk { expected_offset: u64 },
+    UnexpectedChunk,
+    /// The snapshot is on the volume, unless this vote is higher than the sender's.
+    SnapshotReceived { vote: EncodedVote },
     /// The command has been applied, in the entry before `next_index`.
     Proposed {
         outcome: CommandOutcome,
@@ -174,14 +173,34 @@ pub(crate) enum Response {
     IncarnationEnded,
     /// What the leader knows about the nodes from which it has received heartbeats.
     HeartbeatSummaries(Vec<HeartbeatSummary>),
-    /// Whether the receiver would vote for the sender. This is not a promise.
-    PreVoted { is_granted: bool },
     /// Why the receiver does not reach the sender; `None` if it does.
     CalledBack { failure: Option<String> },
+    /// The receiver knows of the leadership transfer, which may still fail.
+    TransferReceived,
 }
 
 impl BinaryFormat for Response {
     const KIND: FormatKind = FormatKind::Response;
+}
+
+/// A request for a vote or a pre-vote.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct EncodedVoteRequest {
+    vote: EncodedVote,
+    last_log_id: Option<EncodedLogId>,
+    /// The vote of the leader that has named the candidate as its successor.
+    transfer_from: Option<EncodedVote>,
+}
+
+/// A chunk of the leader's snapshot.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct SnapshotChunk {
+    pub(crate) vote: EncodedVote,
+    pub(crate) meta: EncodedSnapshotMeta,
+    /// The position of `data` in the snapshot, in bytes.
+    pub(crate) offset: u64,
+    pub(crate) data: Blob,
+    pub(crate) is_last: bool,
 }
 
 /// A node's heartbeat to the leader.
@@ -289,40 +308,48 @@ impl From<AppendEntriesRequest<TypeConfig>> for RequestBody {
     }
 }
 
-impl From<VoteRequest<RaftId>> for RequestBody {
-    fn from(request: VoteRequest<RaftId>) -> Self {
-        Self::RequestVote {
+impl From<VoteRequest<TypeConfig>> for EncodedVoteRequest {
+    fn from(request: VoteRequest<TypeConfig>) -> Self {
+        Self {
             vote: request.vote.into(),
             last_log_id: request.last_log_id.map(Into::into),
+            transfer_from: request.leadership_transfer_from.map(Into::into),
         }
     }
 }
 
-impl From<InstallSnapshotRequest<TypeConfig>> for RequestBody {
-    fn from(request: InstallSnapshotRequest<TypeConfig>) -> Self {
-        Self::InstallSnapshot {
+impl From<EncodedVoteRequest> for VoteRequest<TypeConfig> {
+    fn from(request: EncodedVoteRequest) -> Self {
+        Self {
             vote: request.vote.into(),
-            meta: (&request.meta).into(),
-            offset: request.offset,
-            data: Blob(request.data),
-            is_last: request.done,
+            last_log_id: request.last_log_id.map(Into::into),
+            leadership_transfer_from: request.transfer_from.map(Into::into),
         }
     }
 }
 
-impl From<AppendEntriesResponse<RaftId>> for Response {
-    fn from(response: AppendEntriesResponse<RaftId>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Appended,
-            AppendEntriesResponse::PartialSuccess(last) => Self::AppendedUpTo(last.map(Into::into)),
-            AppendEntriesResponse::Conflict => Self::AppendConflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl From<TransferLeaderRequest<TypeConfig>> for RequestBody {
+    fn from(request: TransferLeaderRequest<TypeConfig>) -> Self {
+        Self::TransferLeadership {
+            vote: (*request.from_leader()).into(),
+            successor: *request.to_node_id(),
+            last_log_id: request.last_log_id().copied().map(Into::into),
         }
     }
 }
 
-impl From<VoteResponse<RaftId>> for Response {
-    fn from(response: VoteResponse<RaftId>) -> Self {
+impl From<AppendResult<TypeConfig>> for Response {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(last) => Self::Appended(last.map(Into::into)),
+            Err(AppendError::Conflict { log_id, .. }) => Self::AppendConflict(log_id.into()),
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
+        }
+    }
+}
+
+impl From<VoteResponse<TypeConfig>> for Response {
+    fn from(response: VoteResponse<TypeConfig>) -> Self {
         Self::Voted {
             vote: response.vote.into(),
             is_granted: response.vote_granted,

@@ -11,9 +11,11 @@
 
 mod client;
 pub(crate) mod frame;
+mod snapshot_chunks;
 #[cfg(test)]
 mod tests;
 mod transport;
 
 pub(crate) use client::{RaftClient, RequestError, RequestResult};
+pub(crate) use snapshot_chunks::{SnapshotBuffer, SnapshotProgress};
 pub use transport::{Transport, TransportError};

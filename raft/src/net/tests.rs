@@ -1,6 +1,7 @@
 //! Tests that requests and responses are encoded as recorded, and that damaged bytes cause no
 //! panic.
 
+use openraft::raft::VoteRequest;
 use proptest::prelude::*;
 
 use super::frame::*;
@@ -13,6 +14,15 @@ use crate::types::{RaftMember, SnapshotMeta, StoredMembership, Vote};
 
 fn vote() -> EncodedVote {
     Vote::new_committed(4, RaftId::from(7)).into()
+}
+
+fn vote_request() -> EncodedVoteRequest {
+    let request = VoteRequest {
+        vote: Vote::new(5, RaftId::from(9)),
+        last_log_id: Some(log_id(3, 11)),
+        leadership_transfer_from: Some(vote().into()),
+    };
+    request.into()
 }
 
 fn request(body: RequestBody) -> Request {
@@ -35,7 +45,6 @@ fn meta() -> EncodedSnapshotMeta {
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(3, 1000)),
         last_membership: StoredMembership::new(Some(log_id(2, 9)), membership()),
-        snapshot_id: "3-1000".to_owned(),
     };
     (&meta).into()
 }
@@ -52,22 +61,16 @@ fn request_bodies() -> Vec<(&'static str, RequestBody)> {
                 leader_commit: Some(log_id(3, 10).into()),
             },
         ),
-        (
-            "request-vote",
-            RequestBody::RequestVote {
-                vote: vote(),
-                last_log_id: None,
-            },
-        ),
+        ("request-vote", RequestBody::RequestVote(vote_request())),
         (
             "request-install-snapshot",
-            RequestBody::InstallSnapshot {
+            RequestBody::InstallSnapshot(SnapshotChunk {
                 vote: vote(),
                 meta: meta(),
                 offset: 1 << 20,
                 data: Blob(vec![1, 2, 255]),
                 is_last: true,
-            },
+            }),
         ),
         (
             "request-propose",
@@ -108,7 +111,15 @@ fn request_bodies() -> Vec<(&'static str, RequestBody)> {
             "request-heartbeat-summaries",
             RequestBody::HeartbeatSummaries,
         ),
-        ("request-pre-vote", RequestBody::PreVote),
+        ("request-pre-vote", RequestBody::PreVote(vote_request())),
+        (
+            "request-transfer-leadership",
+            RequestBody::TransferLeadership {
+                vote: vote(),
+                successor: RaftId::from(9),
+                last_log_id: Some(log_id(3, 11).into()),
+            },
+        ),
         (
             "request-call-back",
             RequestBody::CallBack {
@@ -121,12 +132,14 @@ fn request_bodies() -> Vec<(&'static str, RequestBody)> {
 fn responses() -> Vec<(&'static str, Response)> {
     let outcome = registry_of(&["a"]).apply(create("c", 1));
     vec![
-        ("response-appended", Response::Appended),
         (
-            "response-appended-up-to",
-            Response::AppendedUpTo(Some(log_id(3, 5).into())),
+            "response-appended",
+            Response::Appended(Some(log_id(3, 5).into())),
         ),
-        ("response-append-conflict", Response::AppendConflict),
+        (
+            "response-append-conflict",
+            Response::AppendConflict(log_id(3, 5).into()),
+        ),
         ("response-higher-vote", Response::HigherVote(vote())),
         (
             "response-voted",
@@ -136,14 +149,12 @@ fn responses() -> Vec<(&'static str, Response)> {
                 last_log_id: Some(log_id(3, 5).into()),
             },
         ),
+        ("response-chunk-received", Response::ChunkReceived),
         (
-            "response-chunk-received",
-            Response::ChunkReceived { vote: vote() },
+            "response-snapshot-received",
+            Response::SnapshotReceived { vote: vote() },
         ),
-        (
-            "response-unexpected-chunk",
-            Response::UnexpectedChunk { expected_offset: 3 },
-        ),
+        ("response-unexpected-chunk", Response::UnexpectedChunk),
         (
             "response-proposed",
             Response::Proposed {
@@ -204,10 +215,7 @@ fn responses() -> Vec<(&'static str, Response)> {
                 is_ready: true,
             }]),
         ),
-        (
-            "response-pre-voted",
-            Response::PreVoted { is_granted: true },
-        ),
+        ("response-transfer-received", Response::TransferReceived),
     ]
 }
 

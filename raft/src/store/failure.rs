@@ -1,6 +1,7 @@
 //! Reports that the store of a Raft member has failed, to the owner of that store.
 
 use std::fmt::Display;
+use std::io;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -14,6 +15,12 @@ pub struct StoreFailure {
     pub operation: &'static str,
     /// The error message of the system.
     pub reason: Arc<str>,
+}
+
+impl From<StoreFailure> for io::Error {
+    fn from(failure: StoreFailure) -> Self {
+        Self::other(failure)
+    }
 }
 
 /// A handle to wait for the failure of a Raft member's store.

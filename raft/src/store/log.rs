@@ -1,11 +1,12 @@
 //! Stores the Raft log and the vote in a redb database.
 
 use std::fmt::{Debug, Display};
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -14,11 +15,12 @@ use super::codec::records::{EncodedEntry, EncodedLogId, EncodedVote, VolumeIdent
 use super::codec::{BinaryFormat, encode};
 use super::failure::{FailureReporter, StoreFailure};
 use super::snapshot::SnapshotCoverage;
+use super::state_machine::next_index;
 use super::volume::{VolumeError, VolumeLock};
 use super::writer::{
     DeferredCommitId, LOG_TABLE, LogChange, LogWriter, METADATA_TABLE, MetadataKey, WriteJob,
 };
-use crate::types::{LogEntry, LogId, StorageError, TypeConfig, Vote};
+use crate::types::{LogEntry, LogId, TypeConfig, Vote};
 
 /// The maximum number of jobs that wait for the writer. openraft has only a few at a time.
 const MAX_WAITING_JOBS: usize = 64;
@@ -114,7 +116,7 @@ impl LogStore {
     async fn write(
         &self,
         change: LogChange,
-        flushed: Option<LogFlushed<TypeConfig>>,
+        flushed: Option<IOFlushed<TypeConfig>>,
     ) -> Result<(), StoreFailure> {
         let (done, response) = oneshot::channel();
         let job = WriteJob {
@@ -280,33 +282,21 @@ fn is_empty_range(bounds: (Bound<u64>, Bound<u64>)) -> bool {
     }
 }
 
-fn read_error(error: StoreFailure) -> StorageError {
-    StorageIOError::read_logs(AnyError::new(&error)).into()
-}
-
-fn write_error(error: StoreFailure) -> StorageError {
-    StorageIOError::write_logs(AnyError::new(&error)).into()
-}
-
-fn vote_error(error: StoreFailure) -> StorageError {
-    StorageIOError::write_vote(AnyError::new(&error)).into()
-}
-
 impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<LogEntry>, StorageError>
+    async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<LogEntry>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.read_entries(range, |_| false).map_err(read_error)
+        Ok(self.read_entries(range, |_| false)?)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<LogEntry>, StorageError> {
-        let entries = self.read_entries(start..end, |length| length >= MAX_MESSAGE_BYTES);
-        let mut entries = entries.map_err(read_error)?;
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        let vote = self.read_metadata::<EncodedVote>(MetadataKey::Vote)?;
+        Ok(vote.map(Vote::from))
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
+        let mut entries = self.read_entries(start..end, |length| length >= MAX_MESSAGE_BYTES)?;
         // The first entries were purged in the meantime, so the rest does not follow what the
         // member has.
         if entries
@@ -322,15 +312,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        let purged = self
-            .read_metadata::<EncodedLogId>(MetadataKey::Purged)
-            .map_err(read_error)?;
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
+        let purged = self.read_metadata::<EncodedLogId>(MetadataKey::Purged)?;
         let last_purged_log_id = purged.map(LogId::from);
-        let last_log_id = self
-            .last_log_id()
-            .map_err(read_error)?
-            .or(last_purged_log_id);
+        let last_log_id = self.last_log_id()?.or(last_purged_log_id);
         Ok(LogState {
             last_purged_log_id,
             last_log_id,
@@ -341,45 +326,30 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = EncodedVote::from(*vote);
-        self.write_metadata(MetadataKey::Vote, &vote)
-            .await
-            .map_err(vote_error)
+        Ok(self.write_metadata(MetadataKey::Vote, &vote).await?)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let vote = self
-            .read_metadata::<EncodedVote>(MetadataKey::Vote)
-            .map_err(read_error)?;
-        Ok(vote.map(Vote::from))
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(committed) = committed {
             self.inner.committed.set(committed.into());
         }
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        let last = self.last_log_id().map_err(read_error)?;
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        let last = self.last_log_id()?;
         let committed = match self.inner.committed.get() {
             Some(waiting) => Some(waiting),
-            None => self
-                .read_metadata::<EncodedLogId>(MetadataKey::Committed)
-                .map_err(read_error)?,
+            None => self.read_metadata::<EncodedLogId>(MetadataKey::Committed)?,
         };
         // This is never beyond the log. Entries and this id are written together, but the id may be
         // older than a purge.
         Ok(committed.map(LogId::from).filter(|id| Some(*id) <= last))
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        flushed: LogFlushed<TypeConfig>,
-    ) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -389,23 +359,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Ok((index, self.encode_value(&EncodedEntry::from(entry))?))
         });
         let entries = entries.collect::<Result<_, StoreFailure>>();
-        let change = LogChange::Append(entries.map_err(write_error)?);
+        let change = LogChange::Append(entries?);
         // openraft requires that the entries can be read from now on, and waits for `flushed` in
         // any case.
-        self.write(change, Some(flushed)).await.map_err(write_error)
+        Ok(self.write(change, Some(flushed)).await?)
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let change = LogChange::Truncate(log_id.index);
-        self.write(change, None).await.map_err(write_error)
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        let change = LogChange::Truncate(next_index(last_kept));
+        Ok(self.write(change, None).await?)
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.wait_for_snapshot(log_id).await;
-        let purged = self
-            .encode_value(&EncodedLogId::from(log_id))
-            .map_err(write_error)?;
+        let purged = self.encode_value(&EncodedLogId::from(log_id))?;
         let change = LogChange::Purge(log_id.index, purged);
-        self.write(change, None).await.map_err(write_error)
+        Ok(self.write(change, None).await?)
     }
 }

@@ -12,7 +12,7 @@
 //! its checksum shows this, and it is not used.
 
 use std::fs::{self, File};
-use std::io::{self, Cursor, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -84,8 +84,8 @@ fn checked_body(bytes: &[u8]) -> Result<&[u8], CorruptSnapshot> {
 #[derive(Debug, Default)]
 pub(super) struct SnapshotCoverage {
     last_log_id: Option<LogId>,
-    /// Whether a leader has sent a snapshot, or is sending one.
-    expects_leader_snapshot: bool,
+    /// Whether a leader can send a snapshot. It cannot during an import, which purges first.
+    expects_leader_snapshots: bool,
 }
 
 impl SnapshotCoverage {
@@ -93,7 +93,7 @@ impl SnapshotCoverage {
     /// a leader must be waited for: one that this member creates is written before openraft learns
     /// of it.
     pub(super) fn covers(&self, up_to: LogId) -> bool {
-        !self.expects_leader_snapshot || self.last_log_id >= Some(up_to)
+        !self.expects_leader_snapshots || self.last_log_id >= Some(up_to)
     }
 }
 
@@ -144,7 +144,7 @@ impl SnapshotStore {
         let current = current.unwrap_or_default();
         let coverage = SnapshotCoverage {
             last_log_id: current.as_ref().and_then(|meta| meta.last_log_id),
-            expects_leader_snapshot: false,
+            expects_leader_snapshots: false,
         };
         let inner = SnapshotStoreInner {
             dir: dir.to_owned(),
@@ -201,12 +201,12 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Records that a leader sends a snapshot: openraft may now purge entries that the volume still
-    /// needs.
-    pub(super) fn expect_leader_snapshot(&self) {
+    /// Makes each purge of the log wait for its snapshot. openraft purges the log before a leader's
+    /// snapshot is written.
+    pub(crate) fn expect_leader_snapshots(&self) {
         self.inner
             .coverage
-            .send_modify(|coverage| coverage.expects_leader_snapshot = true);
+            .send_modify(|coverage| coverage.expects_leader_snapshots = true);
     }
 
     /// Returns a watch of how far the snapshot on the volume goes.
@@ -234,9 +234,4 @@ fn replace_file(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(new, dir.join(FILE_NAME))?;
     sync_dir(dir)
-}
-
-/// Converts bytes to the type that openraft uses for snapshots.
-pub(super) fn boxed(bytes: Vec<u8>) -> Box<Cursor<Vec<u8>>> {
-    Box::new(Cursor::new(bytes))
 }

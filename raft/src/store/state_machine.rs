@@ -2,19 +2,18 @@
 //!
 //! Its state is in memory. A restart restores it from the snapshot and the log entries after that.
 
-use std::io::Cursor;
+use std::io;
 use std::sync::Arc;
 
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError,
-};
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::task;
 
 use super::failure::StoreFailure;
-use super::snapshot::{CorruptSnapshot, SnapshotStore, boxed, from_bytes, to_bytes};
+use super::snapshot::{CorruptSnapshot, SnapshotStore, from_bytes, to_bytes};
 use crate::replica::Replica;
-use crate::types::{LogEntry, LogId, SnapshotMeta, StorageError, StoredMembership, TypeConfig};
+use crate::types::{LogEntry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::{CommandOutcome, Registry};
 
 /// The state machine that applies log entries to the replica of this member, and creates and
@@ -64,12 +63,12 @@ impl StateMachine {
         self.replica.set_applied(next_index(self.last_applied));
     }
 
-    fn apply_entry(&mut self, entry: LogEntry) -> Vec<CommandOutcome> {
-        self.last_applied = Some(entry.log_id);
-        match entry.payload {
+    /// Applies the next entry of the log, and returns the outcome of each of its commands.
+    pub(crate) fn apply_entry(&mut self, entry: LogEntry) -> Vec<CommandOutcome> {
+        let outcomes = match entry.payload {
             EntryPayload::Blank => Vec::new(),
-            EntryPayload::Normal(commands) => {
-                let commands = commands.into_iter();
+            EntryPayload::Normal(batch) => {
+                let commands = batch.0.into_iter();
                 commands
                     .map(|command| self.replica.apply(command))
                     .collect()
@@ -78,7 +77,10 @@ impl StateMachine {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 Vec::new()
             }
-        }
+        };
+        self.last_applied = Some(entry.log_id);
+        self.notify_applied();
+        outcomes
     }
 
     fn report_corrupt(&self, operation: &'static str, error: &CorruptSnapshot) -> StoreFailure {
@@ -89,14 +91,6 @@ impl StateMachine {
 /// Returns the index after a log entry.
 pub(crate) fn next_index(last: Option<LogId>) -> u64 {
     last.map_or(0, |id| id.index + 1)
-}
-
-fn read_error(error: StoreFailure) -> StorageError {
-    StorageIOError::read_snapshot(None, AnyError::new(&error)).into()
-}
-
-fn write_error(error: StoreFailure) -> StorageError {
-    StorageIOError::write_snapshot(None, AnyError::new(&error)).into()
 }
 
 /// Runs a blocking task on a thread that may block.
@@ -110,21 +104,24 @@ async fn run_blocking<T: Send + 'static>(
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = RegistrySnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.last_applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Vec<CommandOutcome>>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = LogEntry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let outcomes = entries.into_iter().map(|entry| self.apply_entry(entry));
-        let outcomes = outcomes.collect();
-        self.notify_applied();
-        Ok(outcomes)
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let outcomes = self.apply_entry(entry);
+            if let Some(responder) = responder {
+                responder.send(outcomes);
+            }
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> RegistrySnapshotBuilder {
@@ -135,24 +132,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             meta: SnapshotMeta {
                 last_log_id: self.last_applied,
                 last_membership: self.membership.clone(),
-                snapshot_id: self
-                    .last_applied
-                    .map_or_else(String::new, |id| id.to_string()),
             },
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        self.snapshots.expect_leader_snapshot();
-        Ok(boxed(Vec::new()))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
-        let bytes = snapshot.into_inner();
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, bytes: Vec<u8>) -> io::Result<()> {
         let snapshots = self.snapshots.clone();
         let kept = meta.clone();
         let operation = "installation of a snapshot";
@@ -163,21 +147,20 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             snapshots.write(&kept, &bytes)?;
             Ok(registry)
         });
-        let registry = installed.await.map_err(write_error)?;
+        let registry = installed.await?;
         let up_to = meta.last_log_id.map(|last| last.index);
         tracing::info!(up_to, "installed a snapshot from the leader");
         self.install(meta, registry);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let snapshots = self.snapshots.clone();
         let operation = "read of the snapshot";
-        let found = run_blocking(&self.snapshots, operation, move || snapshots.read()).await;
-        let found = found.map_err(read_error)?;
+        let found = run_blocking(&self.snapshots, operation, move || snapshots.read()).await?;
         Ok(found.map(|(meta, bytes)| Snapshot {
             meta,
-            snapshot: boxed(bytes),
+            snapshot: bytes,
         }))
     }
 }
@@ -191,7 +174,9 @@ pub(crate) struct RegistrySnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for RegistrySnapshotBuilder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+    type SnapshotData = Vec<u8>;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let snapshots = self.snapshots.clone();
         let meta = self.meta.clone();
         let registry = std::mem::take(&mut self.registry);
@@ -205,7 +190,7 @@ impl RaftSnapshotBuilder<TypeConfig> for RegistrySnapshotBuilder {
         });
         Ok(Snapshot {
             meta: self.meta.clone(),
-            snapshot: boxed(built.await.map_err(write_error)?),
+            snapshot: built.await?,
         })
     }
 }

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::{io, thread};
 
-use openraft::storage::LogFlushed;
+use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 use redb::{Database, TableDefinition};
 use tokio::sync::{mpsc, oneshot};
@@ -74,14 +74,14 @@ impl LogChange {
 /// A change of the Raft log, and the channels that report its result.
 pub(super) struct WriteJob {
     pub(super) change: LogChange,
-    pub(super) flushed: Option<LogFlushed<TypeConfig>>,
+    pub(super) flushed: Option<IOFlushed<TypeConfig>>,
     pub(super) done: oneshot::Sender<Result<(), StoreFailure>>,
 }
 
 impl WriteJob {
     fn complete(self, result: Result<(), StoreFailure>) {
         if let Some(flushed) = self.flushed {
-            flushed.log_io_completed(result.clone().map_err(io::Error::other));
+            flushed.io_completed(result.clone().map_err(io::Error::from));
         }
         // The receiver may have stopped waiting.
         let _ = self.done.send(result);

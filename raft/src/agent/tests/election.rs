@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use nodes::TestNodes;
+use nodes::{TestNodes, address};
 use tokio::time::Instant;
 
 use super::*;
@@ -40,7 +40,7 @@ async fn a_leader_whose_process_is_gone_is_replaced_by_an_early_election() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_steps_down_is_replaced_by_an_early_election() {
+async fn a_leader_that_steps_down_is_replaced_within_the_election_timeout() {
     let timing = slow_elections();
     let nodes = TestNodes::with_timing(3, timing.clone()).await;
     let leader = nodes.leader().await;
@@ -49,7 +49,37 @@ async fn a_leader_that_steps_down_is_replaced_by_an_early_election() {
     let (stepped_down, took) = tokio::join!(steps_down, wait_for_successor(&nodes, leader));
     assert!(stepped_down);
     println!("new leader after {took:?}");
-    assert!(took < 2 * timing.election_timeout_min, "{took:?}");
+    assert!(took < timing.election_timeout_min, "{took:?}");
+}
+
+/// The successor is elected at once, and does not know which leases the former leader has granted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_successor_waits_for_the_leases_of_the_former_leader() {
+    let nodes = TestNodes::with_timing(3, slow_elections()).await;
+    let former = nodes.leader().await;
+    let owner = (former + 1) % 3;
+    let successor = (former + 2) % 3;
+    nodes.create_assigned(owner, "m").await;
+    let owner_node = nodes.process(owner).node();
+    eventually("a fresh lease", || async {
+        (nodes.agent(owner).remaining_lease() > Duration::from_secs(2)).then_some(())
+    })
+    .await;
+    // The successor declares the owner dead as soon as it can.
+    nodes
+        .network
+        .partition(&[&address(owner)], &[&address(successor)]);
+    nodes.refuse_probes(owner);
+    let successor_id = nodes.process(successor).consensus.raft_id();
+    let deadline = Instant::now() + Duration::from_secs(25);
+    let leader_handle = &nodes.process(former).consensus.leader_handle;
+    assert!(
+        leader_handle
+            .transfer_leadership(successor_id, deadline)
+            .await
+    );
+    nodes.wait_for_new_owner(successor, "m", &owner_node).await;
+    assert_eq!(nodes.agent(owner).remaining_lease(), Duration::ZERO);
 }
 
 /// An unreachable leader may still run and lead.

@@ -1,23 +1,22 @@
 //! Tests that a Raft member refuses requests that are meant for another member or cluster.
 
+use openraft::raft::VoteRequest;
+
 use super::cluster::InProcessCluster;
 use super::*;
 use crate::net::frame::{Refusal, Request, RequestBody, Response};
-use crate::store::codec::records::EncodedVote;
 use crate::store::codec::{decode, encode};
 use crate::types::Vote;
 use crate::{ClusterId, RaftId};
 
 fn vote_request(cluster_id: Option<ClusterId>, to: RaftId) -> Vec<u8> {
     let from = RaftId::random();
+    let vote = Vote::new(1_000, from);
     let request = Request {
         cluster_id,
         from,
         to: Some(to),
-        body: RequestBody::RequestVote {
-            vote: EncodedVote::from(Vote::new(1_000, from)),
-            last_log_id: None,
-        },
+        body: RequestBody::RequestVote(VoteRequest::new(vote, None).into()),
     };
     encode(&request).unwrap()
 }

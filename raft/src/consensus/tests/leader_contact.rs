@@ -1,9 +1,12 @@
 //! Tests which messages count as a contact with the Raft leader.
 
+use openraft::raft::VoteRequest;
+use tokio::time::Instant;
+
 use super::cluster::InProcessCluster;
 use super::*;
-use crate::consensus::pre_vote::LeaderContact;
-use crate::net::frame::{Blob, Request, RequestBody, Response};
+use crate::consensus::leader_contact::LeaderContact;
+use crate::net::frame::{Blob, Request, RequestBody, Response, SnapshotChunk};
 use crate::store::codec::records::EncodedSnapshotMeta;
 use crate::store::codec::{decode, encode};
 use crate::types::{SnapshotMeta, Vote};
@@ -20,7 +23,7 @@ impl Follower {
         let member = self.cluster.member(0);
         let request = Request {
             cluster_id: Some(self.id),
-            from: leader.leader_id().voted_for().unwrap(),
+            from: leader.leader_id().node_id,
             to: Some(member.raft_id()),
             body,
         };
@@ -34,10 +37,7 @@ impl Follower {
 
     /// Delivers a vote request of this candidate.
     async fn receive_vote_request(&self, candidate: Vote) -> (Response, Option<LeaderContact>) {
-        let body = RequestBody::RequestVote {
-            vote: candidate.into(),
-            last_log_id: None,
-        };
+        let body = RequestBody::RequestVote(VoteRequest::new(candidate, None).into());
         self.receive(candidate, body).await
     }
 
@@ -51,19 +51,15 @@ impl Follower {
         self.receive(leader, body).await
     }
 
-    /// Delivers the first chunk of a snapshot.
+    /// Delivers a snapshot that covers no log entry.
     async fn receive_snapshot(&self, leader: Vote) -> (Response, Option<LeaderContact>) {
-        let meta = SnapshotMeta {
-            snapshot_id: "1".to_owned(),
-            ..SnapshotMeta::default()
-        };
-        let body = RequestBody::InstallSnapshot {
+        let body = RequestBody::InstallSnapshot(SnapshotChunk {
             vote: leader.into(),
-            meta: EncodedSnapshotMeta::from(&meta),
+            meta: EncodedSnapshotMeta::from(&SnapshotMeta::default()),
             offset: 0,
             data: Blob(vec![1]),
-            is_last: false,
-        };
+            is_last: true,
+        });
         self.receive(leader, body).await
     }
 }
@@ -72,8 +68,7 @@ fn leader_and_term(contact: Option<LeaderContact>) -> Option<(RaftId, u64)> {
     contact.map(|contact| (contact.leader, contact.term))
 }
 
-/// openraft answers a snapshot chunk of a replaced leader with the higher vote, and not with an
-/// error. Such a chunk must not delay the election if the new leader is lost.
+/// Such requests must not delay the election if the new leader is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_of_a_replaced_leader_are_no_leader_contact() {
     let follower = Follower {
@@ -93,11 +88,11 @@ async fn requests_of_a_replaced_leader_are_no_leader_contact() {
     assert_eq!(heard, None);
     let (response, heard) = follower.receive_snapshot(stale).await;
     let vote_only = candidate.into();
-    assert_eq!(response, Response::ChunkReceived { vote: vote_only });
+    assert_eq!(response, Response::SnapshotReceived { vote: vote_only });
     assert_eq!(heard, None);
 
     let (response, heard) = follower.receive_append(vote).await;
-    assert_eq!(response, Response::Appended);
+    assert_eq!(response, Response::Appended(None));
     assert_eq!(leader_and_term(heard), Some((leader, 5)));
 
     let (response, still) = follower.receive_append(stale).await;
@@ -105,26 +100,13 @@ async fn requests_of_a_replaced_leader_are_no_leader_contact() {
     assert_eq!(still, heard);
 
     let (response, still) = follower.receive_snapshot(stale).await;
-    assert_eq!(response, Response::ChunkReceived { vote: vote.into() });
+    assert_eq!(response, Response::SnapshotReceived { vote: vote.into() });
     assert_eq!(still, heard);
 
-    let (response, again) = follower.receive_snapshot(vote).await;
-    assert_eq!(response, Response::ChunkReceived { vote: vote.into() });
+    let (response, again) = follower.receive_append(vote).await;
+    assert_eq!(response, Response::Appended(None));
     assert_eq!(leader_and_term(again), Some((leader, 5)));
     assert_ne!(again, heard);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_is_a_leader_contact() {
-    let follower = Follower {
-        cluster: InProcessCluster::without_bootstrap(1, ConsensusTiming::default()).await,
-        id: ClusterId::random(),
-    };
-    let leader = RaftId::random();
-    let (_, heard) = follower
-        .receive_snapshot(Vote::new_committed(3, leader))
-        .await;
-    assert_eq!(leader_and_term(heard), Some((leader, 3)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -135,11 +117,13 @@ async fn a_follower_denies_pre_votes_while_it_hears_its_leader() {
     };
     let leader = RaftId::random();
     let other = Vote::new(9, RaftId::random());
-    let would_vote = async || match follower.receive(other, RequestBody::PreVote).await {
-        (Response::PreVoted { is_granted }, _) => is_granted,
+    let pre_vote = RequestBody::PreVote(VoteRequest::new(other, None).into());
+    let would_vote = async || match follower.receive(other, pre_vote.clone()).await {
+        (Response::Voted { is_granted, .. }, _) => is_granted,
         (response, _) => panic!("{response:?}"),
     };
     assert!(would_vote().await, "it has had no contact");
+    let sent_at = Instant::now();
     follower
         .receive_append(Vote::new_committed(3, leader))
         .await;
@@ -148,11 +132,5 @@ async fn a_follower_denies_pre_votes_while_it_hears_its_leader() {
         would_vote().await.then_some(())
     })
     .await;
-    let heard = follower
-        .cluster
-        .member(0)
-        .last_leader_contact
-        .last()
-        .unwrap();
-    assert!(heard.age() >= ConsensusTiming::default().election_timeout_min);
+    assert!(sent_at.elapsed() >= ConsensusTiming::default().election_timeout_min);
 }

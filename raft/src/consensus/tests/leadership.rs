@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::*;
-use crate::consensus::{Consensus, ReadIndex};
+use crate::consensus::{Consensus, ProposalResult, ReadIndex};
 
 /// Asks the other members once whether this one is their leader.
 async fn is_confirmed(member: &Consensus) -> bool {
@@ -12,8 +12,7 @@ async fn is_confirmed(member: &Consensus) -> bool {
     handle.is_leader() && matches!(read_index.await, ReadIndex::Confirmed(_))
 }
 
-/// Asks until the member is confirmed, because openraft waits only one heartbeat interval for the
-/// responses.
+/// Asks until the member is confirmed, because a check can time out on a busy machine.
 async fn wait_until_confirmed(member: &Consensus) {
     eventually("a confirmation", || async {
         is_confirmed(member).await.then_some(())
@@ -128,6 +127,67 @@ async fn a_leader_that_steps_down_is_followed_by_another() {
         cluster.member(leader).step_down(patience).await,
         "it does not lead"
     );
+}
+
+/// The successor is elected while the last confirmation of the former leader is still recent.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_does_not_learn_of_its_successor_serves_nothing() {
+    let timing = ConsensusTiming {
+        election_timeout_min: Duration::from_secs(60),
+        election_timeout_max: Duration::from_secs(70),
+        ..ConsensusTiming::default()
+    };
+    let cluster = InProcessCluster::with_timing(3, timing).await;
+    let former = cluster.leader().await;
+    let others = [(former + 1) % 3, (former + 2) % 3];
+    for other in others {
+        eventually("a complete log", || async {
+            let last = cluster.member(former).last_log_index();
+            (cluster.member(other).last_log_index() == last).then_some(())
+        })
+        .await;
+        let network = &cluster.network;
+        network.cut_one_way(&address(other), &address(former));
+    }
+    let handle = &cluster.member(former).leader_handle;
+    let successor = cluster.member(others[0]).raft_id();
+    assert!(!handle.transfer_leadership(successor, Instant::now()).await);
+    assert_eq!(cluster.leader_among(&others).await, others[0]);
+    cluster.create_session(others[0], "c").await;
+
+    assert!(handle.is_leader());
+    let deadline = Instant::now() + Duration::from_secs(20);
+    let read_index = handle.read_index(deadline).await;
+    assert!(
+        matches!(read_index, ReadIndex::NotLeader(_)),
+        "{read_index:?}"
+    );
+    let proposed = handle.propose(create("d", 1), deadline).await;
+    assert!(
+        matches!(proposed, ProposalResult::NotLeader(_)),
+        "{proposed:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_to_a_lost_member_ends_with_an_election() {
+    let mut cluster = InProcessCluster::of(3).await;
+    let leader = cluster.leader().await;
+    let term = cluster.member(leader).leader_handle.term();
+    let lost = (leader + 1) % 3;
+    let lost_id = cluster.member(lost).raft_id();
+    cluster.stop(lost).await;
+    let handle = &cluster.member(leader).leader_handle;
+    eventually("the lost member to be no successor", || async {
+        (!handle.possible_successors().contains(&lost_id)).then_some(())
+    })
+    .await;
+    handle.transfer_leadership(lost_id, Instant::now()).await;
+    eventually("a write in a later term", || async {
+        let outcome = cluster.registry(leader).propose(create("c", 1)).await;
+        (outcome.is_ok() && handle.term() > term).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

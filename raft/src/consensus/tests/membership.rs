@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
 use sluice_types::Timestamp;
 use tokio::sync::Notify;
 
@@ -213,7 +214,7 @@ async fn wait_for_voter_sets(
 ) {
     let has_sets = |member: &usize| {
         let metrics = cluster.member(*member).raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let known = metrics.membership_config.membership().get_joint_config();
         known.iter().eq(sets.iter().copied())
     };
@@ -231,32 +232,44 @@ async fn the_next_leader_completes_a_joint_configuration() {
         election_timeout_max: Duration::from_millis(2_500),
         ..short_intervals()
     };
-    let mut cluster = InProcessCluster::without_bootstrap(4, timing).await;
-    let ids = [0, 1, 2, 3].map(|number| cluster.member(number).raft_id());
+    let mut cluster = InProcessCluster::without_bootstrap(5, timing).await;
+    let ids = [0, 1, 2, 3, 4].map(|number| cluster.member(number).raft_id());
     let member = |number: usize| (ids[number], cluster.member(number).member.clone());
     let bootstrap = cluster.member(0).bootstrap([1, 2].map(member).into());
     bootstrap.await.unwrap();
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let handle = &cluster.member(leader).leader_handle;
-    eventually("the fourth member is a learner", || async {
-        let added = handle.add_member(ids[3], member(3).1).await;
-        matches!(added, AddMemberResult::Joined).then_some(())
+    // A change of a single voter needs no joint configuration.
+    for (id, learner) in [3, 4].map(member) {
+        eventually("a new learner", || async {
+            let added = handle.add_member(id, learner.clone()).await;
+            matches!(added, AddMemberResult::Joined).then_some(())
+        })
+        .await;
+    }
+    // The leader sends the change only to members that have confirmed the entries before it.
+    eventually("the confirmation of all entries", || async {
+        let metrics = cluster.member(leader).raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let mut confirmed = metrics.replication.as_ref()?.values();
+        let is_complete = confirmed.all(|last| last.map(|id| id.index) == metrics.last_log_index);
+        is_complete.then_some(())
     })
     .await;
 
     // The leader hears one follower. That is a majority of three voters, so it starts the change,
-    // but not of four, so it cannot commit the joint configuration.
-    let others = [(leader + 1) % 3, (leader + 2) % 3, 3];
+    // but not of five, so it cannot commit the joint configuration.
+    let others = [(leader + 1) % 3, (leader + 2) % 3, 3, 4];
     for unheard in &others[1..] {
         let network = &cluster.network;
         network.cut_one_way(&address(*unheard), &address(leader));
     }
     let three = BTreeSet::from([ids[0], ids[1], ids[2]]);
-    let four = BTreeSet::from(ids);
-    let joint = [&three, &four];
+    let five = BTreeSet::from(ids);
+    let joint = [&three, &five];
     // The leader refuses the change if the one follower responds late, so it is repeated.
     let change = eventually("the change", || async {
-        let voters = ChangeMembers::ReplaceAllVoters(four.clone());
+        let voters = ChangeMembers::ReplaceAllVoters(five.clone());
         handle.change_membership(voters).await.ok()
     });
     tokio::select! {
@@ -268,5 +281,5 @@ async fn the_next_leader_completes_a_joint_configuration() {
     for member in others {
         cluster.run_membership(member, 3);
     }
-    wait_for_voter_sets(&cluster, &others, &[&four]).await;
+    wait_for_voter_sets(&cluster, &others, &[&five]).await;
 }

@@ -101,10 +101,10 @@ async fn a_member_behind_a_slow_link_catches_up() {
     for number in 0..100 {
         cluster.create_session(leader, &format!("c{number}")).await;
     }
-    // All entries together need several heartbeat intervals, and a single one much less.
+    // All entries together need longer than a request may take, and a single one much less.
     cluster
         .network
-        .set_delay_per_kib(ConsensusTiming::default().heartbeat_interval / 5);
+        .set_delay_per_kib(ConsensusTiming::default().heartbeat_interval);
     cluster.start(away).await;
     eventually("the member has all sessions", || async {
         let known = session_names(&cluster.registry(away)).len();

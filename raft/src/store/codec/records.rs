@@ -4,11 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft::{CommittedLeaderId, EntryPayload, LeaderId};
+use openraft::EntryPayload;
+use openraft::errors::NodeNotFound;
 use serde::{Deserialize, Serialize};
 
 use super::{BinaryFormat, FormatKind};
-use crate::types::{LogEntry, LogId, Membership, RaftMember, SnapshotMeta, StoredMembership, Vote};
+use crate::types::{
+    CommandBatch, LeaderId, LogEntry, LogId, Membership, RaftMember, SnapshotMeta,
+    StoredMembership, Vote,
+};
 use crate::{ClusterId, Command, RaftId, Registry};
 
 /// The id of a Raft log entry in its encoded format.
@@ -35,7 +39,11 @@ impl From<LogId> for EncodedLogId {
 
 impl From<EncodedLogId> for LogId {
     fn from(id: EncodedLogId) -> Self {
-        Self::new(CommittedLeaderId::new(id.term, id.leader.into()), id.index)
+        let leader_id = LeaderId {
+            term: id.term,
+            node_id: id.leader.into(),
+        };
+        Self::new(leader_id, id.index)
     }
 }
 
@@ -64,7 +72,10 @@ impl From<Vote> for EncodedVote {
 impl From<EncodedVote> for Vote {
     fn from(vote: EncodedVote) -> Self {
         Self {
-            leader_id: LeaderId::new(vote.term, vote.candidate.into()),
+            leader_id: LeaderId {
+                term: vote.term,
+                node_id: vote.candidate.into(),
+            },
             committed: vote.is_committed,
         }
     }
@@ -94,16 +105,20 @@ impl From<EncodedMember> for RaftMember {
     }
 }
 
-/// The members of the Raft cluster: the sets of voters, two of them during a change, and all
-/// addresses.
+/// The members of the Raft cluster. Bytes in which a voter has no address cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct EncodedMembership {
+#[serde(into = "MembershipFields", try_from = "MembershipFields")]
+pub(crate) struct EncodedMembership(Membership);
+
+/// The sets of voters, two of them during a change, and all addresses.
+#[derive(Serialize, Deserialize)]
+struct MembershipFields {
     voters: Vec<BTreeSet<u64>>,
     members: BTreeMap<u64, EncodedMember>,
 }
 
-impl From<&Membership> for EncodedMembership {
-    fn from(membership: &Membership) -> Self {
+impl From<EncodedMembership> for MembershipFields {
+    fn from(EncodedMembership(membership): EncodedMembership) -> Self {
         let numbers = |set: &BTreeSet<RaftId>| set.iter().map(|id| id.get()).collect();
         let configs = membership.get_joint_config();
         let members = membership.nodes();
@@ -116,14 +131,17 @@ impl From<&Membership> for EncodedMembership {
     }
 }
 
-impl From<EncodedMembership> for Membership {
-    fn from(membership: EncodedMembership) -> Self {
+impl TryFrom<MembershipFields> for EncodedMembership {
+    type Error = NodeNotFound<RaftId>;
+
+    fn try_from(membership: MembershipFields) -> Result<Self, Self::Error> {
         let ids = |set: BTreeSet<u64>| set.into_iter().map(RaftId::from).collect();
         let members = membership.members.into_iter();
         let members: BTreeMap<RaftId, RaftMember> = members
             .map(|(id, member)| (id.into(), member.into()))
             .collect();
-        Self::new(membership.voters.into_iter().map(ids).collect(), members)
+        let voters = membership.voters.into_iter().map(ids).collect();
+        Membership::new(voters, members).map(Self)
     }
 }
 
@@ -153,9 +171,9 @@ impl From<LogEntry> for EncodedEntry {
     fn from(entry: LogEntry) -> Self {
         let payload = match entry.payload {
             EntryPayload::Blank => EncodedPayload::Blank,
-            EntryPayload::Normal(commands) => EncodedPayload::Commands(commands),
+            EntryPayload::Normal(batch) => EncodedPayload::Commands(batch.0),
             EntryPayload::Membership(membership) => {
-                EncodedPayload::Membership((&membership).into())
+                EncodedPayload::Membership(EncodedMembership(membership))
             }
         };
         let id = entry.log_id.into();
@@ -167,8 +185,8 @@ impl From<EncodedEntry> for LogEntry {
     fn from(entry: EncodedEntry) -> Self {
         let payload = match entry.payload {
             EncodedPayload::Blank => EntryPayload::Blank,
-            EncodedPayload::Commands(commands) => EntryPayload::Normal(commands),
-            EncodedPayload::Membership(membership) => EntryPayload::Membership(membership.into()),
+            EncodedPayload::Commands(commands) => EntryPayload::Normal(CommandBatch(commands)),
+            EncodedPayload::Membership(membership) => EntryPayload::Membership(membership.0),
         };
         let log_id = entry.id.into();
         Self { log_id, payload }
@@ -193,7 +211,6 @@ pub(crate) struct EncodedSnapshotMeta {
     last_log_id: Option<EncodedLogId>,
     membership_log_id: Option<EncodedLogId>,
     membership: EncodedMembership,
-    snapshot_id: String,
 }
 
 impl From<&SnapshotMeta> for EncodedSnapshotMeta {
@@ -201,8 +218,7 @@ impl From<&SnapshotMeta> for EncodedSnapshotMeta {
         Self {
             last_log_id: meta.last_log_id.map(Into::into),
             membership_log_id: meta.last_membership.log_id().map(Into::into),
-            membership: meta.last_membership.membership().into(),
-            snapshot_id: meta.snapshot_id.clone(),
+            membership: EncodedMembership(meta.last_membership.membership().clone()),
         }
     }
 }
@@ -212,8 +228,7 @@ impl From<EncodedSnapshotMeta> for SnapshotMeta {
         let at = meta.membership_log_id.map(Into::into);
         Self {
             last_log_id: meta.last_log_id.map(Into::into),
-            last_membership: StoredMembership::new(at, meta.membership.into()),
-            snapshot_id: meta.snapshot_id,
+            last_membership: StoredMembership::new(at, meta.membership.0),
         }
     }
 }

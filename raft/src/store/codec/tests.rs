@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use proptest::prelude::*;
 use sluice_types::{
     Claim, FilterField, Handover, Offset, OffsetAndMetadata, OverrideSource, Partition,
@@ -27,14 +27,15 @@ use crate::types::*;
 use crate::{Command, NodeState, ProtocolVersion, QueueRevision, RaftId};
 
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(CommittedLeaderId::new(term, RaftId::from(7)), index)
+    let node_id = RaftId::from(7);
+    LogId::new(LeaderId { term, node_id }, index)
 }
 
 /// Returns a log entry of term 3 with one command.
 pub(crate) fn entry(index: u64, command: Command) -> LogEntry {
     LogEntry {
         log_id: log_id(3, index),
-        payload: EntryPayload::Normal(vec![command]),
+        payload: EntryPayload::Normal(CommandBatch(vec![command])),
     }
 }
 
@@ -202,7 +203,7 @@ pub(crate) fn membership() -> Membership {
     };
     let configs: Vec<BTreeSet<RaftId>> = vec![set(&[1, 2]), set(&[2, 3])];
     let members = BTreeMap::from([1, 2, 3, 4].map(|n| (RaftId::from(n), member(&format!("n{n}")))));
-    Membership::new(configs, members)
+    Membership::new(configs, members).unwrap()
 }
 
 fn snapshot() -> EncodedSnapshot {
@@ -221,7 +222,6 @@ fn snapshot() -> EncodedSnapshot {
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(3, 1000)),
         last_membership: StoredMembership::new(Some(log_id(2, 9)), membership()),
-        snapshot_id: "3-1000".to_owned(),
     };
     EncodedSnapshot {
         meta: (&meta).into(),

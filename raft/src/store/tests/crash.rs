@@ -120,7 +120,10 @@ async fn perform(log: &mut LogStore, step: LogOp) -> bool {
             .is_ok(),
         LogOp::Append(entries) => log.blocking_append(entries).await.is_ok(),
         LogOp::Committed(index) => log.save_committed(Some(log_id(3, index))).await.is_ok(),
-        LogOp::Truncate(index) => log.truncate(log_id(3, index)).await.is_ok(),
+        LogOp::Truncate(index) => {
+            let last_kept = log_id(3, index - 1);
+            log.truncate_after(Some(last_kept)).await.is_ok()
+        }
         LogOp::Purge(index) => log.purge(log_id(3, index)).await.is_ok(),
     }
 }

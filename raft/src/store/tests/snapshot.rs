@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
-use openraft::{RaftSnapshotBuilder, Snapshot};
 use tokio::time::timeout;
 
 use super::*;
@@ -14,7 +14,7 @@ use crate::registry::tests::id;
 use crate::replica::Replica;
 use crate::store::snapshot::{CorruptSnapshot, from_bytes};
 use crate::store::{StateMachine, Volume, VolumeError};
-use crate::types::TypeConfig;
+use crate::types::Snapshot;
 
 struct OpenStore {
     log: LogStore,
@@ -26,6 +26,7 @@ struct OpenStore {
 
 fn open(dir: &Path) -> OpenStore {
     let volume = Volume::open(dir).unwrap();
+    volume.snapshots.expect_leader_snapshots();
     let replica = Arc::new(Replica::new());
     let machine = StateMachine::restore(replica.clone(), volume.snapshots).unwrap();
     OpenStore {
@@ -43,7 +44,9 @@ impl OpenStore {
             .blocking_append(entries(indexes.clone()))
             .await
             .unwrap();
-        self.machine.apply(entries(indexes)).await.unwrap();
+        for entry in entries(indexes) {
+            self.machine.apply_entry(entry);
+        }
     }
 
     async fn snapshot(&mut self) {
@@ -53,9 +56,8 @@ impl OpenStore {
 
     /// Installs a snapshot of the entries 1 to 8 as openraft does it: the log is purged before the
     /// snapshot is installed. Returns whether both succeeded.
-    async fn install_from_leader(&mut self, snapshot: Snapshot<TypeConfig>) -> bool {
+    async fn install_from_leader(&mut self, snapshot: Snapshot) -> bool {
         let Snapshot { meta, snapshot } = snapshot;
-        self.machine.begin_receiving_snapshot().await.unwrap();
         let purge = self.log.purge(log_id(3, 8));
         let (purged, installed) =
             tokio::join!(purge, self.machine.install_snapshot(&meta, snapshot));
@@ -210,7 +212,7 @@ async fn a_snapshot_from_another_member_replaces_what_is_here() {
 }
 
 /// Returns a snapshot of the entries 1 to 8 from another member.
-async fn snapshot_of_another_member() -> Snapshot<TypeConfig> {
+async fn snapshot_of_another_member() -> Snapshot {
     let dir = tempfile::tempdir().unwrap();
     let mut other = open(dir.path());
     other.append_and_apply(1..9).await;
@@ -224,7 +226,6 @@ async fn the_log_is_kept_until_a_snapshot_from_another_member_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
     store.append_and_apply(1..3).await;
-    store.machine.begin_receiving_snapshot().await.unwrap();
     let purge = timeout(Duration::from_millis(300), store.log.purge(log_id(3, 8)));
     assert!(purge.await.is_err(), "purged without a snapshot");
     // The process is killed.
@@ -267,5 +268,6 @@ async fn a_snapshot_that_cannot_be_written_ends_the_store() {
         store.failure.wait_for_failure().await.operation,
         "write of the snapshot"
     );
-    assert!(store.log.save_vote(&Vote::default()).await.is_err());
+    let vote = Vote::new(1, 7.into());
+    assert!(store.log.save_vote(&vote).await.is_err());
 }

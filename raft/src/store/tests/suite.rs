@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use openraft::testing::{StoreBuilder, Suite};
+use openraft::StorageError;
+use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
 use crate::replica::Replica;
 use crate::store::{LogStore, StateMachine, Volume};
-use crate::types::{StorageError, TypeConfig};
+use crate::types::TypeConfig;
 
 struct TempDirStoreBuilder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TempDirStoreBuilder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let volume = Volume::open(dir.path()).unwrap();
         let replica = Arc::new(Replica::new());
@@ -21,7 +22,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for TempDirStoreB
     }
 }
 
-#[test]
-fn the_store_is_what_openraft_asks_for() {
-    Suite::test_all(TempDirStoreBuilder).unwrap();
+#[tokio::test]
+async fn the_store_is_what_openraft_asks_for() {
+    Suite::test_all(TempDirStoreBuilder).await.unwrap();
 }

@@ -1,9 +1,9 @@
-//! Decides whether this member may start a Raft election, and starts one early if the leader is
+//! Records the last contact with the Raft leader, and starts an election early if the leader is
 //! certainly gone.
 //!
-//! openraft waits until the other members may vote again, then for the same time once more. It also
-//! checks only at intervals whether that time has passed. This is right for a leader that may only
-//! be slow. If the leader is certainly gone, the first wait is enough.
+//! openraft waits until the other members may vote again, then for the same time once more. This is
+//! right for a leader that may only be slow. If the leader is certainly gone, the first wait is
+//! enough.
 //!
 //! ```text
 //!   last contact with the leader      others may vote again         openraft starts an election
@@ -11,28 +11,16 @@
 //!                                         | the leader is gone: this member starts one
 //! ```
 //!
-//! In both cases, a majority must be willing to vote for this member. openraft does not ask for
-//! that first, so this module does: it is the pre-vote of Raft (Ongaro's thesis, 9.6). Without it,
-//! a member that was frozen or cut off would depose a healthy leader: its term is higher, although
-//! nobody votes for it.
+//! Both elections begin with a pre-vote, so a member that is wrong about the leader deposes nobody.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::membership::has_majority;
-use super::{Consensus, LeaderHandle};
+use super::Consensus;
 use crate::RaftId;
-use crate::net::frame::{RequestBody, Response};
 use crate::types::RaftMember;
-
-/// Time limit for a voter's response to a pre-vote request.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A message of a leader that this member has accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,19 +44,9 @@ impl LeaderContact {
 #[derive(Debug, Default)]
 pub(crate) struct LastLeaderContact {
     last: Mutex<Option<LeaderContact>>,
-    leader_lease: Duration,
 }
 
 impl LastLeaderContact {
-    /// Creates the state of a member that has had no contact with a leader. For `leader_lease`
-    /// after a contact, this member votes for no other member.
-    pub(crate) fn new(leader_lease: Duration) -> Self {
-        Self {
-            last: Mutex::default(),
-            leader_lease,
-        }
-    }
-
     /// Records that this member has accepted a message of this leader.
     ///
     /// Does nothing if the last contact was in a later term: messages may be processed in parallel.
@@ -105,17 +83,6 @@ impl LastLeaderContact {
     fn age(&self) -> Option<Duration> {
         self.last().map(|contact| contact.age())
     }
-
-    /// Returns whether this member would vote for another: it has had no recent contact with a
-    /// leader, and is not itself a leader that a majority follows.
-    pub(crate) fn would_vote(&self, leader_handle: &LeaderHandle) -> bool {
-        if leader_handle.is_leader() {
-            leader_handle.is_stepping_down()
-                || !leader_handle.was_confirmed_within(self.leader_lease)
-        } else {
-            self.age().is_none_or(|age| age >= self.leader_lease)
-        }
-    }
 }
 
 /// Whether the leader has been silent for too long.
@@ -127,10 +94,7 @@ pub(crate) enum LeaderStatus {
     /// winner.
     Unknown,
     /// The leader has been silent for so long that others may vote for this member.
-    TimedOut {
-        term: u64,
-        leader: (RaftId, RaftMember),
-    },
+    TimedOut(RaftMember),
 }
 
 impl Consensus {
@@ -140,85 +104,34 @@ impl Consensus {
         if self.leader_handle.is_leader() {
             return LeaderStatus::InContact(timeout);
         }
-        let (Some(leader), Some(age)) =
+        let (Some((_, leader)), Some(age)) =
             (self.leader_handle.leader(), self.last_leader_contact.age())
         else {
             return LeaderStatus::Unknown;
         };
         match timeout.checked_sub(age) {
             Some(left) if !left.is_zero() => LeaderStatus::InContact(left),
-            _ => LeaderStatus::TimedOut {
-                term: self.leader_handle.term(),
-                leader,
-            },
+            _ => LeaderStatus::TimedOut(leader),
         }
     }
 
-    /// Returns whether a majority would vote for this member now. Its own vote counts, and it asks
-    /// the other voters.
-    pub(crate) async fn has_pre_votes(&self) -> bool {
-        let (configs, members) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
-            let membership = metrics.membership_config.membership();
-            let members = membership.nodes().map(|(id, member)| (*id, member.clone()));
-            let members: Vec<(RaftId, RaftMember)> = members.collect();
-            (membership.get_joint_config().clone(), members)
-        };
-        let own = self.raft_id();
-        let is_voter = |id: &RaftId| configs.iter().any(|config| config.contains(id));
-        if !is_voter(&own) {
-            return false;
-        }
-        let others = members
-            .iter()
-            .filter(|(id, _)| *id != own && is_voter(id))
-            .map(|(id, member)| async { (*id, self.request_pre_vote(*id, member).await) });
-        let mut others: FuturesUnordered<_> = others.collect();
-        let mut granted = BTreeSet::from([own]);
-        loop {
-            let is_enough = |config| has_majority(config, |id| granted.contains(&id));
-            if configs.iter().all(is_enough) {
-                return true;
-            }
-            match others.next().await {
-                Some((id, true)) => {
-                    granted.insert(id);
-                }
-                Some((_, false)) => {}
-                None => return false,
-            }
-        }
-    }
-
-    async fn request_pre_vote(&self, voter: RaftId, member: &RaftMember) -> bool {
-        let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let response = self.raft_client.send_request(
-            &member.address,
-            Some(voter),
-            RequestBody::PreVote,
-            deadline,
-        );
-        matches!(response.await, Ok(Response::PreVoted { is_granted: true }))
-    }
-
-    /// Returns whether this member was the leader when its process ended, and has not started an
-    /// election since. Returns true only once.
-    pub(crate) fn take_led_before_restart(&self) -> bool {
-        self.led_before_restart.swap(false, Ordering::SeqCst)
-    }
-
-    /// Starts an election, unless this member leaves elections to others, or the status of the
-    /// leader is not `expected` any more.
-    pub(crate) async fn campaign(&self, expected: &LeaderStatus) {
-        if self.leader_status() != *expected || !self.leader_handle.can_campaign() {
+    /// Starts an election if a majority would vote for this member. Does nothing if this member
+    /// leaves elections to others, is in contact with a leader, or has voted in an election that is
+    /// still open.
+    pub(crate) async fn campaign(&self) {
+        if !self.raft.runtime_config().is_elect_enabled() {
             return;
         }
-        tracing::info!(
-            term = self.leader_handle.term(),
-            "starting an election: the leader is gone"
-        );
-        if let Err(error) = self.raft.trigger().elect().await {
+        // The metrics do not show a vote while it is being written.
+        let follows_leader = self
+            .raft
+            .with_raft_state(|state| state.vote_ref().is_committed());
+        if !follows_leader.await.unwrap_or(false) {
+            return;
+        }
+        tracing::debug!("the leader is gone: asking for pre-votes");
+        let with_pre_vote = true;
+        if let Err(error) = self.raft.trigger().elect(with_pre_vote).await {
             tracing::debug!(%error, "no election started");
         }
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -201,13 +202,20 @@ impl RaftServer {
 
     /// Returns `None` if Raft has stopped.
     async fn receive_snapshot_chunk(&self, chunk: SnapshotChunk) -> Option<Response> {
+        let raft = self.consensus.leader_handle.raft();
         let vote = Vote::from(chunk.vote);
+        let own_vote = raft.metrics().borrow_watched().vote;
+        // A chunk of a deposed leader must not replace the snapshot that its successor is sending.
+        if own_vote > vote {
+            return Some(Response::SnapshotReceived {
+                vote: own_vote.into(),
+            });
+        }
         let snapshot = match self.snapshot_buffer.add(chunk) {
             SnapshotProgress::Complete(snapshot) => snapshot,
             SnapshotProgress::Incomplete => return Some(Response::ChunkReceived),
             SnapshotProgress::UnexpectedChunk => return Some(Response::UnexpectedChunk),
         };
-        let raft = self.consensus.leader_handle.raft();
         let response = raft.install_full_snapshot(vote, snapshot).await.ok()?;
         Some(Response::SnapshotReceived {
             vote: response.vote.into(),

@@ -121,7 +121,8 @@ impl NodeAgent {
     }
 
     /// Leaves elections to others in two cases: while this node drains and the cluster can do
-    /// without its vote, and while another process uses this node's name.
+    /// without its vote, and while another process uses this node's name. A leader does not: if its
+    /// successor fails to take over, it may be the only member that would start an election.
     pub(super) async fn run_candidacy_deferral(&self) {
         let deferral = CandidacyDeferral(&self.consensus.leader_handle);
         let mut ticks = interval(CHECK_INTERVAL);
@@ -138,9 +139,10 @@ impl NodeAgent {
                 self.demotion_state() == DemotionState::Pending
                     || self.status().name_taken_by.is_some()
             };
+            let follows_leader = has_recent_leader && !deferral.0.is_leader();
             deferral
                 .0
-                .set_defers_candidacy(has_recent_leader && should_defer());
+                .set_defers_candidacy(follows_leader && should_defer());
         }
     }
 }

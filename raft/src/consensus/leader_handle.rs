@@ -2,7 +2,7 @@
 //! membership changes and leadership transfers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -15,6 +15,9 @@ use super::read_index::{KnownLeader, ReadIndex, confirm_leadership};
 use crate::net::frame::Response;
 use crate::types::{Raft, RaftMember, RaftMetrics};
 use crate::{Command, RaftId};
+
+/// Maximum number of log entries that a member may lack and still count as caught up.
+const MAX_LAG_ENTRIES: u64 = 100;
 
 /// Time limit for one membership change. After that, the leader decides the next change from the
 /// membership as it is then.
@@ -83,10 +86,23 @@ impl LeaderHandle {
         confirm_leadership(&self.raft, Duration::ZERO, deadline).await
     }
 
-    /// Returns the other voters that have lately responded to this leader. Those with the longest
-    /// log come first, and among them the one that has responded last. The list is empty on a
-    /// member that is not the leader.
+    /// Returns the members that have nearly the whole log, including this one.
+    pub(super) fn caught_up_members(&self) -> BTreeSet<RaftId> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let last = metrics.last_log_index.unwrap_or_default();
+        let replication = metrics.replication.iter().flatten();
+        let near = replication.filter(|(_, matched)| {
+            matched.is_some_and(|matched| matched.index + MAX_LAG_ENTRIES >= last)
+        });
+        near.map(|(id, _)| *id).chain([metrics.id]).collect()
+    }
+
+    /// Returns the other voters that have caught up, and have lately responded to this leader. Those
+    /// with the longest log come first, and among them the one that has responded last. The list is
+    /// empty on a member that is not the leader.
     pub(crate) fn possible_successors(&self) -> Vec<RaftId> {
+        let caught_up = self.caught_up_members();
         let max_silence = Duration::from_millis(self.raft.config().election_timeout_max);
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -94,7 +110,7 @@ impl LeaderHandle {
         let last_log_id = |id: &RaftId| *metrics.replication.as_ref()?.get(id)?;
         let voters = metrics.membership_config.membership().voter_ids();
         let mut successors: Vec<RaftId> = voters
-            .filter(|id| *id != metrics.id)
+            .filter(|id| *id != metrics.id && caught_up.contains(id))
             .filter(|id| responded_at(id).is_some_and(|at| at.elapsed() < max_silence))
             .collect();
         successors.sort_by_key(|id| Reverse((last_log_id(id), responded_at(id))));

@@ -35,9 +35,6 @@ const LOG_UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// How long a node that sends heartbeats must be unreachable before the leader excludes it.
 const EXCLUDE_UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// Maximum number of log entries that a member may lack and still count as caught up.
-const MAX_LAG_ENTRIES: u64 = 100;
-
 /// This member's observations over time, such as since when other Raft members are unreachable or
 /// draining.
 #[derive(Debug, Default)]
@@ -327,7 +324,7 @@ impl Consensus {
         let since = |times: &BTreeMap<RaftId, Instant>, id: &RaftId| {
             times.get(id).map(|since| now.duration_since(*since))
         };
-        let caught_up = self.caught_up_members();
+        let caught_up = self.leader_handle.caught_up_members();
         let nodes: Vec<Node> = self.replica.read().nodes().cloned().collect();
         let observed = |(id, member): (&RaftId, &RaftMember)| {
             // The observations begin anew with each leader. The time of a death does not.
@@ -391,18 +388,6 @@ impl Consensus {
             |node: &NodeId, id: &RaftId| unreachable_since.contains_key(id) || !is_silent(node);
         let draining = drains.into_iter().filter(|(node, id)| is_running(node, id));
         draining.map(|(_, id)| id).collect()
-    }
-
-    /// Returns the members that have nearly the whole log, including this one.
-    fn caught_up_members(&self) -> BTreeSet<RaftId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let last = metrics.last_log_index.unwrap_or_default();
-        let replication = metrics.replication.iter().flatten();
-        let near = replication.filter(|(_, matched)| {
-            matched.is_some_and(|matched| matched.index + MAX_LAG_ENTRIES >= last)
-        });
-        near.map(|(id, _)| *id).chain([metrics.id]).collect()
     }
 }
 

@@ -360,8 +360,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         });
         let entries = entries.collect::<Result<_, StoreFailure>>();
         let change = LogChange::Append(entries?);
-        // openraft requires that the entries can be read from now on, and waits for `flushed` in
-        // any case.
+        // openraft requires that the entries can be read when this returns, so it waits for the
+        // write.
         Ok(self.write(change, Some(flushed)).await?)
     }
 

@@ -225,3 +225,32 @@ async fn a_draining_node_leads_if_no_other_can() {
 async fn a_restarted_draining_node_leads_if_no_other_can() {
     assert_draining_node_leads(true).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn draining_nodes_elect_a_leader_if_the_successor_fails() {
+    let nodes = TestNodes::of(3).await;
+    let leader = nodes.leader().await;
+    let [drains, fails] = [1, 2].map(|n| (leader + n) % 3);
+    let handle = |number: usize| &nodes.process(number).consensus.leader_handle;
+    for number in [leader, drains] {
+        let name = nodes.process(number).node().name;
+        assert_eq!(nodes.agent(number).drain(&name).await, Ok(()));
+    }
+    let may_campaign = |number| handle(number).raft().runtime_config().is_elect_enabled();
+    eventually("the follower leaves elections to others", || async {
+        (!may_campaign(drains)).then_some(())
+    })
+    .await;
+    assert!(may_campaign(leader));
+
+    let term = handle(leader).term();
+    nodes.cut_off(&[fails]);
+    let successor = nodes.process(fails).consensus.raft_id();
+    let transfer = handle(leader).transfer_leadership(successor, Instant::now());
+    assert!(!transfer.await);
+    eventually("a leader is elected", || async {
+        let is_new_leader = |number| handle(number).is_leader() && handle(number).term() > term;
+        (is_new_leader(leader) || is_new_leader(drains)).then_some(())
+    })
+    .await;
+}

@@ -1,12 +1,13 @@
-//! Tests that a Raft member refuses requests that are meant for another member or cluster.
+//! Tests that a Raft member refuses requests that are meant for another member or cluster, or that
+//! come from a deposed leader.
 
 use openraft::raft::VoteRequest;
 
 use super::cluster::InProcessCluster;
 use super::*;
-use crate::net::frame::{Refusal, Request, RequestBody, Response};
+use crate::net::frame::{Blob, Refusal, Request, RequestBody, Response, SnapshotChunk};
 use crate::store::codec::{decode, encode};
-use crate::types::Vote;
+use crate::types::{SnapshotMeta, Vote};
 use crate::{ClusterId, RaftId};
 
 fn vote_request(cluster_id: Option<ClusterId>, to: RaftId) -> Vec<u8> {
@@ -72,4 +73,28 @@ async fn a_new_volume_belongs_to_the_first_cluster_that_knows_its_id() {
         send(&cluster, &vote_request(Some(second), id)).await,
         refused
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_a_deposed_leader_is_refused_at_its_first_chunk() {
+    let cluster = InProcessCluster::of(1).await;
+    cluster.create_session(0, "c").await;
+    let member = cluster.member(0);
+    let from = RaftId::random();
+    let chunk = SnapshotChunk {
+        vote: Vote::new_committed(0, from).into(),
+        meta: (&SnapshotMeta::default()).into(),
+        offset: 0,
+        data: Blob(vec![0; 10]),
+        is_last: false,
+    };
+    let request = Request {
+        cluster_id: member.identity.cluster_id(),
+        from,
+        to: Some(member.raft_id()),
+        body: RequestBody::InstallSnapshot(chunk),
+    };
+    let response = send(&cluster, &encode(&request).unwrap()).await;
+    let vote = Vote::new_committed(member.status().term, member.raft_id()).into();
+    assert_eq!(response, Response::SnapshotReceived { vote });
 }

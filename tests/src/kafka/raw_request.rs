@@ -11,8 +11,9 @@ use kacrab_protocol::generated::{
     DescribeAclsRequestData, DescribeAclsResponseData, DescribeConfigsRequestData,
     DescribeConfigsResponseData, DescribeProducersRequestData, DescribeProducersResponseData,
     ElectLeadersRequestData, ElectLeadersResponseData, ErrorCode,
-    IncrementalAlterConfigsRequestData, IncrementalAlterConfigsResponseData, MetadataRequestData,
-    MetadataResponseData, ProduceRequestData, ProduceResponseData,
+    IncrementalAlterConfigsRequestData, IncrementalAlterConfigsResponseData,
+    ListOffsetsRequestData, ListOffsetsResponseData, MetadataRequestData, MetadataResponseData,
+    ProduceRequestData, ProduceResponseData,
 };
 use kacrab_protocol::{KafkaString, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -75,6 +76,8 @@ raw_requests! {
     AlterPartitionReassignments 0: AlterPartitionReassignmentsRequestData -> AlterPartitionReassignmentsResponseData,
         |response| response.responses.iter().flat_map(|topic| &topic.partitions);
     ElectLeaders 2: ElectLeadersRequestData -> ElectLeadersResponseData, |response| [response];
+    ListOffsets 4: ListOffsetsRequestData -> ListOffsetsResponseData,
+        |response| response.topics.iter().flat_map(|topic| &topic.partitions);
     Metadata 12: MetadataRequestData -> MetadataResponseData, |response| &response.topics;
     Produce 9: ProduceRequestData -> ProduceResponseData,
         |response| response.responses.iter().flat_map(|topic| &topic.partition_responses);

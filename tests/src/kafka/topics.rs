@@ -7,6 +7,9 @@ use futures::future::try_join_all;
 use kacrab_protocol::generated::describe_configs_request::{
     DescribeConfigsRequestData, DescribeConfigsResource,
 };
+use kacrab_protocol::generated::list_offsets_request::{
+    ListOffsetsPartition, ListOffsetsRequestData, ListOffsetsTopic,
+};
 use rdkafka::TopicPartitionList;
 use rdkafka::admin::{
     AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier, TopicReplication,
@@ -244,8 +247,13 @@ impl TestKafka {
                 .iter()
                 .map(|at| self.partitions_seen_by(at, topic));
             let counts = try_join_all(counts).await;
-            counts.is_ok_and(|seen| seen.into_iter().all(|n| n >= partitions))
-                && (addresses.len() == 1 || is_known_to_all(&addresses, topic).await)
+            if !counts.is_ok_and(|seen| seen.into_iter().all(|n| n >= partitions)) {
+                return false;
+            }
+            match self.brokers() {
+                [broker] => leads_all(&broker.address(), topic, partitions).await,
+                _ => addresses.len() == 1 || is_known_to_all(&addresses, topic).await,
+            }
         };
         let known = wait::wait_for(REQUEST_TIMEOUT, is_known).await;
         known.ok_or(Error::Timeout {
@@ -270,6 +278,26 @@ async fn is_known_to_all(addresses: &[String], topic: &str) -> bool {
     let what = format!("describe {topic}");
     let responses = addresses.iter().map(|at| send_raw(at, &what, &request));
     try_join_all(responses).await.is_ok()
+}
+
+/// Whether this broker serves all partitions. It lists a new partition in its metadata before it has
+/// created the log, and meanwhile responds with `NOT_LEADER_OR_FOLLOWER`.
+async fn leads_all(address: &str, topic: &str, partitions: i32) -> bool {
+    const CONSUMER: i32 = -1;
+    const EARLIEST: i64 = -2;
+    let partitions = (0..partitions).map(|index| {
+        ListOffsetsPartition::default()
+            .with_partition_index(index)
+            .with_timestamp(EARLIEST)
+    });
+    let listed = ListOffsetsTopic::default()
+        .with_name(text(topic))
+        .with_partitions(partitions.collect());
+    let request = ListOffsetsRequestData::default()
+        .with_replica_id(CONSUMER)
+        .with_topics(vec![listed]);
+    let what = format!("list the offsets of {topic}");
+    send_raw(address, &what, &request).await.is_ok()
 }
 
 /// Returns the timeouts for admin requests to Kafka.

@@ -20,6 +20,17 @@
 //! partitions now, it joins the group once more. If it is the group's leader, the group then
 //! rebalances. The join of another member has no further effect.
 //!
+//! # Unassigned partitions
+//! A cooperative rebalance (KIP-429) has two rounds. If the owner crashes between them, the group
+//! is stable, and nobody gets the partitions that the session gave up.
+//!
+//! ```text
+//!   previous owner      gives up a partition      crash, before it joins for the second round
+//!   new owner                                           old assignment, no rebalance
+//! ```
+//! So the new owner also asks whether every partition has a member, and otherwise joins once more.
+//! This join names the partitions that it owns, so the group rebalances whoever leads it.
+//!
 //! # Recreated topics
 //! The session detects topics that were deleted and created again under the same name, and is
 //! opened again for them.
@@ -39,17 +50,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use sluice_kafka::admin::Admin;
 use sluice_kafka::client::{GroupMembership, KafkaConsumer, consumer_config};
 use sluice_kafka::member::{
     AssignmentError, AssignmentSource, AssignmentStatus, FoundStarts, GroupConnection,
     ManualCommits, RETRY_DELAY, StartFinder, TopicIdChanges, compare_topic_ids, leave_group,
     recorded_topic_ids, start_overrides_at,
 };
-use sluice_kafka::{Error, SessionMetadata};
+use sluice_kafka::{Error, Kafka, SessionMetadata};
 use sluice_runtime::Deadline;
 use sluice_types::{
-    AssignmentMode, Claim, IsolationLevel, KafkaIdentity, KnownTopics, Offsets, OverrideSource,
-    Partitions, TopicId, TopicName,
+    AssignmentMode, Claim, GroupId, IsolationLevel, KafkaIdentity, KnownTopics, Offsets,
+    OverrideSource, Partitions, SessionSpec, TopicId, TopicName,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -73,14 +85,15 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// others share one request.
 const OWN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How far the check has come for partitions that were added before this Kafka consumer joined.
+/// How far the check has come for partitions that were added, or left without a member, before this
+/// Kafka consumer joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NewPartitions {
     /// The check for new partitions begins when there is an assignment.
     Unknown,
     /// The partition counts have been requested from Kafka.
     Counting,
-    /// There are new partitions. The Kafka consumer began to join again at this time.
+    /// There are such partitions. The Kafka consumer began to join again at this time.
     Rejoining(Instant),
     /// The check is complete, or not needed.
     Checked,
@@ -96,6 +109,13 @@ impl NewPartitions {
             Self::Checked
         }
     }
+}
+
+/// What Kafka reports about the partitions of a session's topics.
+struct PartitionReport {
+    counts: BTreeMap<TopicName, i32>,
+    /// Whether the group is stable although one of the partitions has no member.
+    has_unassigned: bool,
 }
 
 impl SessionActor {
@@ -368,15 +388,9 @@ impl SessionActor {
 
     fn request_partition_counts(&mut self, ctx: &mut Context<Self>) {
         self.new_partitions = NewPartitions::Counting;
-        let topics = self.open_request.spec.topics.clone();
-        let identity = KafkaIdentity::shared(self.open_request.spec.kafka_user.clone());
         let env = self.env.clone();
-        let deadline = Deadline::after(COUNT_TIMEOUT);
-        let request = async move {
-            env.kafka
-                .partition_counts(topics, &identity, deadline)
-                .await
-        };
+        let open_request = self.open_request.clone();
+        let request = async move { report_partitions(&env.kafka, &open_request.spec).await };
         let result = request
             .into_actor(self)
             .map(|result, actor, ctx| actor.on_partition_counts(result, ctx));
@@ -385,11 +399,14 @@ impl SessionActor {
 
     fn on_partition_counts(
         &mut self,
-        result: Result<BTreeMap<TopicName, i32>, Error>,
+        result: Result<PartitionReport, Error>,
         ctx: &mut Context<Self>,
     ) {
-        let counts = match result {
-            Ok(counts) => counts,
+        let PartitionReport {
+            counts,
+            has_unassigned,
+        } = match result {
+            Ok(report) => report,
             Err(error) => {
                 tracing::debug!(parent: &self.span, %error, "cannot get partition counts");
                 self.new_partitions = NewPartitions::Unknown;
@@ -405,12 +422,12 @@ impl SessionActor {
             .member
             .connection
             .clone()
-            .filter(|_| has_new_partitions)
+            .filter(|_| has_new_partitions || has_unassigned)
         else {
             self.new_partitions = NewPartitions::Checked;
             return;
         };
-        tracing::info!(parent: &self.span, "topics have new partitions, joining the group again");
+        tracing::info!(parent: &self.span, "partitions are new or unassigned, joining the group again");
         self.new_partitions = NewPartitions::Rejoining(Instant::now());
         if let Err(error) = connection
             .consumer
@@ -478,6 +495,44 @@ impl SessionActor {
             self.stop(EndReason::TopicRecreated, ctx);
         }
     }
+}
+
+async fn report_partitions(kafka: &Kafka, spec: &SessionSpec) -> Result<PartitionReport, Error> {
+    let admin = Admin {
+        kafka,
+        identity: KafkaIdentity::shared(spec.kafka_user.clone()),
+        deadline: Deadline::after(COUNT_TIMEOUT),
+    };
+    let counting = kafka.partition_counts(spec.topics.clone(), &admin.identity, admin.deadline);
+    let counts = counting.await?;
+    let partitions = Partitions::all_of(&counts);
+    let has_unassigned = spec.assignment_strategy.is_cooperative()
+        && has_unassigned(&admin, &spec.group_id, partitions).await?;
+    Ok(PartitionReport {
+        counts,
+        has_unassigned,
+    })
+}
+
+/// Returns whether the group is stable although one of these partitions has no member. Returns false
+/// if Kafka refuses to describe groups, as the embedded broker does.
+async fn has_unassigned(
+    admin: &Admin<'_>,
+    group: &GroupId,
+    mut partitions: Partitions,
+) -> Result<bool, Error> {
+    let groups = match admin.describe_groups(vec![group.clone()]).await {
+        Ok(groups) => groups,
+        Err(error @ (Error::KafkaUnavailable(_) | Error::KafkaTimeout)) => return Err(error),
+        Err(_) => return Ok(false),
+    };
+    let Some(group) = groups.iter().find(|group| group.state == "Stable") else {
+        return Ok(false);
+    };
+    for member in &group.members {
+        partitions.take(&member.partitions);
+    }
+    Ok(!partitions.is_empty())
 }
 
 fn decline(connection: &GroupConnection) {

@@ -1,13 +1,15 @@
-//! Tests where sessions continue when an owner is lost around a seek, a commit, or new
-//! partitions.
+//! Tests where sessions continue when an owner is lost around a seek, a commit, a rebalance, or
+//! new partitions.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use sluice_tests::fault_proxy::Direction;
-use sluice_tests::kafka::TestRecord;
+use sluice_tests::kafka::{ApiKey, RewritingProxy, TestRecord};
 use sluice_tests::reader::assigned_partitions;
-use sluice_tests::{TestCluster, TestKafka, eventually, offsets_of, partition_offsets, unique};
+use sluice_tests::{
+    NativeMember, TestCluster, TestKafka, eventually, offsets_of, partition_offsets, unique,
+};
 
 use crate::failover::{DEADLINE, start_three};
 
@@ -242,4 +244,35 @@ async fn partitions_that_were_added_before_the_owner_was_lost_are_read_from_thei
         session.delete().await;
         cluster.restart(lost).await;
     }
+}
+
+#[tokio::test]
+async fn a_partition_gets_a_member_if_the_owner_dies_between_two_rounds_of_a_rebalance() {
+    let kafka = TestKafka::shared().await;
+    let proxy = RewritingProxy::start(kafka.bootstrap()).unwrap();
+    let cluster = TestCluster::builder(&proxy.bootstrap()).start().await;
+    // The session does not lead the group. Kafka would rebalance at any join of the leader.
+    let group = unique("group");
+    let other_topic = unique("other");
+    kafka.create_topic(&other_topic, 1).await.unwrap();
+    let leader = NativeMember::join(kafka, &group, &other_topic, "cooperative-sticky");
+    let has_partition = |member: &NativeMember| member.assigned_partitions().len() == 1;
+    eventually(DEADLINE, "the group has a leader", async || {
+        has_partition(&leader)
+    })
+    .await;
+    let session = SeekSession::subscribe(&cluster, kafka, 2, json!({"group_id": group})).await;
+
+    let first_round = proxy.hold_request(ApiKey::SyncGroup, &session.id);
+    let newcomer = NativeMember::join(kafka, &group, &session.topic, "cooperative-sticky");
+    first_round.wait_until_held().await;
+    let second_round = proxy.hold_request(ApiKey::JoinGroup, &session.id);
+    first_round.deliver().await;
+    second_round.wait_until_held().await;
+    session.kill_owner().await;
+
+    eventually(DEADLINE, "the new member has a partition", async || {
+        has_partition(&newcomer)
+    })
+    .await;
 }

@@ -36,6 +36,10 @@ impl BinaryFormat for Request {
 
 /// The content of a request between Raft members. Append-only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a request lives only until it is encoded or served"
+)]
 pub(crate) enum RequestBody {
     /// Log entries of the leader, or none as a Raft heartbeat.
     AppendEntries {

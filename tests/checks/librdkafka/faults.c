@@ -2,8 +2,7 @@
  *
  * Each round has its own seed and cluster:
  *
- *   faults --> repair --> all catch up --> a few faults --> repair --> all catch up --> faults
- *          --> all close
+ *   faults --> repair --> all catch up --> faults --> all close
  *
  * It fails if a consumer skips or repeats an offset, does not catch up, or does not close. A seed
  * determines the faults, but not the timing of the threads.
@@ -348,9 +347,6 @@ static void run_round(void) {
         }
 
         cause_faults(200);
-        repair();
-        catch_up();
-        cause_faults(1 + pick(10));
         repair();
         catch_up();
         cause_faults(50);

@@ -51,7 +51,6 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::sync::Mutex;
 use tokio::task;
-use tokio::time::{Instant, sleep_until};
 
 pub use export_import::{ExportedRegistry, export, import};
 pub(crate) use leader_contact::{LastLeaderContact, LeaderStatus};
@@ -259,28 +258,6 @@ impl Consensus {
             }
             Err(error) => Err(ConsensusError::Stopped(error.to_string())),
         }
-    }
-
-    /// Transfers the leadership to another voter, if this member is the leader. Returns true when
-    /// it is not the leader any more. Returns false if no other member has taken over in time.
-    ///
-    /// While no other voter responds, this member continues as the leader. Once the transfer has
-    /// begun, the registry serves no requests until a leader is elected, and callers retry. If the
-    /// future is dropped, that transfer continues.
-    pub async fn step_down(&self, within: Duration) -> bool {
-        let deadline = Instant::now() + within;
-        while self.leader_handle.is_leader() {
-            if let Some(successor) = self.leader_handle.possible_successors().first() {
-                let transfer = self.leader_handle.transfer_leadership(*successor, deadline);
-                return transfer.await;
-            }
-            let now = Instant::now();
-            if now >= deadline {
-                return false;
-            }
-            sleep_until(deadline.min(now + self.timing.heartbeat_interval)).await;
-        }
-        true
     }
 
     /// Returns the state of the Raft cluster, as far as this member knows.

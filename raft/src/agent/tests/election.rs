@@ -44,10 +44,7 @@ async fn a_leader_that_steps_down_is_replaced_within_the_election_timeout() {
     let timing = slow_elections();
     let nodes = TestNodes::with_timing(3, timing.clone()).await;
     let leader = nodes.leader().await;
-    let consensus = nodes.process(leader).consensus.clone();
-    let steps_down = consensus.step_down(Duration::from_secs(25));
-    let (stepped_down, took) = tokio::join!(steps_down, wait_for_successor(&nodes, leader));
-    assert!(stepped_down);
+    let ((), took) = tokio::join!(nodes.step_down(leader), wait_for_successor(&nodes, leader));
     println!("new leader after {took:?}");
     assert!(took < timing.election_timeout_min, "{took:?}");
 }

@@ -104,6 +104,18 @@ impl TestNodes {
         &self.process(number).agent
     }
 
+    /// Lets the leader transfer its leadership as soon as another voter has caught up, and waits for
+    /// the next leader.
+    pub(super) async fn step_down(&self, leader: usize) {
+        let handle = &self.process(leader).consensus.leader_handle;
+        let successor = eventually("a successor", || async {
+            handle.possible_successors().first().copied()
+        })
+        .await;
+        let deadline = Instant::now() + Duration::from_secs(25);
+        assert!(handle.transfer_leadership(successor, deadline).await);
+    }
+
     pub(super) fn registry(&self, number: usize) -> RegistryHandle {
         RegistryHandle::replicated(&self.process(number).consensus)
     }

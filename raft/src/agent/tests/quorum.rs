@@ -86,7 +86,7 @@ async fn a_leader_that_steps_down_leaves_everybody_alive() {
         let leader = nodes.leader().await;
         let consensus = nodes.process(leader).consensus.clone();
         let term = consensus.status().term;
-        assert!(consensus.step_down(Duration::from_secs(20)).await);
+        nodes.step_down(leader).await;
         // On a busy machine, it can win a later election.
         assert!(consensus.status().term > term && !consensus.status().is_leader);
         always(Duration::from_millis(500), || {

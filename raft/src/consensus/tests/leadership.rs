@@ -108,10 +108,15 @@ async fn a_leader_without_responses_reports_no_wrong_outcome() {
 async fn a_leader_that_steps_down_is_followed_by_another() {
     let cluster = InProcessCluster::of(3).await;
     let leader = cluster.leader().await;
-    let patience = Duration::from_secs(20);
+    let handle = &cluster.member(leader).leader_handle;
+    let successor = eventually("a successor", || async {
+        handle.possible_successors().first().copied()
+    })
+    .await;
+    let deadline = Instant::now() + Duration::from_secs(20);
     let registry = cluster.registry(leader);
     let (stepped_down, created) = tokio::join!(
-        cluster.member(leader).step_down(patience),
+        handle.transfer_leadership(successor, deadline),
         registry.propose(create("c", 1))
     );
     assert!(stepped_down);
@@ -123,10 +128,6 @@ async fn a_leader_that_steps_down_is_followed_by_another() {
     assert_ne!(next, leader);
     wait_until_confirmed(cluster.member(next)).await;
     assert!(!is_confirmed(cluster.member(leader)).await);
-    assert!(
-        cluster.member(leader).step_down(patience).await,
-        "it does not lead"
-    );
 }
 
 /// The successor is elected while the last confirmation of the former leader is still recent.
@@ -188,19 +189,6 @@ async fn a_transfer_to_a_lost_member_ends_with_an_election() {
         (outcome.is_ok() && handle.term() > term).then_some(())
     })
     .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_a_successor_stays_the_leader() {
-    let cluster = InProcessCluster::of(1).await;
-    assert!(
-        !cluster
-            .member(0)
-            .step_down(Duration::from_millis(100))
-            .await
-    );
-    cluster.create_session(0, "c").await;
-    wait_until_confirmed(cluster.member(0)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

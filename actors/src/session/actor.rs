@@ -25,7 +25,7 @@ use super::ops::{OpSource, RunningOp, SessionOp};
 use super::phase::SessionPhase;
 use super::poll::PollOutcome;
 use super::poll_queue::PollQueue;
-use super::rebalance::NewPartitions;
+use super::rebalance::PartitionCheck;
 use super::schemas::SessionSchemas;
 use super::seek::Rewind;
 use super::timers::{DeadlineTimer, DeniedAccess, IdleTimer};
@@ -56,7 +56,7 @@ pub(crate) struct SessionActor {
     /// Set if librdkafka does not report the end of the member's `kafka_error`, so that the session
     /// must check.
     pub(super) denied_access: Option<DeniedAccess>,
-    pub(super) new_partitions: NewPartitions,
+    pub(super) partition_check: PartitionCheck,
     /// The credentials that its Kafka consumer has got since it was created.
     pub(super) credentials: Option<Arc<KafkaCredentials>>,
     pub(super) running_op: RunningOp,
@@ -137,7 +137,7 @@ impl SessionActor {
             admission: Some(admission),
             confirmed_member_id: None,
             denied_access: None,
-            new_partitions: NewPartitions::new(open_request.is_takeover),
+            partition_check: PartitionCheck::new(open_request.is_takeover),
             credentials: None,
             running_op: RunningOp::default(),
             polls: PollQueue::default(),

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::actor::SessionActor;
 use super::mailbox::SessionReply;
 use super::ops::{ClientOp, OpFuture, SessionOp, then};
-use super::rebalance::{NewPartitions, confirm_claim, connect, stop_session};
+use super::rebalance::{PartitionCheck, confirm_claim, connect, stop_session};
 use crate::{ClaimStatus, Commit, Committed, EndReason, SessionError};
 
 /// How long a session keeps its positions while it replaces its member.
@@ -232,7 +232,7 @@ impl SessionActor {
             let member_id = connection.consumer.member_id();
             let status = confirm_claim(&env, &request.claim).await;
             then(move |actor, _| {
-                actor.new_partitions = NewPartitions::Unknown;
+                actor.partition_check = PartitionCheck::Due;
                 if let (Some(assigned), Some(ClaimStatus::Owner(_))) = (&assigned, status)
                     && actor.member.continue_with(&connection, assigned)
                 {

@@ -18,7 +18,7 @@
 //!
 //! So the new owner compares the partition counts with those in the registry. If a topic has more
 //! partitions now, it joins the group once more. If it is the group's leader, the group then
-//! rebalances. The join of another member has no further effect.
+//! rebalances. Any other leader notices the partition itself.
 //!
 //! # Unassigned partitions
 //! A cooperative rebalance (KIP-429) has two rounds. If the owner crashes between them, the group
@@ -76,8 +76,8 @@ use crate::{Assignment, EndReason, ReadySession, SessionError};
 /// How long a session that has ended may take to leave its group.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long Kafka may take to return the partition counts.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the requests for a [`PartitionReport`] may take.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the second join may take, including the request for metadata.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -85,26 +85,25 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// others share one request.
 const OWN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How far the check has come for partitions that were added, or left without a member, before this
+/// The state of the check for partitions that were added, or left without a member, before this
 /// Kafka consumer joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NewPartitions {
-    /// The check for new partitions begins when there is an assignment.
-    Unknown,
-    /// The partition counts have been requested from Kafka.
-    Counting,
+pub(super) enum PartitionCheck {
+    /// The check begins when there is an assignment.
+    Due,
+    /// A [`PartitionReport`] has been requested from Kafka.
+    Requested,
     /// There are such partitions. The Kafka consumer began to join again at this time.
     Rejoining(Instant),
     /// The check is complete, or not needed.
     Checked,
 }
 
-impl NewPartitions {
-    /// Creates the state of the check for new partitions, which a session needs only after a
-    /// takeover.
+impl PartitionCheck {
+    /// Creates the state of the check, which a session needs only after a takeover.
     pub(super) fn new(is_takeover: bool) -> Self {
         if is_takeover {
-            Self::Unknown
+            Self::Due
         } else {
             Self::Checked
         }
@@ -366,38 +365,40 @@ impl SessionActor {
         }
     }
 
-    /// Takes the next step of the check for new partitions, if that step is due. Called about once
-    /// a second.
-    pub(super) fn check_new_partitions(&mut self, ctx: &mut Context<Self>) {
+    /// Takes the next step of the [`PartitionCheck`], if that step is due. Called about once a
+    /// second.
+    pub(super) fn check_partitions(&mut self, ctx: &mut Context<Self>) {
         let has_settled = self.member.status == AssignmentStatus::Assigned;
-        match self.new_partitions {
-            NewPartitions::Unknown if !self.is_of_group() => {
-                self.new_partitions = NewPartitions::Checked;
+        match self.partition_check {
+            PartitionCheck::Due if !self.is_of_group() => {
+                self.partition_check = PartitionCheck::Checked;
             }
-            NewPartitions::Unknown if self.is_steady() => self.request_partition_counts(ctx),
-            NewPartitions::Rejoining(since) if has_settled && since.elapsed() >= REJOIN_TIMEOUT => {
-                self.new_partitions = NewPartitions::Checked;
+            PartitionCheck::Due if self.is_steady() => self.request_partition_report(ctx),
+            PartitionCheck::Rejoining(since)
+                if has_settled && since.elapsed() >= REJOIN_TIMEOUT =>
+            {
+                self.partition_check = PartitionCheck::Checked;
                 self.resubscribe();
             }
-            NewPartitions::Unknown
-            | NewPartitions::Counting
-            | NewPartitions::Rejoining(_)
-            | NewPartitions::Checked => {}
+            PartitionCheck::Due
+            | PartitionCheck::Requested
+            | PartitionCheck::Rejoining(_)
+            | PartitionCheck::Checked => {}
         }
     }
 
-    fn request_partition_counts(&mut self, ctx: &mut Context<Self>) {
-        self.new_partitions = NewPartitions::Counting;
+    fn request_partition_report(&mut self, ctx: &mut Context<Self>) {
+        self.partition_check = PartitionCheck::Requested;
         let env = self.env.clone();
         let open_request = self.open_request.clone();
         let request = async move { report_partitions(&env.kafka, &open_request.spec).await };
         let result = request
             .into_actor(self)
-            .map(|result, actor, ctx| actor.on_partition_counts(result, ctx));
+            .map(|result, actor, ctx| actor.on_partition_report(result, ctx));
         ctx.spawn(result);
     }
 
-    fn on_partition_counts(
+    fn on_partition_report(
         &mut self,
         result: Result<PartitionReport, Error>,
         ctx: &mut Context<Self>,
@@ -408,8 +409,8 @@ impl SessionActor {
         } = match result {
             Ok(report) => report,
             Err(error) => {
-                tracing::debug!(parent: &self.span, %error, "cannot get partition counts");
-                self.new_partitions = NewPartitions::Unknown;
+                tracing::debug!(parent: &self.span, %error, "cannot check the partitions");
+                self.partition_check = PartitionCheck::Due;
                 return;
             }
         };
@@ -424,11 +425,11 @@ impl SessionActor {
             .clone()
             .filter(|_| has_new_partitions || has_unassigned)
         else {
-            self.new_partitions = NewPartitions::Checked;
+            self.partition_check = PartitionCheck::Checked;
             return;
         };
         tracing::info!(parent: &self.span, "partitions are new or unassigned, joining the group again");
-        self.new_partitions = NewPartitions::Rejoining(Instant::now());
+        self.partition_check = PartitionCheck::Rejoining(Instant::now());
         if let Err(error) = connection
             .consumer
             .enforce_rebalance(&self.open_request.spec.topics)
@@ -501,7 +502,7 @@ async fn report_partitions(kafka: &Kafka, spec: &SessionSpec) -> Result<Partitio
     let admin = Admin {
         kafka,
         identity: KafkaIdentity::shared(spec.kafka_user.clone()),
-        deadline: Deadline::after(COUNT_TIMEOUT),
+        deadline: Deadline::after(REPORT_TIMEOUT),
     };
     let counting = kafka.partition_counts(spec.topics.clone(), &admin.identity, admin.deadline);
     let counts = counting.await?;

@@ -142,7 +142,7 @@ impl SessionActor {
         self.check_outage(ctx);
         self.refresh_credentials();
         self.recheck_denied_access(ctx);
-        self.check_new_partitions(ctx);
+        self.check_partitions(ctx);
         self.check_recreated_topics(ctx);
         self.member.skip_gaps();
         self.notify_ready_waiters();

@@ -26,7 +26,7 @@ pub(crate) struct Options {
     /// The number of librdkafka consumers. Thousands of them would need all of a small machine
     #[arg(long, default_value_t = 300)]
     consumers: usize,
-    /// The duration of each measurement. The requests for an idle session repeat every 30 seconds
+    /// The duration of each measurement
     #[arg(long, default_value_t = 30)]
     seconds: u64,
     /// The number of partitions that each session reads
@@ -40,7 +40,7 @@ pub(crate) struct Options {
     only_backlog: bool,
 }
 
-/// A session is idle after 10 s without records. Its heartbeats follow a few seconds later.
+/// How long new consumers get to finish their start before they are measured.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 /// A cluster with two topics.

@@ -49,8 +49,8 @@ impl TestKafkaBuilder {
         }
     }
 
-    /// Sets another version of Kafka than that of `local-kafka/pom.xml`, such as `"4.2.0"`. Kafka 2 runs
-    /// with ZooKeeper, and only as a single broker.
+    /// Sets another version of Kafka than that of `crates/local-kafka/pom.xml`, such as `"4.2.0"`.
+    /// Kafka 2 runs with ZooKeeper, and only as a single broker.
     pub fn version(mut self, version: &'static str) -> Self {
         self.version = Some(version);
         self

@@ -52,8 +52,9 @@ pub(super) async fn run(kafka: &TestKafka, topic: &str, seconds: u64) {
         queue.configure(push).await.expect(200);
         let counts = || [200, 429].map(|status| endpoint.count(status) as f64);
         sleep(WARM_UP).await;
+        let before = counts();
         // The rate changes slowly, so this takes longer than other measurements.
-        let (before, time) = (counts(), Duration::from_secs(4 * seconds));
+        let time = Duration::from_secs(4 * seconds);
         sleep(time).await;
         let [accepted, refused] = [0, 1].map(|index| counts()[index] - before[index]);
         queue.delete().await.expect(204);

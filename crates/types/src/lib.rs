@@ -22,6 +22,7 @@ mod principal;
 mod push;
 mod queue;
 mod record;
+mod retry_policy;
 mod right;
 mod since;
 mod spec;
@@ -41,8 +42,9 @@ pub use offset::{InvalidOffset, Offset};
 pub use partition_map::{Offsets, PartitionMap, Partitions};
 pub use principal::{IssuerName, Principal, PrincipalName, RoleName};
 pub use push::{PushSpec, SecretName};
-pub use queue::{MaxDeliveries, QueueOrder, QueueSpec, QueueStart, RetryPolicy, StartPoint};
+pub use queue::{QueueOrder, QueueSpec, QueueStart, StartPoint};
 pub use record::{HeaderRef, OwnedRecord, RecordHeaders, RecordRef};
+pub use retry_policy::{MaxDeliveries, RetryPolicy};
 pub use right::{AdminRight, Right};
 pub use since::{Since, in_lowest_version, in_version};
 pub use spec::{

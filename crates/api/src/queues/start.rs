@@ -30,9 +30,7 @@ inline_schema!(
         {"type": "object", "minProperties": 1, "additionalProperties": false, "properties": {
             "group": {"type": "string"},
             "timestamp": {"type": ["string", "integer"]},
-            "offsets": {"type": "object", "additionalProperties": {
-                "type": "object", "additionalProperties": {"type": "integer", "format": "int64"},
-            }},
+            "offsets": {"$ref": "#/components/schemas/Offsets"},
         }},
     ]})
 );

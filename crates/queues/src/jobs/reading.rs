@@ -51,7 +51,11 @@ impl Inner {
     pub(super) async fn scan(&self, max_bytes: u64) -> JobResult {
         match self.follow(max_bytes).await {
             Ok(()) => Ok(()),
-            Err(error) => self.pause_after(error).await,
+            Err(error) => {
+                // The reader may have reported a truncation, which it does only once.
+                self.lock().engine.reread_last_records();
+                self.pause_after(error).await
+            }
         }
     }
 

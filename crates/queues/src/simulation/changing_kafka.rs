@@ -107,6 +107,31 @@ fn a_queue_continues_where_a_partition_has_lost_its_end() {
     }
 }
 
+/// The reader reports the truncation only once, and a later request of the same scan can fail.
+#[test]
+fn a_partition_that_has_grown_back_is_noticed_although_metadata_time_out() {
+    run(3, async {
+        let world = World::start(spec(QueueOrder::None), 1 << 20).await;
+        world.produce_many(2, JOB);
+        assert_eq!(world.drain(secs(1)).await.len(), 2);
+
+        world.broker.set_metadata(Metadata::TimesOut);
+        world.broker.lose_tail(&partition(TOPIC, 0), 1);
+        world.produce(JOB);
+        // With a new record, the scan asks for metadata.
+        world.produce(Job {
+            partition: 1,
+            ..JOB
+        });
+        assert!(world.receive(secs(40)).await.is_none());
+        world.broker.set_metadata(Metadata::Complete);
+
+        let mut delivered = numbers(&world.drain(secs(60)).await);
+        delivered.sort_unstable();
+        assert_eq!(delivered, [2, 3]);
+    });
+}
+
 #[test]
 fn a_new_record_is_delivered_at_the_offset_of_a_cancelled_one_that_was_never_scanned() {
     run(15, async {

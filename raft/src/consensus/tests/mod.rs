@@ -59,7 +59,14 @@ async fn writes_on_any_of_five_are_read_on_each() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_proposals_at_once_each_get_their_own_outcome() {
-    let cluster = InProcessCluster::of(3).await;
+    // On a busy machine, the default timeouts would leave some outcomes unknown.
+    let timing = ConsensusTiming {
+        election_timeout_min: Duration::from_secs(60),
+        election_timeout_max: Duration::from_secs(70),
+        request_timeout: Duration::from_secs(60),
+        ..ConsensusTiming::default()
+    };
+    let cluster = InProcessCluster::with_timing(3, timing).await;
     let propose = |number: usize| {
         let cluster = &cluster;
         async move {

@@ -1,7 +1,9 @@
-//! Tests the patches of librdkafka that start, end and wake the threads of brokers.
+//! Tests the patches of librdkafka that start, end and wake the threads of brokers, and that order
+//! the commands of several threads.
 
 use std::mem::replace;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use rdkafka::config::RDKafkaLogLevel;
@@ -124,7 +126,7 @@ fn clients_close_although_no_thread_can_start() {
     }
 
     let (sender, closed) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
+    thread::spawn(move || {
         drop((producer, consumer));
         let created = (ClientConfig::new().set("group.id", "unused")).create::<BaseConsumer>();
         sender.send(created.err()).unwrap();
@@ -205,6 +207,41 @@ fn a_resume_wakes_the_thread_of_the_broker() {
         assert!(started.elapsed() < TIMEOUT, "no thread was woken");
         consumer.pause(&list).unwrap();
         consumer.resume(&list).unwrap();
+        consumer.poll(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn no_command_for_a_partition_is_overtaken() {
+    const THREADS: usize = 8;
+    const PAUSES_OF_A_THREAD: usize = 50;
+
+    let (_cluster, mut config) = large_cluster();
+    // librdkafka logs a command that was overtaken as "received outdated op".
+    let consumer: BaseConsumer<_> = config
+        .set("group.id", "unused")
+        .set("debug", "topic")
+        .set_log_level(RDKafkaLogLevel::Debug)
+        .create_with_context(LogLines::containing("received op PAUSE"))
+        .unwrap();
+    let partition = || {
+        let mut list = TopicPartitionList::new();
+        (list.add_partition_offset(TOPIC, 0, Offset::Offset(0))).unwrap();
+        list
+    };
+    consumer.assign(&partition()).unwrap();
+    thread::scope(|scope| {
+        for _ in 0..THREADS {
+            scope.spawn(|| {
+                for _ in 0..PAUSES_OF_A_THREAD {
+                    consumer.pause(&partition()).unwrap();
+                }
+            });
+        }
+    });
+    let started = Instant::now();
+    while consumer.context().count() < THREADS * PAUSES_OF_A_THREAD {
+        assert!(started.elapsed() < TIMEOUT, "a command was dropped");
         consumer.poll(Duration::from_millis(10));
     }
 }

@@ -133,12 +133,7 @@ async fn a_leader_that_steps_down_is_followed_by_another() {
 /// The successor is elected while the last confirmation of the former leader is still recent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_does_not_learn_of_its_successor_serves_nothing() {
-    let timing = ConsensusTiming {
-        election_timeout_min: Duration::from_secs(60),
-        election_timeout_max: Duration::from_secs(70),
-        ..ConsensusTiming::default()
-    };
-    let cluster = InProcessCluster::with_timing(3, timing).await;
+    let cluster = InProcessCluster::with_timing(3, without_election_timeouts()).await;
     let former = cluster.leader().await;
     let others = [(former + 1) % 3, (former + 2) % 3];
     for other in others {

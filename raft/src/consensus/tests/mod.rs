@@ -22,6 +22,15 @@ use crate::registry::tests::{claim, create, id};
 use crate::test_wait::eventually;
 use crate::{Command, CommandOutcome, ConsensusTiming, Error, SessionView};
 
+/// Returns a timing with which no follower starts an election during a test.
+fn without_election_timeouts() -> ConsensusTiming {
+    ConsensusTiming {
+        election_timeout_min: Duration::from_secs(60),
+        election_timeout_max: Duration::from_secs(70),
+        ..ConsensusTiming::default()
+    }
+}
+
 async fn read(
     cluster: &InProcessCluster,
     member: usize,
@@ -61,10 +70,8 @@ async fn writes_on_any_of_five_are_read_on_each() {
 async fn many_proposals_at_once_each_get_their_own_outcome() {
     // On a busy machine, the default timeouts would leave some outcomes unknown.
     let timing = ConsensusTiming {
-        election_timeout_min: Duration::from_secs(60),
-        election_timeout_max: Duration::from_secs(70),
         request_timeout: Duration::from_secs(60),
-        ..ConsensusTiming::default()
+        ..without_election_timeouts()
     };
     let cluster = InProcessCluster::with_timing(3, timing).await;
     let propose = |number: usize| {

@@ -63,7 +63,7 @@ soak-others: ## run all other long tests (Go; Debian: haproxy)
 	$(SERIAL_TESTS) --ignored --skip failover:: --skip queues:: --skip transactions::
 
 soak-simulation: ## simulate a cluster with 1,000 seeds
-	SLUICE_SIMULATIONS=1000 $(CARGO) test --workspace --locked --test simulation
+	SLUICE_SIMULATIONS=1000 $(CARGO) test --locked --profile simulation -p sluice-cluster --test simulation
 
 soak-faults: ## run each short test of failover with random faults for SLUICE_FAULT_MINUTES, by default 10
 	SLUICE_FAULT_MINUTES=$${SLUICE_FAULT_MINUTES:-10} $(SERIAL_TESTS) failover::random_faults

@@ -8,6 +8,9 @@
 //! opens the session only after the lease has ended. The session checks the lease when a request
 //! arrives, before it commits, and before the first byte of a response is written. A subscribed
 //! session needs no lease.
+//!
+//! While this op runs, the session is still subscribed here, but the registry may already have the
+//! assignment and move the session as a manually assigned one. So no poll gets records meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +29,7 @@ use tokio::time::Instant;
 
 use super::actor::{Environment, SessionActor};
 use super::mailbox::SessionReply;
-use super::ops::{OpFuture, TimeoutAction, refuse, refuse_unrecorded, then};
+use super::ops::{OpFuture, OpSource, TimeoutAction, refuse, refuse_unrecorded, then};
 use super::rebalance::{assignment_source, connect, record_topic_ids};
 use crate::session_registry::SessionRegistryError;
 use crate::{Assignment, EndReason, SessionError, SessionRegistry};
@@ -158,6 +161,10 @@ impl SessionActor {
                 let _ = reply.send(Ok(actor.assignment()));
             })
         })
+    }
+
+    pub(super) fn is_assigning_manually(&self) -> bool {
+        matches!(self.running_op.get(), Some((_, OpSource::ManualAssignment)))
     }
 
     /// Returns the lease that the session needs in its assignment mode.

@@ -159,6 +159,8 @@ pub(super) enum OpSource {
     /// waited for it too long.
     Node,
     Client,
+    /// A client assigns partitions manually. No poll gets records before that is done.
+    ManualAssignment,
 }
 
 /// The session's running op, if there is one. Timers refer to an op by its id, because another op
@@ -208,7 +210,9 @@ impl RunningOp {
 impl SessionActor {
     /// Starts a rebalance that is queued. Limits the time of the op that is running.
     pub(super) fn start_rebalance(&mut self, ctx: &mut Context<Self>) {
-        if let Some((op_id, OpSource::Node | OpSource::Client)) = self.running_op.get() {
+        if let Some((op_id, OpSource::Node | OpSource::Client | OpSource::ManualAssignment)) =
+            self.running_op.get()
+        {
             ctx.run_later(OP_TIMEOUT, move |actor, ctx| {
                 actor.on_op_timeout(op_id, ctx)
             });
@@ -290,6 +294,9 @@ impl SessionActor {
             NextOp::Member(op) => (self.start_member_op(op), OpSource::Kafka),
             NextOp::Request(op) if op.is_auto_commit() => {
                 (self.start_client_op(op), OpSource::Node)
+            }
+            NextOp::Request(op @ ClientOp::Assign(..)) => {
+                (self.start_client_op(op), OpSource::ManualAssignment)
             }
             NextOp::Request(op) => (self.start_client_op(op), OpSource::Client),
         }

@@ -220,7 +220,8 @@ impl SessionActor {
         if self.member.is_repositioning() {
             return;
         }
-        let is_settled = self.is_running() && self.pending_rewind.is_none();
+        let is_settled =
+            self.is_running() && self.pending_rewind.is_none() && !self.is_assigning_manually();
         let summary = if self.can_serve_poll() && is_settled && !self.awaits_delivery_ack() {
             self.last_poll_served = Some(Instant::now());
             if self.member.refetch_evicted() {

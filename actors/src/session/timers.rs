@@ -175,7 +175,10 @@ impl SessionActor {
                 !serving.ready_waiters.is_empty()
                     || serving.ops.iter().any(|op| !op.is_auto_commit())
             })
-            || matches!(self.running_op.get(), Some((_, OpSource::Client)))
+            || matches!(
+                self.running_op.get(),
+                Some((_, OpSource::Client | OpSource::ManualAssignment))
+            )
     }
 
     /// Queues an auto-commit if the session serves its client and needs an auto-commit.

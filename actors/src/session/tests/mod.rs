@@ -23,6 +23,7 @@ use sluice_types::{
     IsolationLevel, KnownTopics, OffsetReset, Partition, PartitionMap, Partitions, RecordRef,
     SeekSeq, SessionSpec, StartOverride, SystemClock, Timestamp, TopicPartition,
 };
+use tokio::sync::Notify;
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
@@ -38,8 +39,12 @@ const GROUP: &str = "group";
 /// rebalance.
 const MEMBER_TIMEOUT: &str = "6000";
 
-/// A registry with one session, which confirms every caller as its owner.
-struct OwnerStub(SessionMetadata);
+/// A registry with one session, which confirms every caller as its owner. It never responds to a
+/// manual assignment.
+struct OwnerStub {
+    metadata: SessionMetadata,
+    assignment_received: Notify,
+}
 
 #[async_trait]
 impl SessionRegistry for OwnerStub {
@@ -48,7 +53,7 @@ impl SessionRegistry for OwnerStub {
     }
 
     async fn check_claim(&self, _: &Claim) -> Result<ClaimStatus, SessionRegistryError> {
-        Ok(ClaimStatus::Owner(self.0.clone()))
+        Ok(ClaimStatus::Owner(self.metadata.clone()))
     }
 
     async fn record_seek(
@@ -71,7 +76,8 @@ impl SessionRegistry for OwnerStub {
         _: u32,
         _: PartitionMap<StartOverride>,
     ) -> Result<(), SessionRegistryError> {
-        Err(SessionRegistryError::Unavailable)
+        self.assignment_received.notify_one();
+        std::future::pending().await
     }
 }
 
@@ -79,6 +85,7 @@ impl SessionRegistry for OwnerStub {
 struct SessionFixture {
     session: SessionHandle,
     sessions: Sessions,
+    registry: Arc<OwnerStub>,
     _events: Receiver<SessionEnd>,
     broker: MockBroker,
 }
@@ -127,7 +134,10 @@ impl SessionFixture {
             schema_registry: None,
             has_embedded_broker: true,
         };
-        let registry = Arc::new(OwnerStub(metadata.clone()));
+        let registry = Arc::new(OwnerStub {
+            metadata: metadata.clone(),
+            assignment_received: Notify::new(),
+        });
         let metrics = Registry::new();
         let users = Arc::new(NoKafkaUsers);
         let kafka = Kafka::start(config, users, &metrics).unwrap();
@@ -136,7 +146,13 @@ impl SessionFixture {
             session_threads: 1,
             response_budget: ResponseBudget::new(1 << 20),
         };
-        let started = Sessions::start(config, kafka, registry, Arc::new(SystemClock), &metrics);
+        let started = Sessions::start(
+            config,
+            kafka,
+            registry.clone(),
+            Arc::new(SystemClock),
+            &metrics,
+        );
         let (sessions, events) = started.unwrap();
         let open_request = OpenRequest {
             claim: Claim {
@@ -152,6 +168,7 @@ impl SessionFixture {
         Self {
             session: sessions.open(open_request, Default::default()).unwrap(),
             sessions,
+            registry,
             _events: events,
             broker,
         }
@@ -308,6 +325,26 @@ async fn shared_polls_are_served_in_the_order_in_which_they_came() {
         body["records"][0]["offset"].clone()
     });
     assert_eq!(futures::future::join_all(offsets).await, [0, 1, 2, 3, 4]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn no_poll_gets_records_while_a_manual_assignment_is_not_confirmed() {
+    let node = SessionFixture::start(false).await;
+    let partitions = Partitions::from_iter([topic_partition(0)]);
+    let polling = async {
+        node.registry.assignment_received.notified().await;
+        let short_poll = PollRequest {
+            wait: Duration::from_secs(2),
+            ..poll()
+        };
+        node.session.poll(short_poll, test_deadline()).await
+    };
+    let response = tokio::select! {
+        ended = node.session.assign(partitions, test_deadline()) => panic!("{ended:?}"),
+        response = polling => response.unwrap(),
+    };
+    assert_eq!(response.record_count, 0);
     node.stop().await;
 }
 

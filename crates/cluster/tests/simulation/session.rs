@@ -124,6 +124,7 @@ impl SessionHost for Host {
                 phase: Phase::Serving,
                 is_ready: false,
                 is_assigned: request.metadata.mode != AssignmentMode::Subscribed,
+                is_assigning: false,
                 seek_seq: SeekSeq::NONE,
                 position: 0,
                 sent: 0,
@@ -188,6 +189,8 @@ struct State {
     /// Whether the registry has confirmed the claim.
     is_ready: bool,
     is_assigned: bool,
+    /// Whether a manual assignment waits for the registry. No other action has a turn meanwhile.
+    is_assigning: bool,
     seek_seq: SeekSeq,
     /// The offset after the last response that the client has confirmed with its cursor.
     position: i64,
@@ -295,6 +298,7 @@ impl Session {
             Phase::Serving if !state.is_assigned && !with_group(&self.claim().id, is_member) => {
                 EndReason::Fenced
             }
+            Phase::Serving if state.is_assigning => return Ok(true),
             Phase::Serving => {
                 model().serves(self.claim());
                 return Ok(true);
@@ -367,8 +371,12 @@ impl Session {
             Action::Assign if !is_assigned => {
                 let start = start_at(position, OverrideSource::Assign(seq));
                 let partitions = start.partitions();
-                let written = registry.record_assignment(claim, partitions, 1, start);
-                self.check_write(written.await)?;
+                self.0.state.lock().is_assigning = true;
+                let written = registry
+                    .record_assignment(claim, partitions, 1, start)
+                    .await;
+                self.0.state.lock().is_assigning = false;
+                self.check_write(written)?;
                 self.0.state.lock().is_assigned = true;
             }
             // A repetition.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_actors::{EndReason, SessionEnd, SessionError};
-use sluice_raft::{Command, CommandOutcome, SessionView};
+use sluice_raft::{Command, SessionView};
 use sluice_runtime::{Capacity, Deadline, Headroom};
 use sluice_types::{Claim, ConsumerId, CreationStamp, Epoch, Right, Timestamp};
 use tokio::sync::mpsc;
@@ -142,7 +142,8 @@ async fn reconcile<H: SessionHost>(
         deletion::spawn_deletion(core, session, DeleteReason::KafkaUserRemoved);
     }
     if has_lease {
-        let waiting = open_all(core, &to_open) + reopen(core, to_reopen).await;
+        let waiting = open_all(core, &to_open);
+        renew_epochs(core, to_reopen).await;
         if waiting > 0 {
             let now = Instant::now();
             match Capacity::of_process().check(Headroom::NEEDED) {
@@ -232,28 +233,24 @@ fn open_all<H: SessionHost>(core: &Core<H>, sessions: &[SessionView]) -> usize {
     0
 }
 
-/// Gives the sessions new epochs with a single command, then continues like [`open_all`].
-async fn reopen<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>) -> usize {
+/// Gives the sessions new epochs with a single command. The next comparison opens them: by the time
+/// of the response, they may have been handed over.
+async fn renew_epochs<H: SessionHost>(core: &Core<H>, sessions: Vec<SessionView>) {
     if sessions.is_empty() {
-        return 0;
+        return;
     }
     let command = Command::Reopen {
         owner: core.identity.node(),
         claims: sessions.iter().map(|s| (s.id.clone(), s.epoch)).collect(),
     };
-    match core.registry.propose(command).await {
-        Ok(CommandOutcome::NewEpochs(opened)) => return open_all(core, &opened),
-        Ok(_) => {}
-        Err(error) => {
-            tracing::warn!(sessions = sessions.len(), %error, "sessions cannot be reopened now");
-            let now = Instant::now();
-            let mut tracker = core.tracker();
-            sessions
-                .iter()
-                .for_each(|session| tracker.schedule_retry(session, now));
-        }
+    if let Err(error) = core.registry.propose(command).await {
+        tracing::warn!(sessions = sessions.len(), %error, "sessions cannot be reopened now");
+        let now = Instant::now();
+        let mut tracker = core.tracker();
+        sessions
+            .iter()
+            .for_each(|session| tracker.schedule_retry(session, now));
     }
-    0
 }
 
 /// Returns the rights as a text for the log.

@@ -393,7 +393,10 @@ fn lose_for_a_while(cluster: &mut Cluster, fault: Fault, number: usize) {
     clients().lost_node = Some(number);
     begin(cluster, fault, number);
     // A subscribe that began just before an exclusion keeps its session for another 10 s.
-    cluster.run_until(ms(25_000), || owns_nothing(number));
+    cluster.run_until(ms(25_000), || {
+        gets_no_new_sessions(number)?;
+        owns_nothing(number)
+    });
     let since = now();
     cluster.run_until(ms(10_000), || all_clients_polled(since));
     end(cluster, fault, number);
@@ -507,6 +510,14 @@ fn all_clients_polled(since: Duration) -> Result<(), String> {
         let has_polled = clients().polled_at.get(&number) > Some(&since);
         require(has_polled, format!("client {number} gets no records"))
     })
+}
+
+/// Checks that the other nodes know that this one is dead or excluded.
+fn gets_no_new_sessions(number: usize) -> Result<(), String> {
+    let others = (0..number).chain(number + 1..5).filter_map(node);
+    let mut entries = others.filter_map(|it| it.member.registry().node(&name(number)));
+    let accepts_work = entries.any(|entry| entry.accepts_work());
+    require(!accepts_work, format!("n{number} still gets new sessions"))
 }
 
 /// Checks that the other nodes know of no session on this one.

@@ -512,9 +512,16 @@ fn all_clients_polled(since: Duration) -> Result<(), String> {
     })
 }
 
+/// Returns the running nodes except this one.
+fn other_nodes(number: usize) -> Vec<Arc<Node>> {
+    let mut nodes = network().nodes.clone();
+    nodes.remove(&number);
+    nodes.into_values().collect()
+}
+
 /// Checks that the other nodes know that this one is dead or excluded.
 fn gets_no_new_sessions(number: usize) -> Result<(), String> {
-    let others = (0..number).chain(number + 1..5).filter_map(node);
+    let others = other_nodes(number).into_iter();
     let mut entries = others.filter_map(|it| it.member.registry().node(&name(number)));
     let accepts_work = entries.any(|entry| entry.accepts_work());
     require(!accepts_work, format!("n{number} still gets new sessions"))
@@ -522,7 +529,7 @@ fn gets_no_new_sessions(number: usize) -> Result<(), String> {
 
 /// Checks that the other nodes know of no session on this one.
 fn owns_nothing(number: usize) -> Result<(), String> {
-    let others = (0..number).chain(number + 1..5).filter_map(node);
+    let others = other_nodes(number).into_iter();
     let mut sessions = others.flat_map(|it| it.member.registry().list(None, None, usize::MAX));
     match sessions.find(|session| session.owner.name == name(number)) {
         Some(session) => Err(format!("n{number} still owns {}", session.id)),

@@ -115,6 +115,10 @@ impl SessionHost for Host {
         let has_lease = !self.registry.remaining_lease().is_zero();
         assert!(has_lease, "{} is opened without a lease", request.claim);
         model().opens(&request.claim, network().firewalled.contains(&self.node));
+        let mode = match request.metadata.mode {
+            AssignmentMode::Subscribed => Mode::Subscribed,
+            AssignmentMode::Assigned { .. } => Mode::Assigned,
+        };
         let session = Session(Arc::new(Actor {
             node: self.node,
             registry: self.registry.clone(),
@@ -123,8 +127,7 @@ impl SessionHost for Host {
             state: Mutex::new(State {
                 phase: Phase::Serving,
                 is_ready: false,
-                is_assigned: request.metadata.mode != AssignmentMode::Subscribed,
-                is_assigning: false,
+                mode,
                 seek_seq: SeekSeq::NONE,
                 position: 0,
                 sent: 0,
@@ -184,13 +187,19 @@ enum Phase {
     Closed,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Subscribed,
+    /// A manual assignment waits for the registry. No other action has a turn meanwhile.
+    Assigning,
+    Assigned,
+}
+
 struct State {
     phase: Phase,
     /// Whether the registry has confirmed the claim.
     is_ready: bool,
-    is_assigned: bool,
-    /// Whether a manual assignment waits for the registry. No other action has a turn meanwhile.
-    is_assigning: bool,
+    mode: Mode,
     seek_seq: SeekSeq,
     /// The offset after the last response that the client has confirmed with its cursor.
     position: i64,
@@ -235,7 +244,7 @@ impl Session {
             return;
         }
         let claim = self.claim();
-        if !self.0.state.lock().is_assigned {
+        if self.0.state.lock().mode != Mode::Assigned {
             with_group(&claim.id, |group| group.member = Some(claim.clone()));
         }
         while self.phase() != Phase::Closed {
@@ -288,17 +297,18 @@ impl Session {
     fn check(&self) -> Result<bool, SessionError> {
         let state = self.0.state.lock();
         let is_member = |group: &mut Group| group.member.as_ref() == Some(self.claim());
+        let is_assigned = state.mode == Mode::Assigned;
         let reason = match state.phase {
             Phase::Moving => return Err(SessionError::HandoverInProgress),
             Phase::Ending | Phase::Closed => return Err(SessionError::NotOnThisNode),
             Phase::Serving if !state.is_ready => return Ok(false),
-            Phase::Serving if state.is_assigned && self.0.registry.remaining_lease().is_zero() => {
+            Phase::Serving if is_assigned && self.0.registry.remaining_lease().is_zero() => {
                 EndReason::LeaseLost
             }
-            Phase::Serving if !state.is_assigned && !with_group(&self.claim().id, is_member) => {
+            Phase::Serving if !is_assigned && !with_group(&self.claim().id, is_member) => {
                 EndReason::Fenced
             }
-            Phase::Serving if state.is_assigning => return Ok(true),
+            Phase::Serving if state.mode == Mode::Assigning => return Ok(true),
             Phase::Serving => {
                 model().serves(self.claim());
                 return Ok(true);
@@ -336,10 +346,9 @@ impl Session {
     async fn apply(&self, action: Action) -> Result<i64, SessionError> {
         let claim = self.claim();
         let registry = &self.0.registry;
-        let (position, seq, is_assigned) = {
-            let state = self.0.state.lock();
-            (state.position, state.seek_seq, state.is_assigned)
-        };
+        let position = self.0.state.lock().position;
+        let seq = self.0.state.lock().seek_seq;
+        let is_assigned = self.0.state.lock().mode == Mode::Assigned;
         match action {
             Action::Poll {
                 after,
@@ -371,13 +380,15 @@ impl Session {
             Action::Assign if !is_assigned => {
                 let start = start_at(position, OverrideSource::Assign(seq));
                 let partitions = start.partitions();
-                self.0.state.lock().is_assigning = true;
+                self.0.state.lock().mode = Mode::Assigning;
                 let written = registry
                     .record_assignment(claim, partitions, 1, start)
                     .await;
-                self.0.state.lock().is_assigning = false;
+                self.0.state.lock().mode = match written {
+                    Ok(()) => Mode::Assigned,
+                    Err(_) => Mode::Subscribed,
+                };
                 self.check_write(written)?;
-                self.0.state.lock().is_assigned = true;
             }
             // A repetition.
             Action::Seek { .. } | Action::Assign => {}

@@ -58,6 +58,27 @@ fn large_cluster() -> (MockBroker, ClientConfig) {
     (cluster, config)
 }
 
+/// Creates a consumer that counts the lines with `text` in one of librdkafka's debug contexts.
+fn consumer_with_debug_log(
+    mut config: ClientConfig,
+    debug_context: &str,
+    text: &'static str,
+) -> BaseConsumer<LogLines> {
+    config
+        .set("group.id", "unused")
+        .set("debug", debug_context)
+        .set_log_level(RDKafkaLogLevel::Debug)
+        .create_with_context(LogLines::containing(text))
+        .unwrap()
+}
+
+fn first_partition() -> TopicPartitionList {
+    let mut list = TopicPartitionList::new();
+    list.add_partition_offset(TOPIC, 0, Offset::Offset(0))
+        .unwrap();
+    list
+}
+
 #[test]
 fn only_the_brokers_that_a_client_uses_get_a_thread() {
     let (_cluster, mut config) = large_cluster();
@@ -116,9 +137,7 @@ fn clients_close_although_no_thread_can_start() {
     }
     let record = BaseRecord::<(), str>::to(TOPIC).payload("x");
     producer.send(record).unwrap();
-    let mut list = TopicPartitionList::new();
-    (list.add_partition_offset(TOPIC, 0, Offset::Offset(0))).unwrap();
-    consumer.assign(&list).unwrap();
+    consumer.assign(&first_partition()).unwrap();
     let started = Instant::now();
     while consumer.context().count() == 0 {
         assert!(started.elapsed() < TIMEOUT, "no start of a thread failed");
@@ -191,15 +210,9 @@ fn an_outage_takes_few_threads_and_is_reported() {
 
 #[test]
 fn a_resume_wakes_the_thread_of_the_broker() {
-    let (_cluster, mut config) = large_cluster();
-    let consumer: BaseConsumer<_> = config
-        .set("group.id", "unused")
-        .set("debug", "queue")
-        .set_log_level(RDKafkaLogLevel::Debug)
-        .create_with_context(LogLines::containing("Wake-up: version bump"))
-        .unwrap();
-    let mut list = TopicPartitionList::new();
-    (list.add_partition_offset(TOPIC, 0, Offset::Offset(0))).unwrap();
+    let (_cluster, config) = large_cluster();
+    let consumer = consumer_with_debug_log(config, "queue", "Wake-up: version bump");
+    let list = first_partition();
     consumer.assign(&list).unwrap();
     let started = Instant::now();
     // The partition has no broker at first.
@@ -216,25 +229,15 @@ fn no_command_for_a_partition_is_overtaken() {
     const THREADS: usize = 8;
     const PAUSES_OF_A_THREAD: usize = 50;
 
-    let (_cluster, mut config) = large_cluster();
+    let (_cluster, config) = large_cluster();
     // librdkafka logs a command that was overtaken as "received outdated op".
-    let consumer: BaseConsumer<_> = config
-        .set("group.id", "unused")
-        .set("debug", "topic")
-        .set_log_level(RDKafkaLogLevel::Debug)
-        .create_with_context(LogLines::containing("received op PAUSE"))
-        .unwrap();
-    let partition = || {
-        let mut list = TopicPartitionList::new();
-        (list.add_partition_offset(TOPIC, 0, Offset::Offset(0))).unwrap();
-        list
-    };
-    consumer.assign(&partition()).unwrap();
+    let consumer = consumer_with_debug_log(config, "topic", "received op PAUSE");
+    consumer.assign(&first_partition()).unwrap();
     thread::scope(|scope| {
         for _ in 0..THREADS {
             scope.spawn(|| {
                 for _ in 0..PAUSES_OF_A_THREAD {
-                    consumer.pause(&partition()).unwrap();
+                    consumer.pause(&first_partition()).unwrap();
                 }
             });
         }

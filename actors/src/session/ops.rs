@@ -163,6 +163,15 @@ pub(super) enum OpSource {
     ManualAssignment,
 }
 
+impl OpSource {
+    pub(super) fn is_client(self) -> bool {
+        match self {
+            Self::Client | Self::ManualAssignment => true,
+            Self::Kafka | Self::Rejoin | Self::Node => false,
+        }
+    }
+}
+
 /// The session's running op, if there is one. Timers refer to an op by its id, because another op
 /// may be running when they fire.
 #[derive(Default)]
@@ -210,8 +219,8 @@ impl RunningOp {
 impl SessionActor {
     /// Starts a rebalance that is queued. Limits the time of the op that is running.
     pub(super) fn start_rebalance(&mut self, ctx: &mut Context<Self>) {
-        if let Some((op_id, OpSource::Node | OpSource::Client | OpSource::ManualAssignment)) =
-            self.running_op.get()
+        if let Some((op_id, source)) = self.running_op.get()
+            && (source.is_client() || source == OpSource::Node)
         {
             ctx.run_later(OP_TIMEOUT, move |actor, ctx| {
                 actor.on_op_timeout(op_id, ctx)

@@ -35,7 +35,7 @@ use sluice_kafka::member::{GroupConnection, MemberOp, QueuedRequest};
 use tokio::time::Instant;
 
 use super::actor::SessionActor;
-use super::ops::{ClientOp, OpSource};
+use super::ops::ClientOp;
 use crate::{EndReason, SessionEnd, SessionError};
 
 /// How often a session polls its Kafka consumer, whether or not a client polls.
@@ -175,10 +175,10 @@ impl SessionActor {
                 !serving.ready_waiters.is_empty()
                     || serving.ops.iter().any(|op| !op.is_auto_commit())
             })
-            || matches!(
-                self.running_op.get(),
-                Some((_, OpSource::Client | OpSource::ManualAssignment))
-            )
+            || self
+                .running_op
+                .get()
+                .is_some_and(|(_, source)| source.is_client())
     }
 
     /// Queues an auto-commit if the session serves its client and needs an auto-commit.

@@ -9,8 +9,9 @@
 //!                        +--> response to the client: from now on, the session does not exist
 //! ```
 //!
-//! A deletion that has started always continues to the end, even if nobody waits for it. The
-//! session has already stopped serving requests, so it could not be used any more.
+//! A deletion that has started continues even if nobody waits for it, unless the node stops before
+//! the registry has it. The session has already stopped serving requests, so it could not be used
+//! any more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -288,6 +289,9 @@ async fn mark_deleting<H: SessionHost>(
         }
         failures += 1;
         if !wait_before_retry(core, failures).await {
+            reply.send(Err(Error::from(sluice_kafka::Error::OutcomeUnknown(
+                "this node stopped before the registry confirmed the deletion".to_owned(),
+            ))));
             return None;
         }
         if matches!(reason, DeleteReason::Denied(_)) && !core.is_denied(&session) {

@@ -236,8 +236,8 @@ impl<H: SessionHost> Ownership<H> {
     ///
     /// # Errors
     /// [`Error::ConsumerNotFound`], also for a second delete.
-    /// [`OutcomeUnknown`](sluice_kafka::Error::OutcomeUnknown) if the deadline passes first, or if
-    /// the quorum is lost.
+    /// [`OutcomeUnknown`](sluice_kafka::Error::OutcomeUnknown) if the deadline passes first, the
+    /// quorum is lost, or the node stops.
     pub async fn delete_session(
         &self,
         session: SessionView,

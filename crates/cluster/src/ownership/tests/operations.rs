@@ -47,6 +47,34 @@ async fn a_delete_that_loses_the_quorum_does_not_report_that_nothing_changed() {
         .ownership
         .delete_session(session, DeleteReason::Requested, default_deadline())
         .await;
+    assert_outcome_unknown(deleted);
+    node.registry.set_quorum_for_tests(true);
+    node.wait_until_free().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delete_that_is_unconfirmed_when_the_node_stops_has_an_unknown_outcome() {
+    let node = node();
+    node.subscribed().await;
+    let session = node.registry.lookup(&id()).unwrap();
+    let in_doubt = sluice_raft::Error::OutcomeUnknown;
+    node.registry.set_error_for_tests(Some(in_doubt));
+    let deleting =
+        node.ownership
+            .delete_session(session, DeleteReason::Requested, default_deadline());
+    let shutdown = async {
+        wait_until("the session is finished", || {
+            !node.host.epochs(&id(), FakeAction::Finished).is_empty()
+        })
+        .await;
+        node.ownership.shutdown(default_deadline()).await;
+    };
+    let (deleted, ()) = tokio::join!(deleting, shutdown);
+    assert_outcome_unknown(deleted);
+}
+
+#[track_caller]
+fn assert_outcome_unknown(deleted: Result<(), Error>) {
     assert!(
         matches!(
             deleted,
@@ -56,8 +84,6 @@ async fn a_delete_that_loses_the_quorum_does_not_report_that_nothing_changed() {
         ),
         "{deleted:?}"
     );
-    node.registry.set_quorum_for_tests(true);
-    node.wait_until_free().await;
 }
 
 #[tokio::test(start_paused = true)]

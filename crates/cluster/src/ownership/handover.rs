@@ -246,6 +246,11 @@ async fn hand_over<H: SessionHost>(
     to: NodeId,
     deadline: Deadline,
 ) -> bool {
+    if session.is_active() {
+        // If it is not open yet, it must not be opened after the move, when it would fence the new
+        // owner. If the move fails, it gets a new epoch.
+        core.tracker().use_epoch(session, Instant::now());
+    }
     let Some(running) = core
         .running_session(session)
         .filter(|_| session.is_active())

@@ -124,7 +124,7 @@ impl SessionTracker {
     }
 
     /// Marks the epoch of the session as used. Returns `false` if this epoch or a later one was
-    /// already used. If it returns `true`, the caller opens the session.
+    /// already used. If it returns `true`, only the caller may open the session under it.
     pub(super) fn use_epoch(&mut self, session: &Session, now: Instant) -> bool {
         let tracked = self.tracked_session(session, now);
         if tracked.opened_epoch >= Some(session.epoch) {

@@ -184,6 +184,22 @@ async fn a_session_with_an_unknown_move_outcome_resumes_after_a_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_epoch_that_may_have_moved_is_not_opened() {
+    let node = node();
+    let other = node.register_other_node().await;
+    node.subscribed().await;
+    node.reopen_in_registry().await;
+    let unopened = node.registry.lookup(&id()).unwrap();
+    let in_doubt = sluice_raft::Error::OutcomeUnknown;
+    node.registry.set_error_for_tests(Some(in_doubt));
+    assert!(!handover::move_session(&node.ownership.core, unopened, other).await);
+
+    node.registry.set_error_for_tests(None);
+    wait_until("the session is opened again", || node.host.openings() == 2).await;
+    assert_eq!(node.host.epochs(&id(), FakeAction::Opened), [1, 3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_delete_and_a_move_of_one_session_do_not_undo_each_other() {
     for first in [0, 10, 25] {
         let node = node();

@@ -224,6 +224,9 @@ pub struct NewSession {
 pub struct Move {
     /// The epoch of the ownership that ends.
     pub epoch: Epoch,
+    /// The session's [`assignment_revision`](crate::Session::assignment_revision) when the move was
+    /// planned. After another manual assignment, the move has no effect.
+    pub assignment_revision: u32,
     pub to: NodeId,
     /// The positions that the old owner hands over in a planned move, otherwise `None`.
     pub handover: Option<Handover>,

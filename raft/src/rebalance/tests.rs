@@ -97,6 +97,7 @@ impl RebalanceCluster {
     fn hand_over(&mut self, request: &RequestedMove) {
         let to = Move {
             epoch: request.claim.epoch,
+            assignment_revision: 0,
             to: request.to.clone(),
             handover: None,
         };

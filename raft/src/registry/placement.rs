@@ -242,6 +242,7 @@ impl MoveBatch {
         if let Some(to) = self.loads.place_takeover(preferred, self.max_per_node) {
             let to = Move {
                 epoch: session.epoch,
+                assignment_revision: session.assignment_revision(),
                 to,
                 handover: None,
             };

@@ -78,6 +78,7 @@ impl Registry {
             id,
             Move {
                 epoch,
+                assignment_revision,
                 to,
                 handover,
             },
@@ -93,7 +94,10 @@ impl Registry {
             }
             has_valid_owner = true;
             let claim = Claim { id, epoch };
-            let change = |session: &mut Session| session.move_to(to, handover);
+            let change = |session: &mut Session| {
+                session.assignment_revision() == assignment_revision
+                    && session.move_to(to, handover)
+            };
             moved.extend(self.sessions.change(&claim, change));
         }
         if has_moves && !has_valid_owner {

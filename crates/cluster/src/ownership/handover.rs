@@ -339,6 +339,7 @@ async fn propose_move<H: SessionHost>(
 ) -> MoveOutcome {
     let planned = Move {
         epoch: session.epoch,
+        assignment_revision: session.assignment_revision(),
         to,
         handover,
     };

@@ -333,17 +333,13 @@ async fn change(
         handover.idle_time = Duration::ZERO;
     }
     if !running.leave(Deadline::after(STEP_TIMEOUT)).await {
-        let epoch = session.epoch;
-        let to = session.owner.clone();
-        let moves = [(
-            session.id.clone(),
-            Move {
-                epoch,
-                to,
-                handover,
-            },
-        )]
-        .into();
+        let to_this_node = Move {
+            epoch: session.epoch,
+            assignment_revision: session.assignment_revision(),
+            to: session.owner.clone(),
+            handover,
+        };
+        let moves = [(session.id.clone(), to_this_node)].into();
         // Otherwise, it is opened again at the committed offsets.
         let _ = core.registry.propose(Command::Move { moves }).await;
         return Err(Error::Rebalancing.into());

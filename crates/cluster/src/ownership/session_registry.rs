@@ -231,6 +231,7 @@ mod tests {
         };
         let planned_move = Move {
             epoch: claim.epoch,
+            assignment_revision: 0,
             to: owner.clone(),
             handover: Some(handover),
         };

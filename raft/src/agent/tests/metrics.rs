@@ -106,6 +106,7 @@ async fn metrics_show_the_state_and_the_moves_of_nodes() {
     let session = nodes.registry(owner).lookup(&id("a")).unwrap();
     let to = Move {
         epoch: session.epoch,
+        assignment_revision: session.assignment_revision(),
         to: nodes.process(witness).node(),
         handover: Some(Handover {
             start_overrides: Default::default(),

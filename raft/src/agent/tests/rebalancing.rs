@@ -18,6 +18,7 @@ async fn hand_over_requested(agent: Arc<NodeAgent>, registry: RegistryHandle) {
         let moves = moves.into_iter().map(|asked| {
             let to = Move {
                 epoch: asked.claim.epoch,
+                assignment_revision: 0,
                 to: asked.to,
                 handover: Some(Handover {
                     start_overrides: Default::default(),

@@ -10,9 +10,9 @@ use super::network::ModelMessage;
 use super::process::{ProcessModel, node};
 use crate::placement::ClusterLoad;
 use crate::registry::tests::{
-    change_node, claim, create_on, id, make_assigned, move_to, node_id, registry_of,
+    change_node, claim, create_on, id, make_assigned, node_id, registry_of,
 };
-use crate::{Command, NodeState, Registry};
+use crate::{Command, Move, NodeState, Registry};
 
 pub(super) const NODES: usize = 3;
 /// How many session ids the model uses.
@@ -302,16 +302,25 @@ impl ClusterModel {
         let Some(destination) = process.registry.node(&node_name(to)) else {
             return;
         };
-        process.open_handles.remove(&id(&session_name(session)));
+        let id = id(&session_name(session));
+        let Some(known) = process.registry.session(&id) else {
+            return;
+        };
+        process.open_handles.remove(&id);
         let handover = Handover {
             start_overrides: Default::default(),
             client_positions: Default::default(),
             first_uncommitted: Default::default(),
             idle_time: Duration::ZERO,
         };
-        let claim = claim(&session_name(session), epoch.get());
-        let command = move_to(destination.id.clone(), &[claim], Some(&handover));
-        self.propose(command);
+        let planned = Move {
+            epoch,
+            assignment_revision: known.assignment_revision(),
+            to: destination.id.clone(),
+            handover: Some(handover),
+        };
+        let moves = BTreeMap::from([(id, planned)]);
+        self.propose(Command::Move { moves });
     }
 
     /// Proposes a new state for a node, unless it is dead or already has that state.

@@ -137,6 +137,7 @@ fn a_plan_moves_only_what_nobody_has_moved_meanwhile() {
     let plan = cluster.step();
     let expected = Move {
         epoch: claim("g", 1).epoch,
+        assignment_revision: 0,
         to: node("b"),
         handover: None,
     };

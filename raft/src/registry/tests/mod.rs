@@ -187,11 +187,12 @@ pub(crate) fn of_principal(
     Command::Create(new_session)
 }
 
-/// Returns the command that moves the claimed sessions to the node `to`.
+/// Returns the command that moves the claimed, subscribed sessions to the node `to`.
 pub(crate) fn move_to(to: NodeId, claims: &[Claim], handover: Option<&Handover>) -> Command {
     let entry = |claim: &Claim| {
         let to = Move {
             epoch: claim.epoch,
+            assignment_revision: 0,
             to: to.clone(),
             handover: handover.cloned(),
         };

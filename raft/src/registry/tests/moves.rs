@@ -34,6 +34,24 @@ fn of_two_moves_of_one_ownership_the_first_counts() {
 }
 
 #[test]
+fn a_move_that_was_planned_before_a_manual_assignment_has_no_effect() {
+    let mut registry = registry_after([create("c", 1), assign(1, 1, partitions([0]))]);
+    let late = move_to(node("b"), &[claim("c", 1)], None);
+    assert_eq!(registry.apply(late), CommandOutcome::NewEpochs(Vec::new()));
+    assert_eq!(session(&registry).owner, node("a"));
+
+    let current = Move {
+        epoch: epoch(1),
+        assignment_revision: 1,
+        to: node("b"),
+        handover: None,
+    };
+    let moves = [(id("c"), current)].into();
+    let moved = apply_done(&mut registry, Command::Move { moves });
+    assert_eq!(moved.owner, node("b"));
+}
+
+#[test]
 fn a_session_goes_only_to_a_node_that_is_alive_and_does_not_drain() {
     for state in [NodeState::Draining, NodeState::Dead] {
         let mut registry = registry_after([create("c", 1)]);

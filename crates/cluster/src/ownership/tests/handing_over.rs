@@ -264,6 +264,7 @@ async fn a_session_that_another_node_owns_is_closed_here() {
         .unwrap();
     let taken = sluice_raft::Move {
         epoch: node.registry.lookup(&id()).unwrap().epoch,
+        assignment_revision: 0,
         to: other,
         handover: None,
     };

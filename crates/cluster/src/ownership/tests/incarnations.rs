@@ -48,6 +48,7 @@ impl NodeFixture {
         let session = self.registry.lookup(&id()).unwrap();
         let to = Move {
             epoch: session.epoch,
+            assignment_revision: session.assignment_revision(),
             to: self.id.clone(),
             handover: None,
         };

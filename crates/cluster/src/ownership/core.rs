@@ -161,6 +161,12 @@ impl<H: SessionHost> Core<H> {
         }
     }
 
+    /// Returns the session as this node's copy of the registry has it now, unless its epoch has ended.
+    pub(super) fn current_view(&self, session: &Session) -> Option<SessionView> {
+        let current = self.registry.lookup(&session.id);
+        current.filter(|current| current.epoch == session.epoch)
+    }
+
     /// Returns the session if it runs here under its current epoch.
     pub(super) fn running_session(&self, session: &Session) -> Option<H::Session> {
         let running = self.host.get(&session.id)?;

@@ -246,10 +246,13 @@ async fn hand_over<H: SessionHost>(
     to: NodeId,
     deadline: Deadline,
 ) -> bool {
+    let Some(session) = &core.current_view(session) else {
+        return false;
+    };
     if session.is_active() {
         // If it is not open yet, it must not be opened after the move, when it would fence the new
         // owner. If the move fails, it gets a new epoch.
-        core.tracker().use_epoch(session, Instant::now());
+        core.tracker().retire_epoch(session, Instant::now());
     }
     let Some(running) = core
         .running_session(session)
@@ -270,7 +273,9 @@ async fn hand_over<H: SessionHost>(
             return false;
         }
     };
-    match propose_move(core, session, to, handover).await {
+    // The session may have completed a manual assignment before it stopped.
+    let stopped = core.current_view(session);
+    match propose_move(core, stopped.as_ref().unwrap_or(session), to, handover).await {
         MoveOutcome::Moved => {
             if let Some(seconds) = core.handover_seconds.get() {
                 seconds.observe(began.elapsed().as_secs_f64());

@@ -155,7 +155,10 @@ impl Ownership {
         deadline: Deadline,
     ) -> Result<(), SessionError> {
         // The view of the request can be from before a manual assignment.
-        let session = current(&self.core, &session.session)?;
+        let session = self
+            .core
+            .current_view(&session.session)
+            .ok_or(SessionError::NotOnThisNode)?;
         if session.mode == AssignmentMode::Subscribed && session.spec == spec {
             return Ok(());
         }
@@ -188,12 +191,6 @@ impl LocalSession {
 enum Cause {
     Client,
     NewTopics,
-}
-
-fn current(core: &Core<LocalHost>, session: &SessionView) -> Result<SessionView, SessionError> {
-    let now = core.registry.lookup(&session.id);
-    now.filter(|now| now.epoch == session.epoch)
-        .ok_or(SessionError::NotOnThisNode)
 }
 
 async fn check_selectors(core: &Arc<Core<LocalHost>>, with_patterns: bool) {
@@ -322,8 +319,8 @@ async fn change(
     let mut handover = running
         .hand_over(deadline.min(Deadline::after(STEP_TIMEOUT)))
         .await?;
-    let session = match current(&core, &session) {
-        Ok(now) if cause == Cause::Client || now.mode == AssignmentMode::Subscribed => now,
+    let session = match core.current_view(&session) {
+        Some(now) if cause == Cause::Client || now.mode == AssignmentMode::Subscribed => now,
         _ => {
             running.resume();
             return Err(SessionError::NotOnThisNode);

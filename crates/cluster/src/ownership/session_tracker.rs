@@ -43,7 +43,7 @@ pub(super) struct SessionTracker {
 struct TrackedSession {
     creation_stamp: CreationStamp,
     is_created_here: bool,
-    opened_epoch: Option<Epoch>,
+    used_epoch: Option<Epoch>,
     opened_at: Option<Instant>,
     ended_epoch: Option<Epoch>,
     failures: u32,
@@ -124,15 +124,21 @@ impl SessionTracker {
     }
 
     /// Marks the epoch of the session as used. Returns `false` if this epoch or a later one was
-    /// already used. If it returns `true`, only the caller may open the session under it.
+    /// already used. If it returns `true`, the caller opens the session.
     pub(super) fn use_epoch(&mut self, session: &Session, now: Instant) -> bool {
         let tracked = self.tracked_session(session, now);
-        if tracked.opened_epoch >= Some(session.epoch) {
+        if tracked.used_epoch >= Some(session.epoch) {
             return false;
         }
-        tracked.opened_epoch = Some(session.epoch);
+        tracked.used_epoch = Some(session.epoch);
         tracked.opened_at = Some(now);
         true
+    }
+
+    /// Marks the epoch of the session as used, without opening the session.
+    pub(super) fn retire_epoch(&mut self, session: &Session, now: Instant) {
+        let tracked = self.tracked_session(session, now);
+        tracked.used_epoch = tracked.used_epoch.max(Some(session.epoch));
     }
 
     /// Records that this process created the session, and so knows whether it was ever opened.
@@ -144,7 +150,7 @@ impl SessionTracker {
     pub(super) fn may_have_been_opened(&self, session: &Session) -> bool {
         let tracked = self.sessions.get(&session.id);
         let tracked = tracked.filter(|tracked| tracked.creation_stamp == session.creation_stamp);
-        tracked.is_none_or(|tracked| tracked.opened_epoch.is_some() || !tracked.is_created_here)
+        tracked.is_none_or(|tracked| tracked.used_epoch.is_some() || !tracked.is_created_here)
     }
 
     /// Returns whether the session that ran under this epoch has ended.
@@ -160,9 +166,8 @@ impl SessionTracker {
             return;
         }
         self.reset_failures(session, now);
-        let tracked = self.tracked_session(session, now);
-        tracked.opened_epoch = tracked.opened_epoch.max(Some(session.epoch));
-        tracked.ended_epoch = Some(session.epoch);
+        self.retire_epoch(session, now);
+        self.tracked_session(session, now).ended_epoch = Some(session.epoch);
         self.schedule_retry(session, now);
     }
 
@@ -194,7 +199,7 @@ impl SessionTracker {
     /// check if it has failures left.
     pub(super) fn reset_failures(&mut self, session: &Session, now: Instant) -> Option<Instant> {
         let tracked = self.tracked_session(session, now);
-        let has_ended = tracked.ended_epoch >= tracked.opened_epoch;
+        let has_ended = tracked.ended_epoch >= tracked.used_epoch;
         if tracked.failures == 0 || has_ended {
             return None;
         }
@@ -211,14 +216,14 @@ impl SessionTracker {
     /// The session may have ended before the event of its end arrives. The end is recorded here in
     /// this case, because otherwise the session would be opened again without a backoff.
     pub(super) fn recovery_step(&mut self, session: &Session, now: Instant) -> RecoveryStep {
-        let is_used = self.tracked_session(session, now).opened_epoch >= Some(session.epoch);
+        let is_used = self.tracked_session(session, now).used_epoch >= Some(session.epoch);
         if is_used {
             self.record_end(session, now);
         }
         let tracked = self.tracked_session(session, now);
         // The session timeout starts when the session is first opened here. Before that, no request
         // can reach it.
-        let may_expire = tracked.active_requests == 0 && tracked.opened_epoch.is_some();
+        let may_expire = tracked.active_requests == 0 && tracked.opened_at.is_some();
         let expires_at = may_expire.then(|| tracked.last_request_at + session.spec.session_timeout);
         if expires_at.is_some_and(|expires_at| expires_at <= now) {
             return RecoveryStep::Expire;
@@ -275,7 +280,7 @@ impl SessionTracker {
         let fresh = || TrackedSession {
             creation_stamp: session.creation_stamp,
             is_created_here: false,
-            opened_epoch: None,
+            used_epoch: None,
             opened_at: None,
             ended_epoch: None,
             failures: 0,

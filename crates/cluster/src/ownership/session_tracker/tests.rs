@@ -108,6 +108,8 @@ async fn what_was_never_opened_does_not_expire() {
     assert_eq!(tracker.recovery_step(&session, began), RecoveryStep::Open);
     let late = began + 10 * SESSION_TIMEOUT;
     assert_eq!(tracker.recovery_step(&session, late), RecoveryStep::Open);
+    tracker.retire_epoch(&session, late);
+    assert_ne!(tracker.recovery_step(&session, late), RecoveryStep::Expire);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,8 +4,8 @@
 //!   queue.rs               the requests. Each gets its response after the next write to the delivery log
 //!     ├─ lookup.rs, repair.rs, replay.rs, redrive.rs   those of operators, which read through search.rs
 //!     ├─ received.rs         messages on their way to a worker
-//!     ├─ shared.rs           what requests and jobs share, behind one lock
-//!     ├─ jobs/               all I/O: the log, the scan, loads, copies, dead letters
+//!     ├─ shared.rs           what requests and tasks share, behind one lock
+//!     ├─ tasks/              all I/O: the log, the scan, loads, copies, dead letters
 //!     ├─ engine/             decides who gets which message, without I/O or a clock
 //!     │    └─ state/         what the delivery log stores
 //!     ├─ log.rs              the records of that log, and which of them count
@@ -20,7 +20,6 @@ mod dead_letters;
 mod engine;
 mod error;
 mod inspection;
-mod jobs;
 mod kafka;
 mod log;
 mod lookup;
@@ -40,6 +39,7 @@ mod simulation;
 mod state;
 mod status;
 mod storage;
+mod tasks;
 mod time;
 
 pub use dead_letters::DeadLetterAction;

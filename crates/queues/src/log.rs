@@ -38,7 +38,7 @@ struct Epoch {
     number: u64,
 }
 
-/// The place of a chunk among those of all owners.
+/// The position of a chunk among those of all owners.
 #[derive(Clone, Copy, PartialEq, PartialOrd, Serialize, Deserialize)]
 struct ChunkId {
     epoch: Epoch,
@@ -148,7 +148,7 @@ pub(crate) async fn reset(storage: &dyn Storage) -> Result<(), KafkaError> {
 
 /// The result of the records that were read so far.
 #[derive(Default)]
-struct Replay {
+pub(crate) struct Restorer {
     next_offset: i64,
     /// The next chunk that counts.
     expected: Option<ChunkId>,
@@ -160,7 +160,7 @@ struct Replay {
     frame: Vec<u8>,
 }
 
-impl Replay {
+impl Restorer {
     fn add(&mut self, offset: i64, record: LogRecord<'_>) -> Result<(), Error> {
         if offset != self.next_offset {
             *self = Self {
@@ -221,6 +221,24 @@ impl Replay {
     }
 }
 
+#[cfg(test)]
+impl Restorer {
+    /// Reads on, from the records at or after an offset. Returns the state that a new owner would get, if
+    /// the last chunk that counts is the last one of `writer`.
+    pub(crate) fn catch_up(
+        &mut self,
+        writer: &LogWriter,
+        records_from: impl FnOnce(i64) -> Vec<Record>,
+    ) -> Option<&State> {
+        for record in records_from(self.next_offset) {
+            let decoded = decode(value_of(&record)).ok()?;
+            self.add(record.offset.get(), decoded).ok()?;
+        }
+        let inherited = self.inherited.as_ref()?;
+        (self.expected == Some(writer.next_chunk)).then_some(&inherited.state)
+    }
+}
+
 /// The end of the log, for its owner.
 pub(crate) struct LogWriter {
     next_chunk: ChunkId,
@@ -235,21 +253,21 @@ impl LogWriter {
         let number = fastrand::u64(..);
         let claimed_at = append(storage, &LogRecord::Claim(number)).await?;
         let next_chunk = ChunkId::first_after_claim(claimed_at, number);
-        let mut replay = Replay::default();
+        let mut restorer = Restorer::default();
         let mut next = 0;
         while next <= claimed_at && claimed_at > 0 {
             let fetched = storage.fetch_range(log.clone(), next..claimed_at + 1, FETCH_BYTES);
             let fetched = fetched.await?;
             for record in &fetched.records {
-                replay.add(record.offset.get(), decode(value_of(record))?)?;
+                restorer.add(record.offset.get(), decode(value_of(record))?)?;
             }
             next = fetched.end;
         }
         // A later owner has truncated the log.
-        if claimed_at > 0 && replay.expected != Some(next_chunk) {
+        if claimed_at > 0 && restorer.expected != Some(next_chunk) {
             return Err(Error::Closed);
         }
-        if replay.lacks_snapshot {
+        if restorer.lacks_snapshot {
             return Err(Error::UnusableLog(
                 "its last snapshot was deleted".to_owned(),
             ));
@@ -258,7 +276,7 @@ impl LogWriter {
             next_chunk,
             end: claimed_at + 1,
         };
-        Ok((writer, replay.inherited))
+        Ok((writer, restorer.inherited))
     }
 
     /// Appends an encoded [`Frame`], and returns its first offset. While Kafka fails, it reports each

@@ -17,7 +17,7 @@ use crate::search::{
     resume,
 };
 use crate::shared::Inner;
-use crate::state::{Id, SourceId, Summary};
+use crate::state::{Id, MessageMeta, SourceId};
 use crate::{
     DeadLetter, Error, InspectedMessage, MessageQuery, MessageState, PageRequest, Position, Queue,
     ResultPage, SearchCursor,
@@ -66,7 +66,7 @@ impl Queue {
         let mut next = match query {
             MessageQuery::Position(position) => lookup.find_position(position, after).await?,
             MessageQuery::Key { key, .. } => {
-                let sought = queue.lock().engine.sought_key(key);
+                let sought = queue.lock().engine.lookup().sought_key(key);
                 lookup.find_in_parts(&sought, after).await?
             }
             MessageQuery::State(state) => {
@@ -156,7 +156,7 @@ impl Lookup<'_> {
             let reason = format!("the queue does not read {}", position.at);
             return Err(Error::MessageNotFound(reason));
         }
-        let ids = self.queue.lock().engine.ids_at(position)?;
+        let ids = self.queue.lock().engine.sources().ids_at(position)?;
         let record = self.queue.record_at(position).await?;
         let mut unfinished = self.unfinished_among(ids.iter().copied().collect()).await?;
         if let Some(message) = self.first_of(&ids, &mut unfinished, record.as_ref()) {
@@ -190,7 +190,9 @@ impl Lookup<'_> {
         let wall = self.wall();
         let mut found = {
             let engine = &self.queue.lock().engine;
-            engine.find_unfinished(sought, first, self.limit + 1, wall)
+            engine
+                .lookup()
+                .find_unfinished(sought, first, self.limit + 1, wall)
         };
         let next = found.get(self.limit).map(|it| it.id);
         found.truncate(self.limit);
@@ -203,7 +205,7 @@ impl Lookup<'_> {
         sought: &Sought,
         after: Option<&SearchCursor>,
     ) -> Result<Option<SearchCursor>, Error> {
-        let mut pages = self.queue.lock().engine.pages_for(sought);
+        let mut pages = self.queue.lock().engine.lookup().pages_for(sought);
         pages.retain(|page| after.is_none_or(|it| page.offset >= it.start));
         let mut found = Vec::new();
         let mut next = None;
@@ -220,14 +222,16 @@ impl Lookup<'_> {
             let wall = self.wall();
             let engine = &self.queue.lock().engine;
             for (index, entry) in entries.iter().enumerate().skip(first as usize) {
-                if !engine.is_in_page(page, index) || !engine.is_sought(sought, entry) {
+                if !engine.view().is_in_page(page, index)
+                    || !engine.lookup().is_sought(sought, entry)
+                {
                     continue;
                 }
                 if found.len() == self.room() {
                     next = Some(cursor(index as u32));
                     break 'pages;
                 }
-                found.extend(engine.describe_entry(entry, wall));
+                found.extend(engine.lookup().describe_entry(entry, wall));
             }
         }
         self.add_unfinished(found).await;
@@ -236,7 +240,7 @@ impl Lookup<'_> {
 
     /// Adds messages with what their records show, as far as those can be read within the budget.
     async fn add_unfinished(&mut self, found: Vec<Unfinished>) {
-        let mut missing = Vec::from_iter(found.iter().filter_map(|it| it.summary));
+        let mut missing = Vec::from_iter(found.iter().filter_map(|it| it.meta));
         let mut records = BTreeMap::new();
         while !self.budget.is_spent() {
             let keep = |id, record: &Record| {
@@ -262,6 +266,7 @@ impl Lookup<'_> {
                 .queue
                 .lock()
                 .engine
+                .lookup()
                 .add_record(unfinished, record, wall);
             if let Some(message) = message {
                 self.add(message);
@@ -282,8 +287,8 @@ impl Lookup<'_> {
     ) -> Result<Option<SearchCursor>, Error> {
         const PART: SearchPart = SearchPart::DeadLetters;
         let ranges = match self.query {
-            MessageQuery::State(_) => self.queue.lock().engine.dead_letter_ranges(),
-            _ => self.queue.lock().engine.all_dead_letter_ranges(),
+            MessageQuery::State(_) => self.queue.lock().engine.sources().dead_letter_ranges(),
+            _ => self.queue.lock().engine.sources().all_dead_letter_ranges(),
         };
         let ranges = resume(ranges, PART, after)?;
         let mut scan = BackwardScan::new(self.queue, IsolationLevel::ReadUncommitted, ranges);
@@ -320,14 +325,16 @@ impl Lookup<'_> {
                 offset: record.offset.get(),
             };
             let engine = &self.queue.lock().engine;
-            let is_open = engine.is_unread(id);
+            let is_open = engine.sources().is_unread(id);
             let is_match = match self.query {
                 MessageQuery::Position(position) => dead_letter.origin == *position,
                 MessageQuery::Key { .. } if dead_letter.key.is_none() => false,
                 MessageQuery::Key { .. } => is_open || !self.is_listed(&dead_letter.origin),
                 MessageQuery::State(_) => is_open,
             };
-            let redriven = engine.redriven_id(id, &dead_letter.origin.at.topic);
+            let redriven = engine
+                .sources()
+                .redriven_id(id, &dead_letter.origin.at.topic);
             if is_match && (is_open || redriven.is_some()) {
                 candidates.push(Candidate {
                     record,
@@ -358,7 +365,7 @@ impl Lookup<'_> {
         after: Option<&SearchCursor>,
     ) -> Result<Option<SearchCursor>, Error> {
         const PART: SearchPart = SearchPart::Topics;
-        let mut ranges = self.queue.lock().engine.searchable_ranges();
+        let mut ranges = self.queue.lock().engine.sources().searchable_ranges();
         if let MessageQuery::Key { key, .. } = self.query {
             sort_by_likelihood(&mut ranges, key);
         }
@@ -373,7 +380,13 @@ impl Lookup<'_> {
             records.truncate(self.room());
             let mut ids = Vec::new();
             for record in &records {
-                ids.push(self.queue.lock().engine.ids_at(&Position::of(record))?);
+                ids.push(
+                    self.queue
+                        .lock()
+                        .engine
+                        .sources()
+                        .ids_at(&Position::of(record))?,
+                );
             }
             let all_ids = ids.iter().flatten().copied().collect();
             let mut unfinished = self.unfinished_among(all_ids).await?;
@@ -401,15 +414,18 @@ impl Lookup<'_> {
         let sought = Sought::Ids(ids.clone());
         let wall = self.wall();
         let finding = self.queue.with_pages(
-            |engine| engine.pages_for(&sought),
+            |engine| engine.lookup().pages_for(&sought),
             |entry| ids.contains(&entry.message.id).then_some(entry),
             |engine, paged| {
-                let mut found = engine.find_unfinished(&sought, Id::default(), ids.len(), wall);
-                found.extend(engine.find_unread(&ids));
+                let mut found =
+                    engine
+                        .lookup()
+                        .find_unfinished(&sought, Id::default(), ids.len(), wall);
+                found.extend(engine.lookup().find_unread(&ids));
                 found.extend(
                     paged
                         .iter()
-                        .filter_map(|it| engine.describe_entry(it, wall)),
+                        .filter_map(|it| engine.lookup().describe_entry(it, wall)),
                 );
                 found.into_iter().map(|it| (it.id, it)).collect()
             },
@@ -427,7 +443,11 @@ impl Lookup<'_> {
         let wall = self.wall();
         let engine = &self.queue.lock().engine;
         let mut ids = ids.iter();
-        ids.find_map(|id| engine.add_record(unfinished.remove(id)?, record, wall))
+        ids.find_map(|id| {
+            engine
+                .lookup()
+                .add_record(unfinished.remove(id)?, record, wall)
+        })
     }
 }
 
@@ -436,16 +456,23 @@ impl Inner {
     /// many bytes it has read; `None` if Kafka has none of the records that are left.
     pub(crate) async fn inspect_records(
         &self,
-        messages: &mut Vec<Summary>,
+        messages: &mut Vec<MessageMeta>,
         found: impl FnMut(Id, &Record),
     ) -> Result<Option<u64>, Error> {
         let _turn = self.searching.lock().await;
-        let Some(load) = self.lock().engine.plan_inspection(messages, FETCH_BYTES) else {
+        let Some(load) = self
+            .lock()
+            .engine
+            .lookup()
+            .plan_inspection(messages, FETCH_BYTES)
+        else {
             return Ok(None);
         };
         let loaded = self.fetch(&load).await?;
         let engine = &self.lock().engine;
-        engine.match_inspected(messages, &load, loaded.end, &loaded.records, found);
+        engine
+            .lookup()
+            .match_inspected(messages, &load, loaded.end, &loaded.records, found);
         Ok(Some(loaded.records.iter().map(|it| it.record.size()).sum()))
     }
 }

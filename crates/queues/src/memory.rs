@@ -3,7 +3,7 @@
 use sluice_runtime::{Budget, Reservation, fair_share};
 use sluice_types::{GroupId, PrincipalName};
 
-use crate::engine::{Limits, Usage};
+use crate::engine::{MemoryLimits, Usage};
 
 /// One amount of memory, counted twice: in a share for each queue, and in one for all queues of a
 /// principal.
@@ -156,10 +156,10 @@ impl Account {
     }
 
     /// Counts what the queue uses, and returns what it may use.
-    pub(crate) fn update(&mut self, usage: Usage) -> Limits {
+    pub(crate) fn update(&mut self, usage: Usage) -> MemoryLimits {
         self.records.set(usage.records);
         self.state.set(usage.state);
-        Limits {
+        MemoryLimits {
             records: self.records.limit(Share::fair_limit),
             state: self.state.limit(Share::fair_limit),
             read_ahead: self.state.limit(Share::read_ahead_limit),

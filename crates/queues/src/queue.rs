@@ -212,7 +212,7 @@ impl Queue {
                     | KafkaError::LimitReached(_),
                 ),
             ) => Err(error.clone()),
-            _ if shared.engine.is_full() => {
+            _ if shared.engine.capacity().is_full() => {
                 Err(KafkaError::LimitReached(Limit::QueueStateBytes).into())
             }
             _ => Ok(Received::default()),
@@ -249,7 +249,11 @@ impl Queue {
     ) -> Result<Vec<Outcome>, Error> {
         let outcomes = {
             let engine = &mut self.0.lock().engine;
-            Vec::from_iter(receipts.iter().map(|it| engine.finish(*it, action)))
+            Vec::from_iter(
+                receipts
+                    .iter()
+                    .map(|it| engine.deliveries().finish(*it, action)),
+            )
         };
         self.0.flush().await?;
         Ok(outcomes)
@@ -260,7 +264,7 @@ impl Queue {
     /// # Errors
     /// [`Error::Closed`].
     pub async fn retry_now(&self) -> Result<u64, Error> {
-        let count = self.0.change(Engine::retry_now);
+        let count = self.0.change(|engine| engine.deliveries().retry_now());
         self.0.flush().await?;
         Ok(count)
     }
@@ -276,14 +280,18 @@ impl Queue {
         loop {
             let page = {
                 let engine = &mut this.lock().engine;
-                let mut pages = engine.pages_with(id).into_iter();
+                let mut pages = engine.view().pages_with(id).into_iter();
                 match pages.find(|it| !searched.contains(it)) {
                     Some(page) => page,
                     None => return Ok(change(engine)),
                 }
             };
             if let Some(entries) = this.read_page(page).await? {
-                this.change(|engine| engine.unpage(page, &entries, |it| it.message.id == id));
+                this.change(|engine| {
+                    engine
+                        .pager()
+                        .unpage(page, &entries, |it| it.message.id == id)
+                });
             }
             searched.push(page);
         }
@@ -299,7 +307,7 @@ impl Queue {
             let reason = "it does not tell where all partitions of the queue end".to_owned();
             return Err(KafkaError::KafkaUnavailable(reason).into());
         }
-        self.0.change(Engine::purge);
+        self.0.change(|engine| engine.repairs().purge());
         self.0.flush().await
     }
 
@@ -311,7 +319,7 @@ impl Queue {
         let this = &*self.0;
         loop {
             let refreshed = this.refresh_metadata().await;
-            if refreshed.is_ok() && this.lock().engine.missing_topics().is_empty() {
+            if refreshed.is_ok() && this.lock().engine.sources().missing_topics().is_empty() {
                 return this.flush().await;
             }
             if this.lock().phase == Phase::Closed {
@@ -334,13 +342,13 @@ impl Queue {
 
     /// Returns whether the queue has no unfinished message that it has scanned.
     pub fn is_empty(&self) -> bool {
-        self.0.lock().engine.is_empty()
+        self.0.lock().engine.view().is_empty()
     }
 
     pub fn status(&self) -> QueueStatus {
         let wall = self.0.parts.clock.earliest();
         let shared = self.0.lock();
-        let mut status = shared.engine.status(wall);
+        let mut status = shared.engine.report().status(wall);
         if !shared.knows_ends {
             status.depth = None;
             status.dead_letters = None;

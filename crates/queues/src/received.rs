@@ -37,7 +37,7 @@ impl Received {
         self.queue.iter().all(|queue| {
             let engine = &queue.0.lock().engine;
             let mut receipts = self.messages.iter().map(|it| it.receipt);
-            receipts.all(|it| engine.open_lease(it).is_some())
+            receipts.all(|it| engine.view().open_lease(it).is_some())
         })
     }
 
@@ -52,8 +52,8 @@ impl Received {
         };
         let is_recent = {
             let engine = &queue.0.lock().engine;
-            let lease = engine.open_lease(first.receipt);
-            lease.is_some_and(|it| engine.now < it.began + it.visibility() / 2)
+            let lease = engine.view().open_lease(first.receipt);
+            lease.is_some_and(|it| engine.now() < it.began + it.visibility() / 2)
         };
         if is_recent {
             return Ok(());
@@ -64,7 +64,9 @@ impl Received {
     /// Gives the first message back and lets others go first, because it cannot be sent.
     pub fn defer_first(&self) {
         if let Some((queue, first)) = self.queue.as_ref().zip(self.messages.first()) {
-            queue.0.change(|engine| engine.defer(first.receipt));
+            queue
+                .0
+                .change(|engine| engine.deliveries().defer(first.receipt));
         }
     }
 
@@ -78,9 +80,9 @@ impl Received {
             // Each goes to the front of its flow.
             for message in others.iter().rev() {
                 if self.may_arrive {
-                    engine.abandon(message.receipt);
+                    engine.deliveries().abandon(message.receipt);
                 } else {
-                    engine.take_back(message.receipt);
+                    engine.deliveries().take_back(message.receipt);
                 }
             }
         });
@@ -127,7 +129,7 @@ impl Received {
         if let Some(queue) = &self.queue {
             let engine = &mut queue.0.lock().engine;
             for message in &messages {
-                engine.sent(message.receipt);
+                engine.deliveries().sent(message.receipt);
             }
         }
     }

@@ -50,7 +50,7 @@ impl Queue {
         after: Option<&SearchCursor>,
     ) -> Result<VecDeque<SourceRange>, Error> {
         self.0.refresh_metadata().await?;
-        let ranges = self.0.lock().engine.dead_letter_ranges();
+        let ranges = self.0.lock().engine.sources().dead_letter_ranges();
         resume(ranges, PART, after)
     }
 
@@ -72,7 +72,7 @@ impl Queue {
                     source: batch.source,
                     offset: record.offset.get(),
                 };
-                let is_open = self.0.lock().engine.is_unread(id);
+                let is_open = self.0.lock().engine.sources().is_unread(id);
                 if is_open
                     && let Some(dead_letter) = self.matching(filter, record)
                     && visit(dead_letter).is_break()
@@ -178,7 +178,8 @@ impl Queue {
         for mut range in self.open_ranges(after).await? {
             while !range.offsets.is_empty() {
                 let is_late = deadline < Instant::now() + STEP_TIME;
-                let is_full = needs_memory && !this.lock().engine.has_memory_for_backlogs();
+                let is_full =
+                    needs_memory && !this.lock().engine.capacity().has_memory_for_backlogs();
                 if has_advanced && (is_late || is_full) {
                     taken.next = Some(SearchCursor::of_range(PART, &range));
                     return Ok(taken);
@@ -227,7 +228,7 @@ impl Queue {
                     source: range.source,
                     offset: dead_letter.offset.get(),
                 };
-                if !engine.is_unread(id) {
+                if !engine.sources().is_unread(id) {
                     continue;
                 }
                 if action == DeadLetterAction::Redrive {
@@ -238,15 +239,17 @@ impl Queue {
                         closed.remove(id.offset..id.offset + 1);
                         continue;
                     }
-                    engine.redrive(id, message, wall);
+                    engine.scanner().redrive(id, message, wall);
                 }
-                engine.close_dead_letters(id.source, id.offset..id.offset + 1);
+                engine
+                    .repairs()
+                    .close_dead_letters(id.source, id.offset..id.offset + 1);
                 count += 1;
             }
             // Otherwise records that are not the queue's would be counted for good.
             if *filter == DeadLetterFilter::default() {
                 for offsets in closed {
-                    engine.close_dead_letters(range.source, offsets);
+                    engine.repairs().close_dead_letters(range.source, offsets);
                 }
             }
         });
@@ -272,12 +275,17 @@ impl Queue {
             at.partition, at.topic
         );
         this.refresh_metadata().await?;
-        let Some(id) = this.lock().engine.identify_dead_letter(at, offset) else {
+        let Some(id) = this
+            .lock()
+            .engine
+            .sources()
+            .identify_dead_letter(at, offset)
+        else {
             let reason = format!("there is no record at {place}");
             return Err(Error::DeadLetterNotFound(reason));
         };
         let mut message = None;
-        if action == DeadLetterAction::Redrive && this.lock().engine.is_unread(id) {
+        if action == DeadLetterAction::Redrive && this.lock().engine.sources().is_unread(id) {
             let storage = &this.parts.storage;
             let fetched = storage
                 .fetch_range(at.clone(), offset..offset + 1, 0)
@@ -294,9 +302,9 @@ impl Queue {
         let wall = this.parts.clock.earliest();
         let is_taken = {
             let engine = &mut this.lock().engine;
-            let is_taken = engine.skip(id)?;
+            let is_taken = engine.repairs().skip(id)?;
             if let Some(message) = message.filter(|_| is_taken) {
-                engine.redrive(id, message, wall);
+                engine.scanner().redrive(id, message, wall);
             }
             is_taken
         };

@@ -19,10 +19,10 @@ const ACTION_CATCH_UP_TIME: Duration = Duration::from_secs(3);
 impl Queue {
     async fn ids_at(&self, position: &Position) -> Result<Vec<Id>, Error> {
         let this = &*self.0;
-        if this.lock().engine.ids_at(position).is_err() {
+        if this.lock().engine.sources().ids_at(position).is_err() {
             this.refresh_metadata().await?;
         }
-        this.lock().engine.ids_at(position)
+        this.lock().engine.sources().ids_at(position)
     }
 
     /// Ends the message at a position, unless it is in flight.
@@ -33,7 +33,7 @@ impl Queue {
         let mut cancelled = Cancelled::Finished;
         for id in self.ids_at(position).await? {
             cancelled = self
-                .change_unpaged(id, |engine| engine.cancel(id))
+                .change_unpaged(id, |engine| engine.repairs().cancel(id))
                 .await??;
             if cancelled != Cancelled::Finished {
                 break;
@@ -58,17 +58,17 @@ impl Queue {
             state: MessageState::Finished,
         };
         for id in self.ids_at(position).await? {
-            let is_unread = this.lock().engine.is_unread(id);
+            let is_unread = this.lock().engine.sources().is_unread(id);
             if is_unread && matches!(intervention, Intervention::RunNow) {
                 this.catch_up(Instant::now() + ACTION_CATCH_UP_TIME).await?;
             }
             let mut record = None;
-            if this.lock().engine.is_unread(id) {
+            if this.lock().engine.sources().is_unread(id) {
                 record = this.record_at(position).await?;
             }
             let wall = this.parts.clock.earliest();
             let changing = self.change_unpaged(id, |engine| {
-                engine.intervene(id, intervention, record, wall)
+                engine.repairs().intervene(id, intervention, record, wall)
             });
             result = changing.await??;
             if result.state != MessageState::Finished {
@@ -95,14 +95,14 @@ impl Queue {
             count: 0,
         };
         let budget = SearchBudget::new(deadline);
-        let hashes = this.lock().engine.key_hashes(key);
-        let sought = this.lock().engine.sought_key(key);
+        let hashes = this.lock().engine.lookup().key_hashes(key);
+        let sought = this.lock().engine.lookup().sought_key(key);
         let mut searched = BTreeSet::new();
         loop {
             // Under one lock, so that no entry can move to a new page in between.
             let mut pages = this.change(|engine| {
-                result.count += engine.cancel_reminders(&hashes);
-                engine.pages_for(&sought)
+                result.count += engine.repairs().cancel_reminders(&hashes);
+                engine.lookup().pages_for(&sought)
             });
             pages.retain(|page| !searched.contains(page));
             if pages.is_empty() || budget.is_spent() {
@@ -117,8 +117,8 @@ impl Queue {
                     break;
                 };
                 if let Some(entries) = entries {
-                    result.count +=
-                        this.change(|engine| engine.cancel_paged(page, &entries, &hashes));
+                    result.count += this
+                        .change(|engine| engine.repairs().cancel_paged(page, &entries, &hashes));
                 }
                 if budget.is_spent() {
                     break;
@@ -136,7 +136,7 @@ impl Queue {
     pub async fn commit_offsets(&self, deadline: Instant) -> Result<CommittedOffsets, Error> {
         let this = &*self.0;
         this.catch_up(Instant::now() + CATCH_UP_TIME).await?;
-        let handover = this.lock().engine.plan_handover();
+        let handover = this.lock().engine.report().plan_handover();
         let mut committed = handover.committed;
         this.flush().await?;
         this.parts

@@ -135,7 +135,7 @@ impl Queue {
         deadline: Instant,
     ) -> Result<ReplayStatus, Error> {
         let this = &*self.0;
-        if let Some(known) = this.lock().engine.known_replay(id, selection)? {
+        if let Some(known) = this.lock().engine.replays().known_replay(id, selection)? {
             return Ok(known);
         }
         let plan = self.with_plan(id, selection, |_, plan| plan).await?;
@@ -169,11 +169,11 @@ impl Queue {
         selection: &ReplaySelection,
     ) -> Result<ReplayStatus, Error> {
         let this = &*self.0;
-        let known = this.lock().engine.known_replay(id, selection)?;
+        let known = this.lock().engine.replays().known_replay(id, selection)?;
         let status = match known {
             Some(known) => known,
             None => {
-                self.with_plan(id, selection, Engine::start_replay)
+                self.with_plan(id, selection, |engine, plan| engine.replays().start(plan))
                     .await??
             }
         };
@@ -186,14 +186,14 @@ impl Queue {
     /// # Errors
     /// [`Error::ReplayNotFound`], [`Error::Closed`].
     pub async fn stop_replay(&self, id: &ReplayId) -> Result<ReplayStatus, Error> {
-        let status = self.0.change(|engine| engine.stop_replay(id));
+        let status = self.0.change(|engine| engine.replays().stop(id));
         self.0.flush().await?;
         status
     }
 
     /// Returns the replays that the queue remembers, the newest first.
     pub fn replays(&self) -> Vec<ReplayStatus> {
-        self.0.lock().engine.replays()
+        self.0.lock().engine.replays().list()
     }
 
     /// Plans a replay, and calls `finish` while the plan is still true.
@@ -209,7 +209,7 @@ impl Queue {
             let reason = "it does not tell where all partitions of the queue end".to_owned();
             return Err(KafkaError::KafkaUnavailable(reason).into());
         }
-        let ranges = this.lock().engine.topic_ranges();
+        let ranges = this.lock().engine.sources().topic_ranges();
         let partitions = Partitions::from_iter(ranges.into_iter().map(|it| it.at));
         let times = ReplayTimes {
             from: self.offsets_at(&partitions, selection.from).await?,
@@ -221,15 +221,17 @@ impl Queue {
         let mut inspected = BTreeSet::new();
         loop {
             let planning = this.with_pages(
-                |engine| engine.pages_for_replay(selection),
+                |engine| engine.lookup().pages_for_replay(selection),
                 |entry| Some(entry.message),
                 |engine, paged| {
-                    let mut redriven = engine.redriven_messages(&paged);
+                    let mut redriven = engine.replays().redriven_messages(&paged);
                     redriven.retain(|it| !inspected.contains(&it.id));
                     if !redriven.is_empty() {
                         return Err(redriven);
                     }
-                    let plan = engine.plan_replay(id, selection, &times, &paged, &origins);
+                    let plan = engine
+                        .replays()
+                        .plan(id, selection, &times, &paged, &origins);
                     Ok(finish(engine, plan))
                 },
             );

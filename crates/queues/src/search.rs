@@ -258,7 +258,7 @@ impl Inner {
 
     /// Returns whether the scan waits for an open transaction at or before a position.
     fn is_held_back(&self, position: &Position) -> bool {
-        let ranges = self.lock().engine.searchable_ranges();
+        let ranges = self.lock().engine.sources().searchable_ranges();
         ranges
             .iter()
             .any(|it| it.at == position.at && it.offsets.end <= position.offset.get())
@@ -285,13 +285,14 @@ impl Inner {
     /// deadline, or lacks the memory for them.
     pub(crate) async fn catch_up(&self, deadline: Instant) -> Result<bool, Error> {
         self.refresh_metadata().await?;
-        let ends = self.lock().engine.topic_ranges();
+        let ends = self.lock().engine.sources().topic_ranges();
         let is_over = self.until(|shared| {
-            shared.engine.has_scanned(&ends) || !shared.engine.has_memory_to_read_ahead()
+            shared.engine.sources().has_scanned(&ends)
+                || !shared.engine.capacity().has_memory_to_read_ahead()
         });
         timeout_at(deadline, is_over).await.unwrap_or(Ok(()))?;
         let shared = self.lock();
-        Ok(shared.knows_ends && shared.engine.has_scanned(&ends))
+        Ok(shared.knows_ends && shared.engine.sources().has_scanned(&ends))
     }
 
     /// Calls `finish` at a moment when all the pages that are `needed` have been read. It gets what
@@ -312,7 +313,9 @@ impl Inner {
                 if missing.is_empty() {
                     let mut paged = Vec::new();
                     for (page, items) in kept {
-                        let left = items.into_iter().filter(|it| engine.is_in_page(page, it.0));
+                        let left = items
+                            .into_iter()
+                            .filter(|it| engine.view().is_in_page(page, it.0));
                         paged.extend(left.map(|(_, item)| item));
                     }
                     return Ok(finish(engine, paged));

@@ -1,4 +1,4 @@
-//! Holds what the requests and the jobs of a queue share, behind one lock that nobody holds while waiting.
+//! Holds what the requests and the tasks of a queue share, behind one lock that nobody holds while waiting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,9 +30,9 @@ pub(crate) struct Inner {
     opened_at_queue_time: QueueTime,
     shared: Mutex<Shared>,
     pub log: tokio::sync::Mutex<LogWriter>,
-    /// The signal that there may be something for the jobs to do.
+    /// The signal that there may be something for the tasks to do.
     pub wake: Notify,
-    /// Notified whenever the jobs have been planned, and when the queue closes.
+    /// Notified whenever the tasks have been planned, and when the queue closes.
     changed: Notify,
     pub last_refresh: tokio::sync::Mutex<Refresh>,
     pub redriving: tokio::sync::Mutex<()>,
@@ -116,7 +116,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// Counts what the engine uses, and tells it what it may use.
     pub(crate) fn update_limits(&mut self) {
-        let limits = self.account.update(self.engine.usage());
+        let limits = self.account.update(self.engine.capacity().usage());
         self.engine.set_limits(limits);
     }
 
@@ -138,7 +138,7 @@ impl Shared {
     /// Leases messages to the waiting requests, oldest first.
     pub(crate) fn dispatch(&mut self) -> Vec<Served> {
         let mut served = Vec::new();
-        while self.engine.may_have_turns()
+        while self.engine.view().may_have_turns()
             && let Some(first) = self.waiters.first_entry()
         {
             let request = &first.get().request;
@@ -167,10 +167,10 @@ impl Shared {
         self.holdings.retain_mut(|holding| {
             holding
                 .receipts
-                .retain(|it| engine.open_lease(*it).is_some());
+                .retain(|it| engine.view().open_lease(*it).is_some());
             if !holding.receipts.is_empty() && !holding.rights.can_finish(engine.spec()) {
                 for receipt in holding.receipts.drain(..) {
-                    engine.abandon(receipt);
+                    engine.deliveries().abandon(receipt);
                 }
             }
             !holding.receipts.is_empty()
@@ -207,7 +207,7 @@ impl Inner {
         log: LogWriter,
         dead_letters: DeadLetters,
     ) -> Self {
-        let opened_at_queue_time = engine.now;
+        let opened_at_queue_time = engine.now();
         let mut shared = Shared {
             engine,
             account: Account::new(&parts.memory),
@@ -251,7 +251,8 @@ impl Inner {
     /// Locks the shared state, and sets the engine's time.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
         let mut shared = self.shared.lock();
-        shared.engine.now = self.opened_at_queue_time + self.opened_at.elapsed();
+        let now = self.opened_at_queue_time + self.opened_at.elapsed();
+        shared.engine.set_now(now);
         shared
     }
 
@@ -321,7 +322,7 @@ impl Inner {
         shared.phase = Phase::Closed;
         shared.next_write = None;
         shared.waiters.clear();
-        shared.engine.drop_deliverable_records();
+        shared.engine.loader().drop_deliverable_records();
         shared.account.update(Usage::default());
         self.notify_changed();
     }

@@ -1,24 +1,18 @@
 //! Hands messages to workers, and applies their actions and the passing of time.
 
-use std::collections::VecDeque;
-use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_kafka::Record;
 use sluice_types::RetryPolicy;
 
-use super::schedule::Holder;
-use super::{Engine, GRACE};
+use super::GRACE;
+use super::store::{MessageRef, Store};
 use crate::state::{
-    BacklogId, DeadLetterCause, Entry, Id, Lease, ReadyCause, Stage, Storing, Token, label,
+    BacklogId, CopyState, DeadLetterCause, Entry, Id, Lease, ReadyCause, Stage, Token, label,
 };
-use crate::time::QueueTime;
 use crate::{Action, MAX_HOLD, Message, Outcome, Receipt};
 
-/// How many actions are remembered, unless they would take more than a sixteenth of the state's memory.
-const MAX_RECENT: usize = 2_048;
-const MIN_RECENT: usize = 64;
 const TIMED_OUT: &str = "the visibility timeout has ended";
 
 /// What one request can take.
@@ -31,85 +25,60 @@ pub(crate) struct Wanted<'a> {
     pub worker: Option<&'a Arc<str>>,
 }
 
-struct RecentAction {
-    receipt: Receipt,
-    action: Discriminant<Action>,
+/// The operations that move a message from stage to stage.
+pub(crate) struct Deliveries<'a> {
+    store: &'a mut Store,
 }
 
-/// The latest actions, so that a repeated one is confirmed again.
-#[derive(Default)]
-pub(super) struct RecentActions(VecDeque<RecentAction>);
-
-impl RecentActions {
-    pub(super) fn size(&self) -> u64 {
-        (self.0.capacity() * size_of::<RecentAction>()) as u64
+impl<'a> Deliveries<'a> {
+    pub(super) fn new(store: &'a mut Store) -> Self {
+        Self { store }
     }
 
-    fn add(&mut self, receipt: Receipt, action: &Action, max_bytes: u64) {
-        let fitting = max_bytes as usize / size_of::<RecentAction>();
-        let most = fitting.clamp(MIN_RECENT, MAX_RECENT);
-        while self.0.len() >= most {
-            self.0.pop_front();
-        }
-        self.0.shrink_to(2 * most);
-        self.0.push_back(RecentAction {
-            receipt,
-            action: discriminant(action),
-        });
-    }
-
-    fn last_on(&self, id: Id) -> Option<&RecentAction> {
-        self.0.iter().rfind(|it| it.receipt.id == id)
-    }
-}
-
-impl Engine {
-    /// Returns false if no message can be leased now.
-    pub(crate) fn may_have_turns(&self) -> bool {
-        !self.spec.is_paused && !self.indexes.schedule.is_empty()
-    }
-
-    /// Takes messages for a request. They can be sent when the next frame is written.
-    pub(crate) fn lease(&mut self, wanted: Wanted<'_>) -> Vec<Message> {
+    /// Takes the next messages, as far as a request wants them.
+    pub(super) fn lease(&mut self, wanted: Wanted<'_>) -> Vec<Message> {
+        let queue = self.store.view();
         let mut messages = Vec::new();
         let mut bytes = 0;
-        let mut free_entries = self.free_entries();
+        let mut free_entries = queue.capacity().free_entries();
         while messages.len() < wanted.messages {
-            let is_possible = |holder| free_entries > 0 || matches!(holder, Holder::Entry(_));
-            let Some(holder) = self.indexes.schedule.peek(is_possible) else {
+            let is_possible =
+                |_, message| free_entries > 0 || matches!(message, MessageRef::Entry(_));
+            let Some(message) = self.store.next_turn(is_possible) else {
                 break;
             };
-            let Some(size) = self.deliverable_record(holder).map(|it| it.size()) else {
-                self.indexes.schedule.take();
+            let Some(size) = self.deliverable_record(message).map(|record| record.size()) else {
+                self.store.take_turn();
                 continue;
             };
             if bytes + size > wanted.bytes && !messages.is_empty() {
                 break;
             }
             bytes += size;
-            self.indexes.schedule.take();
-            messages.extend(match holder {
-                Holder::Backlog(id) => {
+            self.store.take_turn();
+            messages.extend(match message {
+                MessageRef::Backlog(id) => {
                     free_entries -= 1;
                     self.lease_from_backlog(id, wanted)
                 }
-                Holder::Entry(id) => self.lease_again(id, wanted),
+                MessageRef::Entry(id) => self.lease_again(id, wanted),
             });
         }
+        let sources = self.store.sources();
         for message in &mut messages {
-            message.replay = self.replay_of(message.receipt.id.source).cloned();
+            message.replay = sources.replay_of(message.receipt.id.source).cloned();
         }
-        self.loader.note_delivered(bytes);
         messages
     }
 
-    /// Returns the record of a holder's message, unless its turn is stale.
-    fn deliverable_record(&self, holder: Holder) -> Option<&Arc<Record>> {
-        match holder {
-            Holder::Backlog(id) if self.is_blocked(id) => None,
-            Holder::Backlog(id) => self.prefixes.get(&id)?.first(),
-            Holder::Entry(id) if self.entry(id)?.is_ready() => self.records.get(&id),
-            Holder::Entry(_) => None,
+    /// Returns the record of a message, unless its turn is stale.
+    fn deliverable_record(&self, message: MessageRef) -> Option<&Arc<Record>> {
+        let queue = self.store.view();
+        match message {
+            MessageRef::Backlog(id) if queue.indexes.is_blocked(id) => None,
+            MessageRef::Backlog(id) => queue.cache.first(id),
+            MessageRef::Entry(id) if queue.entry(id)?.is_ready() => queue.cache.record(id),
+            MessageRef::Entry(_) => None,
         }
     }
 
@@ -120,56 +89,45 @@ impl Engine {
                 ..previous.token
             },
             None => Token {
-                queue: self.state.secrets.queue_number,
+                queue: self.store.state().secrets.queue_number,
                 message: fastrand::u32(..),
                 lease: 0,
             },
         };
         Lease {
             token,
-            began: self.now,
+            began: self.store.now(),
             visibility_ms: wanted.visibility_ms,
             worker: wanted.worker.cloned(),
         }
     }
 
     fn lease_from_backlog(&mut self, id: BacklogId, wanted: Wanted<'_>) -> Option<Message> {
-        let (summary, record) = self.take_first(id)?;
-        let entry = Entry {
-            lease: Some(self.new_lease(None, wanted)),
-            ..Entry::new(summary, Stage::Sending)
-        };
-        let message = message_of(&entry, &record);
-        self.put(entry, Some(record));
-        message
+        let lease = self.new_lease(None, wanted);
+        let id = self.store.lease_first(id, lease)?;
+        message_of(self.store.view().entry(id)?, self.store.cache().record(id)?)
     }
 
     fn lease_again(&mut self, id: Id, wanted: Wanted<'_>) -> Option<Message> {
-        let lease = self.new_lease(self.entry(id)?.lease.as_ref(), wanted);
-        self.modify(id, |entry| {
+        let lease = self.new_lease(self.store.view().entry(id)?.lease.as_ref(), wanted);
+        self.store.modify(id, |entry| {
             entry.stage = Stage::Sending;
             entry.lease = Some(lease);
         });
-        message_of(self.entry(id)?, self.records.get(&id)?)
-    }
-
-    /// Returns the lease of a message if the worker with this receipt has it.
-    pub(crate) fn open_lease(&self, receipt: Receipt) -> Option<&Lease> {
-        let lease = self.entry(receipt.id)?.open_lease();
-        lease.filter(|it| it.token == receipt.token)
+        message_of(self.store.view().entry(id)?, self.store.cache().record(id)?)
     }
 
     /// Records that a worker has its response. This counts the delivery, and starts its time.
     pub(crate) fn sent(&mut self, receipt: Receipt) {
-        let Some(lease) = self.open_lease(receipt) else {
+        let Some(lease) = self.store.view().open_lease(receipt) else {
             return;
         };
-        let deadline = self.now.after(lease.visibility());
+        let deadline = self.store.now().after(lease.visibility());
         if !matches!(
-            self.state.entries[&receipt.id].stage,
+            self.store.state().entries[&receipt.id].stage,
             Stage::InFlight { .. }
         ) {
-            self.modify(receipt.id, |entry| {
+            self.store.modify(receipt.id, |entry| {
                 entry.stage = Stage::InFlight { deadline };
                 entry.deliveries = entry.deliveries.saturating_add(1);
             });
@@ -184,16 +142,16 @@ impl Engine {
     /// Takes a message back whose worker may be working on it. Its delivery does not count, but an
     /// ordered message first waits for its visibility timeout.
     pub(crate) fn abandon(&mut self, receipt: Receipt) {
-        let Some(lease) = self.open_lease(receipt) else {
+        let Some(lease) = self.store.view().open_lease(receipt) else {
             return;
         };
-        let entry = &self.state.entries[&receipt.id];
-        if self.order_key(&entry.message).is_none() {
+        let entry = &self.store.state().entries[&receipt.id];
+        if self.store.view().order_key(&entry.message).is_none() {
             return self.take_back(receipt);
         }
         let until = match entry.stage {
             Stage::InFlight { deadline: end } | Stage::Unconfirmed { until: end } => end,
-            _ => self.now.after(lease.visibility()),
+            _ => self.store.now().after(lease.visibility()),
         };
         self.end_lease(receipt, Stage::Unconfirmed { until });
     }
@@ -204,8 +162,8 @@ impl Engine {
     }
 
     fn end_lease(&mut self, receipt: Receipt, stage: Stage) {
-        if self.open_lease(receipt).is_some() {
-            self.modify(receipt.id, |entry| {
+        if self.store.view().open_lease(receipt).is_some() {
+            self.store.modify(receipt.id, |entry| {
                 if let Stage::InFlight { .. } = entry.stage {
                     entry.deliveries -= 1;
                 }
@@ -214,21 +172,21 @@ impl Engine {
         }
     }
 
-    pub(super) fn ready(&self, cause: ReadyCause) -> Stage {
+    fn ready(&self, cause: ReadyCause) -> Stage {
         Stage::Ready {
-            since: self.now,
+            since: self.store.now(),
             cause,
         }
     }
 
     /// Applies a worker's action. The outcome holds when the next frame is written.
     pub(crate) fn finish(&mut self, receipt: Receipt, action: &Action) -> Outcome {
-        if receipt.token.queue != self.state.secrets.queue_number {
+        if receipt.token.queue != self.store.state().secrets.queue_number {
             return Outcome::Expired;
         }
         self.sent(receipt);
         let id = receipt.id;
-        let Some(entry) = self.entry(id) else {
+        let Some(entry) = self.store.view().entry(id) else {
             return self.outcome_of_repeat(receipt, action);
         };
         let Some(lease) = entry.lease.clone() else {
@@ -246,16 +204,16 @@ impl Engine {
         }
         match action {
             Action::Acknowledge => {
-                self.totals.finished += 1;
-                self.end(id);
+                self.store.history_mut().count_finished();
+                self.store.end(id);
             }
             Action::Extend(time) => {
-                let deadline = self.now.after(*time).min(lease.began + MAX_HOLD);
-                self.set_stage(id, Stage::InFlight { deadline });
+                let deadline = self.store.now().after(*time).min(lease.began + MAX_HOLD);
+                self.store.set_stage(id, Stage::InFlight { deadline });
                 return Outcome::Confirmed;
             }
             Action::Reject(reason) => {
-                self.totals.failed += 1;
+                self.store.history_mut().count_failed();
                 self.note_reason(id, reason.as_deref());
                 self.make_dead(id, DeadLetterCause::Rejected);
             }
@@ -265,7 +223,7 @@ impl Engine {
             }
             Action::Unavailable { min_delay, reason } => {
                 self.note_reason(id, reason.as_deref());
-                self.modify(id, |entry| entry.deliveries -= 1);
+                self.store.modify(id, |entry| entry.deliveries -= 1);
                 self.retry_after_backoff(id, *min_delay);
             }
             Action::Postpone { delay, reason } => {
@@ -273,23 +231,27 @@ impl Engine {
                 self.postpone(id, *delay);
             }
         }
-        self.recent.add(receipt, action, self.limits.state / 16);
+        self.remember(receipt, action);
         Outcome::Confirmed
+    }
+
+    fn remember(&mut self, receipt: Receipt, action: &Action) {
+        let queue = self.store.view();
+        let max_bytes = queue.policy.recent_actions_limit();
+        self.store
+            .history_mut()
+            .remember(receipt, action, max_bytes);
     }
 
     /// Returns the outcome of an action on a message that no worker has.
     fn outcome_of_repeat(&self, receipt: Receipt, action: &Action) -> Outcome {
+        let queue = self.store.view();
         let id = receipt.id;
-        if let Some(last) = self.recent.last_on(id) {
-            let is_same = last.receipt == receipt && last.action == discriminant(action);
-            return if is_same {
-                Outcome::Confirmed
-            } else {
-                Outcome::Expired
-            };
+        if let Some(outcome) = queue.history.outcome_of_repeat(receipt, action) {
+            return outcome;
         }
-        let may_be_unfinished = self.state.entries.contains_key(&id)
-            || self.state.pages.values().any(|page| page.may_have(id));
+        let may_be_unfinished = queue.state.entries.contains_key(&id)
+            || queue.state.pages.values().any(|page| page.may_have(id));
         match action {
             Action::Acknowledge | Action::Reject(_) if !may_be_unfinished => Outcome::Finished,
             _ => Outcome::Expired,
@@ -298,23 +260,29 @@ impl Engine {
 
     /// Keeps the reason for a failure, and the label of the key while the record is at hand.
     pub(super) fn note_reason(&mut self, id: Id, reason: Option<&str>) {
-        let key = self.records.get(&id).and_then(|it| it.key.as_deref());
+        let queue = self.store.view();
+        let key = queue
+            .cache
+            .record(id)
+            .and_then(|record| record.key.as_deref());
         let key_label = key.map(label);
-        let reason = reason.map(|it| String::from_iter(it.chars().take(Action::MAX_REASON_LENGTH)));
-        self.modify(id, |entry| {
+        let reason =
+            reason.map(|text| String::from_iter(text.chars().take(Action::MAX_REASON_LENGTH)));
+        self.store.modify(id, |entry| {
             entry.key_label = key_label.or(entry.key_label.take());
             entry.reason = reason.map(Arc::from).or(entry.reason.take());
         });
     }
 
     fn has_no_delivery_left(&self, id: Id) -> bool {
-        let deliveries = self.state.entries[&id].deliveries;
-        self.spec.retry.max_deliveries.is_reached(deliveries)
+        let queue = self.store.view();
+        let deliveries = queue.state.entries[&id].deliveries;
+        queue.spec.retry.max_deliveries.is_reached(deliveries)
     }
 
     fn fail(&mut self, id: Id, min_delay: Duration) {
         if self.has_no_delivery_left(id) {
-            self.totals.failed += 1;
+            self.store.history_mut().count_failed();
             self.make_dead(id, DeadLetterCause::MaxDeliveries);
         } else {
             self.retry_after_backoff(id, min_delay);
@@ -322,13 +290,13 @@ impl Engine {
     }
 
     fn retry_after_backoff(&mut self, id: Id, min_delay: Duration) {
-        self.totals.failed += 1;
-        let now = self.now;
-        let failures = self.state.entries[&id].failures.saturating_add(1);
+        self.store.history_mut().count_failed();
+        let now = self.store.now();
+        let failures = self.store.state().entries[&id].failures.saturating_add(1);
         // The jitter also separates a message that crashes its worker from those delivered with it.
         let jitter = 1.0 + RetryPolicy::JITTER * (2.0 * fastrand::f64() - 1.0);
-        let backoff = self.spec.retry.backoff(failures).mul_f64(jitter);
-        self.modify(id, |entry| {
+        let backoff = self.store.spec().retry.backoff(failures).mul_f64(jitter);
+        self.store.modify(id, |entry| {
             entry.failures = failures;
             entry.first_failure.get_or_insert(now);
             entry.stage = Stage::Retrying {
@@ -338,72 +306,72 @@ impl Engine {
     }
 
     fn postpone(&mut self, id: Id, delay: Duration) {
-        let until = self.now.after(delay);
+        let queue = self.store.view();
+        let until = queue.now.after(delay);
         let stage = if delay.is_zero() {
             self.ready(ReadyCause::Retry)
-        } else if self.order_key(&self.state.entries[&id].message).is_some() {
+        } else if queue.order_key(&queue.state.entries[&id].message).is_some() {
             Stage::Postponed { until }
-        } else if self.is_replayed(id.source) {
+        } else if queue.sources.is_replayed(id.source) {
             // In a page, its replay could not find it.
             Stage::Postponed { until }
         } else {
             Stage::Delayed { until }
         };
-        self.modify(id, |entry| {
+        self.store.modify(id, |entry| {
             entry.deliveries -= 1;
             entry.stage = stage;
         });
     }
 
     pub(super) fn make_dead(&mut self, id: Id, cause: DeadLetterCause) {
-        self.modify(id, |entry| {
+        self.store.modify(id, |entry| {
             entry.stage = Stage::Dead { cause };
-            entry.storing = Storing::AsUsual;
+            entry.copy_state = CopyState::Pending;
         });
     }
 
     /// Ends the backoff of all messages that wait for one. Returns their number.
     pub(crate) fn retry_now(&mut self) -> u64 {
-        let timers = self.indexes.timers.iter().map(|it| it.id);
+        let queue = self.store.view();
+        let timers = queue.indexes.timers().iter().map(|timer| timer.id);
         let retrying = Vec::from_iter(timers.filter(|id| {
-            matches!(self.state.entries[id].stage, Stage::Retrying { .. })
-                && self.is_active(id.source)
+            matches!(queue.state.entries[id].stage, Stage::Retrying { .. })
+                && queue.sources.is_active(id.source)
         }));
         for id in &retrying {
-            self.set_stage(*id, self.ready(ReadyCause::Retry));
+            self.store.set_stage(*id, self.ready(ReadyCause::Retry));
         }
         retrying.len() as u64
-    }
-
-    /// Returns whether a message that is due at this time must wait for one in a page.
-    pub(super) fn has_earlier_reminder(&self, due: QueueTime) -> bool {
-        let first_page = self.indexes.pages.first();
-        self.has_key_order() && first_page.is_some_and(|it| it.next.at <= due)
     }
 
     /// Makes the delayed messages that are due ready, or puts them behind their keys. That happens in the
     /// order of their times and offsets, unless there is no memory to load the earlier ones.
     pub(super) fn end_delays(&mut self) {
-        while let Some(&due) = self.indexes.delayed.first().filter(|it| it.at <= self.now) {
-            let is_behind_page = self.indexes.pages.first().is_some_and(|it| it.next < due);
-            if is_behind_page && self.has_key_order() && self.has_memory_for_page() {
+        while let Some(&due) = self.store.indexes().delayed().first()
+            && due.at <= self.store.now()
+        {
+            let queue = self.store.view();
+            let first_page = queue.indexes.pages().first();
+            let is_behind_page = first_page.is_some_and(|page| page.next < due);
+            if is_behind_page && queue.has_key_order() && queue.capacity().has_memory_for_page() {
                 break;
             }
-            let message = self.state.entries[&due.id].message;
-            match self.order_key(&message) {
-                Some(key) if self.has_messages(key) => {
+            let message = queue.state.entries[&due.id].message;
+            match queue.order_key(&message) {
+                Some(key) if queue.has_messages(key) => {
                     let backlog = BacklogId::Key(key);
-                    let record = self.records.get(&due.id).cloned();
-                    let labels = self.labels(backlog, record.as_deref());
-                    self.remove_entry(due.id);
-                    self.join(backlog, message, labels, record);
+                    let record = queue.cache.record(due.id).cloned();
+                    let labels = queue.classifier().labels(backlog, record.as_deref());
+                    self.store.remove_entry(due.id);
+                    self.store.join(backlog, message, labels, record);
                 }
                 _ => {
                     let ready = Stage::Ready {
                         since: due.at,
                         cause: ReadyCause::Due,
                     };
-                    self.set_stage(due.id, ready);
+                    self.store.set_stage(due.id, ready);
                 }
             }
         }
@@ -414,15 +382,15 @@ impl Engine {
         self.end_delays();
         let mut timed_out = 0;
         while let Some(id) = self.first_due_timer() {
-            match self.state.entries[&id].stage {
+            match self.store.state().entries[&id].stage {
                 Stage::InFlight { .. } => {
                     timed_out += 1;
                     self.time_out(id);
                 }
                 Stage::Overdue { .. } => self.give_up(id),
-                Stage::Retrying { .. } => self.set_stage(id, self.ready(ReadyCause::Retry)),
-                Stage::Postponed { .. } => self.set_stage(id, self.ready(ReadyCause::Due)),
-                _ => self.set_stage(id, self.ready(ReadyCause::Returned)),
+                Stage::Retrying { .. } => self.store.set_stage(id, self.ready(ReadyCause::Retry)),
+                Stage::Postponed { .. } => self.store.set_stage(id, self.ready(ReadyCause::Due)),
+                _ => self.store.set_stage(id, self.ready(ReadyCause::Returned)),
             }
         }
         timed_out
@@ -434,42 +402,26 @@ impl Engine {
             min_delay: Duration::ZERO,
             reason: None,
         };
-        if let Some(lease) = &self.state.entries[&id].lease {
+        if let Some(lease) = &self.store.state().entries[&id].lease {
             let token = lease.token;
-            self.recent
-                .add(Receipt { id, token }, &failure, self.limits.state / 16);
+            self.remember(Receipt { id, token }, &failure);
         }
         self.fail(id, Duration::ZERO);
     }
 
     fn first_due_timer(&self) -> Option<Id> {
-        let first = self.indexes.timers.first()?;
-        (first.at <= self.now).then_some(first.id)
+        let first = self.store.indexes().timers().first()?;
+        (first.at <= self.store.now()).then_some(first.id)
     }
 
     fn time_out(&mut self, id: Id) {
         self.note_reason(id, Some(TIMED_OUT));
         if self.has_no_delivery_left(id) {
-            let until = self.now.after(GRACE);
-            self.set_stage(id, Stage::Overdue { until });
+            let until = self.store.now().after(GRACE);
+            self.store.set_stage(id, Stage::Overdue { until });
         } else {
             self.retry_after_backoff(id, Duration::ZERO);
         }
-    }
-
-    /// Returns when something is due next, other than what is due already.
-    pub(crate) fn next_due(&self) -> Option<QueueTime> {
-        let indexes = &self.indexes;
-        let sets = [
-            &indexes.timers,
-            &indexes.delayed,
-            &indexes.to_copy,
-            &indexes.dead_letters,
-        ];
-        let messages = sets.into_iter().filter_map(|it| Some(it.first()?.at));
-        let page = indexes.pages.first().map(|it| it.next.at);
-        let all = messages.chain(page).chain([self.loader.next_eviction()]);
-        all.filter(|at| *at > self.now).min()
     }
 }
 

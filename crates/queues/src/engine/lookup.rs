@@ -1,17 +1,22 @@
-//! Finds unfinished messages for operators. Nothing here changes the state.
+//! Finds unfinished messages for operators.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use sluice_kafka::Record;
-use sluice_types::{Offset, Timestamp, TopicName};
+use sluice_types::{Offset, Timestamp};
 
-use super::{Engine, Load, LoadedRecord, SourceRange};
+use super::records::{Load, LoadedRecord, RecordAddress};
+use super::view::QueueView;
 use crate::message::deliver_at;
 use crate::state::{
-    BacklogId, Entry, Id, KeyHash, Page, SourceKind, Stage, Stored, Summary, label,
+    BacklogId, Entry, Id, KeyHash, MessageMeta, Page, SourceKind, Stage, State, Stored, label,
 };
 use crate::time::{QueueTime, millis};
-use crate::{Error, InspectedMessage, MessageState, Position};
+use crate::{InspectedMessage, MessageState, Position, ReplaySelection};
+
+/// By how much the queue's time for a reminder can be later than the time in its record.
+const MAX_LATENESS: Duration = Duration::from_secs(60);
 
 /// The unfinished messages to find.
 pub(crate) enum Sought {
@@ -28,11 +33,20 @@ pub(crate) enum Sought {
 pub(crate) struct Unfinished {
     pub id: Id,
     /// `None` if it was not scanned.
-    pub summary: Option<Summary>,
+    pub meta: Option<MessageMeta>,
     pub message: InspectedMessage,
 }
 
-impl Engine {
+/// The queries for single messages.
+pub(crate) struct Lookup<'a> {
+    queue: QueueView<'a>,
+}
+
+impl<'a> Lookup<'a> {
+    pub(super) fn new(queue: QueueView<'a>) -> Self {
+        Self { queue }
+    }
+
     pub(crate) fn sought_key(&self, key: &str) -> Sought {
         Sought::Key {
             hashes: self.key_hashes(key),
@@ -42,106 +56,10 @@ impl Engine {
 
     /// Returns the hashes that a key has in the queue's topics.
     pub(crate) fn key_hashes(&self, key: &str) -> Vec<KeyHash> {
-        let topics = self.spec.topics.iter();
-        topics.map(|it| self.key_hash(it, key.as_bytes())).collect()
-    }
-
-    /// Returns the offsets of the records that the queue's topics have.
-    pub(crate) fn topic_ranges(&self) -> Vec<SourceRange> {
-        let existing = self.topic_sources().filter(|it| it.view.exists);
-        existing
-            .map(|it| SourceRange {
-                source: it.id,
-                at: it.source.at.clone(),
-                offsets: it.view.first..it.view.end,
-            })
+        let topics = self.queue.spec.topics.iter();
+        topics
+            .map(|topic| self.queue.classifier().key_hash(topic, key.as_bytes()))
             .collect()
-    }
-
-    /// Does the same, but ends before an open transaction that the scan waits for.
-    pub(crate) fn searchable_ranges(&self) -> Vec<SourceRange> {
-        let mut ranges = self.topic_ranges();
-        for range in &mut ranges {
-            let next = self.state.sources[&range.source].next;
-            if self.views[&range.source].ended_at == Some(next) {
-                range.offsets.end = next;
-            }
-        }
-        ranges
-    }
-
-    /// Returns all offsets of the dead-letter topic, including those that were redriven or discarded.
-    pub(crate) fn all_dead_letter_ranges(&self) -> Vec<SourceRange> {
-        let mut ranges = self.dead_letter_ranges();
-        for range in &mut ranges {
-            range.offsets.start = self.views[&range.source].first;
-        }
-        ranges
-    }
-
-    pub(crate) fn has_scanned(&self, ranges: &[SourceRange]) -> bool {
-        let mut all = ranges.iter();
-        all.all(|it| self.state.sources[&it.source].next >= it.offsets.end)
-    }
-
-    /// Returns the identifiers that a message at a position can have: as a new and as a replayed message,
-    /// or else as the redriven message of the dead letter there.
-    pub(crate) fn ids_at(&self, position: &Position) -> Result<Vec<Id>, Error> {
-        let offset = position.offset.get();
-        let is_dead_letter = position.at.topic == self.spec.dead_letter_topic;
-        let mut ids = Vec::new();
-        if !is_dead_letter {
-            ids.push(self.identify(&position.at, offset)?);
-        }
-        for (&source, candidate) in &self.state.sources {
-            let may_have = match candidate.kind {
-                SourceKind::Redriven { .. } => is_dead_letter,
-                SourceKind::Replayed { end, .. } => offset < end,
-                SourceKind::Topic | SourceKind::DeadLetters => false,
-            };
-            if may_have && candidate.at == position.at {
-                ids.push(Id { source, offset });
-            }
-        }
-        Ok(ids)
-    }
-
-    /// Returns the identifier that the message of a dead letter has if it is redriven.
-    pub(crate) fn redriven_id(&self, dead_letter: Id, topic: &TopicName) -> Option<Id> {
-        let kind = SourceKind::Redriven {
-            from: dead_letter.source,
-            topic: topic.clone(),
-        };
-        let (&source, _) = self.state.sources.iter().find(|(_, it)| it.kind == kind)?;
-        Some(Id {
-            source,
-            offset: dead_letter.offset,
-        })
-    }
-
-    pub(super) fn state_of(&self, entry: &Entry) -> MessageState {
-        match entry.stage {
-            Stage::Delayed { until } | Stage::Postponed { until } if until > self.now => {
-                MessageState::Delayed
-            }
-            Stage::Delayed { .. } | Stage::Postponed { .. } | Stage::Ready { .. } => {
-                MessageState::Waiting
-            }
-            Stage::Sending
-            | Stage::Unconfirmed { .. }
-            | Stage::InFlight { .. }
-            | Stage::Overdue { .. } => MessageState::InFlight,
-            Stage::Retrying { .. } => MessageState::Retrying,
-            Stage::Dead { .. } => MessageState::Dead,
-        }
-    }
-
-    /// Returns the state of the message with this index in a backlog.
-    pub(super) fn state_in_backlog(&self, backlog: BacklogId, index: usize) -> MessageState {
-        match backlog {
-            BacklogId::Key(_) if index > 0 || self.is_blocked(backlog) => MessageState::Blocked,
-            _ => MessageState::Waiting,
-        }
     }
 
     /// Returns whether an entry is sought. It may be from a page.
@@ -149,12 +67,12 @@ impl Engine {
         let is_match = match sought {
             Sought::Key { hashes, label } => match entry.message.key {
                 Some(hash) => hashes.contains(&hash),
-                None => self.key_label(entry).as_ref() == Some(label),
+                None => self.queue.key_label(entry).as_ref() == Some(label),
             },
-            Sought::State(state) => self.state_of(entry) == *state,
+            Sought::State(state) => self.queue.state_of(entry) == *state,
             Sought::Ids(ids) => ids.contains(&entry.message.id),
         };
-        is_match && self.is_active(entry.message.id.source)
+        is_match && self.queue.sources.is_active(entry.message.id.source)
     }
 
     /// Returns the sought messages in memory with the lowest identifiers from `first` on, in their order.
@@ -168,35 +86,38 @@ impl Engine {
     ) -> Vec<Unfinished> {
         enum Found<'a> {
             Entry(&'a Entry),
-            InBacklog(Summary, MessageState),
+            InBacklog(MessageMeta, MessageState),
         }
         let mut lowest = BTreeMap::new();
         let mut add = |id: Id, found| {
-            let highest = lowest.last_key_value().filter(|_| lowest.len() >= limit);
-            if id >= first && highest.is_none_or(|(highest, _)| id < *highest) {
+            let is_low = lowest.len() < limit
+                || lowest
+                    .last_key_value()
+                    .is_none_or(|(highest, _)| id < *highest);
+            if id >= first && is_low {
                 lowest.insert(id, found);
                 if lowest.len() > limit {
                     lowest.pop_last();
                 }
             }
         };
-        for entry in self.state.entries.values() {
+        for entry in self.queue.state.entries.values() {
             if self.is_sought(sought, entry) {
                 add(entry.message.id, Found::Entry(entry));
             }
         }
-        let backlogs = self.state.backlogs.iter();
+        let backlogs = self.queue.state.backlogs.iter();
         for (&id, backlog) in backlogs.filter(|(id, _)| may_be_in_backlog(sought, **id)) {
             for (index, message) in backlog.iter().enumerate() {
-                let state = self.state_in_backlog(id, index);
+                let state = self.queue.state_in_backlog(id, index);
                 let is_match = match sought {
                     Sought::Key { hashes, .. } => {
-                        message.key.is_some_and(|it| hashes.contains(&it))
+                        message.key.is_some_and(|key| hashes.contains(&key))
                     }
                     Sought::State(sought) => state == *sought,
                     Sought::Ids(ids) => ids.contains(&message.id),
                 };
-                if is_match && self.is_active(message.id.source) {
+                if is_match && self.queue.sources.is_active(message.id.source) {
                     add(message.id, Found::InBacklog(message, state));
                 }
             }
@@ -210,7 +131,7 @@ impl Engine {
 
     /// Returns the messages with these identifiers that were not scanned.
     pub(crate) fn find_unread(&self, ids: &BTreeSet<Id>) -> Vec<Unfinished> {
-        let unread = ids.iter().filter(|id| self.is_unread(**id));
+        let unread = ids.iter().filter(|id| self.queue.sources.is_unread(**id));
         unread
             .filter_map(|id| self.describe(*id, None, MessageState::Waiting))
             .collect()
@@ -219,61 +140,58 @@ impl Engine {
     /// Returns the pages that may have sought messages, in the order of their offsets.
     pub(crate) fn pages_for(&self, sought: &Sought) -> Vec<Stored> {
         let may_have = |page: &Page| match sought {
-            Sought::Key { hashes, .. } => hashes.iter().any(|it| page.may_have_key(*it)),
+            Sought::Key { hashes, .. } => hashes.iter().any(|key| page.may_have_key(*key)),
             Sought::State(MessageState::Delayed) => true,
-            Sought::State(MessageState::Waiting) => page.next.at <= self.now,
+            Sought::State(MessageState::Waiting) => page.next.at <= self.queue.now,
             Sought::State(_) => false,
             Sought::Ids(ids) => ids.iter().any(|id| page.may_have(*id)),
         };
-        let pages = self.state.pages.iter().filter(|(_, page)| may_have(page));
-        pages.map(|(stored, _)| *stored).collect()
-    }
-
-    pub(crate) fn is_in_page(&self, page: Stored, index: usize) -> bool {
-        let page = self.state.pages.get(&page);
-        page.is_some_and(|it| !it.taken.contains(index))
+        self.queue.pages_where(may_have)
     }
 
     fn describe(
         &self,
         id: Id,
-        summary: Option<Summary>,
+        meta: Option<MessageMeta>,
         state: MessageState,
     ) -> Option<Unfinished> {
-        let source = self.state.sources.get(&id.source)?;
+        let source = self.queue.state.sources.get(&id.source)?;
         let position = Position {
             at: source.at.clone(),
             offset: Offset::new(id.offset).ok()?,
         };
         let is_redriven = matches!(source.kind, SourceKind::Redriven { .. });
-        let timestamp = summary.map(|it| it.fingerprint.timestamp);
+        let timestamp = meta.map(|meta| meta.fingerprint.timestamp);
+        let replay = self.queue.sources.replay_of(id.source);
         let message = InspectedMessage {
             dead_letter: is_redriven.then(|| position.clone()),
-            replay: self.replay_of(id.source).map(|it| it.to_string()),
-            timestamp: timestamp.filter(|it| *it >= 0),
+            replay: replay.map(|replay| replay.to_string()),
+            timestamp: timestamp.filter(|millis| *millis >= 0),
             delivery_count: Some(0),
             ..InspectedMessage::new(position, state)
         };
-        Some(Unfinished {
-            id,
-            summary,
-            message,
-        })
+        Some(Unfinished { id, meta, message })
     }
 
     /// `wall` is the current time.
     pub(crate) fn describe_entry(&self, entry: &Entry, wall: Timestamp) -> Option<Unfinished> {
-        let state = self.state_of(entry);
+        let state = self.queue.state_of(entry);
         let mut found = self.describe(entry.message.id, Some(entry.message), state)?;
-        let to_wall = |time: QueueTime| wall.as_millis().saturating_add(millis(time - self.now));
+        let to_wall = |time: QueueTime| {
+            wall.as_millis()
+                .saturating_add(millis(time - self.queue.now))
+        };
         let lease = entry.lease.as_ref();
         let message = &mut found.message;
-        message.key = self.key_label(entry).map(String::from);
+        message.key = self.queue.key_label(entry).map(String::from);
         message.delivery_count = Some(entry.delivery_count());
-        message.worker = lease.and_then(|it| it.worker.as_deref()).map(str::to_owned);
+        message.worker = lease
+            .and_then(|lease| lease.worker.as_deref())
+            .map(str::to_owned);
         message.reason = entry.reason.as_deref().map(str::to_owned);
         if state == MessageState::InFlight {
-            message.in_flight_ms = lease.map(|it| (self.now - it.began).as_millis() as u64);
+            message.in_flight_ms =
+                lease.map(|lease| (self.queue.now - lease.began).as_millis() as u64);
         }
         if let Stage::Delayed { until: at }
         | Stage::Postponed { until: at }
@@ -291,16 +209,16 @@ impl Engine {
         record: Option<&Record>,
         wall: Timestamp,
     ) -> Option<InspectedMessage> {
-        let is_unread = unfinished.summary.is_none();
+        let is_unread = unfinished.meta.is_none();
         let mut message = unfinished.message;
         let Some(record) = record else {
             return (!is_unread).then_some(message);
         };
-        if is_unread && !self.takes(unfinished.id.source, record) {
+        if is_unread && !self.queue.sources.takes(unfinished.id.source, record) {
             return None;
         }
         message.show_record(record);
-        let due_at = deliver_at(record).filter(|it| *it > wall.as_millis());
+        let due_at = deliver_at(record).filter(|time| *time > wall.as_millis());
         if is_unread && due_at.is_some() {
             message.state = MessageState::Delayed;
         }
@@ -311,55 +229,71 @@ impl Engine {
         Some(message)
     }
 
-    /// Returns the load for those messages whose records are in the same place as that of the first.
-    pub(crate) fn plan_inspection(&self, messages: &[Summary], max_bytes: u64) -> Option<Load> {
-        let mut positions = messages
+    /// Returns the load for those messages whose records are in the same location as that of the first.
+    pub(crate) fn plan_inspection(&self, messages: &[MessageMeta], max_bytes: u64) -> Option<Load> {
+        let mut addresses = messages
             .iter()
-            .filter_map(|it| self.readable_position(it))
+            .filter_map(|message| self.readable_address(message))
             .peekable();
-        let place = positions.peek()?.place;
-        let offsets =
-            BTreeSet::from_iter(positions.filter(|it| it.place == place).map(|it| it.offset));
-        let wanted = offsets.into_iter().map(|it| it..it + 1).collect();
-        Some(self.load_of(place, wanted, max_bytes))
+        let location = addresses.peek()?.location;
+        let offsets = BTreeSet::from_iter(
+            addresses
+                .filter(|address| address.location == location)
+                .map(|address| address.offset),
+        );
+        let wanted = offsets
+            .into_iter()
+            .map(|offset| offset..offset + 1)
+            .collect();
+        Some(self.queue.sources.load_of(location, wanted, max_bytes))
     }
 
-    fn readable_position(&self, message: &Summary) -> Option<super::loading::Position> {
-        let has_source = self.has_source(message.id.source);
-        let position = has_source.then(|| self.position_of(message))?;
-        self.is_readable(position).then_some(position)
+    fn readable_address(&self, message: &MessageMeta) -> Option<RecordAddress> {
+        let has_source = self.queue.sources.contains(message.id.source);
+        let address = has_source.then(|| self.queue.sources.address_of(message))?;
+        self.queue.sources.is_readable(address).then_some(address)
     }
 
     /// Removes the messages that a load has covered, and calls `found` for those that have a record.
     pub(crate) fn match_inspected(
         &self,
-        messages: &mut Vec<Summary>,
+        messages: &mut Vec<MessageMeta>,
         load: &Load,
         end: i64,
         records: &[LoadedRecord],
         mut found: impl FnMut(Id, &Record),
     ) {
         messages.retain(|message| {
-            let Some(position) = self.readable_position(message) else {
+            let Some(address) = self.readable_address(message) else {
                 return false;
             };
-            let is_covered = position.place == load.place && position.offset < end;
-            if is_covered && let Ok(record) = self.find_record(message, records) {
+            let is_covered = address.location == load.location && address.offset < end;
+            if is_covered && let Ok(record) = self.queue.sources.find_record(message, records) {
                 found(message.id, &record);
             }
             !is_covered
         });
+    }
+
+    /// Returns the pages with messages that a replay would double. It leaves out the other ones by the
+    /// delay in their records.
+    pub(crate) fn pages_for_replay(&self, selection: &ReplaySelection) -> Vec<Stored> {
+        let may_be_doubled = |page: &Page| {
+            page.has_postponed
+                || (selection.includes_delayed && page.next.at <= self.queue.now + MAX_LATENESS)
+        };
+        self.queue.pages_where(may_be_doubled)
     }
 }
 
 fn may_be_in_backlog(sought: &Sought, backlog: BacklogId) -> bool {
     match (sought, backlog) {
         (Sought::Key { hashes, .. }, BacklogId::Key(hash)) => hashes.contains(&hash),
-        (Sought::Key { .. }, BacklogId::Lane { .. }) => true,
+        (Sought::Key { .. }, BacklogId::Tenant { .. }) => true,
         (Sought::State(MessageState::Blocked), BacklogId::Key(_)) => true,
         (Sought::State(state), _) => *state == MessageState::Waiting,
-        (Sought::Ids(ids), BacklogId::Lane { source, .. }) => {
-            ids.iter().any(|it| it.source == source)
+        (Sought::Ids(ids), BacklogId::Tenant { source, .. }) => {
+            ids.iter().any(|id| id.source == source)
         }
         (Sought::Ids(ids), BacklogId::Key(_)) => !ids.is_empty(),
     }

@@ -1,161 +1,93 @@
 //! Decides what happens to the messages of a queue. It does no I/O and reads no clock.
+//! `docs/internals/queues.md` explains the design.
 //!
 //! ```text
-//!   Kafka ──scan──▶ backlogs ──load──▶ turns ──lease──▶ entries ──▶ finished, or dead letters
-//!            │                          ▲
-//!            └────▶ delayed entries ────┘
-//!                      ▲ ▼
-//!                     pages
+//!   operations, which call the methods of the store
+//!     metadata.rs    new, recreated and truncated partitions
+//!     scanning.rs    reads every record once, ahead of the workers, and keeps a few bytes of it
+//!     loading.rs     which records are read again, and which are evicted for them
+//!     records.rs     matches those records with their messages
+//!     delivering.rs  leases, the actions of workers, and timers
+//!     copying.rs     copies, their tombstones, and dead letters
+//!     paging.rs      moves entries to Kafka, and back
+//!     repair.rs      cancel, purge, and the other actions of operators
+//!     replay.rs      delivers finished messages again
 //!
-//!   sources.rs     the partitions: new, recreated and truncated ones
-//!   scanning.rs    reads every record once, ahead of the workers, and keeps a few bytes of it
-//!   loading.rs     which records are in memory, and which are read again
-//!   schedule.rs    whose turn it is
-//!   delivering.rs  leases, the actions of workers, and timers
-//!   ending.rs      cancel, purge and redrive
-//!   lookup.rs      finds unfinished messages for operators
-//!   repair.rs      their actions on single messages
-//!   replay.rs      delivers finished messages again
-//!   copying.rs     copies, pages, their tombstones, and dead letters
-//!   reporting.rs   the status
-//!   indexes.rs     what follows from the state
+//!   queries, which get a read-only view (view.rs)
+//!     sources.rs     partitions and offsets
+//!     classifier.rs  the key and the tenant of a record
+//!     capacity.rs    backpressure: what fits within the thresholds of policy.rs
+//!     reporting.rs   the status
+//!     lookup.rs      finds unfinished messages for operators
+//!
+//!   store/           the data. It logs and indexes every change
 //! ```
-//! Every change of the state goes through [`Engine::change`], [`Engine::put`], [`Engine::modify`] or
-//! [`Engine::remove_entry`], which note it for the next frame of the log. A record in memory is only a
-//! cache: it can be read again, from its copy or from its topic.
 
+mod capacity;
+mod classifier;
 mod copying;
 mod delivering;
-mod ending;
-mod indexes;
 mod loading;
 mod lookup;
+mod metadata;
+mod paging;
+mod policy;
+mod records;
 mod repair;
 mod replay;
 mod reporting;
 mod scanning;
-mod schedule;
 mod sources;
+mod store;
+mod view;
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use sluice_kafka::Record;
-use sluice_types::{QueueOrder, QueueSpec, Timestamp, TopicName};
+use sluice_types::{QueueSpec, Timestamp};
 
-use crate::log::{ClockReading, Frame, encode};
-use crate::state::{
-    BacklogId, Change, ENTRY_BYTES, Entry, Id, KeyHash, Map, SourceId, Stage, State, Summary,
-};
+use crate::Message;
+use crate::state::{Stage, State};
 use crate::time::QueueTime;
 
-use copying::Paging;
-pub(crate) use copying::{CopyPlan, Gathered};
-use delivering::RecentActions;
+use capacity::Capacity;
+pub(crate) use capacity::Usage;
+pub(crate) use copying::CopyPlan;
+use copying::{Copier, CopierState};
+use delivering::Deliveries;
 pub(crate) use delivering::Wanted;
-use indexes::Indexes;
-pub(crate) use loading::{Gaps, Load, LoadedRecord, Place, Reader};
-use loading::{Loader, Prefix};
+pub(crate) use loading::Reader;
+use loading::{Loader, LoaderState};
+use lookup::Lookup;
 pub(crate) use lookup::{Sought, Unfinished};
+use metadata::Metadata;
+pub(crate) use metadata::Shortened;
+use paging::Pager;
+pub(crate) use policy::MemoryLimits;
+use policy::MemoryPolicy;
+use records::Records;
+pub(crate) use records::{Gaps, Gathered, Load, LoadedRecord};
+use repair::Repairs;
+use replay::Replays;
 pub(crate) use replay::{ReplayPlan, ReplayTimes};
-pub(crate) use scanning::{Demand, EpochChange, SourceRange};
-pub(crate) use sources::Shortened;
-use sources::View;
+use reporting::Report;
+pub(crate) use scanning::{Demand, EpochChange};
+use scanning::{Scanner, WallClockOffset};
+pub(crate) use sources::SourceRange;
+use sources::Sources;
+use store::Store;
+pub(crate) use store::Write;
+use view::QueueView;
 
 /// How long a worker can be late with the last delivery, and with any after the owner has changed.
 const GRACE: Duration = Duration::from_secs(5);
-/// A snapshot follows when the changes since the last one are larger than it, and than an eighth of the
-/// memory for the state, up to this. It bounds what the next owner has to replay.
-const MAX_CHANGE_BYTES: u64 = 256 << 10;
-/// What Kafka adds to each record.
-const RECORD_OVERHEAD_BYTES: usize = 100;
-/// With this many changes that wait for the log, they are written at once and the scan pauses.
-const MAX_UNWRITTEN_CHANGES: usize = 5_000;
-/// A queue can always use this much for its state, and deliver this many messages at a time.
-const MIN_STATE_BYTES: u64 = 16 << 10;
-const MIN_OPEN_ENTRIES: usize = 16;
-/// The memory for a key in a hash table that has just doubled.
-const KEY_BYTES: u64 = 21;
-/// The memory for a range of offsets or keys in a B-tree.
-const RANGE_BYTES: u64 = 50;
 
-/// The bytes that the engine uses.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Usage {
-    pub records: u64,
-    pub state: u64,
-    /// The part of `state` for messages that wait for their first delivery.
-    pub backlogs: u64,
-}
-
-/// The bytes that the engine may use.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Limits {
-    pub records: u64,
-    pub state: u64,
-    /// For its backlogs, while it scans messages that no worker waits for.
-    pub read_ahead: u64,
-    /// For the state without its backlogs. Those must not keep the queue from working them off when
-    /// neighbours make its share smaller.
-    pub entries: u64,
-}
-
-/// What has happened since this owner began.
-#[derive(Clone, Copy, Debug, Default)]
-struct Totals {
-    /// The messages that were acknowledged.
-    finished: u64,
-    /// The deliveries that have failed, or were rejected.
-    failed: u64,
-}
-
+/// The data of a queue, and the private state of the operations that have some.
 pub(crate) struct Engine {
-    spec: Arc<QueueSpec>,
-    state: State,
-    indexes: Indexes,
-    /// What this owner knows about each source.
-    views: BTreeMap<SourceId, View>,
-    /// How many partitions each topic had at the last metadata refresh.
-    partition_counts: BTreeMap<TopicName, usize>,
-    /// The records of the first messages of backlogs.
-    prefixes: Map<BacklogId, Prefix>,
-    /// The records of entries.
-    records: Map<Id, Arc<Record>>,
-    loader: Loader,
-    paging: Paging,
-    limits: Limits,
-    pub now: QueueTime,
-    /// The most milliseconds by which `now` is ahead of the wall clock.
-    ahead_of_wall: Option<i64>,
-    recent: RecentActions,
-    totals: Totals,
-    unwritten: Unwritten,
-}
-
-/// What the next frame of the log must have.
-#[derive(Default)]
-struct Unwritten {
-    changes: Vec<Change>,
-    /// The entries that have changed, possibly more than once. Only their last value is written.
-    entries: Vec<Id>,
-    needs_snapshot: bool,
-    bytes_until_snapshot: usize,
-}
-
-/// The changes since the last write.
-pub(crate) struct Write {
-    pub frame: Bytes,
-    pub snapshot: Option<Snapshot>,
-}
-
-/// What can be deleted when a frame with the whole state is written.
-#[derive(Clone, Copy)]
-pub(crate) struct Snapshot {
-    pub first_needed_copy: i64,
+    store: Store,
+    loader: LoaderState,
+    copier: CopierState,
+    wall_clock: WallClockOffset,
 }
 
 impl Engine {
@@ -174,208 +106,150 @@ impl Engine {
                 _ => {}
             }
         }
-        let mut engine = Self {
-            spec,
-            state,
-            indexes: Indexes::default(),
-            views: BTreeMap::new(),
-            partition_counts: BTreeMap::new(),
-            prefixes: Map::default(),
-            records: Map::default(),
-            loader: Loader::new(now),
-            paging: Paging::default(),
-            limits: Limits::default(),
-            now,
-            ahead_of_wall: None,
-            recent: RecentActions::default(),
-            totals: Totals::default(),
-            unwritten: Unwritten {
-                needs_snapshot: true,
-                ..Unwritten::default()
-            },
-        };
-        engine.update_views();
-        engine.rebuild_indexes();
-        engine
+        Self {
+            store: Store::new(spec, state, now),
+            loader: LoaderState::new(now),
+            copier: CopierState::default(),
+            wall_clock: WallClockOffset::default(),
+        }
+    }
+
+    pub(crate) fn metadata(&mut self) -> Metadata<'_> {
+        Metadata::new(&mut self.store)
+    }
+
+    pub(crate) fn scanner(&mut self) -> Scanner<'_> {
+        Scanner::new(&mut self.store, &mut self.wall_clock)
+    }
+
+    pub(crate) fn loader(&mut self) -> Loader<'_> {
+        Loader::new(&mut self.store, &mut self.loader)
+    }
+
+    pub(crate) fn records(&mut self) -> Records<'_> {
+        Records::new(&mut self.store)
+    }
+
+    pub(crate) fn deliveries(&mut self) -> Deliveries<'_> {
+        Deliveries::new(&mut self.store)
+    }
+
+    pub(crate) fn copier(&mut self) -> Copier<'_> {
+        Copier::new(&mut self.store, &mut self.copier)
+    }
+
+    pub(crate) fn pager(&mut self) -> Pager<'_> {
+        Pager::new(&mut self.store)
+    }
+
+    pub(crate) fn repairs(&mut self) -> Repairs<'_> {
+        Repairs::new(&mut self.store)
+    }
+
+    pub(crate) fn replays(&mut self) -> Replays<'_> {
+        Replays::new(&mut self.store)
+    }
+
+    pub(crate) fn view(&self) -> QueueView<'_> {
+        self.store.view()
+    }
+
+    pub(crate) fn sources(&self) -> Sources<'_> {
+        self.store.sources()
+    }
+
+    pub(crate) fn capacity(&self) -> Capacity<'_> {
+        self.view().capacity()
+    }
+
+    pub(crate) fn report(&self) -> Report<'_> {
+        Report::new(self.view())
+    }
+
+    pub(crate) fn lookup(&self) -> Lookup<'_> {
+        Lookup::new(self.view())
+    }
+
+    pub(crate) fn now(&self) -> QueueTime {
+        self.store.now()
+    }
+
+    pub(crate) fn set_now(&mut self, now: QueueTime) {
+        self.store.set_now(now);
     }
 
     pub(crate) fn spec(&self) -> &Arc<QueueSpec> {
-        &self.spec
+        self.store.spec()
     }
 
-    /// Messages of a topic that is taken out stay as they are, in case it comes back.
     pub(crate) fn set_spec(&mut self, spec: Arc<QueueSpec>) {
-        let previous = mem::replace(&mut self.spec, spec);
-        if previous.topics != self.spec.topics {
-            self.update_views();
-            self.rebuild_indexes();
-        }
+        self.store.set_spec(spec);
     }
 
-    pub(crate) fn entry(&self, id: Id) -> Option<&Entry> {
-        self.state.entries.get(&id)
+    pub(crate) fn policy(&self) -> &MemoryPolicy {
+        self.store.policy()
     }
 
-    fn has_key_order(&self) -> bool {
-        self.spec.order == QueueOrder::Key
-    }
-
-    /// Returns the key of a message if it has to wait for others with that key.
-    fn order_key(&self, message: &Summary) -> Option<KeyHash> {
-        message.key.filter(|_| self.has_key_order())
-    }
-
-    pub(crate) fn usage(&self) -> Usage {
-        let sources = self.state.sources.values();
-        let skipped: usize = sources.map(|it| it.skipped.len()).sum();
-        let ranges = skipped + self.state.garbage.len();
-        let backlogs =
-            self.indexes.backlog_bytes + KEY_BYTES * self.indexes.taken_keys.len() as u64;
-        let others = self.indexes.entry_bytes + RANGE_BYTES * ranges as u64 + self.recent.size();
-        Usage {
-            records: self.indexes.record_bytes,
-            state: backlogs + others,
-            backlogs,
-        }
-    }
-
-    pub(crate) fn limits(&self) -> Limits {
-        self.limits
-    }
-
-    pub(crate) fn set_limits(&mut self, limits: Limits) {
-        self.limits = Limits {
-            records: limits.records,
-            state: limits.state.max(MIN_STATE_BYTES),
-            read_ahead: limits.read_ahead.max(MIN_STATE_BYTES / 2),
-            entries: limits.entries.max(MIN_STATE_BYTES),
-        };
-    }
-
-    fn free_entry_bytes(&self) -> u64 {
-        let usage = self.usage();
-        self.limits
-            .entries
-            .saturating_sub(usage.state - usage.backlogs)
-    }
-
-    /// Returns how many more messages can have an entry.
-    fn free_entries(&self) -> usize {
-        let open = self.state.entries.len() - self.indexes.delayed.len();
-        let free = (self.free_entry_bytes() / ENTRY_BYTES) as usize;
-        free.max(MIN_OPEN_ENTRIES.saturating_sub(open))
+    pub(crate) fn set_limits(&mut self, limits: MemoryLimits) {
+        self.store.set_policy(MemoryPolicy::new(limits));
     }
 
     /// Frees the memory of tables that are mostly empty.
     pub(crate) fn shrink(&mut self) {
-        fn shrink<K: Eq + std::hash::Hash, V>(map: &mut Map<K, V>) {
-            map.shrink_to(2 * map.len());
-        }
-        shrink(&mut self.state.backlogs);
-        shrink(&mut self.state.entries);
-        shrink(&mut self.prefixes);
-        shrink(&mut self.records);
-        self.indexes.taken_keys.shrink_to_fit();
-    }
-
-    pub(crate) fn has_changes(&self) -> bool {
-        let unwritten = &self.unwritten;
-        unwritten.needs_snapshot || !unwritten.changes.is_empty() || !unwritten.entries.is_empty()
-    }
-
-    /// Returns whether so many changes wait for the log that no more should be caused.
-    pub(crate) fn is_backed_up(&self) -> bool {
-        self.unwritten.changes.len() + self.unwritten.entries.len() >= MAX_UNWRITTEN_CHANGES
+        self.store.shrink();
     }
 
     /// Takes the changes as a frame. `wall` is a time that has not passed.
     pub(crate) fn take_write(&mut self, wall: Timestamp) -> Write {
-        let Unwritten {
-            mut changes,
-            mut entries,
-            needs_snapshot,
-            bytes_until_snapshot,
-        } = mem::take(&mut self.unwritten);
-        let clock = ClockReading {
-            queue_time: self.now,
-            wall_ms: wall.as_millis(),
+        self.store.take_write(wall)
+    }
+
+    /// Takes messages for a request. They can be sent when the next frame is written.
+    pub(crate) fn lease(&mut self, wanted: Wanted<'_>) -> Vec<Message> {
+        let messages = self.deliveries().lease(wanted);
+        let bytes = messages.iter().map(|message| message.record.size()).sum();
+        self.loader.note_delivered(bytes);
+        messages
+    }
+
+    /// Returns how many bytes of new records to scan now, if any.
+    pub(crate) fn plan_scan(&self, demand: Demand) -> Option<u64> {
+        let queue = self.view();
+        let is_needed = demand == Demand::Waiting && queue.has_nothing_to_deliver();
+        let has_memory = if is_needed {
+            queue.capacity().has_memory_for_backlogs()
+        } else {
+            queue.capacity().has_memory_to_read_ahead()
         };
-        if needs_snapshot || bytes_until_snapshot == 0 {
-            return self.take_snapshot(clock);
-        }
-        entries.sort_unstable();
-        entries.dedup();
-        changes.extend(entries.into_iter().map(|id| match self.entry(id) {
-            Some(entry) => Change::PutEntry(entry.clone()),
-            None => Change::RemoveEntry(id),
-        }));
-        let frame = encode(&Frame {
-            clock,
-            snapshot: None,
-            changes,
-        });
-        self.unwritten.bytes_until_snapshot =
-            bytes_until_snapshot.saturating_sub(frame.len() + RECORD_OVERHEAD_BYTES);
-        Write {
-            frame,
-            snapshot: None,
-        }
+        let may_scan = has_memory && !queue.journal.is_backed_up() && !self.copier.is_behind(queue);
+        may_scan.then_some(queue.policy.scan_step_bytes())
     }
 
-    fn take_snapshot(&mut self, clock: ClockReading) -> Write {
-        let frame = encode(&Frame {
-            clock,
-            snapshot: Some(Cow::Borrowed(&self.state)),
-            changes: Vec::new(),
-        });
-        let least = (self.limits.state / 8).min(MAX_CHANGE_BYTES) as usize;
-        self.unwritten.bytes_until_snapshot = frame.len().max(least);
-        let first_needed_copy = self.state.first_needed_copy();
-        Write {
-            frame,
-            snapshot: Some(Snapshot { first_needed_copy }),
-        }
+    /// Notes in which partitions the scan does not advance although it should.
+    pub(crate) fn check_progress(&mut self, demand: Demand) {
+        let is_scanning = demand > Demand::NoWorkers && self.plan_scan(demand).is_some();
+        self.scanner().note_stalls(is_scanning);
     }
 
-    /// Applies a change other than that of an entry. The caller updates the indexes.
-    fn change(&mut self, change: Change) {
-        self.state.apply(change.clone());
-        self.unwritten.changes.push(change);
+    /// Returns whether a request would get no message even if it waited for Kafka.
+    pub(crate) fn is_drained(&self) -> bool {
+        let queue = self.view();
+        let is_exhausted = queue.has_nothing_to_deliver()
+            && !queue.sources.is_behind()
+            && queue.plan_replay_scan().is_empty();
+        queue.spec.is_paused || queue.capacity().is_full() || is_exhausted
     }
 
-    /// Adds an entry, with its record if that is in memory.
-    fn put(&mut self, entry: Entry, record: Option<Arc<Record>>) {
-        let id = entry.message.id;
-        self.unwritten.entries.push(id);
-        self.update_entry(id, |engine| {
-            engine.state.entries.insert(id, entry);
-            engine.records.extend(record.map(|it| (id, it)));
-        });
+    /// Returns when something is due next, other than what is due already.
+    pub(crate) fn next_due(&self) -> Option<QueueTime> {
+        let deadlines = self.store.indexes().first_deadlines();
+        let all = deadlines.chain([self.loader.next_eviction()]);
+        all.filter(|at| *at > self.now()).min()
     }
 
-    /// Changes an entry, if it exists.
-    fn modify(&mut self, id: Id, modify: impl FnOnce(&mut Entry)) {
-        self.unwritten.entries.push(id);
-        self.update_entry(id, |engine| engine.state.entries.get_mut(&id).map(modify));
-    }
-
-    fn set_stage(&mut self, id: Id, stage: Stage) {
-        self.modify(id, |entry| entry.stage = stage);
-    }
-
-    /// Removes an entry and its record, but not its copy.
-    fn remove_entry(&mut self, id: Id) -> Option<Entry> {
-        self.unwritten.entries.push(id);
-        self.update_entry(id, |engine| {
-            engine.records.remove(&id);
-            engine.state.entries.remove(&id)
-        })
-    }
-
-    /// Forgets a message that has an entry, and has its copy deleted.
-    fn end(&mut self, id: Id) {
-        if let Some(entry) = self.remove_entry(id) {
-            self.discard_copy(entry.message.copy);
-        }
+    /// Panics if the indexes, the cache or the scheduler differ from what follows from the state.
+    #[cfg(test)]
+    pub(crate) fn assert_consistent(&self) {
+        self.store.assert_consistent();
     }
 }

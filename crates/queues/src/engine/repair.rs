@@ -1,31 +1,38 @@
-//! Applies the actions of operators to single messages, and says what a consumer would make of the
-//! queue's offsets.
+//! Applies the actions of operators: cancel, purge, discard, and those on single messages.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use sluice_kafka::Record;
-use sluice_types::Timestamp;
+use sluice_types::{Limit, Timestamp};
 
-use super::{Engine, SourceRange};
+use super::delivering::Deliveries;
+use super::paging::Pager;
+use super::replay::Replays;
+use super::store::Store;
 use crate::message::deliver_at;
-use crate::state::{DeadLetterCause, Entry, Id, KeyHash, ReadyCause, Stage, Stored, Summary};
-use crate::{CommittedOffsets, Error, Intervened, Intervention, MessageState};
-
-/// The offsets to commit, with the counts that follow from the state.
-pub(crate) struct Handover {
-    pub committed: CommittedOffsets,
-    /// The offsets that the queue has scanned, and that a consumer would read.
-    pub scanned: Vec<SourceRange>,
-}
+use crate::state::{
+    Bookkeeping, DeadLetterCause, Entry, Id, KeyHash, MessageMeta, ReadyCause, SourceId, Stage,
+    Stored,
+};
+use crate::{Cancelled, Error, Intervened, Intervention, MessageState};
 
 /// Returns whether an entry was produced with a delay and with one of these keys, and still waits.
 fn is_reminder_of(entry: &Entry, keys: &[KeyHash]) -> bool {
-    let has_key = entry.message.key.is_some_and(|it| keys.contains(&it));
+    let has_key = entry.message.key.is_some_and(|key| keys.contains(&key));
     has_key && entry.lease.is_none() && matches!(entry.stage, Stage::Delayed { .. })
 }
 
-impl Engine {
+/// The operations that operators ask for.
+pub(crate) struct Repairs<'a> {
+    store: &'a mut Store,
+}
+
+impl<'a> Repairs<'a> {
+    pub(super) fn new(store: &'a mut Store) -> Self {
+        Self { store }
+    }
+
     /// Applies an action to a message that is not in a page. `unread` is its record if it was not scanned
     /// a moment ago, and `wall` is the current time.
     pub(crate) fn intervene(
@@ -35,25 +42,29 @@ impl Engine {
         unread: Option<Record>,
         wall: Timestamp,
     ) -> Result<Intervened, Error> {
-        let unread = unread.filter(|it| self.is_unread(id) && self.takes(id.source, it));
+        let unread = unread.filter(|record| {
+            self.store.sources().is_unread(id) && self.store.sources().takes(id.source, record)
+        });
         let mut in_backlog = None;
-        let state = if let Some(entry) = self.entry(id) {
-            self.state_of(entry)
+        let state = if let Some(entry) = self.store.view().entry(id) {
+            self.store.view().state_of(entry)
         } else if let Some(record) = &unread {
             match deliver_at(record) {
                 Some(time) if time > wall.as_millis() => MessageState::Delayed,
                 _ => MessageState::Waiting,
             }
-        } else if let Some((backlog, message)) = self.find_in_backlogs(id) {
+        } else if let Some((backlog, message)) = self.store.view().find_in_backlogs(id) {
             in_backlog = Some((backlog, message));
-            let is_first = self.state.backlogs[&backlog].first() == Some(message);
-            self.state_in_backlog(backlog, usize::from(!is_first))
+            let is_first = self.store.state().backlogs[&backlog].first() == Some(message);
+            self.store
+                .view()
+                .state_in_backlog(backlog, usize::from(!is_first))
         } else {
             MessageState::Finished
         };
         // Earlier messages of its key may not have been scanned either.
-        let may_overtake =
-            self.has_key_order() && unread.as_ref().is_some_and(|it| it.key.is_some());
+        let may_overtake = self.store.view().has_key_order()
+            && unread.as_ref().is_some_and(|record| record.key.is_some());
         let is_applied = match (intervention, state) {
             (_, MessageState::Dead | MessageState::Finished) => {
                 return Ok(Intervened {
@@ -68,20 +79,22 @@ impl Engine {
             (Intervention::RunNow | Intervention::TakeBack, _) => false,
         };
         if is_applied {
-            // It needs an entry, in a stage that does not take its key.
-            let due = Stage::Delayed { until: self.now };
+            // It needs an entry, in a stage that does not lock its key.
+            let due = Stage::Delayed {
+                until: self.store.now(),
+            };
             if let Some(record) = unread {
                 self.skip(id)?;
-                let entry = Entry::new(self.summarize(id, &record), due);
-                self.put(entry, Some(Arc::new(record)));
+                let entry = Entry::new(self.store.view().classifier().summarize(id, &record), due);
+                self.store.put(entry, Some(Arc::new(record)));
             } else if let Some((backlog, message)) = in_backlog {
                 // The entry keeps the copy.
-                let without_copy = Summary {
+                let without_copy = MessageMeta {
                     copy: None,
                     ..message
                 };
-                self.remove_from_backlog(backlog, &without_copy);
-                self.put(Entry::new(message, due), None);
+                self.store.remove_from_backlog(backlog, &without_copy);
+                self.store.put(Entry::new(message, due), None);
             }
             self.apply_intervention(id, intervention);
         }
@@ -91,36 +104,45 @@ impl Engine {
     fn apply_intervention(&mut self, id: Id, intervention: &Intervention) {
         match intervention {
             Intervention::RunNow => {
-                let stage = match self.state.entries[&id].stage {
+                let stage = match self.store.state().entries[&id].stage {
                     // It joins the end of its key's backlog, like any message that is due.
-                    Stage::Delayed { .. } => Stage::Delayed { until: self.now },
-                    _ => self.ready(ReadyCause::Retry),
+                    Stage::Delayed { .. } => Stage::Delayed {
+                        until: self.store.now(),
+                    },
+                    _ => Stage::Ready {
+                        since: self.store.now(),
+                        cause: ReadyCause::Retry,
+                    },
                 };
-                self.set_stage(id, stage);
-                self.end_delays();
+                self.store.set_stage(id, stage);
+                Deliveries::new(self.store).end_delays();
             }
             Intervention::TakeBack => {
-                let ready = self.ready(ReadyCause::Returned);
-                self.modify(id, |entry| {
+                let ready = Stage::Ready {
+                    since: self.store.now(),
+                    cause: ReadyCause::Returned,
+                };
+                self.store.modify(id, |entry| {
                     entry.deliveries = entry.delivery_count().saturating_sub(1);
                     entry.stage = ready;
                 });
             }
             Intervention::Reject(reason) => {
-                self.note_reason(id, reason.as_deref());
-                self.make_dead(id, DeadLetterCause::Rejected);
+                Deliveries::new(self.store).note_reason(id, reason.as_deref());
+                Deliveries::new(self.store).make_dead(id, DeadLetterCause::Rejected);
             }
         }
     }
 
     /// Ends the reminders with these keys that are not in pages. Returns their number.
     pub(crate) fn cancel_reminders(&mut self, keys: &[KeyHash]) -> u64 {
-        let reminders = self
+        let queue = self.store.view();
+        let reminders = queue
             .state
             .entries
             .values()
-            .filter(|it| is_reminder_of(it, keys));
-        let ids = Vec::from_iter(reminders.map(|it| it.message.id));
+            .filter(|entry| is_reminder_of(entry, keys));
+        let ids = Vec::from_iter(reminders.map(|entry| entry.message.id));
         self.end_all(&ids)
     }
 
@@ -131,63 +153,75 @@ impl Engine {
         entries: &[Entry],
         keys: &[KeyHash],
     ) -> u64 {
-        let ids = self.unpage(page, entries, |it| is_reminder_of(it, keys));
+        let ids = Pager::new(self.store).unpage(page, entries, |entry| is_reminder_of(entry, keys));
         self.end_all(&ids)
     }
 
     fn end_all(&mut self, ids: &[Id]) -> u64 {
         for id in ids {
-            self.end(*id);
+            self.store.end(*id);
         }
         ids.len() as u64
     }
 
-    pub(crate) fn plan_handover(&self) -> Handover {
-        let mut committed = CommittedOffsets {
-            offsets: self.progress(),
-            in_flight: 0,
-            repeated: 0,
-            skipped: self.unread_of_replay(),
-        };
-        let mut scanned = BTreeMap::new();
-        for known in self.topic_sources() {
-            let Some(offset) = committed.offsets.get(&known.source.at) else {
-                continue;
-            };
-            let offsets = offset.get()..known.source.next;
-            let cancelled = known.source.skipped.iter().map(|it| it.end - it.start);
-            committed.repeated +=
-                (offsets.end - offsets.start + cancelled.sum::<i64>()).cast_unsigned();
-            let range = SourceRange {
-                source: known.id,
-                at: known.source.at.clone(),
-                offsets,
-            };
-            scanned.insert(known.id, range);
+    /// Ends a message that is not in flight and not in a page.
+    pub(crate) fn cancel(&mut self, id: Id) -> Result<Cancelled, Error> {
+        if self.skip(id)? {
+            return Ok(Cancelled::Cancelled);
         }
-        let mut count = |id: Id, is_delayed: bool| {
-            let is_read = scanned
-                .get(&id.source)
-                .is_some_and(|it| id.offset >= it.offsets.start);
-            committed.repeated -= u64::from(is_read);
-            committed.skipped += u64::from(is_delayed || !is_read);
-        };
-        let entries = self.state.entries.values();
-        let mut in_flight = 0;
-        for entry in entries.filter(|it| !it.is_dead() && self.is_active(it.message.id.source)) {
-            let state = self.state_of(entry);
-            in_flight += u64::from(state == MessageState::InFlight);
-            count(entry.message.id, state == MessageState::Delayed);
+        match self.store.view().entry(id) {
+            Some(entry) if entry.open_lease().is_some() => return Ok(Cancelled::InFlight),
+            Some(entry) if entry.is_dead() => return Ok(Cancelled::Finished),
+            Some(_) => self.store.end(id),
+            None => match self.store.view().find_in_backlogs(id) {
+                Some((backlog, message)) => self.store.remove_from_backlog(backlog, &message),
+                None => return Ok(Cancelled::Finished),
+            },
         }
-        let waiting = self.state.backlogs.values().flat_map(|it| it.iter());
-        for message in waiting.filter(|it| self.is_active(it.id.source)) {
-            count(message.id, false);
+        Ok(Cancelled::Cancelled)
+    }
+
+    /// Keeps an offset from being scanned. Returns false if it was scanned or skipped before.
+    pub(crate) fn skip(&mut self, id: Id) -> Result<bool, Error> {
+        if !self.store.sources().is_unread(id) {
+            return Ok(false);
         }
-        committed.in_flight = in_flight;
-        committed.skipped += self.state.pages.values().map(|it| it.len()).sum::<u64>();
-        Handover {
-            committed,
-            scanned: scanned.into_values().collect(),
+        if self.store.capacity().free_entry_bytes() == 0 {
+            return Err(sluice_kafka::Error::LimitReached(Limit::QueueStateBytes).into());
+        }
+        self.store.note(Bookkeeping::Skip(id));
+        Ok(true)
+    }
+
+    /// Ends all messages up to the known ends of the topics. Dead letters are still written.
+    pub(crate) fn purge(&mut self) {
+        Replays::new(self.store).stop_replay_scan();
+        for id in Vec::from_iter(self.store.sources().of_topics().map(|known| known.id)) {
+            self.store
+                .skip_to(id, self.store.sources().partition(id).end);
+        }
+        self.store.rewrite(|state| {
+            state.entries.retain(|_, entry| entry.is_dead());
+            state.pages.clear();
+            state.backlogs.clear();
+        });
+        // The truncation after this snapshot deletes the copies. If dead letters still need some, that
+        // after the roll does.
+        if self.store.state().copies_end > 0 {
+            self.store.schedule_roll();
+        }
+    }
+
+    /// Marks dead letters as redriven or discarded.
+    pub(crate) fn close_dead_letters(&mut self, source: SourceId, offsets: Range<i64>) {
+        if offsets.start <= self.store.state().sources[&source].next {
+            return self.store.skip_to(source, offsets.end);
+        }
+        for offset in offsets {
+            let id = Id { source, offset };
+            if self.store.sources().is_unread(id) {
+                self.store.note(Bookkeeping::Skip(id));
+            }
         }
     }
 }

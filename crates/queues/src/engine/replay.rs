@@ -5,16 +5,16 @@
 //! their keys like all others. Only the newest replay has sources, and it is over when they have no
 //! unfinished message.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rangemap::RangeSet;
 use sluice_kafka::Record;
 use sluice_types::{Limit, Offsets, Timestamp};
 
-use super::schedule::Class;
-use super::{Engine, RANGE_BYTES, SourceRange};
-use crate::state::{Id, Page, Replay, Source, SourceId, SourceKind, Stored, Summary};
+use super::capacity::RANGE_BYTES;
+use super::sources::SourceRange;
+use super::store::{Class, Store};
+use crate::state::{Id, MessageMeta, Replay, Source, SourceId, SourceKind};
 use crate::{
     Error, MessageState, Position, ReplayId, ReplaySelection, ReplayState, ReplayStatus,
     ReplayedPartition,
@@ -22,10 +22,6 @@ use crate::{
 
 /// How many replays a queue remembers.
 const MAX_REPLAYS: usize = 10;
-/// The most bytes of records that one step takes in.
-const MAX_STEP_BYTES: u64 = 1 << 20;
-/// By how much the queue's time for a reminder can be later than the time in its record.
-const MAX_LATENESS: Duration = Duration::from_secs(60);
 
 /// The times of a replay, and their offsets if they are given.
 pub(crate) struct ReplayTimes {
@@ -49,7 +45,7 @@ struct PlannedSource {
 
 impl ReplayPlan {
     pub(crate) fn ranges(&self) -> impl Iterator<Item = SourceRange> {
-        self.sources.values().map(|it| it.range.clone())
+        self.sources.values().map(|planned| planned.range.clone())
     }
 
     /// Returns whether the replay would deliver a record of one of its ranges.
@@ -94,128 +90,37 @@ fn status_of(replay: &Replay, remaining: u64) -> ReplayStatus {
     }
 }
 
-impl Engine {
-    pub(super) fn is_replayed(&self, source: SourceId) -> bool {
-        let view = self.views.get(&source);
-        view.is_some_and(|it| it.class == Class::Replayed)
-    }
+/// The operations that plan, start and stop replays.
+pub(crate) struct Replays<'a> {
+    store: &'a mut Store,
+}
 
-    /// Returns the replay to which the messages of a source belong.
-    pub(super) fn replay_of(&self, source: SourceId) -> Option<&ReplayId> {
-        let replay = self
-            .state
-            .replays
-            .last()
-            .filter(|_| self.is_replayed(source));
-        replay.map(|it| &it.id)
-    }
-
-    /// Returns whether a record that a source has not scanned yet will be one of its messages.
-    pub(super) fn takes(&self, id: SourceId, record: &Record) -> bool {
-        let Some(source) = self.state.sources.get(&id) else {
-            return false;
-        };
-        match (self.replay_end(source), self.state.replays.last()) {
-            (Some(end), Some(replay)) => {
-                record.offset.get() < end && replay.selection.includes(record, replay.started_at)
-            }
-            _ => true,
-        }
-    }
-
-    /// Returns where the source of a replay ends. Its partition may have lost records since it started.
-    fn replay_end(&self, source: &Source) -> Option<i64> {
-        let SourceKind::Replayed { from, end } = source.kind else {
-            return None;
-        };
-        Some(end.min(self.state.sources[&from].replaced_from.unwrap_or(end)))
-    }
-
-    /// Returns the offsets that the replay has yet to scan.
-    fn replay_ranges(&self) -> impl Iterator<Item = SourceRange> {
-        self.state.sources.iter().filter_map(|(id, source)| {
-            let offsets = source.next..self.replay_end(source)?;
-            (!offsets.is_empty()).then(|| SourceRange {
-                source: *id,
-                at: source.at.clone(),
-                offsets,
-            })
-        })
-    }
-
-    /// Returns the ranges to scan next; none if the replay is read, or must wait. With key order these are
-    /// all of one topic, to be taken in by timestamp: a key moves when its topic gains partitions.
-    pub(crate) fn plan_replay_scan(&self) -> Vec<SourceRange> {
-        if self.state.replays.is_empty() {
-            return Vec::new();
-        }
-        let mut readable = self.replay_ranges().filter(|it| {
-            let view = &self.views[&it.source];
-            view.is_active && self.views[&view.partition].exists
-        });
-        let Some(first) = readable.next().filter(|_| self.has_memory_for_replay()) else {
-            return Vec::new();
-        };
-        let mut ranges = vec![first.clone()];
-        if self.has_key_order() {
-            ranges.extend(readable.filter(|it| it.at.topic == first.at.topic));
-        }
-        ranges
-    }
-
-    /// A replay leaves half of the memory for reading ahead to new messages. If those have filled it, the
-    /// replay can use a little more whenever it has nothing to deliver.
-    pub(crate) fn has_memory_for_replay(&self) -> bool {
-        let used = self.usage().state;
-        let Self {
-            limits, indexes, ..
-        } = self;
-        let has_deliverable = || {
-            indexes.schedule.has_class(Class::Replayed)
-                || indexes
-                    .starved
-                    .iter()
-                    .any(|it| it.flow.class == Class::Replayed)
-        };
-        let has_memory = used < limits.read_ahead / 2
-            || (used < limits.read_ahead.midpoint(limits.state) && !has_deliverable());
-        has_memory && !self.is_backed_up()
-    }
-
-    pub(crate) fn replay_step_bytes(&self) -> u64 {
-        (self.limits.records.min(self.limits.state) / 16).min(MAX_STEP_BYTES)
-    }
-
-    pub(super) fn unread_of_replay(&self) -> u64 {
-        let ranges = self.replay_ranges();
-        ranges
-            .map(|it| self.state.sources[&it.source].unread_before(it.offsets.end))
-            .sum()
-    }
-
-    /// Returns the unfinished messages that were scanned, and are not in pages.
-    fn messages_in_memory(&self) -> impl Iterator<Item = Summary> {
-        let entries = self.state.entries.values().map(|it| it.message);
-        entries.chain(self.state.backlogs.values().flat_map(|it| it.iter()))
+impl<'a> Replays<'a> {
+    pub(super) fn new(store: &'a mut Store) -> Self {
+        Self { store }
     }
 
     /// No replayed message moves to a page.
     fn remaining_of_replay(&self) -> u64 {
-        let scanned = self.messages_in_memory();
-        self.unread_of_replay() + scanned.filter(|it| self.is_replayed(it.id.source)).count() as u64
+        let queue = self.store.view();
+        let scanned = queue.messages_in_memory();
+        queue.sources.unread_of_replay()
+            + scanned
+                .filter(|message| queue.sources.is_replayed(message.id.source))
+                .count() as u64
     }
 
     /// Returns the replays that the queue remembers, the newest first.
-    pub(crate) fn replays(&self) -> Vec<ReplayStatus> {
-        let mut newest_first = self.state.replays.iter().rev();
+    pub(crate) fn list(&self) -> Vec<ReplayStatus> {
+        let mut newest_first = self.store.state().replays.iter().rev();
         let newest = newest_first.next();
-        let newest = newest.map(|it| status_of(it, self.remaining_of_replay()));
-        let earlier = newest_first.map(|it| status_of(it, 0));
+        let newest = newest.map(|replay| status_of(replay, self.remaining_of_replay()));
+        let earlier = newest_first.map(|replay| status_of(replay, 0));
         newest.into_iter().chain(earlier).collect()
     }
 
     fn replay_status(&self, id: &ReplayId) -> Result<ReplayStatus, Error> {
-        let found = self.replays().into_iter().find(|it| it.id == *id);
+        let found = self.list().into_iter().find(|status| status.id == *id);
         found.ok_or_else(|| Error::ReplayNotFound(id.clone()))
     }
 
@@ -235,37 +140,24 @@ impl Engine {
         }
     }
 
-    /// Returns the pages with messages that a replay would double. It leaves out the other ones by the
-    /// delay in their records.
-    pub(crate) fn pages_for_replay(&self, selection: &ReplaySelection) -> Vec<Stored> {
-        let may_be_doubled = |page: &Page| {
-            page.has_postponed
-                || (selection.includes_delayed && page.next.at <= self.now + MAX_LATENESS)
-        };
-        let pages = self
-            .state
-            .pages
-            .iter()
-            .filter(|(_, page)| may_be_doubled(page));
-        pages.map(|(stored, _)| *stored).collect()
-    }
-
     /// Returns the redriven messages that are in memory or among `paged`.
-    pub(crate) fn redriven_messages(&self, paged: &[Summary]) -> Vec<Summary> {
-        let all = self.messages_in_memory().chain(paged.iter().copied());
-        all.filter(|it| self.views[&it.id.source].class == Class::Redriven)
+    pub(crate) fn redriven_messages(&self, paged: &[MessageMeta]) -> Vec<MessageMeta> {
+        let queue = self.store.view();
+        let all = queue.messages_in_memory().chain(paged.iter().copied());
+        all.filter(|message| queue.sources.partition(message.id.source).class() == Class::Redriven)
             .collect()
     }
 
     /// `origins` are the positions from which the redriven messages have come.
-    pub(crate) fn plan_replay(
+    pub(crate) fn plan(
         &self,
         id: &ReplayId,
         selection: &ReplaySelection,
         times: &ReplayTimes,
-        paged: &[Summary],
+        paged: &[MessageMeta],
         origins: &BTreeMap<Id, Position>,
     ) -> ReplayPlan {
+        let queue = self.store.view();
         let mut plan = ReplayPlan {
             replay: Replay {
                 id: id.clone(),
@@ -279,8 +171,8 @@ impl Engine {
             sources: BTreeMap::new(),
         };
         let mut unfinished = BTreeMap::<_, Vec<i64>>::new();
-        for Summary { id, .. } in self.messages_in_memory().chain(paged.iter().copied()) {
-            let source = &self.state.sources[&id.source];
+        for MessageMeta { id, .. } in queue.messages_in_memory().chain(paged.iter().copied()) {
+            let source = &queue.state.sources[&id.source];
             if let Some(origin) = origins.get(&id) {
                 unfinished
                     .entry(&origin.at)
@@ -290,19 +182,21 @@ impl Engine {
                 unfinished.entry(&source.at).or_default().push(id.offset);
             }
         }
-        for mut range in self.topic_ranges() {
+        for mut range in queue.sources.topic_ranges() {
             let log = range.offsets.clone();
             let offset_of = |offsets: &Option<Offsets>, default: i64| match offsets {
                 None => default,
-                Some(offsets) => offsets.get(&range.at).map_or(log.end, |it| it.get()),
+                Some(offsets) => offsets
+                    .get(&range.at)
+                    .map_or(log.end, |offset| offset.get()),
             };
             let start = offset_of(&times.from, log.start).clamp(log.start, log.end);
             let end = offset_of(&times.until, log.end).clamp(start, log.end);
             // What the queue has not scanned is unfinished too.
-            let scanned_end = self.state.sources[&range.source].next.clamp(start, end);
+            let scanned_end = queue.state.sources[&range.source].next.clamp(start, end);
             range.offsets = start..scanned_end;
             let mut offsets = unfinished.remove(&range.at).unwrap_or_default();
-            offsets.retain(|it| range.offsets.contains(it));
+            offsets.retain(|offset| range.offsets.contains(offset));
             offsets.sort_unstable();
             offsets.dedup();
             let records = (scanned_end - start).cast_unsigned() - offsets.len() as u64;
@@ -326,18 +220,21 @@ impl Engine {
         plan
     }
 
-    pub(crate) fn start_replay(&mut self, plan: ReplayPlan) -> Result<ReplayStatus, Error> {
+    pub(crate) fn start(&mut self, plan: ReplayPlan) -> Result<ReplayStatus, Error> {
         let ReplayPlan { replay, sources } = plan;
         if let Some(known) = self.known_replay(&replay.id, &replay.selection)? {
             return Ok(known);
         }
-        if let Some(previous) = self.state.replays.last()
+        if let Some(previous) = self.store.state().replays.last()
             && self.remaining_of_replay() > 0
         {
             return Err(Error::ReplayRunning(previous.id.clone()));
         }
-        let ranges: usize = sources.values().map(|it| it.unfinished.len()).sum();
-        if RANGE_BYTES * ranges as u64 > self.free_entry_bytes() {
+        let ranges: usize = sources
+            .values()
+            .map(|planned| planned.unfinished.len())
+            .sum();
+        if RANGE_BYTES * ranges as u64 > self.store.capacity().free_entry_bytes() {
             return Err(sluice_kafka::Error::LimitReached(Limit::QueueStateBytes).into());
         }
         self.forget_previous_replay();
@@ -346,23 +243,20 @@ impl Engine {
                 from,
                 end: range.offsets.end,
             };
-            let topic_id = self.state.sources[&from].topic_id;
-            self.add_source(Source {
+            let topic_id = self.store.state().sources[&from].topic_id;
+            self.store.add_source(Source {
                 skipped: unfinished,
                 ..Source::new(range.at, topic_id, kind, range.offsets.start)
             });
         }
         let status = status_of(&replay, replay.records);
-        self.state.replays.push(replay);
-        self.unwritten.needs_snapshot = true;
+        self.store.replays_mut().push(replay);
         Ok(status)
     }
 
     fn forget_previous_replay(&mut self) {
-        let sources = &mut self.state.sources;
-        sources.retain(|_, it| !matches!(it.kind, SourceKind::Replayed { .. }));
-        self.views.retain(|id, _| sources.contains_key(id));
-        let replays = &mut self.state.replays;
+        self.store.remove_replay_sources();
+        let replays = self.store.replays_mut();
         if let Some(previous) = replays.last_mut() {
             previous.partitions = Vec::new();
         }
@@ -371,7 +265,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn stop_replay(&mut self, id: &ReplayId) -> Result<ReplayStatus, Error> {
+    pub(crate) fn stop(&mut self, id: &ReplayId) -> Result<ReplayStatus, Error> {
         if self.replay_status(id)?.remaining > 0 {
             self.stop_replay_scan();
             self.end_replayed_messages();
@@ -384,31 +278,32 @@ impl Engine {
         if self.remaining_of_replay() == 0 {
             return;
         }
-        for range in Vec::from_iter(self.replay_ranges()) {
-            self.skip_to(range.source, range.offsets.end);
+        for range in Vec::from_iter(self.store.sources().replay_ranges()) {
+            self.store.skip_to(range.source, range.offsets.end);
         }
-        if let Some(replay) = self.state.replays.last_mut() {
+        if let Some(replay) = self.store.replays_mut().last_mut() {
             replay.is_stopped = true;
         }
-        self.unwritten.needs_snapshot = true;
     }
 
     /// Ends the replayed messages that no worker has. Dead letters are still written.
     fn end_replayed_messages(&mut self) {
-        let entries = self.state.entries.values().filter(|entry| {
-            self.is_replayed(entry.message.id.source)
+        let entries = self.store.state().entries.values().filter(|entry| {
+            self.store.sources().is_replayed(entry.message.id.source)
                 && !matches!(
-                    self.state_of(entry),
+                    self.store.view().state_of(entry),
                     MessageState::InFlight | MessageState::Dead
                 )
         });
-        for id in Vec::from_iter(entries.map(|it| it.message.id)) {
-            self.end(id);
+        for id in Vec::from_iter(entries.map(|entry| entry.message.id)) {
+            self.store.end(id);
         }
+        let sources = self.store.state().sources.keys().copied();
+        let replayed =
+            BTreeSet::from_iter(sources.filter(|id| self.store.sources().is_replayed(*id)));
         // A replayed message has no copy while it is in a backlog.
-        let views = &self.views;
-        self.state
-            .retain_in_backlogs(|it| views[&it.id.source].class != Class::Replayed);
-        self.rebuild_indexes();
+        self.store.rewrite(|state| {
+            state.retain_in_backlogs(|message| !replayed.contains(&message.id.source));
+        });
     }
 }

@@ -7,17 +7,21 @@ use std::time::Duration;
 
 use sluice_types::{Offset, Offsets, Timestamp, TopicPartition};
 
-use super::Engine;
+use super::sources::SourceRange;
+use super::view::QueueView;
 use crate::state::{
-    Backlog, BacklogId, Entry, Id, KeyHash, Map, SourceKind, Stage, Summary, TenantId, label,
+    Backlog, BacklogId, Entry, Id, KeyHash, Map, MessageMeta, SourceKind, Stage, TenantId, label,
 };
 use crate::time::QueueTime;
-use crate::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
+use crate::{
+    BlockedKey, CommittedOffsets, InFlightMessage, MessageState, QueueStatus, StuckMessage,
+    TenantBacklog,
+};
 
 /// How many keys, tenants and stuck messages the status lists.
 const MAX_LISTED: usize = 5;
-/// How far into each lane the status looks for the message that blocks a key.
-const MAX_SEARCHED_IN_LANE: usize = 10_000;
+/// How far into each tenant's backlog the status looks for the message that blocks a key.
+const MAX_SEARCHED_IN_BACKLOG: usize = 10_000;
 
 /// Returns the [`MAX_LISTED`] items with the lowest keys, in order.
 fn lowest<T, K: Ord>(mut items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
@@ -33,22 +37,41 @@ fn lowest<T, K: Ord>(mut items: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
 struct ActiveBacklog<'a> {
     id: BacklogId,
     backlog: &'a Backlog,
-    first: Summary,
+    first: MessageMeta,
 }
 
-impl Engine {
+/// The offsets to commit, with the counts that follow from the state.
+pub(crate) struct Handover {
+    pub committed: CommittedOffsets,
+    /// The offsets that the queue has scanned, and that a consumer would read.
+    pub scanned: Vec<SourceRange>,
+}
+
+/// The queries for a queue's status and progress.
+pub(crate) struct Report<'a> {
+    queue: QueueView<'a>,
+}
+
+impl<'a> Report<'a> {
+    pub(super) fn new(queue: QueueView<'a>) -> Self {
+        Self { queue }
+    }
+
     fn millis_since(&self, time: QueueTime) -> u64 {
-        (self.now - time).as_millis() as u64
+        (self.queue.now - time).as_millis() as u64
     }
 
     fn active_entries(&self) -> impl Iterator<Item = &Entry> {
-        let entries = self.state.entries.values();
-        entries.filter(|it| self.is_active(it.message.id.source))
+        let entries = self.queue.state.entries.values();
+        entries.filter(|entry| self.queue.sources.is_active(entry.message.id.source))
     }
 
     fn active_backlogs(&self) -> impl Iterator<Item = ActiveBacklog<'_>> {
-        self.state.backlogs.iter().filter_map(|(id, backlog)| {
-            let first = backlog.first().filter(|it| self.is_active(it.id.source))?;
+        let backlogs = self.queue.state.backlogs.iter();
+        backlogs.filter_map(|(id, backlog)| {
+            let first = backlog
+                .first()
+                .filter(|first| self.queue.sources.is_active(first.id.source))?;
             Some(ActiveBacklog {
                 id: *id,
                 backlog,
@@ -57,48 +80,42 @@ impl Engine {
         })
     }
 
-    /// Returns whether the queue has no message that it has scanned.
-    pub(crate) fn is_empty(&self) -> bool {
-        let state = &self.state;
-        state.entries.is_empty() && state.backlogs.is_empty() && state.pages.is_empty()
-    }
-
-    /// Returns whether a worker may be working on a message.
-    pub(crate) fn has_open_lease(&self) -> bool {
-        let mut entries = self.state.entries.values();
-        entries.any(|it| it.open_lease().is_some())
-    }
-
     /// Returns the part of the status that the engine knows. `wall` is the current time.
     pub(crate) fn status(&self, wall: Timestamp) -> QueueStatus {
-        let topics = self.topic_sources().filter(|it| it.view.exists);
-        let dead_letters = self.dead_letter_sources().filter(|it| it.view.exists);
-        let losses = self.state.losses;
+        let sources = self.queue.sources;
+        let longest_stall = sources.longest_stall(self.queue.now);
+        let topics = sources.of_topics().filter(|known| known.partition.exists);
+        let dead_letters = sources
+            .of_dead_letters()
+            .filter(|known| known.partition.exists);
+        let losses = self.queue.state.losses;
         let mut status = QueueStatus {
             dead_letters: Some(
                 dead_letters
-                    .map(|it| it.source.unread_before(it.view.end))
+                    .map(|known| known.source.unread_before(known.partition.end))
                     .sum(),
             ),
             lost: losses.deleted,
             lost_ms: losses.last_deleted_at.map(|at| self.millis_since(at)),
             compacted: losses.compacted,
-            finished_total: self.totals.finished,
-            failed_total: self.totals.failed,
-            stalled_ms: self.longest_stall().map(|it| it.as_millis() as u64),
-            is_full: self.is_full(),
-            is_read_ahead_limited: self.is_read_ahead_limited(),
+            finished_total: self.queue.history.finished(),
+            failed_total: self.queue.history.failed(),
+            stalled_ms: longest_stall.map(|stall| stall.as_millis() as u64),
+            is_full: self.queue.capacity().is_full(),
+            is_read_ahead_limited: self.queue.capacity().is_read_ahead_limited(),
             oldest: self.oldest_in_flight(),
             oldest_waiting_ms: self.oldest_waiting_ms(wall),
             blocked_keys: self.blocked_keys(),
             tenants: self.largest_tenants(),
             ..QueueStatus::default()
         };
-        let mut depth: u64 = topics.map(|it| it.source.unread_before(it.view.end)).sum();
-        depth += self.unread_of_replay();
+        let mut depth: u64 = topics
+            .map(|known| known.source.unread_before(known.partition.end))
+            .sum();
+        depth += self.queue.sources.unread_of_replay();
         for entry in self.active_entries() {
             match entry.stage {
-                Stage::Delayed { until } | Stage::Postponed { until } if until > self.now => {
+                Stage::Delayed { until } | Stage::Postponed { until } if until > self.queue.now => {
                     status.delayed += 1;
                 }
                 Stage::Retrying { .. } => status.retrying += 1,
@@ -110,8 +127,8 @@ impl Engine {
                 status.redelivered += u64::from(entry.delivery_count() > 1);
             }
         }
-        for page in self.state.pages.values() {
-            let overdue = page.overdue(self.now);
+        for page in self.queue.state.pages.values() {
+            let overdue = page.overdue(self.queue.now);
             depth += overdue;
             status.delayed += page.len() - overdue;
         }
@@ -134,24 +151,18 @@ impl Engine {
     /// Returns how many messages of a backlog wait for an earlier one with their key.
     fn blocked_in(&self, active: &ActiveBacklog<'_>) -> u64 {
         match active.id {
-            BacklogId::Lane { .. } => 0,
-            id if self.is_blocked(id) => active.backlog.len(),
+            BacklogId::Tenant { .. } => 0,
+            id if self.queue.indexes.is_blocked(id) => active.backlog.len(),
             BacklogId::Key(_) => active.backlog.len() - 1,
         }
     }
 
     /// A redriven message has the position of its dead letter, unless its record is in memory.
     fn shown_position(&self, id: Id) -> (TopicPartition, i64) {
-        match self.records.get(&id) {
+        match self.queue.cache.record(id) {
             Some(record) => (record.topic_partition(), record.offset.get()),
-            None => (self.partition_of(id).clone(), id.offset),
+            None => (self.queue.sources.topic_partition_of(id).clone(), id.offset),
         }
-    }
-
-    pub(super) fn key_label(&self, entry: &Entry) -> Option<Box<str>> {
-        let record = self.records.get(&entry.message.id);
-        let key = record.and_then(|it| it.key.as_deref());
-        key.map(label).or_else(|| entry.key_label.clone())
     }
 
     fn oldest_in_flight(&self) -> Option<InFlightMessage> {
@@ -170,47 +181,52 @@ impl Engine {
 
     fn oldest_waiting_ms(&self, wall: Timestamp) -> Option<u64> {
         // The timestamp of another message says nothing about when it began to wait.
-        let is_new = |message: &Summary| {
-            let kind = &self.state.sources[&message.id.source].kind;
+        let is_new = |message: &MessageMeta| {
+            let kind = &self.queue.state.sources[&message.id.source].kind;
             *kind == SourceKind::Topic && message.copy.is_none()
         };
         let of_backlogs = self
             .active_backlogs()
-            .filter(|it| is_new(&it.first) && it.first.fingerprint.timestamp >= 0)
-            .map(|it| wall.as_millis() - it.first.fingerprint.timestamp)
+            .filter(|active| is_new(&active.first) && active.first.fingerprint.timestamp >= 0)
+            .map(|active| wall.as_millis() - active.first.fingerprint.timestamp)
             .map(|age| age.max(0).cast_unsigned());
-        let of_entries = self.active_entries().filter_map(|it| match it.stage {
+        let of_entries = self.active_entries().filter_map(|entry| match entry.stage {
             Stage::Ready { since, .. } | Stage::Delayed { until: since } => Some(since),
             _ => None,
         });
-        let of_pages = self.indexes.pages.first().map(|it| it.next.at);
-        let due = of_entries.chain(of_pages).filter(|it| *it <= self.now);
-        due.map(|it| self.millis_since(it)).chain(of_backlogs).max()
+        let of_pages = self.queue.indexes.pages().first().map(|page| page.next.at);
+        let due = of_entries
+            .chain(of_pages)
+            .filter(|at| *at <= self.queue.now);
+        due.map(|at| self.millis_since(at)).chain(of_backlogs).max()
     }
 
     /// Returns the entries that have been failing or in flight for too long, each with the beginning.
     fn stuck_entries(&self) -> Vec<(QueueTime, &Entry)> {
-        let limit = Duration::from_millis(self.spec.alert_after_ms.into());
+        let limit = Duration::from_millis(self.queue.spec.alert_after_ms.into());
         let stuck_since = |entry: &Entry| match entry.stage {
             Stage::Delayed { .. } | Stage::Postponed { .. } | Stage::Dead { .. } => None,
             _ => entry
                 .first_failure
-                .or(entry.open_lease().map(|it| it.began)),
+                .or(entry.open_lease().map(|lease| lease.began)),
         };
         self.active_entries()
             .filter_map(|entry| Some((stuck_since(entry)?, entry)))
-            .filter(|(since, _)| *since + limit <= self.now)
+            .filter(|(since, _)| *since + limit <= self.queue.now)
             .collect()
     }
 
     fn stuck_message(&self, entry: &Entry, since: QueueTime) -> StuckMessage {
         let (at, offset) = self.shown_position(entry.message.id);
-        let worker = entry.lease.as_ref().and_then(|it| it.worker.as_deref());
+        let worker = entry
+            .lease
+            .as_ref()
+            .and_then(|lease| lease.worker.as_deref());
         StuckMessage {
             topic: at.topic,
             partition: at.partition,
             offset,
-            key: self.key_label(entry).map(String::from),
+            key: self.queue.key_label(entry).map(String::from),
             worker: worker.map(str::to_owned),
             reason: entry.reason.as_deref().map(str::to_owned),
             delivery_count: entry.delivery_count(),
@@ -220,14 +236,16 @@ impl Engine {
     }
 
     fn blocked_keys(&self) -> Vec<BlockedKey> {
-        let blocking = self.active_backlogs().filter(|it| self.blocked_in(it) > 0);
-        let largest = lowest(blocking.collect(), |it| {
-            (Reverse(self.blocked_in(it)), it.first.id)
+        let blocking = self
+            .active_backlogs()
+            .filter(|active| self.blocked_in(active) > 0);
+        let largest = lowest(blocking.collect(), |active| {
+            (Reverse(self.blocked_in(active)), active.first.id)
         });
-        let keys = Vec::from_iter(largest.iter().filter_map(|it| it.first.key));
+        let keys = Vec::from_iter(largest.iter().filter_map(|active| active.first.key));
         let first_messages = self.first_messages(&keys);
         let describe = |active: &ActiveBacklog<'_>| {
-            let first = if self.is_blocked(active.id) {
+            let first = if self.queue.indexes.is_blocked(active.id) {
                 *first_messages.get(&active.first.key?)?
             } else {
                 active.first.id
@@ -237,32 +255,32 @@ impl Engine {
         largest.iter().filter_map(describe).collect()
     }
 
-    /// Returns the messages that have taken these keys.
+    /// Returns the messages that have locked these keys.
     fn first_messages(&self, keys: &[KeyHash]) -> BTreeMap<KeyHash, Id> {
-        let entries = self.state.entries.values();
+        let entries = self.queue.state.entries.values();
         let with_entry = entries
-            .filter(|it| !matches!(it.stage, Stage::Delayed { .. } | Stage::Dead { .. }))
-            .map(|it| it.message);
-        let lanes = self.state.backlogs.iter();
-        let in_lanes = lanes
-            .filter(|(id, _)| matches!(id, BacklogId::Lane { .. }))
-            .flat_map(|(_, lane)| lane.iter().take(MAX_SEARCHED_IN_LANE));
+            .filter(|entry| !matches!(entry.stage, Stage::Delayed { .. } | Stage::Dead { .. }))
+            .map(|entry| entry.message);
+        let backlogs = self.queue.state.backlogs.iter();
+        let in_backlogs = backlogs
+            .filter(|(id, _)| matches!(id, BacklogId::Tenant { .. }))
+            .flat_map(|(_, backlog)| backlog.iter().take(MAX_SEARCHED_IN_BACKLOG));
         let taken = keys
             .iter()
-            .filter(|it| self.indexes.taken_keys.contains(it));
+            .filter(|key| self.queue.indexes.locked_keys().contains(key));
         with_entry
-            .chain(in_lanes)
-            .filter_map(|it| Some((it.key.filter(|key| keys.contains(key))?, it.id)))
+            .chain(in_backlogs)
+            .filter_map(|message| Some((message.key.filter(|key| keys.contains(key))?, message.id)))
             .take(taken.count())
             .collect()
     }
 
     fn blocked_key(&self, active: &ActiveBacklog<'_>, first: Id) -> BlockedKey {
         let (at, offset) = self.shown_position(first);
-        let entry = self.entry(first);
+        let entry = self.queue.entry(first);
         let key = active.backlog.labels.key.clone();
-        let key = key.or_else(|| self.key_label(entry?));
-        let retry_at = entry.and_then(|it| match it.stage {
+        let key = key.or_else(|| self.queue.key_label(entry?));
+        let retry_at = entry.and_then(|entry| match entry.stage {
             Stage::Retrying { at } | Stage::Postponed { until: at } => Some(at),
             _ => None,
         });
@@ -274,9 +292,11 @@ impl Engine {
             partition: at.partition,
             offset,
             delivery_count: entry.map_or(0, Entry::delivery_count),
-            in_flight_ms: open_lease.map(|it| self.millis_since(it.began)),
-            retry_in_ms: retry_at.map(|at| (at - self.now).as_millis() as u64),
-            detail: entry.and_then(|it| it.reason.as_deref()).map(str::to_owned),
+            in_flight_ms: open_lease.map(|lease| self.millis_since(lease.began)),
+            retry_in_ms: retry_at.map(|at| (at - self.queue.now).as_millis() as u64),
+            detail: entry
+                .and_then(|entry| entry.reason.as_deref())
+                .map(str::to_owned),
         }
     }
 
@@ -287,7 +307,7 @@ impl Engine {
             name: Option<Cow<'a, str>>,
             waiting: u64,
         }
-        if self.spec.tenant_header.is_none() {
+        if self.queue.spec.tenant_header.is_none() {
             return Vec::new();
         }
         let mut sums = Map::<TenantId, Sum<'_>>::default();
@@ -298,26 +318,27 @@ impl Engine {
                 sum.name = self.tenant_of(&active);
             }
         }
-        sums.retain(|id, it| it.name.is_some() || *id == TenantId::UNNAMED);
+        sums.retain(|id, sum| sum.name.is_some() || *id == TenantId::UNNAMED);
         let sums = Vec::from_iter(sums.values());
-        lowest(sums, |it| (Reverse(it.waiting), &it.name))
+        lowest(sums, |sum| (Reverse(sum.waiting), &sum.name))
             .into_iter()
-            .map(|it| TenantBacklog {
-                name: it.name.as_deref().map(str::to_owned),
-                waiting: it.waiting,
+            .map(|sum| TenantBacklog {
+                name: sum.name.as_deref().map(str::to_owned),
+                waiting: sum.waiting,
             })
             .collect()
     }
 
     /// Returns the name of the tenant of a backlog's first message, if its label or its record has it.
-    fn tenant_of<'a>(&self, active: &ActiveBacklog<'a>) -> Option<Cow<'a, str>> {
+    fn tenant_of<'b>(&self, active: &ActiveBacklog<'b>) -> Option<Cow<'b, str>> {
         let tenant = active.first.tenant;
         if let Some(label) = &active.backlog.labels.tenant
             && label.id == tenant
         {
             return Some(Cow::Borrowed(&label.name));
         }
-        let label = self.tenant_label(self.prefixes.get(&active.id)?.first()?)?;
+        let record = self.queue.cache.first(active.id)?;
+        let label = self.queue.classifier().tenant_label(record)?;
         (label.id == tenant).then(|| Cow::Owned(label.name.into()))
     }
 
@@ -325,18 +346,77 @@ impl Engine {
     pub(crate) fn progress(&self) -> Offsets {
         let is_waited_for = |entry: &&Entry| entry.is_ready() || entry.open_lease().is_some();
         let entries = self.active_entries().filter(is_waited_for);
-        let firsts = self.active_backlogs().map(|it| it.first.id);
+        let firsts = self.active_backlogs().map(|active| active.first.id);
         let mut lowest = BTreeMap::new();
-        for id in entries.map(|it| it.message.id).chain(firsts) {
+        for id in entries.map(|entry| entry.message.id).chain(firsts) {
             let offset = lowest.entry(id.source).or_insert(id.offset);
             *offset = id.offset.min(*offset);
         }
-        let existing = self.topic_sources().filter(|it| it.view.exists);
+        let topics = self.queue.sources.of_topics();
+        let existing = topics.filter(|known| known.partition.exists);
         existing
-            .filter_map(|it| {
-                let offset = lowest.get(&it.id).unwrap_or(&it.source.next);
-                Some((it.source.at.clone(), Offset::new(*offset).ok()?))
+            .filter_map(|known| {
+                let offset = lowest.get(&known.id).unwrap_or(&known.source.next);
+                Some((known.source.at.clone(), Offset::new(*offset).ok()?))
             })
             .collect()
+    }
+
+    /// Returns what a consumer would make of the queue's offsets.
+    pub(crate) fn plan_handover(&self) -> Handover {
+        let mut committed = CommittedOffsets {
+            offsets: self.progress(),
+            in_flight: 0,
+            repeated: 0,
+            skipped: self.queue.sources.unread_of_replay(),
+        };
+        let mut scanned = BTreeMap::new();
+        for known in self.queue.sources.of_topics() {
+            let Some(offset) = committed.offsets.get(&known.source.at) else {
+                continue;
+            };
+            let offsets = offset.get()..known.source.next;
+            let cancelled = known
+                .source
+                .skipped
+                .iter()
+                .map(|range| range.end - range.start);
+            committed.repeated +=
+                (offsets.end - offsets.start + cancelled.sum::<i64>()).cast_unsigned();
+            let range = SourceRange {
+                source: known.id,
+                at: known.source.at.clone(),
+                offsets,
+            };
+            scanned.insert(known.id, range);
+        }
+        let mut count = |id: Id, is_delayed: bool| {
+            let is_read = scanned
+                .get(&id.source)
+                .is_some_and(|range| id.offset >= range.offsets.start);
+            committed.repeated -= u64::from(is_read);
+            committed.skipped += u64::from(is_delayed || !is_read);
+        };
+        let entries = self.queue.state.entries.values();
+        let mut in_flight = 0;
+        for entry in entries.filter(|entry| {
+            !entry.is_dead() && self.queue.sources.is_active(entry.message.id.source)
+        }) {
+            let state = self.queue.state_of(entry);
+            in_flight += u64::from(state == MessageState::InFlight);
+            count(entry.message.id, state == MessageState::Delayed);
+        }
+        let backlogs = self.queue.state.backlogs.values();
+        let waiting = backlogs.flat_map(|backlog| backlog.iter());
+        for message in waiting.filter(|message| self.queue.sources.is_active(message.id.source)) {
+            count(message.id, false);
+        }
+        committed.in_flight = in_flight;
+        let pages = self.queue.state.pages.values();
+        committed.skipped += pages.map(|page| page.len()).sum::<u64>();
+        Handover {
+            committed,
+            scanned: scanned.into_values().collect(),
+        }
     }
 }

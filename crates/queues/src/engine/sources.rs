@@ -1,73 +1,26 @@
-//! Keeps the queue's sources in line with the partitions that Kafka has.
+//! Says which partitions a queue reads, how far it has come in them, and where a record is.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 
-use sluice_types::{
-    Offset, Offsets, Partition, PartitionMap, QueueStart, TopicId, TopicName, TopicPartition,
-};
+use sluice_kafka::Record;
+use sluice_types::{QueueSpec, TopicId, TopicName, TopicPartition};
 
-use super::Engine;
-use super::schedule::Class;
-use crate::state::{Change, Source, SourceId, SourceKind};
-use crate::storage::{PartitionMetadata, TopicShape};
+use super::records::{Load, LoadedRecord, Loss, RecordAddress, RecordLocation};
+use super::store::{CachedRecord, Class, FlowId, PartitionState, PartitionStates};
+use crate::state::{Id, MessageMeta, Source, SourceId, SourceKind, State};
+use crate::storage::TopicShape;
 use crate::time::QueueTime;
+use crate::{Error, Position, ReplayId};
 
-/// The size that is assumed for the records of a source until some have been read.
-const ASSUMED_RECORD_BYTES: u64 = 1 << 10;
-
-/// What this owner knows about a source.
+/// Offsets of a source.
 #[derive(Clone, Debug)]
-pub(super) struct View {
-    /// The source whose partition has the records: itself, or the one that it is derived from.
-    pub partition: SourceId,
-    pub class: Class,
-    /// Whether the queue still has the topic of its messages.
-    pub is_active: bool,
-    /// Whether the last metadata refresh has found the partition.
-    pub exists: bool,
-    pub first: i64,
-    /// The end that the last refresh has found, unless the scan has passed it.
-    pub end: i64,
-    /// The position at which Kafka last had no more records.
-    pub ended_at: Option<i64>,
-    /// Whether the scan must read its last record again, to see that it is still the same.
-    pub rereads_last: bool,
-    pub stalled_since: Option<QueueTime>,
-    /// The beginning of the last stall that was reported.
-    pub reported_stall: Option<QueueTime>,
-    /// The average size of the records that were read last.
-    pub record_bytes: u64,
-}
-
-impl View {
-    fn new(id: SourceId, source: &Source) -> Self {
-        let mut view = Self {
-            partition: id,
-            class: Class::Topic(crc32fast::hash(source.at.topic.as_str().as_bytes())),
-            is_active: false,
-            exists: false,
-            first: 0,
-            end: source.next,
-            ended_at: None,
-            rereads_last: false,
-            stalled_since: None,
-            reported_stall: None,
-            record_bytes: ASSUMED_RECORD_BYTES,
-        };
-        match source.kind {
-            SourceKind::Redriven { from, .. } => {
-                view.partition = from;
-                view.class = Class::Redriven;
-            }
-            SourceKind::Replayed { from, .. } => {
-                view.partition = from;
-                view.class = Class::Replayed;
-            }
-            SourceKind::Topic | SourceKind::DeadLetters => {}
-        }
-        view
-    }
+pub(crate) struct SourceRange {
+    pub source: SourceId,
+    pub at: TopicPartition,
+    pub offsets: Range<i64>,
 }
 
 /// A source with what is known about it.
@@ -75,404 +28,375 @@ impl View {
 pub(super) struct KnownSource<'a> {
     pub id: SourceId,
     pub source: &'a Source,
-    pub view: &'a View,
+    pub partition: &'a PartitionState,
 }
 
-/// What a metadata refresh asks Kafka.
-#[derive(Clone, Debug)]
-pub(crate) struct MetadataRequest {
-    pub topics: Vec<TopicName>,
-    /// How far the queue had come in each partition before it asked.
-    pub positions: Offsets,
-    copies: TopicPartition,
+/// A read-only view of the stored sources, joined with what this owner knows about their partitions.
+#[derive(Clone, Copy)]
+pub(crate) struct Sources<'a> {
+    spec: &'a QueueSpec,
+    state: &'a State,
+    partitions: &'a PartitionStates,
 }
 
-/// A partition that ends before the position of its source.
-#[derive(Clone, Debug)]
-pub(crate) struct Shortened {
-    pub source: SourceId,
-    pub at: TopicPartition,
-    pub offsets: Range<i64>,
-    pub leader_epoch: Option<i32>,
-}
-
-/// What a metadata refresh has shown.
-#[derive(Debug, Default)]
-pub(crate) struct Refreshed {
-    /// Whether Kafka has reported the offsets of all partitions of the queue's topics.
-    pub is_complete: bool,
-    /// Whether a topic was created again.
-    pub has_recreated_topic: bool,
-    /// Each needs a call of [`Engine::truncate`].
-    pub shortened: Vec<Shortened>,
-}
-
-impl Engine {
-    /// Adds the views of new sources, and notes which sources are active.
-    pub(super) fn update_views(&mut self) {
-        for (id, source) in &self.state.sources {
-            let view = self.views.entry(*id);
-            let view = view.or_insert_with(|| View::new(*id, source));
-            view.is_active = self.spec.topics.contains(source.topic());
+impl<'a> Sources<'a> {
+    pub(super) fn new(
+        spec: &'a QueueSpec,
+        state: &'a State,
+        partitions: &'a PartitionStates,
+    ) -> Self {
+        Self {
+            spec,
+            state,
+            partitions,
         }
     }
 
-    pub(super) fn view_mut(&mut self, id: SourceId) -> &mut View {
-        self.views.get_mut(&id).expect("each source has a view")
-    }
-
-    /// Returns a source for a change that only a snapshot stores.
-    fn source_mut(&mut self, id: SourceId) -> &mut Source {
-        self.unwritten.needs_snapshot = true;
-        let source = self.state.sources.get_mut(&id);
-        source.expect("the source exists")
-    }
-
-    pub(super) fn add_source(&mut self, source: Source) -> SourceId {
-        let id = self.state.next_source;
-        self.state.next_source.0 += 1;
-        let mut view = View::new(id, &source);
-        view.is_active = self.spec.topics.contains(source.topic());
-        self.views.insert(id, view);
-        self.state.sources.insert(id, source);
-        self.unwritten.needs_snapshot = true;
-        id
+    pub(super) fn partition(self, id: SourceId) -> &'a PartitionState {
+        self.partitions.get(id)
     }
 
     /// Only the sources of a replay are ever removed.
-    pub(crate) fn has_source(&self, source: SourceId) -> bool {
-        self.views.contains_key(&source)
+    pub(crate) fn contains(self, source: SourceId) -> bool {
+        self.state.sources.contains_key(&source)
     }
 
     /// Returns whether the queue delivers the messages of a source.
-    pub(super) fn is_active(&self, source: SourceId) -> bool {
-        self.views[&source].is_active
+    pub(super) fn is_active(self, source: SourceId) -> bool {
+        self.partition(source).is_active()
     }
 
     /// Returns the sources that have not been replaced.
-    pub(super) fn current_sources(&self) -> impl Iterator<Item = KnownSource<'_>> {
-        let all = self.state.sources.iter().zip(self.views.values());
-        all.map(|((id, source), view)| KnownSource {
+    fn current(self) -> impl Iterator<Item = KnownSource<'a>> {
+        let all = self.state.sources.iter().zip(self.partitions.values());
+        all.map(|((id, source), partition)| KnownSource {
             id: *id,
             source,
-            view,
+            partition,
         })
-        .filter(|it| it.source.replaced_from.is_none())
+        .filter(|known| known.source.replaced_from.is_none())
     }
 
     /// Returns the current sources for the partitions of the queue's topics.
-    pub(super) fn topic_sources(&self) -> impl Iterator<Item = KnownSource<'_>> {
-        self.current_sources()
-            .filter(|it| it.source.kind == SourceKind::Topic && it.view.is_active)
+    pub(super) fn of_topics(self) -> impl Iterator<Item = KnownSource<'a>> {
+        self.current()
+            .filter(|known| known.source.kind == SourceKind::Topic && known.partition.is_active())
     }
 
     /// Returns the current sources for the partitions of the dead-letter topic.
-    pub(super) fn dead_letter_sources(&self) -> impl Iterator<Item = KnownSource<'_>> {
-        self.current_sources().filter(|it| {
-            it.source.kind == SourceKind::DeadLetters
-                && it.source.at.topic == self.spec.dead_letter_topic
+    pub(super) fn of_dead_letters(self) -> impl Iterator<Item = KnownSource<'a>> {
+        self.current().filter(move |known| {
+            known.source.kind == SourceKind::DeadLetters
+                && known.source.at.topic == self.spec.dead_letter_topic
         })
     }
 
-    fn refreshed_sources(&self) -> impl Iterator<Item = KnownSource<'_>> {
-        self.topic_sources().chain(self.dead_letter_sources())
-    }
-
     /// Returns the topics of the queue in which it has not started, or that Kafka does not have.
-    pub(crate) fn missing_topics(&self) -> Vec<TopicName> {
+    pub(crate) fn missing_topics(self) -> Vec<TopicName> {
         let mut missing = self.spec.topics.clone();
-        for known in self.topic_sources().filter(|it| it.view.exists) {
+        for known in self.of_topics().filter(|known| known.partition.exists) {
             missing.remove(&known.source.at.topic);
         }
         missing.into_iter().collect()
     }
 
     /// Returns whether the last metadata refresh has found the topics as they are.
-    pub(crate) fn knows_topics(&self, shapes: &BTreeMap<TopicName, TopicShape>) -> bool {
-        self.topic_sources().all(|known| {
+    pub(crate) fn knows_topics(self, shapes: &BTreeMap<TopicName, TopicShape>) -> bool {
+        self.of_topics().all(|known| {
             let topic = &known.source.at.topic;
             shapes.get(topic).is_none_or(|shape| {
-                let has_grown = Some(&shape.partitions) > self.partition_counts.get(topic);
+                let has_grown = Some(shape.partitions) > self.partitions.count(topic);
                 !has_grown && !is_other_topic(known.source.topic_id, shape.id)
             })
         })
     }
 
-    pub(crate) fn plan_refresh(&self, copies: TopicPartition) -> MetadataRequest {
-        let mut topics = Vec::from_iter(self.spec.topics.iter().cloned());
-        topics.push(self.spec.dead_letter_topic.clone());
-        let mut positions = Offsets::new();
-        for known in self.refreshed_sources() {
-            if let Ok(next) = Offset::new(known.source.next) {
-                positions.insert(&known.source.at, next);
-            }
-        }
-        if let Ok(end) = Offset::new(self.state.copies_end)
-            && end.get() > 0
-        {
-            topics.push(copies.topic.clone());
-            positions.insert(&copies, end);
-        }
-        MetadataRequest {
-            topics,
-            positions,
-            copies,
+    /// Returns whether Kafka is known to have records that were not scanned.
+    pub(super) fn is_behind(self) -> bool {
+        self.of_topics().any(|known| {
+            let next = known.source.next;
+            known.partition.exists
+                && next < known.partition.end
+                && known.partition.ended_at != Some(next)
+        })
+    }
+
+    /// Returns for how long a partition has been stalled by `now`, if any is.
+    pub(crate) fn longest_stall(self, now: QueueTime) -> Option<Duration> {
+        let stalls = self
+            .partitions
+            .values()
+            .filter_map(|partition| partition.stalled_since);
+        stalls.min().map(|since| now - since)
+    }
+
+    /// Returns the flow of a message that waits for its first delivery.
+    pub(super) fn flow_of(self, message: &MessageMeta) -> FlowId {
+        FlowId {
+            tenant: message.tenant,
+            class: self.partition(message.id.source).class(),
         }
     }
 
-    /// Takes in what Kafka has responded to a request.
-    pub(crate) fn apply_metadata(
-        &mut self,
-        request: &MetadataRequest,
-        found: &PartitionMap<PartitionMetadata>,
-    ) -> Refreshed {
-        for (source, view) in self.state.sources.values().zip(self.views.values_mut()) {
-            if request.topics.contains(&source.at.topic) {
-                view.exists = found.contains(&source.at);
+    /// Returns the partition in which a message has the offset of its identifier.
+    pub(crate) fn topic_partition_of(self, id: Id) -> &'a TopicPartition {
+        &self.state.sources[&id.source].at
+    }
+
+    pub(super) fn address_of(self, message: &MessageMeta) -> RecordAddress {
+        match message.copy {
+            Some(copy) => RecordAddress {
+                location: RecordLocation::Copies,
+                offset: copy.offset,
+            },
+            None => RecordAddress {
+                location: RecordLocation::Source(self.partition(message.id.source).origin()),
+                offset: message.id.offset,
+            },
+        }
+    }
+
+    /// Returns the offsets of a location that may still have the records which the queue has seen there.
+    pub(super) fn readable(self, location: RecordLocation) -> Range<i64> {
+        match location {
+            RecordLocation::Copies => 0..self.state.copies_end,
+            RecordLocation::Source(id) => {
+                let end = self.state.sources[&id].replaced_from;
+                self.partition(id).first..end.unwrap_or(i64::MAX)
             }
         }
-        let mut refreshed = Refreshed {
-            is_complete: true,
-            ..Refreshed::default()
+    }
+
+    pub(super) fn is_readable(self, address: RecordAddress) -> bool {
+        self.readable(address.location).contains(&address.offset)
+    }
+
+    pub(super) fn load_of(
+        self,
+        location: RecordLocation,
+        wanted: Vec<Range<i64>>,
+        max_bytes: u64,
+    ) -> Load {
+        let source = match location {
+            RecordLocation::Copies => None,
+            RecordLocation::Source(id) => Some(&self.state.sources[&id]),
         };
-        for (topic, partitions) in found.topics() {
-            if self.spec.topics.contains(topic) {
-                refreshed.is_complete &= partitions.values().all(|it| it.offsets.is_some());
-            } else if *topic != self.spec.dead_letter_topic {
-                continue;
-            }
-            let topic_id = partitions.values().find_map(|it| it.topic_id);
-            if self.is_deleted_topic(topic, topic_id) {
-                // A broker that is behind still reports it.
-                continue;
-            }
-            self.partition_counts
-                .insert(topic.clone(), partitions.len());
-            refreshed.has_recreated_topic |= self.replace_other_topic(topic, topic_id);
-            let shortened = self.update_sources(topic, partitions, &request.positions);
-            refreshed.shortened.extend(shortened);
-            self.add_partitions(topic, partitions);
-        }
-        self.check_copies_end(request, found);
-        self.drop_unreadable();
-        refreshed
-    }
-
-    /// Returns whether an id is that of a topic which has since been created again.
-    fn is_deleted_topic(&self, topic: &TopicName, id: Option<TopicId>) -> bool {
-        let has_id = |source: &Source| source.at.topic == *topic && source.topic_id == id;
-        let has_successor = self
-            .refreshed_sources()
-            .any(|it| it.source.at.topic == *topic && is_other_topic(it.source.topic_id, id));
-        has_successor && self.state.sources.values().any(has_id)
-    }
-
-    /// Ends the sources of an earlier topic with this name. Returns whether there were any.
-    fn replace_other_topic(&mut self, topic: &TopicName, id: Option<TopicId>) -> bool {
-        let outdated = self
-            .refreshed_sources()
-            .filter(|it| it.source.at.topic == *topic && is_other_topic(it.source.topic_id, id));
-        let outdated = Vec::from_iter(outdated.map(|it| it.id));
-        for source in &outdated {
-            self.count_unread_as_lost(*source, self.views[source].end);
-        }
-        for source in self.state.sources.values_mut() {
-            let is_partition = !matches!(source.kind, SourceKind::Redriven { .. });
-            if is_partition && source.at.topic == *topic && is_other_topic(source.topic_id, id) {
-                source.replaced_from = Some(0);
-            }
-        }
-        self.unwritten.needs_snapshot |= !outdated.is_empty();
-        !outdated.is_empty()
-    }
-
-    fn count_unread_as_lost(&mut self, id: SourceId, before: i64) {
-        let source = &self.state.sources[&id];
-        if source.kind == SourceKind::Topic {
-            self.count_deleted(source.unread_before(before));
+        Load {
+            location,
+            at: source.map(|source| source.at.clone()),
+            has_dead_letters: source.is_some_and(|source| source.kind == SourceKind::DeadLetters),
+            wanted,
+            max_bytes,
         }
     }
 
-    pub(super) fn count_deleted(&mut self, count: u64) {
-        if count > 0 {
-            let mut losses = self.state.losses;
-            losses.deleted += count;
-            losses.last_deleted_at = Some(self.now);
-            self.change(Change::Losses(losses));
+    /// Finds the record of a message among all that were loaded from its location around its offset.
+    pub(super) fn find_record(
+        self,
+        message: &MessageMeta,
+        records: &[LoadedRecord],
+    ) -> CachedRecord {
+        let address = self.address_of(message);
+        let index = records.binary_search_by_key(&address.offset, |loaded| loaded.offset);
+        let found = index.ok().map(|index| &records[index]);
+        match found {
+            Some(found) if found.is(message) => Ok(Arc::clone(&found.record)),
+            _ if address.location == RecordLocation::Copies => Err(Loss::Copy),
+            None if self.is_readable(address) => Err(Loss::Compacted),
+            _ => Err(Loss::Deleted),
         }
     }
 
-    fn update_sources(
-        &mut self,
-        topic: &TopicName,
-        partitions: &BTreeMap<Partition, PartitionMetadata>,
-        asked: &Offsets,
-    ) -> Vec<Shortened> {
-        let known = self.refreshed_sources();
-        let ids = Vec::from_iter(
-            known
-                .filter(|it| it.source.at.topic == *topic)
-                .map(|it| it.id),
-        );
-        let mut shortened = Vec::new();
-        for id in ids {
-            let source = &self.state.sources[&id];
-            let Some(metadata) = partitions.get(&source.at.partition) else {
-                continue;
-            };
-            let Some(offsets) = metadata.offsets.clone() else {
-                continue;
-            };
-            if asked
-                .get(&source.at)
-                .is_some_and(|it| it.get() > offsets.end)
-            {
-                shortened.push(Shortened {
-                    source: id,
-                    at: source.at.clone(),
-                    offsets,
-                    leader_epoch: source.leader_epoch,
-                });
-                let next = source.next;
-                self.count_unread_as_lost(id, self.views[&id].end);
-                self.view_mut(id).end = next;
-                continue;
-            }
-            if source.topic_id.is_none() && metadata.topic_id.is_some() {
-                self.source_mut(id).topic_id = metadata.topic_id;
-            }
-            let source = &self.state.sources[&id];
-            let next = source.next;
-            if source.barrier.is_some_and(|end| end > offsets.end) {
-                self.source_mut(id).barrier = Some(offsets.end).filter(|end| *end > next);
-            }
-            self.forget_skipped_from(id, offsets.end);
-            let view = self.view_mut(id);
-            view.first = offsets.start;
-            view.end = offsets.end.max(next);
-            self.count_unread_as_lost(id, offsets.start);
-            self.skip_to(id, offsets.start);
-        }
-        shortened
+    pub(crate) fn is_unread(self, id: Id) -> bool {
+        let source = self.state.sources.get(&id.source);
+        source.is_some_and(|source| source.is_unread(id.offset))
     }
 
-    /// Forgets the cancelled offsets that a partition has lost, because new records will get them.
-    fn forget_skipped_from(&mut self, id: SourceId, end: i64) {
-        let source = &self.state.sources[&id];
-        let lost = end..i64::MAX;
-        // The queue can write and redrive a dead letter while it asks for the end of that partition.
-        if source.kind == SourceKind::Topic && source.skipped.overlaps(&lost) {
-            self.source_mut(id).skipped.remove(lost);
-        }
+    pub(crate) fn has_scanned(self, ranges: &[SourceRange]) -> bool {
+        let mut all = ranges.iter();
+        all.all(|range| self.state.sources[&range.source].next >= range.offsets.end)
     }
 
-    /// Adds sources for the partitions of a topic that have none.
-    fn add_partitions(
-        &mut self,
-        topic: &TopicName,
-        partitions: &BTreeMap<Partition, PartitionMetadata>,
-    ) {
-        let known = self.refreshed_sources();
-        let known = known.filter(|it| it.source.at.topic == *topic);
-        let known = BTreeMap::from_iter(known.map(|it| (it.source.at.partition, it.id)));
-        let kind = if *topic == self.spec.dead_letter_topic {
-            SourceKind::DeadLetters
-        } else {
-            SourceKind::Topic
+    /// Returns the identifier of the message at a position.
+    pub(crate) fn identify(self, at: &TopicPartition, offset: i64) -> Result<Id, Error> {
+        // The messages of a topic that was taken out can still be cancelled.
+        let mut sources = self.current();
+        let known =
+            sources.find(|known| known.source.at == *at && known.source.kind == SourceKind::Topic);
+        let Some(known) = known else {
+            let reason = format!("the queue does not read {at}");
+            return Err(Error::MessageNotFound(reason));
         };
-        let is_start = kind == SourceKind::Topic && !self.state.started.contains(topic);
-        let needs_barrier = kind == SourceKind::Topic && self.has_key_order() && !known.is_empty();
-        let needs_all_offsets = is_start && self.spec.start != QueueStart::Earliest;
-        let mut described = partitions.iter().filter(|(_, it)| it.offsets.is_some());
-        let has_new = described.any(|(partition, _)| !known.contains_key(partition));
-        if !has_new || (needs_all_offsets && partitions.values().any(|it| it.offsets.is_none())) {
-            return;
+        let end = known.partition.end;
+        if offset >= end {
+            let reason = format!("{at} has no offset {offset}: it ends before {end}");
+            return Err(Error::MessageNotFound(reason));
         }
-        if is_start {
-            self.state.started.insert(topic.clone());
-            self.unwritten.needs_snapshot = true;
-        }
-        for (partition, metadata) in partitions {
-            let Some(offsets) = &metadata.offsets else {
-                continue;
-            };
-            if let Some(id) = known.get(partition) {
-                if needs_barrier && self.state.sources[id].next < offsets.end {
-                    self.source_mut(*id).barrier = Some(offsets.end);
+        // The messages before a truncation stay with the source that had them.
+        let mut source = known.id;
+        for (id, earlier) in self.state.sources.range(..known.id).rev() {
+            if earlier.at == *at && earlier.kind == SourceKind::Topic {
+                if earlier.replaced_from.is_none_or(|end| end <= offset) {
+                    break;
                 }
-                continue;
+                source = *id;
             }
-            let at = TopicPartition {
-                topic: topic.clone(),
-                partition: *partition,
+        }
+        Ok(Id { source, offset })
+    }
+
+    /// Returns the identifier of a record that the dead-letter topic has.
+    pub(crate) fn identify_dead_letter(self, at: &TopicPartition, offset: i64) -> Option<Id> {
+        let known = self
+            .of_dead_letters()
+            .find(|known| known.source.at == *at)?;
+        let id = Id {
+            source: known.id,
+            offset,
+        };
+        (known.partition.first..known.partition.end)
+            .contains(&offset)
+            .then_some(id)
+    }
+
+    /// Returns the identifiers that a message at a position can have: as a new and as a replayed message,
+    /// or else as the redriven message of the dead letter there.
+    pub(crate) fn ids_at(self, position: &Position) -> Result<Vec<Id>, Error> {
+        let offset = position.offset.get();
+        let is_dead_letter = position.at.topic == self.spec.dead_letter_topic;
+        let mut ids = Vec::new();
+        if !is_dead_letter {
+            ids.push(self.identify(&position.at, offset)?);
+        }
+        for (&source, candidate) in &self.state.sources {
+            let may_have = match candidate.kind {
+                SourceKind::Redriven { .. } => is_dead_letter,
+                SourceKind::Replayed { end, .. } => offset < end,
+                SourceKind::Topic | SourceKind::DeadLetters => false,
             };
-            let next = if is_start {
-                self.start_offset(&at, offsets)
-            } else {
-                offsets.start
-            };
-            let id = self.add_source(Source::new(at, metadata.topic_id, kind.clone(), next));
-            let view = self.view_mut(id);
-            view.exists = true;
-            view.first = offsets.start;
-            view.end = offsets.end;
+            if may_have && candidate.at == position.at {
+                ids.push(Id { source, offset });
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Returns the identifier that the message of a dead letter has if it is redriven.
+    pub(crate) fn redriven_id(self, dead_letter: Id, topic: &TopicName) -> Option<Id> {
+        let kind = SourceKind::Redriven {
+            from: dead_letter.source,
+            topic: topic.clone(),
+        };
+        let (&source, _) = self
+            .state
+            .sources
+            .iter()
+            .find(|(_, source)| source.kind == kind)?;
+        Some(Id {
+            source,
+            offset: dead_letter.offset,
+        })
+    }
+
+    /// Returns the offsets of the records that the queue's topics have.
+    pub(crate) fn topic_ranges(self) -> Vec<SourceRange> {
+        let existing = self.of_topics().filter(|known| known.partition.exists);
+        existing
+            .map(|known| SourceRange {
+                source: known.id,
+                at: known.source.at.clone(),
+                offsets: known.partition.first..known.partition.end,
+            })
+            .collect()
+    }
+
+    /// Does the same, but ends before an open transaction that the scan waits for.
+    pub(crate) fn searchable_ranges(self) -> Vec<SourceRange> {
+        let mut ranges = self.topic_ranges();
+        for range in &mut ranges {
+            let next = self.state.sources[&range.source].next;
+            if self.partition(range.source).ended_at == Some(next) {
+                range.offsets.end = next;
+            }
+        }
+        ranges
+    }
+
+    /// Returns the dead letters that were not redriven or discarded, by source.
+    pub(crate) fn dead_letter_ranges(self) -> Vec<SourceRange> {
+        let existing = self
+            .of_dead_letters()
+            .filter(|known| known.partition.exists);
+        existing
+            .map(|known| SourceRange {
+                source: known.id,
+                at: known.source.at.clone(),
+                offsets: known.source.next..known.partition.end,
+            })
+            .collect()
+    }
+
+    /// Returns all offsets of the dead-letter topic, including those that were redriven or discarded.
+    pub(crate) fn all_dead_letter_ranges(self) -> Vec<SourceRange> {
+        let mut ranges = self.dead_letter_ranges();
+        for range in &mut ranges {
+            range.offsets.start = self.partition(range.source).first;
+        }
+        ranges
+    }
+
+    pub(super) fn is_replayed(self, source: SourceId) -> bool {
+        self.contains(source) && self.partition(source).class() == Class::Replayed
+    }
+
+    /// Returns the replay to which the messages of a source belong.
+    pub(super) fn replay_of(self, source: SourceId) -> Option<&'a ReplayId> {
+        let newest = self.state.replays.last()?;
+        self.is_replayed(source).then_some(&newest.id)
+    }
+
+    /// Returns whether a record that a source has not scanned yet will be one of its messages.
+    pub(super) fn takes(self, id: SourceId, record: &Record) -> bool {
+        let Some(source) = self.state.sources.get(&id) else {
+            return false;
+        };
+        match (self.replay_end(source), self.state.replays.last()) {
+            (Some(end), Some(replay)) => {
+                record.offset.get() < end && replay.selection.includes(record, replay.started_at)
+            }
+            _ => true,
         }
     }
 
-    /// Returns where a new queue starts in a partition whose log has these offsets.
-    fn start_offset(&self, at: &TopicPartition, log: &Range<i64>) -> i64 {
-        match &self.spec.start {
-            QueueStart::Earliest => log.start,
-            QueueStart::Latest => log.end,
-            // If Kafka has deleted records since, the next refresh counts them as lost.
-            QueueStart::At { offsets, .. } => offsets.get(at).map_or(log.start, |it| it.get()),
-        }
+    /// Returns where the source of a replay ends. Its partition may have lost records since it started.
+    fn replay_end(self, source: &Source) -> Option<i64> {
+        let SourceKind::Replayed { from, end } = source.kind else {
+            return None;
+        };
+        Some(end.min(self.state.sources[&from].replaced_from.unwrap_or(end)))
     }
 
-    /// Replaces a source whose partition has lost its records from `offset` on. Its earlier messages
-    /// stay, and what the partition now has from there on is new.
-    pub(crate) fn truncate(&mut self, id: SourceId, offset: i64) {
-        let source = self.state.sources[&id].clone();
-        if source.replaced_from.is_some() {
-            return;
-        }
-        // Without an id, this may be another topic with the same name.
-        let offset = if source.topic_id.is_some() { offset } else { 0 };
-        let of_partition = self.state.sources.values_mut();
-        for earlier in of_partition.filter(|it| it.at == source.at && it.kind == source.kind) {
-            let end = earlier.replaced_from.unwrap_or(offset);
-            earlier.replaced_from = Some(end.min(offset));
-        }
-        let next = self.add_source(Source {
-            // A second truncation may go further back.
-            leader_epoch: source.leader_epoch.filter(|_| offset > 0),
-            barrier: source.barrier.filter(|end| *end > offset),
-            ..Source::new(source.at, source.topic_id, source.kind, offset)
-        });
-        self.view_mut(next).exists = self.views[&id].exists;
-        self.drop_unreadable();
+    /// Returns the offsets that the replay has yet to scan.
+    pub(super) fn replay_ranges(self) -> impl Iterator<Item = SourceRange> {
+        self.state.sources.iter().filter_map(move |(id, source)| {
+            let offsets = source.next..self.replay_end(source)?;
+            (!offsets.is_empty()).then(|| SourceRange {
+                source: *id,
+                at: source.at.clone(),
+                offsets,
+            })
+        })
     }
 
-    /// Notes if the partition for copies has lost its end.
-    fn check_copies_end(
-        &mut self,
-        request: &MetadataRequest,
-        found: &PartitionMap<PartitionMetadata>,
-    ) {
-        let asked = request.positions.get(&request.copies).map(|it| it.get());
-        let offsets = found
-            .get(&request.copies)
-            .and_then(|it| it.offsets.as_ref());
-        if let Some(offsets) = offsets
-            && asked == Some(self.state.copies_end)
-            && offsets.end < self.state.copies_end
-        {
-            self.change(Change::CopiesEnd(offsets.end));
-        }
+    pub(super) fn unread_of_replay(self) -> u64 {
+        let ranges = self.replay_ranges();
+        ranges
+            .map(|range| self.state.sources[&range.source].unread_before(range.offsets.end))
+            .sum()
     }
 }
 
-fn is_other_topic(known: Option<TopicId>, found: Option<TopicId>) -> bool {
+pub(super) fn is_other_topic(known: Option<TopicId>, found: Option<TopicId>) -> bool {
     known
         .zip(found)
         .is_some_and(|(known, found)| known != found)

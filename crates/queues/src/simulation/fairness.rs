@@ -368,7 +368,7 @@ fn a_million_messages_of_many_tenants_fit_into_64_mb() {
                 });
             }
             let overtaken = overtaken_by(&world, of_tenant(tenants)).await;
-            let used = world.queue().await.0.lock().engine.usage().state;
+            let used = world.queue().await.0.lock().engine.capacity().usage().state;
             println!("{tenants} tenants: {used} bytes, overtaken by {overtaken}");
             assert!(used < 64_000_000 && overtaken <= tenants as usize);
         });

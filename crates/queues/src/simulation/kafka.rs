@@ -273,6 +273,10 @@ impl Broker {
             .collect()
     }
 
+    pub(super) fn log_from(&self, offset: i64) -> Vec<Record> {
+        self.logs.lock()[&log()].read(offset..i64::MAX).collect()
+    }
+
     pub(super) fn live_copies(&self) -> usize {
         self.logs.lock()[&copies()].records.len()
     }

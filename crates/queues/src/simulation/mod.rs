@@ -3,12 +3,14 @@
 //! ```text
 //!   random.rs      crashes, stale owners, late writes, wrong clocks and a Kafka that changes, at random
 //!   model.rs       judges what the workers of those runs see
+//!   consistency.rs checks the indexes and the log of each owner, in all tests
 //!   kafka.rs       the simulated Kafka
 //!   the others     one situation in each test
 //! ```
 //! `SLUICE_SEED=7` repeats a random run, and `SLUICE_SIMULATIONS=10000` tries more of them.
 
 mod changing_kafka;
+mod consistency;
 mod delays;
 mod fairness;
 mod kafka;
@@ -32,6 +34,7 @@ use sluice_types::{MaxDeliveries, Offset, QueueOrder, QueueSpec, RecordHeaders, 
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use self::consistency::{OWNER_HAS_PANICKED, run_checked};
 use self::kafka::{Broker, Connection, DEAD_LETTERS, OwnerClock, TOPIC, partition};
 use crate::{
     Action, Cancelled, DeadLetterAction, DeadLetterFilter, Error, Memory, Message, Metrics,
@@ -60,7 +63,9 @@ fn run<T>(seed: u64, simulation: impl Future<Output = T>) -> T {
     fastrand::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-    runtime.block_on(simulation)
+    let result = runtime.block_on(simulation);
+    assert!(!OWNER_HAS_PANICKED.take(), "an owner has panicked");
+    result
 }
 
 /// Returns a configuration that gives up on a message within seconds.
@@ -214,7 +219,7 @@ impl World {
                 match world.open(Arc::clone(&own)).await {
                     Ok(queue) => {
                         world.queues.lock().push(queue.clone());
-                        queue.run().await;
+                        run_checked(&queue, &world.broker).await;
                     }
                     Err(error @ Error::UnusableLog(_)) => panic!("{error}"),
                     Err(_) => {}
@@ -296,7 +301,7 @@ impl World {
     async fn scan(&self) {
         let queue = self.queue().await;
         queue.measure().await;
-        while queue.0.lock().engine.wants_to_catch_up() {
+        while queue.0.lock().engine.capacity().wants_to_catch_up() {
             sleep(ms(100)).await;
         }
         queue.0.flush().await.unwrap();

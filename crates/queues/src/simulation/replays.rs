@@ -167,7 +167,7 @@ fn a_replay_doubles_no_unfinished_message_and_no_reminder_unasked() {
                 let queue = world.queue().await;
                 queue
                     .0
-                    .change(|engine| engine.finish(message.receipt, action));
+                    .change(|engine| engine.deliveries().finish(message.receipt, action));
             }
             messages.extend(received);
         }

@@ -23,7 +23,7 @@ async fn outlast_outage(messages: u32, outage: Duration, memory: u64) {
         world
             .finish_many(&received, &fail("the mail server is down"))
             .await;
-        let used = world.queue().await.0.lock().engine.usage().state;
+        let used = world.queue().await.0.lock().engine.capacity().usage().state;
         assert!(used < memory / 4 * 3, "{used} bytes");
         sleep(secs(1)).await;
     }

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fingerprint, Id, KeyHash, SourceId, Summary, TenantId};
+use super::{Fingerprint, Id, KeyHash, MessageMeta, SourceId, TenantId};
 
-/// The memory of an empty backlog, with its places in the engine's indexes.
+/// The memory of an empty backlog, including its part of the engine's indexes.
 const BACKLOG_BYTES: usize = 320;
 /// More than the longest encoded [`Delta`].
 const MAX_DELTA_BYTES: usize = 80;
@@ -13,7 +13,7 @@ const MAX_DELTA_BYTES: usize = 80;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum BacklogId {
     /// The messages of a tenant in a source that wait only for a worker.
-    Lane { tenant: TenantId, source: SourceId },
+    Tenant { tenant: TenantId, source: SourceId },
     /// The messages that came while their key had an unfinished one.
     Key(KeyHash),
 }
@@ -43,7 +43,7 @@ struct Base {
 }
 
 impl Base {
-    fn of(message: &Summary) -> Self {
+    fn of(message: &MessageMeta) -> Self {
         Self {
             source: message.id.source,
             tenant: message.tenant,
@@ -67,11 +67,11 @@ struct Step {
 enum Delta {
     SameKey(Step),
     OtherKey(Step, KeyHash),
-    Whole(Summary),
+    Whole(MessageMeta),
 }
 
 impl Delta {
-    fn between(base: &Base, message: &Summary) -> Self {
+    fn between(base: &Base, message: &MessageMeta) -> Self {
         let is_similar = message.id.source == base.source
             && message.tenant == base.tenant
             && message.copy.is_none();
@@ -87,8 +87,8 @@ impl Delta {
         }
     }
 
-    fn apply(self, base: &Base) -> Summary {
-        let after = |step: Step, key| Summary {
+    fn apply(self, base: &Base) -> MessageMeta {
+        let after = |step: Step, key| MessageMeta {
             id: Id {
                 source: base.source,
                 offset: base.offset.wrapping_add(step.offset),
@@ -113,7 +113,7 @@ impl Delta {
     }
 }
 
-/// A place between two messages of a backlog. It stays valid until [`Backlog::remove`] is called, or
+/// A position between two messages of a backlog. It stays valid until [`Backlog::remove`] is called, or
 /// the message after it is taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Cursor {
@@ -123,7 +123,7 @@ pub(crate) struct Cursor {
 }
 
 /// A FIFO queue of messages.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Backlog {
     pub labels: Labels,
     len: u64,
@@ -136,9 +136,16 @@ pub(crate) struct Backlog {
     back: Base,
 }
 
+/// Two backlogs with the same messages are equal, whenever they have freed the bytes of taken ones.
+impl PartialEq for Backlog {
+    fn eq(&self, other: &Self) -> bool {
+        self.labels == other.labels && self.len == other.len && self.iter().eq(other.iter())
+    }
+}
+
 impl Backlog {
     /// Returns an empty backlog that expects this message.
-    pub(super) fn new(first: &Summary, labels: Labels) -> Self {
+    pub(super) fn new(first: &MessageMeta, labels: Labels) -> Self {
         let base = Base::of(first);
         Self {
             labels,
@@ -167,7 +174,7 @@ impl Backlog {
         self.front
     }
 
-    pub(crate) fn first(&self) -> Option<Summary> {
+    pub(crate) fn first(&self) -> Option<MessageMeta> {
         let mut cursor = self.front;
         self.read(&mut cursor)
     }
@@ -181,7 +188,7 @@ impl Backlog {
     }
 
     /// Returns the message after a cursor, and moves the cursor past it.
-    pub(crate) fn read(&self, cursor: &mut Cursor) -> Option<Summary> {
+    pub(crate) fn read(&self, cursor: &mut Cursor) -> Option<MessageMeta> {
         let bytes = self.bytes.get(cursor.position - self.origin..)?;
         let (delta, rest) = postcard::take_from_bytes::<Delta>(bytes).ok()?;
         let message = delta.apply(&cursor.base);
@@ -190,12 +197,12 @@ impl Backlog {
         Some(message)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Summary> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = MessageMeta> {
         let mut cursor = self.front;
         std::iter::from_fn(move || self.read(&mut cursor))
     }
 
-    pub(super) fn push(&mut self, message: &Summary) {
+    pub(super) fn push(&mut self, message: &MessageMeta) {
         let mut buffer = [0; MAX_DELTA_BYTES];
         let encoded = Delta::between(&self.back, message).encode(&mut buffer);
         // Doubling would waste up to half of the memory.
@@ -224,7 +231,7 @@ impl Backlog {
         }
     }
 
-    /// Removes a message from any place. The time grows with the length of the backlog.
+    /// Removes a message from anywhere. The time grows with the length of the backlog.
     pub(super) fn remove(&mut self, id: Id) {
         let mut before = self.front;
         let mut after = before;
@@ -256,12 +263,12 @@ mod tests {
     use super::super::Stored;
     use super::*;
 
-    fn random_message(number: i64) -> Summary {
+    fn random_message(number: i64) -> MessageMeta {
         let extreme = Stored {
             offset: i64::MIN,
             key: u64::MAX,
         };
-        Summary {
+        MessageMeta {
             id: Id {
                 source: SourceId(fastrand::u32(..2) * u32::MAX),
                 offset: number.wrapping_mul(0x1234_5678_9abc_def1),
@@ -285,7 +292,7 @@ mod tests {
             match fastrand::u8(..4) {
                 0 if expected.pop_front().is_some() => backlog.take(1),
                 1 if !expected.is_empty() => {
-                    let removed: Option<Summary> =
+                    let removed: Option<MessageMeta> =
                         expected.remove(fastrand::usize(..expected.len()));
                     backlog.remove(removed.unwrap().id);
                 }

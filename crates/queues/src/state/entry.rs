@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   backlog ───────────────┐
-//!      ▲ key is taken      ▼
+//!      ▲ key is locked     ▼
 //!   Delayed ──▶ Ready ──▶ Sending ──▶ InFlight ──▶ acknowledged
 //!                 ▲        │            │
 //!                 ├── Unconfirmed       ├─ rejected, or failed for the last time ─▶ Dead
@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Summary;
+use super::MessageMeta;
 use crate::time::QueueTime;
 
-/// The memory of an entry without its texts, with its places in the engine's indexes.
+/// The memory of an entry without its texts, including its part of the engine's indexes.
 pub(crate) const ENTRY_BYTES: u64 = 400;
 
 /// Why a ready message has an entry. Each cause has its own turns.
@@ -115,9 +115,9 @@ impl Lease {
 
 /// What the current owner has learned about writing a message's copy, page or dead letter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Storing {
+pub(crate) enum CopyState {
     #[default]
-    AsUsual,
+    Pending,
     NotBefore(QueueTime),
     /// Kafka no longer has its record.
     RecordGone,
@@ -128,7 +128,7 @@ pub(crate) enum Storing {
 /// An unfinished message with its stage and its history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    pub message: Summary,
+    pub message: MessageMeta,
     pub stage: Stage,
     pub lease: Option<Lease>,
     /// The deliveries that count towards `max_deliveries`.
@@ -141,11 +141,11 @@ pub(crate) struct Entry {
     /// The label of its key, which is kept from when the record may leave the memory.
     pub key_label: Option<Box<str>>,
     #[serde(skip)]
-    pub storing: Storing,
+    pub copy_state: CopyState,
 }
 
 impl Entry {
-    pub(crate) fn new(message: Summary, stage: Stage) -> Self {
+    pub(crate) fn new(message: MessageMeta, stage: Stage) -> Self {
         Self {
             message,
             stage,
@@ -155,7 +155,7 @@ impl Entry {
             first_failure: None,
             reason: None,
             key_label: None,
-            storing: Storing::AsUsual,
+            copy_state: CopyState::Pending,
         }
     }
 

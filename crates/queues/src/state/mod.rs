@@ -11,8 +11,8 @@
 
 mod backlog;
 mod entry;
+mod meta;
 mod page;
-mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,10 +25,10 @@ use crate::time::QueueTime;
 use crate::{ReplayId, ReplaySelection, ReplayedPartition};
 pub(crate) use backlog::{Backlog, BacklogId, Cursor, Labels, TenantLabel};
 pub(crate) use entry::{
-    DeadLetterCause, ENTRY_BYTES, Entry, Lease, ReadyCause, Stage, Storing, Token,
+    CopyState, DeadLetterCause, ENTRY_BYTES, Entry, Lease, ReadyCause, Stage, Token,
 };
+pub(crate) use meta::{Fingerprint, Id, KeyHash, MessageMeta, SourceId, Stored, TenantId, label};
 pub(crate) use page::{Due, PAGE_SIZE, Page, PageEntries, Taken};
-pub(crate) use summary::{Fingerprint, Id, KeyHash, SourceId, Stored, Summary, TenantId, label};
 
 /// A hash map with a fixed order, so that a seed repeats a simulation. Clients cannot choose its keys:
 /// those are offsets, or hashes with a secret seed.
@@ -177,16 +177,11 @@ pub(crate) struct State {
 /// A frequent change of the [`State`]. After other changes, a snapshot is written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Change {
-    Scanned {
-        source: SourceId,
-        next: i64,
-        leader_epoch: Option<i32>,
-    },
-    Skip(Id),
+    Bookkeeping(Bookkeeping),
     /// Appends a message to a backlog. The labels are used if that is new.
     Join {
         backlog: BacklogId,
-        message: Summary,
+        message: MessageMeta,
         labels: Labels,
     },
     /// Removes the first messages of a backlog.
@@ -194,7 +189,7 @@ pub(crate) enum Change {
         backlog: BacklogId,
         count: u64,
     },
-    /// Removes a message from any place in a backlog.
+    /// Removes a message from anywhere in a backlog.
     Leave {
         backlog: BacklogId,
         id: Id,
@@ -208,6 +203,17 @@ pub(crate) enum Change {
         next: Due,
     },
     RemovePage(Stored),
+}
+
+/// A [`Change`] that touches no backlog, entry or page.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Bookkeeping {
+    Scanned {
+        source: SourceId,
+        next: i64,
+        leader_epoch: Option<i32>,
+    },
+    Skip(Id),
     CopiesEnd(i64),
     AddGarbage(Garbage),
     RemoveGarbage(Garbage),
@@ -235,23 +241,7 @@ impl State {
 
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
-            Change::Scanned {
-                source,
-                next,
-                leader_epoch,
-            } => {
-                if let Some(source) = self.sources.get_mut(&source) {
-                    source.next = next;
-                    source.leader_epoch = leader_epoch;
-                    source.skipped.remove(i64::MIN..next);
-                    source.barrier.take_if(|end| *end <= next);
-                }
-            }
-            Change::Skip(id) => {
-                if let Some(source) = self.sources.get_mut(&id.source) {
-                    source.skipped.insert(id.offset..id.offset + 1);
-                }
-            }
+            Change::Bookkeeping(change) => self.apply_bookkeeping(change),
             Change::Join {
                 backlog,
                 message,
@@ -281,20 +271,42 @@ impl State {
             Change::RemovePage(stored) => {
                 self.pages.remove(&stored);
             }
-            Change::CopiesEnd(end) => self.copies_end = end,
-            Change::AddGarbage(garbage) => {
+        }
+    }
+
+    fn apply_bookkeeping(&mut self, change: Bookkeeping) {
+        match change {
+            Bookkeeping::Scanned {
+                source,
+                next,
+                leader_epoch,
+            } => {
+                if let Some(source) = self.sources.get_mut(&source) {
+                    source.next = next;
+                    source.leader_epoch = leader_epoch;
+                    source.skipped.remove(i64::MIN..next);
+                    source.barrier.take_if(|end| *end <= next);
+                }
+            }
+            Bookkeeping::Skip(id) => {
+                if let Some(source) = self.sources.get_mut(&id.source) {
+                    source.skipped.insert(id.offset..id.offset + 1);
+                }
+            }
+            Bookkeeping::CopiesEnd(end) => self.copies_end = end,
+            Bookkeeping::AddGarbage(garbage) => {
                 self.garbage.insert(garbage);
             }
-            Change::RemoveGarbage(garbage) => {
+            Bookkeeping::RemoveGarbage(garbage) => {
                 self.garbage.remove(&garbage);
             }
-            Change::RollAt(time) => self.roll_at = time,
-            Change::Losses(losses) => self.losses = losses,
+            Bookkeeping::RollAt(time) => self.roll_at = time,
+            Bookkeeping::Losses(losses) => self.losses = losses,
         }
     }
 
     /// Removes all other messages from the backlogs. Only a snapshot stores this.
-    pub(crate) fn retain_in_backlogs(&mut self, keeps: impl Fn(&Summary) -> bool) {
+    pub(crate) fn retain_in_backlogs(&mut self, keeps: impl Fn(&MessageMeta) -> bool) {
         self.backlogs.retain(|_, backlog| {
             let Some(first) = backlog.iter().find(&keeps) else {
                 return false;

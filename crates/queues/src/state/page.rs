@@ -8,7 +8,7 @@ use crate::time::QueueTime;
 /// The most messages of a page.
 pub(crate) const PAGE_SIZE: usize = 256;
 
-/// The memory of a page without its slots, with its place in the engine's index.
+/// The memory of a page without its slots, including its part of the engine's index.
 const PAGE_BYTES: usize = 250;
 
 /// The content of a page: entries in the stage [`Stage::Delayed`], sorted by their [`Due`].

@@ -7,7 +7,7 @@ use sluice_types::{Offset, Offsets};
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep};
 
-use super::JobResult;
+use super::TaskResult;
 use crate::engine::Write;
 use crate::shared::{Inner, OpenWrite, Served, Shared};
 use crate::{Queue, Received};
@@ -38,7 +38,7 @@ impl Queue {
         }
     }
 
-    pub(super) async fn write_log(&self, pending: PendingWrite) -> JobResult {
+    pub(super) async fn write_log(&self, pending: PendingWrite) -> TaskResult {
         let this = &*self.0;
         let storage = &*this.parts.storage;
         let report = |error: &KafkaError| {
@@ -78,7 +78,7 @@ impl Queue {
 }
 
 impl Inner {
-    pub(super) async fn truncate_log(&self, before: Offsets) -> JobResult {
+    pub(super) async fn truncate_log(&self, before: Offsets) -> TaskResult {
         match self.parts.storage.truncate(before).await {
             Ok(()) => {}
             Err(error @ KafkaError::AccessDenied(_)) => {
@@ -94,12 +94,12 @@ impl Inner {
     }
 
     /// Never ends.
-    pub(super) async fn publish_progress(&self) -> JobResult {
+    pub(super) async fn publish_progress(&self) -> TaskResult {
         let mut published = Offsets::new();
         let mut published_at = Instant::now();
         loop {
             sleep(PUBLISH_INTERVAL).await;
-            let offsets = self.lock().engine.progress();
+            let offsets = self.lock().engine.report().progress();
             let is_due = offsets != published || published_at.elapsed() >= REPUBLISH_INTERVAL;
             if offsets.is_empty() || !is_due {
                 continue;

@@ -88,7 +88,7 @@ pub(crate) struct Stored {
 
 /// An unfinished message, without its record and its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Summary {
+pub(crate) struct MessageMeta {
     pub id: Id,
     pub fingerprint: Fingerprint,
     /// Set if the record has a key, and is either delayed or in a queue with key order.

@@ -7,7 +7,7 @@ use sluice_kafka::{Error as KafkaError, NewRecord};
 use sluice_types::QueueSpec;
 use tokio::time::sleep;
 
-use super::{ERROR_PAUSE, JobResult};
+use super::{ERROR_PAUSE, TaskResult};
 use crate::Error;
 use crate::dead_letters::to_copy;
 use crate::engine::{CopyPlan, Engine, Gathered, SourceRange};
@@ -15,9 +15,6 @@ use crate::log::{encode, new_record};
 use crate::shared::Inner;
 use crate::state::{DeadLetterCause, Garbage, Id, SourceId, Stage, Stored};
 
-/// The most bytes of records in one write.
-const MAX_COPY_BYTES: u64 = 16 << 20;
-const MAX_DEAD_LETTER_BYTES: u64 = 4 << 20;
 /// The pause in which tombstones gather after a few were written.
 const GARBAGE_PAUSE: Duration = Duration::from_millis(100);
 const FEW_TOMBSTONES: usize = 500;
@@ -30,29 +27,29 @@ struct OutgoingDeadLetter {
 }
 
 /// The dead letters that were not written, and why.
-struct Unwritten {
+struct FailedDeadLetters {
     ids: Vec<Id>,
     reason: String,
 }
 
 impl Inner {
-    pub(super) async fn copy(&self, plan: CopyPlan) -> JobResult {
-        let max_bytes = (self.lock().engine.limits().records / 4).min(MAX_COPY_BYTES);
+    pub(super) async fn copy(&self, plan: CopyPlan) -> TaskResult {
+        let max_bytes = self.lock().engine.policy().copy_batch_bytes();
         let gathered = match self.gather(&plan.ids, max_bytes).await {
             Ok(gathered) => gathered,
             Err(error) => {
-                self.change(|engine| engine.retry_later(&plan.ids));
+                self.change(|engine| engine.copier().retry_later(&plan.ids));
                 return self.pause_after(error).await;
             }
         };
-        let selected = self.lock().engine.select_copies(&gathered);
+        let selected = self.lock().engine.copier().select_copies(&gathered);
         drop(gathered);
         let values = selected.iter().map(|(_, record)| to_copy(record));
         let copied = |engine: &mut Engine, index: usize, stored| {
             let (id, record) = &selected[index];
             match stored {
-                Some(copy) => engine.copied(*id, record, copy),
-                None => engine.retry_later(&[*id]),
+                Some(copy) => engine.copier().copied(*id, record, copy),
+                None => engine.copier().retry_later(&[*id]),
             }
         };
         self.store(values.collect(), copied).await?;
@@ -60,10 +57,10 @@ impl Inner {
             return Ok(());
         }
         let ids = Vec::from_iter(selected.into_iter().map(|(id, _)| id));
-        let pages = self.lock().engine.plan_pages(&ids);
+        let pages = self.lock().engine.copier().plan_pages(&ids);
         let paged = |engine: &mut Engine, index: usize, stored| {
             if let Some(page) = stored {
-                engine.paged(page, &pages[index]);
+                engine.pager().paged(page, &pages[index]);
             }
         };
         self.store(pages.iter().map(encode).collect(), paged).await
@@ -74,13 +71,13 @@ impl Inner {
         &self,
         values: Vec<Bytes>,
         report: impl Fn(&mut Engine, usize, Option<Stored>),
-    ) -> JobResult {
+    ) -> TaskResult {
         if values.is_empty() {
             return Ok(());
         }
         let bytes: usize = values.iter().map(Bytes::len).sum();
         let _memory = self.parts.memory.reserve_in_transit(bytes as u64);
-        let keys = self.change(|engine| engine.reserve_keys(values.len()));
+        let keys = self.change(|engine| engine.copier().reserve_keys(values.len()));
         self.flush().await?;
 
         let [_, copies] = self.parts.storage.own_partitions();
@@ -90,7 +87,12 @@ impl Inner {
         let results = self.parts.storage.write(&records).await;
         let offsets = Vec::from_iter(results.iter().map(|it| it.as_ref().ok().copied()));
         self.change(|engine| {
-            for (index, stored) in engine.settle_keys(keys, &offsets).into_iter().enumerate() {
+            for (index, stored) in engine
+                .copier()
+                .settle_keys(keys, &offsets)
+                .into_iter()
+                .enumerate()
+            {
                 report(engine, index, stored);
             }
         });
@@ -107,7 +109,7 @@ impl Inner {
         results.into_iter().try_for_each(|it| it.map(drop))
     }
 
-    pub(super) async fn delete_garbage(&self, garbage: Vec<Garbage>) -> JobResult {
+    pub(super) async fn delete_garbage(&self, garbage: Vec<Garbage>) -> TaskResult {
         // Another owner must not need these copies.
         self.flush().await?;
         let keys = garbage
@@ -116,7 +118,7 @@ impl Inner {
         if let Err(error) = self.write_tombstones(&Vec::from_iter(keys)).await {
             return self.pause_after(error.into()).await;
         }
-        self.change(|engine| engine.garbage_deleted(&garbage));
+        self.change(|engine| engine.copier().garbage_deleted(&garbage));
         if garbage.len() < FEW_TOMBSTONES {
             sleep(GARBAGE_PAUSE).await;
         }
@@ -124,24 +126,24 @@ impl Inner {
     }
 
     /// Makes Kafka close the segment with the last tombstones, so that it compacts it.
-    pub(super) async fn roll_segment(&self) -> JobResult {
+    pub(super) async fn roll_segment(&self) -> TaskResult {
         // No copy has this key.
         match self.write_tombstones(&[u64::MAX]).await {
-            Ok(()) => self.change(Engine::rolled),
+            Ok(()) => self.change(|engine| engine.copier().rolled()),
             Err(error) => self.pause_after(error.into()).await?,
         }
         Ok(())
     }
 
-    pub(super) async fn write_dead_letters(&self, ids: Vec<Id>) -> JobResult {
+    pub(super) async fn write_dead_letters(&self, ids: Vec<Id>) -> TaskResult {
         // Another owner must not deliver these messages again.
         self.flush().await?;
-        let Err(Unwritten { ids, reason }) = self.try_write_dead_letters(&ids).await else {
+        let Err(FailedDeadLetters { ids, reason }) = self.try_write_dead_letters(&ids).await else {
             return Ok(());
         };
         {
             let mut shared = self.lock();
-            shared.engine.retry_later(&ids);
+            shared.engine.copier().retry_later(&ids);
             if shared.dead_letter_error.as_ref() != Some(&reason) {
                 tracing::warn!(error = reason, "cannot write a dead letter yet");
             }
@@ -152,9 +154,9 @@ impl Inner {
     }
 
     /// Writes some of these dead letters.
-    async fn try_write_dead_letters(&self, ids: &[Id]) -> Result<(), Unwritten> {
+    async fn try_write_dead_letters(&self, ids: &[Id]) -> Result<(), FailedDeadLetters> {
         let spec = self.lock().engine.spec().clone();
-        let all_unwritten = |error: Error| Unwritten {
+        let all_unwritten = |error: Error| FailedDeadLetters {
             ids: ids.to_vec(),
             reason: error.to_string(),
         };
@@ -179,7 +181,9 @@ impl Inner {
                         source: dead_letter.to,
                         offset,
                     };
-                    self.change(|engine| engine.dead_letter_written(dead_letter.id, written));
+                    self.change(|engine| {
+                        engine.copier().dead_letter_written(dead_letter.id, written)
+                    });
                 }
                 Err(error) => {
                     failed.push(dead_letter.id);
@@ -189,7 +193,7 @@ impl Inner {
         }
         match last_error {
             None => Ok(()),
-            Some(error) => Err(Unwritten {
+            Some(error) => Err(FailedDeadLetters {
                 ids: failed,
                 reason: self.mend_dead_letter_topic(&spec, error).await,
             }),
@@ -199,11 +203,11 @@ impl Inner {
     /// Returns the partitions of the dead-letter topic, of which there is at least one. It creates the
     /// topic if that is missing.
     async fn dead_letter_partitions(&self, spec: &QueueSpec) -> Result<Vec<SourceRange>, Error> {
-        if self.lock().engine.dead_letter_ranges().is_empty() {
+        if self.lock().engine.sources().dead_letter_ranges().is_empty() {
             self.parts.storage.prepare_dead_letters(spec, 0).await?;
             self.refresh_metadata().await?;
         }
-        let partitions = self.lock().engine.dead_letter_ranges();
+        let partitions = self.lock().engine.sources().dead_letter_ranges();
         if partitions.is_empty() {
             return Err(KafkaError::TopicNotFound(vec![spec.dead_letter_topic.clone()]).into());
         }
@@ -211,10 +215,10 @@ impl Inner {
     }
 
     async fn gather_dead_letters(&self, ids: &[Id]) -> Result<Vec<Gathered>, Error> {
-        let max_bytes = (self.lock().engine.limits().records / 8).min(MAX_DEAD_LETTER_BYTES);
+        let max_bytes = self.lock().engine.policy().dead_letter_batch_bytes();
         match self.gather(ids, max_bytes).await {
             Err(Error::Kafka(KafkaError::TopicNotFound(_)))
-                if self.lock().engine.is_in_deleted_topic(ids[0]) =>
+                if self.lock().engine.view().is_in_deleted_topic(ids[0]) =>
             {
                 Ok(vec![Gathered {
                     id: ids[0],
@@ -232,11 +236,11 @@ impl Inner {
     ) -> (Vec<OutgoingDeadLetter>, Vec<NewRecord>) {
         let engine = &self.lock().engine;
         let encode = |Gathered { id, record }: &Gathered| {
-            let entry = engine.entry(*id)?;
+            let entry = engine.view().entry(*id)?;
             let Stage::Dead { cause } = entry.stage else {
                 return None;
             };
-            let source = engine.partition_of(*id).clone();
+            let source = engine.sources().topic_partition_of(*id).clone();
             let origin = record.as_ref().map_or(source.partition, |it| it.partition);
             let to = &partitions[origin.get() as usize % partitions.len()];
             let outgoing = OutgoingDeadLetter {

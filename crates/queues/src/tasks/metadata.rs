@@ -7,7 +7,7 @@ use sluice_kafka::{Error as KafkaError, ReadPattern};
 use sluice_types::TopicPartition;
 use tokio::time::Instant;
 
-use super::{CHECK_INTERVAL, JobResult};
+use super::{CHECK_INTERVAL, TaskResult};
 use crate::Error;
 use crate::engine::{EpochChange, Shortened};
 use crate::shared::{IDLE_TIME, Inner, NotedError, Refresh, Shared};
@@ -20,7 +20,7 @@ impl Inner {
     pub(super) fn refresh_interval(&self, shared: &Shared) -> Duration {
         if !shared.has_workers(IDLE_TIME) {
             self.parts.refresh_interval
-        } else if shared.knows_ends && shared.engine.missing_topics().is_empty() {
+        } else if shared.knows_ends && shared.engine.sources().missing_topics().is_empty() {
             self.parts.refresh_interval.min(BUSY_REFRESH_INTERVAL)
         } else {
             CHECK_INTERVAL
@@ -28,14 +28,14 @@ impl Inner {
     }
 
     /// Refreshes the metadata, and notes errors that an operator must mend.
-    pub(super) async fn refresh_and_report(&self) -> JobResult {
+    pub(super) async fn refresh_and_report(&self) -> TaskResult {
         // A broker may not know a new topic yet.
         let was_missing = {
             let shared = self.lock();
-            shared.refreshes_begun > 1 && !shared.engine.missing_topics().is_empty()
+            shared.refreshes_begun > 1 && !shared.engine.sources().missing_topics().is_empty()
         };
         let result = self.refresh_metadata().await;
-        let missing = self.lock().engine.missing_topics();
+        let missing = self.lock().engine.sources().missing_topics();
         match result {
             Err(error @ Error::Kafka(KafkaError::AccessDenied(_))) => self.note(error),
             Ok(()) if missing.is_empty() => {
@@ -64,7 +64,7 @@ impl Inner {
             let mut shared = self.lock();
             shared.knows_ends = knows_ends == Ok(true);
             if !shared.is_following {
-                shared.engine.forget_ends();
+                shared.engine.scanner().forget_ends();
             }
             let result = knows_ends.map(drop);
             *last = Refresh { number, result };
@@ -77,10 +77,10 @@ impl Inner {
     async fn ask_for_metadata(&self) -> Result<bool, Error> {
         let storage = &self.parts.storage;
         let [_, copies] = storage.own_partitions();
-        let request = self.lock().engine.plan_refresh(copies);
+        let request = self.lock().engine.metadata().plan_refresh(copies);
         let asking = storage.metadata(request.topics.clone(), request.positions.clone());
         let found = asking.await?;
-        let refreshed = self.change(|engine| engine.apply_metadata(&request, &found));
+        let refreshed = self.change(|engine| engine.metadata().apply_metadata(&request, &found));
         if refreshed.has_recreated_topic {
             tracing::warn!("a topic of the queue was created again, and is read from its start");
             storage.close_readers();
@@ -98,7 +98,7 @@ impl Inner {
             };
             let offset = first_new.unwrap_or(offsets.end);
             tracing::warn!(partition = %at, offset, "kafka has lost the end of a partition");
-            self.change(|engine| engine.truncate(source, offset));
+            self.change(|engine| engine.metadata().truncate(source, offset));
             storage.close_readers();
             self.lock().wants_refresh = true;
         }
@@ -121,7 +121,7 @@ impl Inner {
         let asked_at = Instant::now();
         let shapes = self.parts.storage.topic_shapes(topics).await?;
         let mut shared = self.lock();
-        let is_same = shared.engine.knows_topics(&shapes);
+        let is_same = shared.engine.sources().knows_topics(&shapes);
         if is_same {
             shared.topics_valid_until = Some(asked_at + SHAPES_VALID);
         }
@@ -134,10 +134,10 @@ impl Inner {
         let searching =
             self.first_after_epoch(&scanned.at, scanned.offsets.clone(), change.previous);
         match searching.await? {
-            None => self.change(|engine| engine.confirm_epoch(change)),
+            None => self.change(|engine| engine.scanner().confirm_epoch(change)),
             Some(offset) => {
                 tracing::warn!(partition = %scanned.at, offset, "kafka has lost the end of a partition");
-                self.change(|engine| engine.truncate(scanned.source, offset));
+                self.change(|engine| engine.metadata().truncate(scanned.source, offset));
                 self.lock().wants_refresh = true;
             }
         }

@@ -7,7 +7,7 @@ use sluice_kafka::{Error as KafkaError, Followed, ReadPattern, Record};
 use sluice_types::{IsolationLevel, Offset, Offsets, PartitionMap};
 use tokio::time::sleep;
 
-use super::{ERROR_PAUSE, JobResult};
+use super::{ERROR_PAUSE, TaskResult};
 use crate::Error;
 use crate::dead_letters::from_copy;
 use crate::engine::{Demand, Engine, EpochChange, Gaps, Gathered, Load, LoadedRecord, SourceRange};
@@ -40,20 +40,20 @@ impl MergedPartition {
 
 impl Inner {
     /// A topic may have been replaced, or have grown, while nobody read it.
-    pub(super) async fn begin_following(&self) -> JobResult {
+    pub(super) async fn begin_following(&self) -> TaskResult {
         let _ = self.refresh_metadata().await;
         let mut shared = self.lock();
-        shared.engine.reread_last_records();
+        shared.engine.scanner().reread_last_records();
         shared.is_following = true;
         Ok(())
     }
 
-    pub(super) async fn scan(&self, max_bytes: u64) -> JobResult {
+    pub(super) async fn scan(&self, max_bytes: u64) -> TaskResult {
         match self.follow(max_bytes).await {
             Ok(()) => Ok(()),
             Err(error) => {
                 // The reader may have reported a truncation, which it does only once.
-                self.lock().engine.reread_last_records();
+                self.lock().engine.scanner().reread_last_records();
                 self.pause_after(error).await
             }
         }
@@ -63,7 +63,7 @@ impl Inner {
         &self,
         ranges: Vec<SourceRange>,
         max_bytes: u64,
-    ) -> JobResult {
+    ) -> TaskResult {
         let merging = self.merge(ranges, max_bytes, |engine, demand| {
             engine.plan_scan(demand).is_some()
         });
@@ -73,10 +73,10 @@ impl Inner {
         }
     }
 
-    pub(super) async fn scan_replay(&self, ranges: Vec<SourceRange>) -> JobResult {
-        let max_bytes = self.lock().engine.replay_step_bytes();
+    pub(super) async fn scan_replay(&self, ranges: Vec<SourceRange>) -> TaskResult {
+        let max_bytes = self.lock().engine.policy().replay_step_bytes();
         let merging = self.merge(ranges, max_bytes, |engine, _| {
-            engine.has_memory_for_replay()
+            engine.capacity().has_memory_for_replay()
         });
         match merging.await {
             Ok(()) => Ok(()),
@@ -94,7 +94,7 @@ impl Inner {
 
     /// Takes in the next records of all partitions, or none after a short wait.
     async fn follow(&self, max_bytes: u64) -> Result<(), Error> {
-        let from = self.lock().engine.scan_positions();
+        let from = self.lock().engine.scanner().scan_positions();
         let offsets = from.iter();
         let offsets = offsets.filter_map(|(at, id)| Some((at, Offset::new(id.offset).ok()?)));
         let positions = Offsets::from_iter(offsets);
@@ -111,7 +111,7 @@ impl Inner {
             self.take_followed(&from, &mut followed).await?;
         }
         if followed.is_outdated {
-            self.lock().engine.reread_last_records();
+            self.lock().engine.scanner().reread_last_records();
             let _ = self.refresh_metadata().await;
             sleep(ERROR_PAUSE).await;
         }
@@ -128,7 +128,10 @@ impl Inner {
             let changes = {
                 let mut shared = self.lock();
                 let demand = shared.demand(IDLE_TIME);
-                shared.engine.take_followed(from, followed, demand, wall)
+                shared
+                    .engine
+                    .scanner()
+                    .take_followed(from, followed, demand, wall)
             };
             if changes.is_empty() {
                 return Ok(());
@@ -190,20 +193,25 @@ impl Inner {
         let engine = &mut shared.engine;
         self.wake.notify_one();
         // A later replay removes the sources of one that was stopped.
-        partitions.retain(|it| engine.has_source(it.range.source));
+        partitions.retain(|it| engine.sources().contains(it.range.source));
         while !partitions.iter().any(MergedPartition::needs_fetch) {
             let with_records = partitions.iter_mut().filter(|it| !it.records.is_empty());
             let Some(oldest) = with_records.min_by_key(|it| it.records[0].timestamp) else {
                 break;
             };
             let mut record = oldest.records.pop_front().into_iter().peekable();
-            let change = engine.take_scanned(oldest.range.source, &mut record, demand, wall);
+            let change =
+                engine
+                    .scanner()
+                    .take_scanned(oldest.range.source, &mut record, demand, wall);
             if change.is_some() {
                 return change;
             }
         }
         for partition in partitions.iter().filter(|it| it.records.is_empty()) {
-            engine.scanned_up_to(partition.range.source, partition.range.offsets.start);
+            engine
+                .scanner()
+                .scanned_up_to(partition.range.source, partition.range.offsets.start);
         }
         None
     }
@@ -247,10 +255,10 @@ impl Inner {
         })
     }
 
-    pub(super) async fn load_records(&self, load: Load) -> JobResult {
+    pub(super) async fn load_records(&self, load: Load) -> TaskResult {
         if let Err(error) = self.try_load_records(&load).await {
             let mut shared = self.lock();
-            shared.engine.note_failed_load(load.place);
+            shared.engine.loader().note_failed_load(load.location);
             // The partition may have become shorter.
             shared.wants_refresh = true;
             drop(shared);
@@ -263,13 +271,20 @@ impl Inner {
         let Loaded { records, end } = self.fetch(load).await?;
         let offsets = load.wanted.first().map_or(end, |it| it.start)..end;
         let is_complete = self.change(|engine| {
-            engine.note_loaded(load.place, &records);
-            engine.take_loaded(load.place, offsets.clone(), &records, Gaps::Unexplained)
+            engine.loader().note_loaded(load.location, &records);
+            engine.records().take_loaded(
+                load.location,
+                offsets.clone(),
+                &records,
+                Gaps::Unexplained,
+            )
         });
         if !is_complete {
             self.refresh_metadata().await?;
             self.change(|engine| {
-                engine.take_loaded(load.place, offsets, &records, Gaps::Explained)
+                engine
+                    .records()
+                    .take_loaded(load.location, offsets, &records, Gaps::Explained)
             });
         }
         Ok(())
@@ -287,7 +302,7 @@ impl Inner {
                 if bytes > max_bytes {
                     break;
                 }
-                match engine.record(id) {
+                match engine.view().cache.record(id).cloned() {
                     Some(record) => {
                         bytes += record.size();
                         let record = Some(record);
@@ -298,7 +313,12 @@ impl Inner {
             }
         }
         while bytes <= max_bytes {
-            let Some(load) = self.lock().engine.plan_fetch(&missing, max_bytes - bytes) else {
+            let Some(load) = self
+                .lock()
+                .engine
+                .records()
+                .plan_fetch(&missing, max_bytes - bytes)
+            else {
                 break;
             };
             let Loaded { records, end } = match self.fetch(&load).await {
@@ -306,8 +326,11 @@ impl Inner {
                 Err(error) if gathered.is_empty() => return Err(error),
                 Err(_) => break,
             };
-            let found =
-                self.change(|engine| engine.match_fetched(&missing, load.place, end, &records));
+            let found = self.change(|engine| {
+                engine
+                    .records()
+                    .match_fetched(&missing, load.location, end, &records)
+            });
             if found.is_empty() {
                 break;
             }
@@ -321,7 +344,7 @@ impl Inner {
 
     /// Returns the entries of a page, including those that were taken; `None` if Kafka has lost it.
     pub(crate) async fn read_page(&self, page: Stored) -> Result<Option<PageEntries>, Error> {
-        if !self.lock().engine.may_have_page(page) {
+        if !self.lock().engine.view().may_have_page(page) {
             return Ok(None);
         }
         let storage = &self.parts.storage;
@@ -336,11 +359,11 @@ impl Inner {
     }
 
     /// Brings the next entries of a page back, with their records.
-    pub(super) async fn load_page(&self, page: Stored) -> JobResult {
+    pub(super) async fn load_page(&self, page: Stored) -> TaskResult {
         let entries = match self.read_page(page).await {
             Ok(Some(entries)) => entries,
             Ok(None) => {
-                self.change(|engine| engine.page_lost(page));
+                self.change(|engine| engine.pager().page_lost(page));
                 return Ok(());
             }
             Err(error) => {
@@ -348,11 +371,11 @@ impl Inner {
                 return self.pause_after(error).await;
             }
         };
-        let ids = self.change(|engine| engine.unpage_due(page, &entries));
-        let max_bytes = self.lock().engine.limits().records / 16;
+        let ids = self.change(|engine| engine.pager().unpage_due(page, &entries));
+        let max_bytes = self.lock().engine.policy().page_prefetch_bytes();
         // After an error, they are loaded when they are due.
         if let Ok(gathered) = self.gather(&ids, max_bytes).await {
-            self.change(|engine| engine.keep_records(gathered));
+            self.change(|engine| engine.records().keep_records(gathered));
         }
         Ok(())
     }

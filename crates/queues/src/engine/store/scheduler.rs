@@ -1,6 +1,6 @@
-//! Decides whose turn it is.
+//! Decides which message is next: round-robin over tenants, then over their flows.
 //!
-//! Tenants take turns. Within a tenant, its *flows* take turns: each topic, the reminders that are due,
+//! A *flow* is a FIFO queue of turns. A tenant has one for each topic, the reminders that are due,
 //! and the retries. Within a flow, messages go in the order in which they became deliverable. The next
 //! message of a key becomes so when the previous one ends, so keys take turns too.
 //!
@@ -8,11 +8,11 @@
 
 use std::collections::VecDeque;
 
-use crate::state::{BacklogId, Id, Map, TenantId};
+use crate::state::{BacklogId, Id, Map, SourceId, TenantId};
 
 /// A kind of messages that must not hold up other kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Class {
+pub(crate) enum Class {
     /// New messages of the topic whose name has this checksum.
     Topic(u32),
     Redriven,
@@ -22,60 +22,81 @@ pub(super) enum Class {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct FlowId {
+pub(crate) struct FlowId {
     pub tenant: TenantId,
     pub class: Class,
 }
 
-/// What keeps an unfinished message in memory.
+/// A reference to a message: the next one of a backlog, or one with an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
+pub(crate) enum MessageRef {
     Backlog(BacklogId),
     Entry(Id),
 }
 
+impl MessageRef {
+    /// The one that sorts before all others.
+    pub(super) const LOWEST: Self = Self::Backlog(BacklogId::Tenant {
+        tenant: TenantId::UNNAMED,
+        source: SourceId(0),
+    });
+}
+
 struct Flow {
     class: Class,
-    /// Never empty. A holder's message may have ended since it got its turn.
-    turns: VecDeque<Holder>,
+    /// Never empty. A message may have ended since it got its turn.
+    turns: VecDeque<MessageRef>,
 }
 
 #[derive(Default)]
-pub(super) struct Schedule {
+pub(crate) struct Scheduler {
     /// The keys of `flows`, with the next tenant first.
     tenants: VecDeque<TenantId>,
     flows: Map<TenantId, VecDeque<Flow>>,
 }
 
-impl Schedule {
-    pub(super) fn is_empty(&self) -> bool {
+impl Scheduler {
+    pub(crate) fn is_empty(&self) -> bool {
         self.tenants.is_empty()
     }
 
     /// Returns whether any tenant has a turn of this class.
-    pub(super) fn has_class(&self, class: Class) -> bool {
-        self.flows.values().flatten().any(|it| it.class == class)
+    pub(crate) fn has_class(&self, class: Class) -> bool {
+        self.flows
+            .values()
+            .flatten()
+            .any(|flow| flow.class == class)
     }
 
-    pub(super) fn has_turn(&self, id: FlowId) -> bool {
+    pub(crate) fn has_turn(&self, id: FlowId) -> bool {
         let mut flows = self.flows.get(&id.tenant).into_iter().flatten();
-        flows.any(|it| it.class == id.class)
+        flows.any(|flow| flow.class == id.class)
     }
 
-    pub(super) fn push_back(&mut self, id: FlowId, holder: Holder) {
-        self.turns_of(id).push_back(holder);
+    #[cfg(test)]
+    pub(super) fn turns(&self) -> impl Iterator<Item = MessageRef> {
+        let flows = self.flows.values().flatten();
+        flows.flat_map(|flow| flow.turns.iter().copied())
     }
 
-    pub(super) fn push_front(&mut self, id: FlowId, holder: Holder) {
-        self.turns_of(id).push_front(holder);
+    pub(super) fn clear(&mut self) {
+        *self = Self::default();
     }
 
-    fn turns_of(&mut self, id: FlowId) -> &mut VecDeque<Holder> {
+    pub(super) fn push_back(&mut self, id: FlowId, message: MessageRef) {
+        self.turns_of(id).push_back(message);
+    }
+
+    pub(super) fn push_front(&mut self, id: FlowId, message: MessageRef) {
+        self.turns_of(id).push_front(message);
+    }
+
+    fn turns_of(&mut self, id: FlowId) -> &mut VecDeque<MessageRef> {
         let flows = self.flows.entry(id.tenant).or_insert_with(|| {
             self.tenants.push_back(id.tenant);
             VecDeque::with_capacity(1)
         });
-        let index = flows.iter().position(|it| it.class == id.class);
+        let index = flows.iter().position(|flow| flow.class == id.class);
         let index = index.unwrap_or_else(|| {
             flows.push_back(Flow {
                 class: id.class,
@@ -87,13 +108,19 @@ impl Schedule {
     }
 
     /// Returns the next turn, without taking it. Flows whose next turn is not possible are passed over.
-    pub(super) fn peek(&mut self, is_possible: impl Fn(Holder) -> bool) -> Option<Holder> {
+    pub(super) fn peek(
+        &mut self,
+        is_possible: impl Fn(FlowId, MessageRef) -> bool,
+    ) -> Option<MessageRef> {
         for _ in 0..self.tenants.len() {
-            let flows = self.flows.get_mut(self.tenants.front()?)?;
+            let tenant = *self.tenants.front()?;
+            let flows = self.flows.get_mut(&tenant)?;
             for _ in 0..flows.len() {
-                let holder = *flows.front()?.turns.front()?;
-                if is_possible(holder) {
-                    return Some(holder);
+                let flow = flows.front()?;
+                let class = flow.class;
+                let message = *flow.turns.front()?;
+                if is_possible(FlowId { tenant, class }, message) {
+                    return Some(message);
                 }
                 flows.rotate_left(1);
             }
@@ -122,16 +149,17 @@ impl Schedule {
     }
 
     /// Keeps the selected turns, in their order.
-    pub(super) fn retain(&mut self, mut keeps: impl FnMut(Holder) -> bool) {
+    pub(super) fn retain(&mut self, mut keeps: impl FnMut(MessageRef) -> bool) {
         self.flows.retain(|_, flows| {
             flows.retain_mut(|flow| {
-                flow.turns.retain(|holder| keeps(*holder));
+                flow.turns.retain(|message| keeps(*message));
                 flow.turns.shrink_to_fit();
                 !flow.turns.is_empty()
             });
             !flows.is_empty()
         });
-        self.tenants.retain(|it| self.flows.contains_key(it));
+        self.tenants
+            .retain(|tenant| self.flows.contains_key(tenant));
         self.flows.shrink_to_fit();
         self.tenants.shrink_to_fit();
     }

@@ -1,7 +1,7 @@
 //! Carries out what the engine of a queue decides.
 //!
-//! One loop plans all I/O. Under the lock, it asks the engine what is due, and starts a *job* for each
-//! kind of work that has none running. A job talks to Kafka, tells the engine the result, and ends.
+//! One loop plans all I/O. Under the lock, it asks the engine what is due, and starts a *task* for each
+//! kind of work that has none running. A task talks to Kafka, tells the engine the result, and ends.
 //!
 //! ```text
 //!   writing.rs   writes and truncates the delivery log; publishes the progress
@@ -38,10 +38,10 @@ const WORKER_PAUSE: Duration = Duration::from_secs(10);
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long changes that nobody waits for can wait to share the next write.
 const LAZY_WRITE_DELAY: Duration = Duration::from_millis(100);
-/// The pause of a job after an error.
+/// The pause of a task after an error.
 const ERROR_PAUSE: Duration = Duration::from_millis(200);
 
-/// A kind of work. At most one job of each kind runs at a time.
+/// A kind of work. At most one task of each kind runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     WriteLog,
@@ -54,37 +54,37 @@ enum Kind {
     ScanReplay,
     Load(Reader),
     LoadPage,
-    /// Only this job adds to the partition for copies, so what the log does not know yet comes after all
+    /// Only this task adds to the partition for copies, so what the log does not know yet comes after all
     /// that it knows.
     Copy,
     DeleteGarbage,
     WriteDeadLetters,
 }
 
-/// An error of a job ends the queue.
-type JobResult = Result<(), Error>;
+/// An error of a task ends the queue.
+type TaskResult = Result<(), Error>;
 
 #[derive(Default)]
-struct Jobs<'a> {
+struct Tasks<'a> {
     running: BTreeSet<Kind>,
-    futures: FuturesUnordered<BoxFuture<'a, (Kind, JobResult)>>,
+    futures: FuturesUnordered<BoxFuture<'a, (Kind, TaskResult)>>,
 }
 
-impl<'a> Jobs<'a> {
+impl<'a> Tasks<'a> {
     fn is_idle(&self, kind: Kind) -> bool {
         !self.running.contains(&kind)
     }
 
-    fn start(&mut self, kind: Kind, job: impl Future<Output = JobResult> + Send + 'a) {
+    fn start(&mut self, kind: Kind, task: impl Future<Output = TaskResult> + Send + 'a) {
         self.running.insert(kind);
-        self.futures.push(job.map(move |it| (kind, it)).boxed());
+        self.futures.push(task.map(move |it| (kind, it)).boxed());
     }
 }
 
-/// The loop that plans the jobs of a queue. The queue is closed when this is dropped.
+/// The loop that plans the tasks of a queue. The queue is closed when this is dropped.
 struct Planner<'a> {
     queue: &'a Queue,
-    jobs: Jobs<'a>,
+    tasks: Tasks<'a>,
     check_at: Instant,
     /// When the changes that nobody waits for must be written.
     write_at: Option<Instant>,
@@ -107,14 +107,14 @@ impl Queue {
         let this = &*self.0;
         let mut planner = Planner {
             queue: self,
-            jobs: Jobs::default(),
+            tasks: Tasks::default(),
             check_at: Instant::now(),
             write_at: None,
             refreshed_at: Instant::now(),
             follower_replaced_at: Instant::now(),
             lease_seen_at: None,
         };
-        planner.jobs.start(Kind::Publish, this.publish_progress());
+        planner.tasks.start(Kind::Publish, this.publish_progress());
         let mut timer = pin!(sleep_until(Instant::now()));
         loop {
             let wake_at = planner.plan();
@@ -124,8 +124,8 @@ impl Queue {
             }
             tokio::select! {
                 biased;
-                Some((kind, result)) = planner.jobs.futures.next() => {
-                    planner.jobs.running.remove(&kind);
+                Some((kind, result)) = planner.tasks.futures.next() => {
+                    planner.tasks.running.remove(&kind);
                     if let Err(error) = result {
                         return error;
                     }
@@ -140,23 +140,28 @@ impl Queue {
 }
 
 impl Planner<'_> {
-    /// Starts the jobs that are due. Returns when to plan again, even if nothing happens.
+    /// Starts the tasks that are due. Returns when to plan again, even if nothing happens.
     fn plan(&mut self) -> Instant {
         let this = &*self.queue.0;
         let shared = &mut *this.lock();
-        this.parts.metrics.timed_out.inc_by(shared.engine.advance());
+        this.parts
+            .metrics
+            .timed_out
+            .inc_by(shared.engine.deliveries().advance());
         shared.update_limits();
         if self.check_at <= Instant::now() {
             self.check_at = Instant::now() + CHECK_INTERVAL;
             self.check(shared);
         }
         self.plan_write(shared);
-        shared.engine.enforce_record_limit();
+        shared.engine.loader().enforce_record_limit();
         self.plan_reads(shared);
         self.plan_storing(shared);
 
-        let write_at = self.write_at.filter(|_| self.jobs.is_idle(Kind::WriteLog));
-        let latest = write_at.map_or(self.check_at, |at| at.min(self.check_at));
+        let latest = match self.write_at {
+            Some(write_at) if self.tasks.is_idle(Kind::WriteLog) => write_at.min(self.check_at),
+            _ => self.check_at,
+        };
         let next_due = shared.engine.next_due();
         next_due.map_or(latest, |due| this.instant_of(due, latest))
     }
@@ -171,17 +176,18 @@ impl Planner<'_> {
         let has_workers = shared.has_workers(IDLE_TIME);
         let engine = &mut shared.engine;
         engine.check_progress(demand);
-        while let Some(Source { at, next, .. }) = engine.take_stall(2 * this.parts.refresh_interval)
+        while let Some(Source { at, next, .. }) =
+            engine.scanner().take_stall(2 * this.parts.refresh_interval)
         {
             tracing::warn!(partition = %at, offset = next, "a queue is stalled: its workers get no record");
         }
-        if engine.longest_stall() >= Some(STALL_TIMEOUT)
+        if engine.sources().longest_stall(engine.now()) >= Some(STALL_TIMEOUT)
             && self.follower_replaced_at.elapsed() >= STALL_TIMEOUT
         {
             self.follower_replaced_at = Instant::now();
             this.parts.storage.stop_following();
         }
-        if engine.has_open_lease() {
+        if engine.view().has_open_lease() {
             self.lease_seen_at = Some(Instant::now());
         }
         // The turns end with the records, so these stay while a long job runs.
@@ -189,31 +195,32 @@ impl Planner<'_> {
             .lease_seen_at
             .is_some_and(|at| at.elapsed() < IDLE_TIME);
         if !has_workers && !was_working {
-            engine.drop_deliverable_records();
-            engine.drop_copied_records();
+            engine.loader().drop_deliverable_records();
+            engine.loader().drop_copied_records();
         }
         engine.shrink();
     }
 
     fn plan_write(&mut self, shared: &mut Shared) {
         let now = Instant::now();
-        if shared.engine.has_changes() {
+        if shared.engine.view().journal.has_changes() {
             self.write_at.get_or_insert(now + LAZY_WRITE_DELAY);
         }
-        if self.jobs.is_idle(Kind::WriteLog) {
+        if self.tasks.is_idle(Kind::WriteLog) {
             let served = shared.dispatch();
             let is_awaited = !served.is_empty() || shared.next_write.is_some();
-            let is_due = self.write_at.is_some_and(|at| at <= now) || shared.engine.is_backed_up();
+            let is_due = self.write_at.is_some_and(|at| at <= now)
+                || shared.engine.view().journal.is_backed_up();
             if is_awaited || is_due {
                 self.write_at = None;
                 let pending = self.queue.begin_write(shared, served);
-                self.jobs
+                self.tasks
                     .start(Kind::WriteLog, self.queue.write_log(pending));
             }
         }
-        if self.jobs.is_idle(Kind::TruncateLog) && !shared.truncation.is_empty() {
+        if self.tasks.is_idle(Kind::TruncateLog) && !shared.truncation.is_empty() {
             let before = mem::take(&mut shared.truncation);
-            self.jobs
+            self.tasks
                 .start(Kind::TruncateLog, self.queue.0.truncate_log(before));
         }
     }
@@ -221,42 +228,43 @@ impl Planner<'_> {
     fn plan_reads(&mut self, shared: &mut Shared) {
         let this = &*self.queue.0;
         let demand = shared.demand(IDLE_TIME);
-        if self.jobs.is_idle(Kind::Refresh) && mem::take(&mut shared.wants_refresh) {
+        if self.tasks.is_idle(Kind::Refresh) && mem::take(&mut shared.wants_refresh) {
             self.refreshed_at = Instant::now();
-            self.jobs.start(Kind::Refresh, this.refresh_and_report());
+            self.tasks.start(Kind::Refresh, this.refresh_and_report());
         }
-        if self.jobs.is_idle(Kind::Scan) {
+        if self.tasks.is_idle(Kind::Scan) {
             self.plan_scan(shared, demand);
         }
         if shared.is_following
-            && self.jobs.is_idle(Kind::Merge)
-            && let ranges = shared.engine.ranges_before_barrier()
+            && self.tasks.is_idle(Kind::Merge)
+            && let ranges = shared.engine.scanner().ranges_before_barrier()
             && !ranges.is_empty()
             && let Some(max_bytes) = shared.engine.plan_scan(demand)
         {
-            self.jobs
+            self.tasks
                 .start(Kind::Merge, this.scan_before_barrier(ranges, max_bytes));
         }
-        if self.jobs.is_idle(Kind::ScanReplay) {
-            let ranges = shared.engine.plan_replay_scan();
+        if self.tasks.is_idle(Kind::ScanReplay) {
+            let ranges = shared.engine.view().plan_replay_scan();
             if !ranges.is_empty() {
-                self.jobs.start(Kind::ScanReplay, this.scan_replay(ranges));
+                self.tasks.start(Kind::ScanReplay, this.scan_replay(ranges));
             }
         }
         let may_load = shared.is_following && demand > Demand::NoWorkers;
         for reader in [Reader::Copies, Reader::Topics] {
             if may_load
-                && self.jobs.is_idle(Kind::Load(reader))
-                && let Some(load) = shared.engine.plan_load(reader)
+                && self.tasks.is_idle(Kind::Load(reader))
+                && let Some(load) = shared.engine.loader().plan_load(reader)
             {
-                self.jobs.start(Kind::Load(reader), this.load_records(load));
+                self.tasks
+                    .start(Kind::Load(reader), this.load_records(load));
             }
         }
         if demand > Demand::NoWorkers
-            && self.jobs.is_idle(Kind::LoadPage)
-            && let Some(page) = shared.engine.due_page()
+            && self.tasks.is_idle(Kind::LoadPage)
+            && let Some(page) = shared.engine.pager().due_page()
         {
-            self.jobs.start(Kind::LoadPage, this.load_page(page));
+            self.tasks.start(Kind::LoadPage, this.load_page(page));
         }
     }
 
@@ -264,39 +272,39 @@ impl Planner<'_> {
         let this = &*self.queue.0;
         let max_bytes = shared.engine.plan_scan(demand);
         // Without workers, it scans only to catch up, so that delayed records are copied in time.
-        let catches_up = shared.engine.wants_to_catch_up();
+        let catches_up = shared.engine.capacity().wants_to_catch_up();
         if demand == Demand::NoWorkers && !catches_up {
             if mem::take(&mut shared.is_following) {
                 this.parts.storage.stop_following();
             }
         } else if !shared.is_following {
-            self.jobs.start(Kind::Scan, this.begin_following());
+            self.tasks.start(Kind::Scan, this.begin_following());
         } else if let Some(max_bytes) = max_bytes {
-            self.jobs.start(Kind::Scan, this.scan(max_bytes));
+            self.tasks.start(Kind::Scan, this.scan(max_bytes));
         }
     }
 
     fn plan_storing(&mut self, shared: &mut Shared) {
         let this = &*self.queue.0;
         let engine = &mut shared.engine;
-        if self.jobs.is_idle(Kind::Copy)
-            && let Some(plan) = engine.plan_copies()
+        if self.tasks.is_idle(Kind::Copy)
+            && let Some(plan) = engine.copier().plan_copies()
         {
-            self.jobs.start(Kind::Copy, this.copy(plan));
+            self.tasks.start(Kind::Copy, this.copy(plan));
         }
-        if self.jobs.is_idle(Kind::DeleteGarbage) {
-            let garbage = engine.due_garbage();
+        if self.tasks.is_idle(Kind::DeleteGarbage) {
+            let garbage = engine.copier().due_garbage();
             if !garbage.is_empty() {
-                self.jobs
+                self.tasks
                     .start(Kind::DeleteGarbage, this.delete_garbage(garbage));
-            } else if engine.is_roll_due() {
-                self.jobs.start(Kind::DeleteGarbage, this.roll_segment());
+            } else if engine.copier().is_roll_due() {
+                self.tasks.start(Kind::DeleteGarbage, this.roll_segment());
             }
         }
-        if self.jobs.is_idle(Kind::WriteDeadLetters) {
-            let ids = engine.due_dead_letters();
+        if self.tasks.is_idle(Kind::WriteDeadLetters) {
+            let ids = engine.copier().due_dead_letters();
             if !ids.is_empty() {
-                self.jobs
+                self.tasks
                     .start(Kind::WriteDeadLetters, this.write_dead_letters(ids));
             }
         }
@@ -304,7 +312,7 @@ impl Planner<'_> {
 }
 
 impl Inner {
-    async fn pause_after(&self, error: Error) -> JobResult {
+    async fn pause_after(&self, error: Error) -> TaskResult {
         self.note(error);
         sleep(ERROR_PAUSE).await;
         Ok(())

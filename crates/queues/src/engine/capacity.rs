@@ -1,0 +1,150 @@
+//! Applies backpressure: compares what a queue uses with its [policy](super::MemoryPolicy).
+
+use super::paging::MIN_UNPAGED;
+use super::store::Class;
+use super::view::QueueView;
+use crate::state::{BacklogId, ENTRY_BYTES, PAGE_SIZE};
+
+/// A queue can always deliver this many messages at a time.
+const MIN_OPEN_ENTRIES: usize = 16;
+/// The memory for a key in a hash table that has just doubled.
+const KEY_BYTES: u64 = 21;
+/// The memory for a range of offsets or keys in a B-tree.
+pub(super) const RANGE_BYTES: u64 = 50;
+/// With this many due messages that wait for workers, the others stay in their pages.
+pub(super) const MAX_DUE: u64 = 4_000;
+/// A tenant's backlog with fewer cached records keeps a scanned one as long as any memory is free.
+const SHORT_HEAD: usize = 16;
+
+/// The bytes that the engine uses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub records: u64,
+    pub state: u64,
+    /// The part of `state` for messages that wait for their first delivery.
+    pub backlogs: u64,
+}
+
+/// The room that a queue has for more work.
+#[derive(Clone, Copy)]
+pub(crate) struct Capacity<'a> {
+    queue: QueueView<'a>,
+}
+
+impl<'a> Capacity<'a> {
+    pub(super) fn new(queue: QueueView<'a>) -> Self {
+        Self { queue }
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        let QueueView {
+            state,
+            indexes,
+            cache,
+            history,
+            ..
+        } = self.queue;
+        let sources = state.sources.values();
+        let skipped: usize = sources.map(|source| source.skipped.len()).sum();
+        let ranges = skipped + state.garbage.len();
+        let backlogs = indexes.backlog_bytes() + KEY_BYTES * indexes.locked_keys().len() as u64;
+        let others = indexes.entry_bytes() + RANGE_BYTES * ranges as u64 + history.size();
+        Usage {
+            records: cache.bytes(),
+            state: backlogs + others,
+            backlogs,
+        }
+    }
+
+    pub(super) fn free_entry_bytes(&self) -> u64 {
+        let usage = self.usage();
+        let used = usage.state - usage.backlogs;
+        self.queue.policy.entry_limit().saturating_sub(used)
+    }
+
+    /// Returns how many more messages can have an entry.
+    pub(super) fn free_entries(&self) -> usize {
+        let open = self.queue.state.entries.len() - self.queue.indexes.delayed().len();
+        let free = (self.free_entry_bytes() / ENTRY_BYTES) as usize;
+        free.max(MIN_OPEN_ENTRIES.saturating_sub(open))
+    }
+
+    /// Returns whether the queue can scan for idle workers.
+    pub(crate) fn has_memory_for_backlogs(&self) -> bool {
+        self.usage().backlogs < self.queue.policy.backlog_limit()
+            && self.free_entry_bytes() > self.queue.policy.scan_reserve()
+    }
+
+    /// Delayed messages do not count as read-ahead, so the backlogs of neighbours cannot keep them from
+    /// being copied.
+    pub(crate) fn has_memory_to_read_ahead(&self) -> bool {
+        self.usage().backlogs < self.queue.policy.read_ahead_limit()
+            && self.free_entry_bytes() > self.queue.policy.read_ahead_reserve()
+    }
+
+    /// Returns whether the memory keeps the queue from delivering messages that it has not delivered.
+    pub(crate) fn is_full(&self) -> bool {
+        let is_stuck = !self.has_memory_for_backlogs() && self.queue.has_nothing_to_deliver();
+        is_stuck || self.free_entries() == 0
+    }
+
+    /// Returns whether the memory keeps the scan from reaching the ends of the partitions.
+    pub(super) fn is_read_ahead_limited(&self) -> bool {
+        !self.has_memory_to_read_ahead() && self.queue.sources.is_behind()
+    }
+
+    /// Returns whether to scan even without workers.
+    pub(crate) fn wants_to_catch_up(&self) -> bool {
+        self.has_memory_to_read_ahead() && self.queue.sources.is_behind()
+    }
+
+    /// Returns whether to cache a record that the scan adds to a backlog.
+    pub(super) fn has_room_for_scanned(&self, backlog: BacklogId) -> bool {
+        let used = self.queue.cache.bytes();
+        if used <= self.queue.policy.cache_limit_for_scan() {
+            return true;
+        }
+        let is_tenant_backlog = matches!(backlog, BacklogId::Tenant { .. });
+        is_tenant_backlog
+            && self.queue.cache.head_length(backlog) < SHORT_HEAD
+            && used < self.queue.policy.cache_limit()
+    }
+
+    /// A few messages can always come back, however many later ones fill the memory.
+    pub(super) fn has_memory_for_page(&self) -> bool {
+        let open = self.queue.state.entries.len() - self.queue.indexes.delayed().len();
+        self.free_entries() >= MIN_UNPAGED || open < PAGE_SIZE
+    }
+
+    pub(super) fn has_spare_memory(&self) -> bool {
+        self.free_entry_bytes() > self.queue.policy.prefetch_reserve()
+    }
+
+    /// Returns whether a record that is overdue when it is scanned can get an entry, and thus pass a backlog.
+    pub(super) fn has_room_for_overdue(&self) -> bool {
+        self.queue.indexes.due_count() < MAX_DUE && self.has_spare_memory()
+    }
+
+    pub(super) fn has_room_for_record(&self) -> bool {
+        self.queue.cache.bytes() < self.queue.policy.cache_limit()
+    }
+
+    pub(crate) fn has_memory_for_replay(&self) -> bool {
+        let QueueView {
+            policy,
+            indexes,
+            scheduler,
+            journal,
+            ..
+        } = self.queue;
+        let has_deliverable = || {
+            let mut starved = indexes.starved().iter();
+            scheduler.has_class(Class::Replayed)
+                || starved.any(|starved| starved.flow.class == Class::Replayed)
+        };
+        let used = self.usage().state;
+        let has_memory = used < policy.replay_limit()
+            || (used < policy.starved_replay_limit() && !has_deliverable());
+        has_memory && !journal.is_backed_up()
+    }
+}

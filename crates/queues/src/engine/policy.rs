@@ -1,0 +1,169 @@
+//! Names the thresholds that follow from the memory of a queue. All are in bytes unless they say otherwise.
+
+use crate::state::{ENTRY_BYTES, PAGE_SIZE};
+
+/// A queue can always use this much for its state.
+const MIN_STATE_BYTES: u64 = 16 << 10;
+
+// The most bytes of one step, however large the node is. They bound how long it holds the queue's lock.
+const MAX_SCAN_BYTES: u64 = 512 << 10;
+const MAX_REPLAY_BYTES: u64 = 1 << 20;
+const MAX_LOAD_BYTES: u64 = 8 << 20;
+const MAX_COPY_BYTES: u64 = 16 << 20;
+const MAX_DEAD_LETTER_BYTES: u64 = 4 << 20;
+
+/// The upper end of [`MemoryPolicy::changes_between_snapshots`].
+const MAX_CHANGE_BYTES: u64 = 256 << 10;
+/// The range of [`MemoryPolicy::page_group`].
+const MIN_PAGE_GROUP: usize = 16;
+const MAX_PAGE_GROUP: usize = 64 * PAGE_SIZE;
+
+/// The bytes that the engine may use.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MemoryLimits {
+    pub records: u64,
+    pub state: u64,
+    /// For its backlogs, while it scans messages that no worker waits for.
+    pub read_ahead: u64,
+    /// For the state without its backlogs. Those must not keep the queue from working them off when
+    /// neighbours make its share smaller.
+    pub entries: u64,
+}
+
+/// The division of a queue's memory.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct MemoryPolicy {
+    limits: MemoryLimits,
+}
+
+impl MemoryPolicy {
+    /// The most entries that move to pages in one step.
+    pub(super) const MAX_PAGED_AT_ONCE: usize = MAX_PAGE_GROUP;
+
+    pub(super) fn new(limits: MemoryLimits) -> Self {
+        let limits = MemoryLimits {
+            records: limits.records,
+            state: limits.state.max(MIN_STATE_BYTES),
+            read_ahead: limits.read_ahead.max(MIN_STATE_BYTES / 2),
+            entries: limits.entries.max(MIN_STATE_BYTES),
+        };
+        Self { limits }
+    }
+
+    // The record cache.
+
+    pub(super) fn cache_limit(&self) -> u64 {
+        self.limits.records
+    }
+
+    /// Above this, the scan caches only the first few records of a tenant, and leaves the rest to loads.
+    pub(super) fn cache_limit_for_scan(&self) -> u64 {
+        self.limits.records / 2
+    }
+
+    /// Loads leave room for those first records, so that a new tenant need not wait for an eviction.
+    pub(super) fn cache_limit_for_loads(&self) -> u64 {
+        self.limits.records / 8 * 7
+    }
+
+    /// What one eviction frees. It visits the whole cache, so it must be rare.
+    pub(super) fn eviction_bytes(&self) -> u64 {
+        self.limits.records / 4
+    }
+
+    /// With this many bytes, the records of messages that are not ready are worth an eviction of their own.
+    pub(super) fn spare_records_limit(&self) -> u64 {
+        self.limits.records / 8
+    }
+
+    // Backlogs.
+
+    /// The limit while workers are idle. The rest of the state's memory is for their deliveries.
+    pub(super) fn backlog_limit(&self) -> u64 {
+        self.limits.state / 16 * 15
+    }
+
+    /// The limit while workers have enough to do.
+    pub(super) fn read_ahead_limit(&self) -> u64 {
+        self.limits.read_ahead
+    }
+
+    /// The size of the state up to which a replay reads ahead. The other half is for new messages.
+    pub(super) fn replay_limit(&self) -> u64 {
+        self.limits.read_ahead / 2
+    }
+
+    /// The same for a replay with nothing to deliver, which new messages must not starve.
+    pub(super) fn starved_replay_limit(&self) -> u64 {
+        self.limits.read_ahead.midpoint(self.limits.state)
+    }
+
+    // Entries.
+
+    pub(super) fn entry_limit(&self) -> u64 {
+        self.limits.entries
+    }
+
+    /// What must be free for any scan, because each delayed record that it finds needs an entry.
+    pub(super) fn scan_reserve(&self) -> u64 {
+        self.limits.entries / 16
+    }
+
+    /// What must be free for a scan that no worker waits for.
+    pub(super) fn read_ahead_reserve(&self) -> u64 {
+        self.limits.entries / 4
+    }
+
+    /// What must be free for entries that only make a message more punctual.
+    pub(super) fn prefetch_reserve(&self) -> u64 {
+        self.limits.entries / 2
+    }
+
+    /// How many entries gather before they move to pages. Larger groups are sorted better.
+    pub(super) fn page_group(&self) -> usize {
+        let fitting = self.limits.entries / 8 / ENTRY_BYTES;
+        (fitting as usize).clamp(MIN_PAGE_GROUP, MAX_PAGE_GROUP)
+    }
+
+    pub(super) fn recent_actions_limit(&self) -> u64 {
+        self.limits.state / 16
+    }
+
+    /// A snapshot follows when the changes since the last one are larger than both it and this. That
+    /// bounds what the next owner has to read.
+    pub(super) fn changes_between_snapshots(&self) -> u64 {
+        (self.limits.state / 8).min(MAX_CHANGE_BYTES)
+    }
+
+    // The records of one read or write.
+
+    /// A limit is checked only between two steps, so a step must be small beside it.
+    fn step_bytes(&self) -> u64 {
+        self.limits.records.min(self.limits.state) / 16
+    }
+
+    pub(super) fn scan_step_bytes(&self) -> u64 {
+        self.step_bytes().min(MAX_SCAN_BYTES)
+    }
+
+    pub(crate) fn replay_step_bytes(&self) -> u64 {
+        self.step_bytes().min(MAX_REPLAY_BYTES)
+    }
+
+    pub(super) fn load_bytes(&self) -> u64 {
+        (self.limits.records / 8).min(MAX_LOAD_BYTES)
+    }
+
+    /// For the records that are read together with their page.
+    pub(crate) fn page_prefetch_bytes(&self) -> u64 {
+        self.limits.records / 16
+    }
+
+    pub(crate) fn copy_batch_bytes(&self) -> u64 {
+        (self.limits.records / 4).min(MAX_COPY_BYTES)
+    }
+
+    pub(crate) fn dead_letter_batch_bytes(&self) -> u64 {
+        (self.limits.records / 8).min(MAX_DEAD_LETTER_BYTES)
+    }
+}

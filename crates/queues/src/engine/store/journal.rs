@@ -1,0 +1,184 @@
+//! Keeps the state together with the changes that the delivery log does not have yet.
+
+use std::borrow::Cow;
+use std::mem;
+
+use bytes::Bytes;
+
+use super::shrink_map;
+use crate::engine::policy::MemoryPolicy;
+use crate::log::{ClockReading, Frame, encode};
+use crate::state::{BacklogId, Change, CopyState, Entry, Id, State};
+
+/// What Kafka adds to each record.
+const RECORD_OVERHEAD_BYTES: usize = 100;
+/// With this many changes that wait for the log, they are written at once and the scan pauses.
+const MAX_UNWRITTEN_CHANGES: usize = 5_000;
+/// How many messages of a backlog can be searched in the time that one byte of changes takes to replay.
+const MESSAGES_PER_REPLAYED_BYTE: u64 = 4;
+
+/// What the next frame of the log must have.
+#[derive(Default)]
+struct Unwritten {
+    changes: Vec<Change>,
+    /// The entries that have changed, possibly more than once. Only their last value is written.
+    entries: Vec<Id>,
+    needs_snapshot: bool,
+    bytes_until_snapshot: usize,
+}
+
+/// The changes since the last write.
+pub(crate) struct Write {
+    pub frame: Bytes,
+    pub snapshot: Option<Snapshot>,
+}
+
+/// What can be deleted when a frame with the whole state is written.
+#[derive(Clone, Copy)]
+pub(crate) struct Snapshot {
+    pub first_needed_copy: i64,
+}
+
+/// The state of a queue. It cannot be changed without the next frame of the log having that change.
+pub(crate) struct Journal {
+    state: State,
+    unwritten: Unwritten,
+}
+
+impl Journal {
+    /// The first frame of an owner is a snapshot.
+    pub(super) fn new(state: State) -> Self {
+        let unwritten = Unwritten {
+            needs_snapshot: true,
+            ..Unwritten::default()
+        };
+        Self { state, unwritten }
+    }
+
+    pub(super) fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Returns the state for a rare change, which a snapshot then stores.
+    pub(super) fn rewrite(&mut self) -> &mut State {
+        self.request_snapshot();
+        &mut self.state
+    }
+
+    pub(super) fn request_snapshot(&mut self) {
+        self.unwritten.needs_snapshot = true;
+    }
+
+    pub(super) fn apply(&mut self, change: Change) {
+        self.state.apply(change.clone());
+        self.unwritten.changes.push(change);
+    }
+
+    /// Removes the first messages of a backlog. Consecutive calls share one change.
+    pub(super) fn take_from_backlog(&mut self, id: BacklogId, more: u64) {
+        let change = Change::Take {
+            backlog: id,
+            count: more,
+        };
+        self.state.apply(change.clone());
+        match self.unwritten.changes.last_mut() {
+            Some(Change::Take { backlog, count }) if *backlog == id => *count += more,
+            _ => self.unwritten.changes.push(change),
+        }
+    }
+
+    /// Removes a message from anywhere in a backlog.
+    pub(super) fn remove_from_backlog(&mut self, backlog: BacklogId, id: Id) {
+        // The next owner must search for it too, so this brings the next snapshot closer.
+        let cost = self.state.backlogs[&backlog].len() / MESSAGES_PER_REPLAYED_BYTE;
+        let until_snapshot = &mut self.unwritten.bytes_until_snapshot;
+        *until_snapshot = until_snapshot.saturating_sub(cost as usize);
+        self.apply(Change::Leave { backlog, id });
+    }
+
+    pub(super) fn put_entry(&mut self, entry: Entry) {
+        self.unwritten.entries.push(entry.message.id);
+        self.state.entries.insert(entry.message.id, entry);
+    }
+
+    pub(super) fn entry_mut(&mut self, id: Id) -> Option<&mut Entry> {
+        self.unwritten.entries.push(id);
+        self.state.entries.get_mut(&id)
+    }
+
+    pub(super) fn remove_entry(&mut self, id: Id) -> Option<Entry> {
+        self.unwritten.entries.push(id);
+        self.state.entries.remove(&id)
+    }
+
+    /// Sets the one field that the log does not store.
+    pub(super) fn set_copy_state(&mut self, id: Id, copy_state: CopyState) {
+        if let Some(entry) = self.state.entries.get_mut(&id) {
+            entry.copy_state = copy_state;
+        }
+    }
+
+    pub(super) fn shrink(&mut self) {
+        shrink_map(&mut self.state.backlogs);
+        shrink_map(&mut self.state.entries);
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        let unwritten = &self.unwritten;
+        unwritten.needs_snapshot || !unwritten.changes.is_empty() || !unwritten.entries.is_empty()
+    }
+
+    /// Returns whether so many changes wait for the log that no more should be caused.
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.unwritten.changes.len() + self.unwritten.entries.len() >= MAX_UNWRITTEN_CHANGES
+    }
+
+    /// Takes the changes as a frame.
+    pub(super) fn take_write(&mut self, clock: ClockReading, policy: &MemoryPolicy) -> Write {
+        let Unwritten {
+            mut changes,
+            mut entries,
+            needs_snapshot,
+            bytes_until_snapshot,
+        } = mem::take(&mut self.unwritten);
+        if needs_snapshot || bytes_until_snapshot == 0 {
+            return self.take_snapshot(clock, policy);
+        }
+        entries.sort_unstable();
+        entries.dedup();
+        changes.extend(
+            entries
+                .into_iter()
+                .map(|id| match self.state.entries.get(&id) {
+                    Some(entry) => Change::PutEntry(entry.clone()),
+                    None => Change::RemoveEntry(id),
+                }),
+        );
+        let frame = encode(&Frame {
+            clock,
+            snapshot: None,
+            changes,
+        });
+        self.unwritten.bytes_until_snapshot =
+            bytes_until_snapshot.saturating_sub(frame.len() + RECORD_OVERHEAD_BYTES);
+        Write {
+            frame,
+            snapshot: None,
+        }
+    }
+
+    fn take_snapshot(&mut self, clock: ClockReading, policy: &MemoryPolicy) -> Write {
+        let frame = encode(&Frame {
+            clock,
+            snapshot: Some(Cow::Borrowed(&self.state)),
+            changes: Vec::new(),
+        });
+        let least = policy.changes_between_snapshots() as usize;
+        self.unwritten.bytes_until_snapshot = frame.len().max(least);
+        let first_needed_copy = self.state.first_needed_copy();
+        Write {
+            frame,
+            snapshot: Some(Snapshot { first_needed_copy }),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Gives read-only access to a queue.
+
+use sluice_types::{QueueOrder, QueueSpec};
+
+use super::capacity::Capacity;
+use super::classifier::Classifier;
+use super::policy::MemoryPolicy;
+use super::sources::{SourceRange, Sources};
+use super::store::{History, Indexes, Journal, RecordCache, Scheduler};
+use crate::state::{
+    BacklogId, Entry, Id, KeyHash, Lease, MessageMeta, Page, Stage, State, Stored, label,
+};
+use crate::time::QueueTime;
+use crate::{MessageState, Receipt};
+
+/// A read-only view of the [store](super::Store), with the queries that need several of its parts.
+#[derive(Clone, Copy)]
+pub(crate) struct QueueView<'a> {
+    pub spec: &'a QueueSpec,
+    pub now: QueueTime,
+    pub state: &'a State,
+    pub journal: &'a Journal,
+    pub sources: Sources<'a>,
+    pub cache: &'a RecordCache,
+    pub(super) indexes: &'a Indexes,
+    pub(super) scheduler: &'a Scheduler,
+    pub(super) history: &'a History,
+    pub(super) policy: &'a MemoryPolicy,
+}
+
+impl<'a> QueueView<'a> {
+    pub(super) fn capacity(self) -> Capacity<'a> {
+        Capacity::new(self)
+    }
+
+    pub(super) fn classifier(self) -> Classifier<'a> {
+        Classifier::new(self)
+    }
+
+    /// Returns the key of a message if it has to wait for others with that key.
+    pub(super) fn order_key(self, message: &MessageMeta) -> Option<KeyHash> {
+        if self.has_key_order() {
+            message.key
+        } else {
+            None
+        }
+    }
+
+    /// Returns the first message of a backlog whose record is not cached.
+    pub(super) fn next_unloaded(self, id: BacklogId) -> Option<MessageMeta> {
+        self.cache.next_uncached(id, self.state.backlogs.get(&id)?)
+    }
+
+    pub(super) fn has_nothing_to_deliver(self) -> bool {
+        let first_page = self.indexes.pages().first();
+        let has_due_page = first_page.is_some_and(|page| page.next.at <= self.now);
+        self.scheduler.is_empty() && self.indexes.starved().is_empty() && !has_due_page
+    }
+
+    /// Returns false if no message can be leased now.
+    pub(crate) fn may_have_turns(self) -> bool {
+        !self.spec.is_paused && !self.scheduler.is_empty()
+    }
+
+    pub(super) fn has_key_order(self) -> bool {
+        self.spec.order == QueueOrder::Key
+    }
+
+    pub(crate) fn entry(self, id: Id) -> Option<&'a Entry> {
+        self.state.entries.get(&id)
+    }
+
+    /// Returns the lease of a message if the worker with this receipt has it.
+    pub(crate) fn open_lease(self, receipt: Receipt) -> Option<&'a Lease> {
+        let lease = self.entry(receipt.id)?.open_lease();
+        lease.filter(|lease| lease.token == receipt.token)
+    }
+
+    /// Returns whether the queue has no message that it has scanned.
+    pub(crate) fn is_empty(self) -> bool {
+        let state = &self.state;
+        state.entries.is_empty() && state.backlogs.is_empty() && state.pages.is_empty()
+    }
+
+    /// Returns whether a worker may be working on a message.
+    pub(crate) fn has_open_lease(self) -> bool {
+        let mut entries = self.state.entries.values();
+        entries.any(|entry| entry.open_lease().is_some())
+    }
+
+    /// Returns whether a key has a message that later ones must wait for.
+    pub(super) fn has_messages(self, key: KeyHash) -> bool {
+        self.indexes.locked_keys().contains(&key)
+            || self.state.backlogs.contains_key(&BacklogId::Key(key))
+    }
+
+    /// Returns whether a message that is due at this time must wait for one in a page.
+    pub(super) fn has_earlier_reminder(self, due: QueueTime) -> bool {
+        let first_page = self.indexes.pages().first();
+        self.has_key_order() && first_page.is_some_and(|page| page.next.at <= due)
+    }
+
+    pub(super) fn state_of(self, entry: &Entry) -> MessageState {
+        match entry.stage {
+            Stage::Delayed { until } | Stage::Postponed { until } if until > self.now => {
+                MessageState::Delayed
+            }
+            Stage::Delayed { .. } | Stage::Postponed { .. } | Stage::Ready { .. } => {
+                MessageState::Waiting
+            }
+            Stage::Sending
+            | Stage::Unconfirmed { .. }
+            | Stage::InFlight { .. }
+            | Stage::Overdue { .. } => MessageState::InFlight,
+            Stage::Retrying { .. } => MessageState::Retrying,
+            Stage::Dead { .. } => MessageState::Dead,
+        }
+    }
+
+    /// Returns the state of the message with this index in a backlog.
+    pub(super) fn state_in_backlog(self, backlog: BacklogId, index: usize) -> MessageState {
+        match backlog {
+            BacklogId::Key(_) if index > 0 || self.indexes.is_blocked(backlog) => {
+                MessageState::Blocked
+            }
+            _ => MessageState::Waiting,
+        }
+    }
+
+    pub(super) fn key_label(self, entry: &Entry) -> Option<Box<str>> {
+        let record = self.cache.record(entry.message.id);
+        let key = record.and_then(|record| record.key.as_deref());
+        key.map(label).or_else(|| entry.key_label.clone())
+    }
+
+    /// Searches all backlogs that may have a message.
+    pub(super) fn find_in_backlogs(self, id: Id) -> Option<(BacklogId, MessageMeta)> {
+        let mut candidates = self
+            .state
+            .backlogs
+            .iter()
+            .filter(|(backlog, _)| match backlog {
+                BacklogId::Tenant { source, .. } => *source == id.source,
+                BacklogId::Key(_) => true,
+            });
+        candidates.find_map(|(backlog, messages)| {
+            let message = messages.iter().find(|message| message.id == id)?;
+            Some((*backlog, message))
+        })
+    }
+
+    /// Returns the unfinished messages that were scanned, and are not in pages.
+    pub(super) fn messages_in_memory(self) -> impl Iterator<Item = MessageMeta> {
+        let entries = self.state.entries.values().map(|entry| entry.message);
+        entries.chain(
+            self.state
+                .backlogs
+                .values()
+                .flat_map(|backlog| backlog.iter()),
+        )
+    }
+
+    /// Returns whether a message has no copy, and the last metadata refresh has not found its topic.
+    pub(crate) fn is_in_deleted_topic(self, id: Id) -> bool {
+        let has_copy = self
+            .entry(id)
+            .is_some_and(|entry| entry.message.copy.is_some());
+        let origin = self.sources.partition(id.source).origin();
+        !has_copy && !self.sources.partition(origin).exists
+    }
+
+    /// Returns whether the partition for copies may still have a page.
+    pub(crate) fn may_have_page(self, page: Stored) -> bool {
+        page.offset < self.state.copies_end
+    }
+
+    pub(crate) fn is_in_page(self, page: Stored, index: usize) -> bool {
+        let page = self.state.pages.get(&page);
+        page.is_some_and(|page| !page.taken.contains(index))
+    }
+
+    /// Returns the pages that may have a message.
+    pub(crate) fn pages_with(self, id: Id) -> Vec<Stored> {
+        if self.state.entries.contains_key(&id) {
+            return Vec::new();
+        }
+        self.pages_where(|page| page.may_have(id))
+    }
+
+    /// Returns the selected pages, in the order of their offsets.
+    pub(super) fn pages_where(self, selects: impl Fn(&Page) -> bool) -> Vec<Stored> {
+        let selected = self.state.pages.iter().filter(|(_, page)| selects(page));
+        selected.map(|(stored, _)| *stored).collect()
+    }
+
+    /// Returns the ranges to scan next; none if the replay is read, or must wait. With key order these are
+    /// all of one topic, to be taken in by timestamp: a key moves when its topic gains partitions.
+    pub(crate) fn plan_replay_scan(self) -> Vec<SourceRange> {
+        if self.state.replays.is_empty() {
+            return Vec::new();
+        }
+        let mut readable = self.sources.replay_ranges().filter(|range| {
+            let partition = self.sources.partition(range.source);
+            partition.is_active() && self.sources.partition(partition.origin()).exists
+        });
+        let Some(first) = readable.next() else {
+            return Vec::new();
+        };
+        if !self.capacity().has_memory_for_replay() {
+            return Vec::new();
+        }
+        let mut ranges = vec![first.clone()];
+        if self.has_key_order() {
+            ranges.extend(readable.filter(|range| range.at.topic == first.at.topic));
+        }
+        ranges
+    }
+}

@@ -1,7 +1,7 @@
 //! Applies backpressure: compares what a queue uses with its [policy](super::MemoryPolicy).
 
 use super::paging::MIN_UNPAGED;
-use super::store::Class;
+use super::store::{Class, FlowId, Indexes, MessageRef};
 use super::view::QueueView;
 use crate::state::{BacklogId, ENTRY_BYTES, PAGE_SIZE};
 
@@ -11,8 +11,6 @@ const MIN_OPEN_ENTRIES: usize = 16;
 const KEY_BYTES: u64 = 21;
 /// The memory for a range of offsets or keys in a B-tree.
 pub(super) const RANGE_BYTES: u64 = 50;
-/// With this many due messages that wait for workers, the others stay in their pages.
-pub(super) const MAX_DUE: u64 = 4_000;
 /// A tenant's backlog with fewer cached records keeps a scanned one as long as any memory is free.
 const SHORT_HEAD: usize = 16;
 
@@ -23,6 +21,23 @@ pub(crate) struct Usage {
     pub state: u64,
     /// The part of `state` for messages that wait for their first delivery.
     pub backlogs: u64,
+}
+
+/// The bytes of entries at which a tenant gets no more first deliveries; `None` without tenants.
+#[derive(Clone, Copy)]
+pub(super) struct TenantShare(Option<u64>);
+
+impl TenantShare {
+    /// Returns whether a message must wait until others of its tenant have ended. A message that was
+    /// delivered before never does, because only its next delivery can free its entry.
+    pub(super) fn holds_back(self, indexes: &Indexes, flow: FlowId, message: MessageRef) -> bool {
+        let Some(limit) = self.0 else {
+            return false;
+        };
+        let is_first_delivery =
+            matches!(message, MessageRef::Backlog(_)) || flow.class == Class::Due;
+        is_first_delivery && indexes.delivered_bytes(flow.tenant) >= limit
+    }
 }
 
 /// The room that a queue has for more work.
@@ -67,6 +82,24 @@ impl<'a> Capacity<'a> {
         let open = self.queue.state.entries.len() - self.queue.indexes.delayed().len();
         let free = (self.free_entry_bytes() / ENTRY_BYTES) as usize;
         free.max(MIN_OPEN_ENTRIES.saturating_sub(open))
+    }
+
+    pub(super) fn tenant_share(&self, free_entries: usize) -> TenantShare {
+        let has_tenants = self.queue.spec.tenant_header.is_some();
+        let free = free_entries as u64 * ENTRY_BYTES;
+        TenantShare(has_tenants.then(|| self.queue.policy.tenant_limit(free)))
+    }
+
+    /// Returns a test for the messages that no worker can get now, although they are next in their flow.
+    /// The scan does not wait for them, and the cache does not keep their records.
+    pub(super) fn held_back(&self) -> impl Fn(FlowId, MessageRef) -> bool + use<'a> {
+        let share = self.tenant_share(self.free_entries());
+        let indexes = self.queue.indexes;
+        move |flow, message| share.holds_back(indexes, flow, message)
+    }
+
+    pub(super) fn has_room_for_due(&self) -> bool {
+        self.queue.indexes.due_count() < self.queue.policy.max_due()
     }
 
     /// Returns whether the queue can scan for idle workers.
@@ -122,7 +155,7 @@ impl<'a> Capacity<'a> {
 
     /// Returns whether a record that is overdue when it is scanned can get an entry, and thus pass a backlog.
     pub(super) fn has_room_for_overdue(&self) -> bool {
-        self.queue.indexes.due_count() < MAX_DUE && self.has_spare_memory()
+        self.has_room_for_due() && self.has_spare_memory()
     }
 
     pub(super) fn has_room_for_record(&self) -> bool {
@@ -138,7 +171,7 @@ impl<'a> Capacity<'a> {
             ..
         } = self.queue;
         let has_deliverable = || {
-            let mut starved = indexes.starved().iter();
+            let mut starved = indexes.oldest_starved();
             scheduler.has_class(Class::Replayed)
                 || starved.any(|starved| starved.flow.class == Class::Replayed)
         };

@@ -1,5 +1,6 @@
 //! Hands messages to workers, and applies their actions and the passing of time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,9 +8,9 @@ use sluice_kafka::Record;
 use sluice_types::RetryPolicy;
 
 use super::GRACE;
-use super::store::{MessageRef, Store};
+use super::store::{Indexes, MessageRef, Store};
 use crate::state::{
-    BacklogId, CopyState, DeadLetterCause, Entry, Id, Lease, ReadyCause, Stage, Token, label,
+    BacklogId, CopyState, DeadLetterCause, Due, Entry, Id, Lease, ReadyCause, Stage, Token, label,
 };
 use crate::{Action, MAX_HOLD, Message, Outcome, Receipt};
 
@@ -42,8 +43,11 @@ impl<'a> Deliveries<'a> {
         let mut bytes = 0;
         let mut free_entries = queue.capacity().free_entries();
         while messages.len() < wanted.messages {
-            let is_possible =
-                |_, message| free_entries > 0 || matches!(message, MessageRef::Entry(_));
+            let share = self.store.capacity().tenant_share(free_entries);
+            let is_possible = |indexes: &Indexes, flow, message| {
+                let has_entry = free_entries > 0 || matches!(message, MessageRef::Entry(_));
+                has_entry && !share.holds_back(indexes, flow, message)
+            };
             let Some(message) = self.store.next_turn(is_possible) else {
                 break;
             };
@@ -360,11 +364,7 @@ impl<'a> Deliveries<'a> {
             let message = queue.state.entries[&due.id].message;
             match queue.order_key(&message) {
                 Some(key) if queue.has_messages(key) => {
-                    let backlog = BacklogId::Key(key);
-                    let record = queue.cache.record(due.id).cloned();
-                    let labels = queue.classifier().labels(backlog, record.as_deref());
-                    self.store.remove_entry(due.id);
-                    self.store.join(backlog, message, labels, record);
+                    self.move_to_backlog(due.id, BacklogId::Key(key));
                 }
                 _ => {
                     let ready = Stage::Ready {
@@ -375,6 +375,52 @@ impl<'a> Deliveries<'a> {
                 }
             }
         }
+    }
+
+    /// Replaces an entry that was never delivered with a message at the end of a backlog.
+    fn move_to_backlog(&mut self, id: Id, backlog: BacklogId) {
+        let queue = self.store.view();
+        let message = queue.state.entries[&id].message;
+        let record = queue.cache.record(id).cloned();
+        let labels = queue.classifier().labels(backlog, record.as_deref());
+        self.store.remove_entry(id);
+        self.store.join(backlog, message, labels, record);
+    }
+
+    /// Moves the due reminders of tenants that are held back to their backlogs, if they keep the
+    /// reminders of other tenants in their pages. It visits all entries.
+    pub(crate) fn make_room_for_due(&mut self) {
+        let queue = self.store.view();
+        let capacity = queue.capacity();
+        let has_memory = capacity.usage().backlogs < queue.policy.overdue_backlog_limit();
+        if capacity.has_room_for_due() || !has_memory {
+            return;
+        }
+        for Due { id, .. } in self.held_back_reminders() {
+            let backlog = BacklogId::Tenant {
+                tenant: self.store.state().entries[&id].message.tenant,
+                source: id.source,
+            };
+            self.move_to_backlog(id, backlog);
+        }
+        self.store.drop_stale_turns();
+    }
+
+    fn held_back_reminders(&self) -> BTreeSet<Due> {
+        let queue = self.store.view();
+        let is_held_back = queue.capacity().held_back();
+        let mut reminders = BTreeSet::new();
+        for (&id, entry) in &queue.state.entries {
+            let message = MessageRef::Entry(id);
+            if let Stage::Ready { since, .. } = entry.stage
+                && entry.lease.is_none()
+                && let Some(flow) = queue.flow_of(message)
+                && is_held_back(flow, message)
+            {
+                reminders.insert(Due { at: since, id });
+            }
+        }
+        reminders
     }
 
     /// Ends the stages that are due. Returns how many messages have timed out.

@@ -11,7 +11,7 @@
 //! memory.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 use std::time::Duration;
 
 use super::records::{Gaps, Load, LoadedRecord, RecordAddress, RecordLocation, Records};
@@ -130,17 +130,12 @@ impl<'a> Loader<'a> {
         self.plan_load_for(after_failure?)
     }
 
-    /// Returns the oldest starved message of the next flow, kind of backlog, and location.
+    /// Returns the oldest starved message of the next flow, kind and location.
     fn next_starved(&self, reader: Reader) -> Option<Starved> {
-        let starved = self.store.indexes().starved();
-        let following = self.state.last_examined.get(&reader).and_then(|last| {
-            let mut end = *last;
-            end.address.offset = i64::MAX;
-            starved
-                .range((Bound::Excluded(end), Bound::Unbounded))
-                .next()
-        });
-        following.or(starved.first()).copied()
+        let indexes = self.store.indexes();
+        let last = self.state.last_examined.get(&reader);
+        let following = last.and_then(|last| indexes.starved_after(*last));
+        following.or_else(|| indexes.oldest_starved().next())
     }
 
     fn plan_load_for(&mut self, starved: Starved) -> Option<Load> {
@@ -157,6 +152,9 @@ impl<'a> Loader<'a> {
         if let MessageRef::Backlog(id) = starved.message
             && self.store.cache().head_length(id) >= LONG_HEAD
         {
+            return None;
+        }
+        if self.is_held_back(starved) {
             return None;
         }
         let is_flow_empty = !self.store.view().scheduler.has_turn(starved.flow);
@@ -195,10 +193,11 @@ impl<'a> Loader<'a> {
             RecordLocation::Source(_) => 0,
         };
         let readable = sources.readable(location);
+        let is_held_back = self.held_back();
         let start = indexes
             .unloaded_in(location, earliest.max(readable.start)..offset)
             .take(MAX_EXAMINED_KEYS)
-            .find(|unloaded| !self.is_slow(unloaded.message))
+            .find(|unloaded| !self.is_slow(unloaded.message) && !is_held_back(unloaded.message))
             .map_or(offset, |unloaded| unloaded.address.offset);
         let limit = (start + window).min(readable.end);
         let in_window = indexes.unloaded_in(location, start..limit);
@@ -216,6 +215,20 @@ impl<'a> Loader<'a> {
             loader.credited_at = queue.now;
         }
         loader.credit = loader.credit.min(queue.policy.cache_limit().cast_signed());
+    }
+
+    fn is_held_back(&self, starved: Starved) -> bool {
+        let is_held_back = self.store.capacity().held_back();
+        is_held_back(starved.flow, starved.message)
+    }
+
+    fn held_back(&self) -> impl Fn(MessageRef) -> bool {
+        let queue = self.store.view();
+        let is_held_back = queue.capacity().held_back();
+        move |message| {
+            let flow = queue.flow_of(message);
+            flow.is_some_and(|flow| is_held_back(flow, message))
+        }
     }
 
     fn is_slow(&self, message: MessageRef) -> bool {
@@ -238,7 +251,8 @@ impl<'a> Loader<'a> {
         let end = match location {
             RecordLocation::Copies => queue.state.copies_end,
             RecordLocation::Source(source)
-                if queue.sources.partition(last.source).origin() == source =>
+                if queue.sources.partition(last.source).origin() == source
+                    && last.offset >= offset =>
             {
                 last.offset + 1
             }
@@ -296,6 +310,19 @@ impl<'a> Loader<'a> {
         }
     }
 
+    fn drop_held_back_records(&mut self) {
+        let cache = self.store.cache();
+        let backlogs = cache.head_lengths().map(|(id, _)| MessageRef::Backlog(id));
+        let cached = backlogs.chain(cache.entry_ids().map(MessageRef::Entry));
+        let is_held_back = self.held_back();
+        for message in Vec::from_iter(cached.filter(move |message| is_held_back(*message))) {
+            match message {
+                MessageRef::Backlog(id) => self.store.shorten_head(id, 0),
+                MessageRef::Entry(id) => self.store.drop_record(id),
+            }
+        }
+    }
+
     /// Drops the records whose turns are furthest off. A deliverable message keeps its record.
     fn evict_down_to(&mut self, bytes: u64) {
         if self.store.now() < self.state.next_eviction {
@@ -315,6 +342,10 @@ impl<'a> Loader<'a> {
             for id in Vec::from_iter(droppable.map(|(id, _)| id)) {
                 self.store.shorten_head(id, length);
             }
+        }
+        // Last, because a tenant at its limit may be held back only for a moment.
+        if self.store.cache().bytes() > bytes {
+            self.drop_held_back_records();
         }
         if self.store.cache().bytes() < before {
             self.store.drop_stale_turns();

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::capacity::MAX_DUE;
 use super::store::Store;
 use crate::state::{CopyState, Due, Entry, Id, Page, Stored};
 
@@ -59,7 +58,7 @@ impl<'a> Pager<'a> {
         } else {
             first.next.at <= queue.now + READ_PAGE_AHEAD && queue.capacity().has_spare_memory()
         };
-        (is_wanted && queue.indexes.due_count() < MAX_DUE).then_some(first.page)
+        (is_wanted && queue.capacity().has_room_for_due()).then_some(first.page)
     }
 
     /// Takes the entries that are due next out of a page that was read. Returns their identifiers.

@@ -14,6 +14,11 @@ const MAX_DEAD_LETTER_BYTES: u64 = 4 << 20;
 
 /// The upper end of [`MemoryPolicy::changes_between_snapshots`].
 const MAX_CHANGE_BYTES: u64 = 256 << 10;
+/// The lower end of [`MemoryPolicy::tenant_limit`].
+const MIN_TENANT_BYTES: u64 = 16 * ENTRY_BYTES;
+/// The range of [`MemoryPolicy::max_due`].
+const MIN_DUE: u64 = 32;
+const MAX_DUE: u64 = 4_000;
 /// The range of [`MemoryPolicy::page_group`].
 const MIN_PAGE_GROUP: usize = 16;
 const MAX_PAGE_GROUP: usize = 64 * PAGE_SIZE;
@@ -98,6 +103,12 @@ impl MemoryPolicy {
         self.limits.read_ahead.midpoint(self.limits.state)
     }
 
+    /// The limit while the overdue reminders of a tenant that is held back move to its backlog. The other
+    /// half is for the new messages of all tenants.
+    pub(super) fn overdue_backlog_limit(&self) -> u64 {
+        self.limits.read_ahead / 2
+    }
+
     // Entries.
 
     pub(super) fn entry_limit(&self) -> u64 {
@@ -123,6 +134,21 @@ impl MemoryPolicy {
     pub(super) fn page_group(&self) -> usize {
         let fitting = self.limits.entries / 8 / ENTRY_BYTES;
         (fitting as usize).clamp(MIN_PAGE_GROUP, MAX_PAGE_GROUP)
+    }
+
+    /// The limit for the delivered messages of each tenant, while this much is free for entries.
+    ///
+    /// A tenant reaches it with half of what the others leave above the reserve, so the scan goes on.
+    /// If many tenants have left nothing there, each gets a small part of the reserve.
+    pub(super) fn tenant_limit(&self, free: u64) -> u64 {
+        let above_reserve = free.saturating_sub(self.read_ahead_reserve());
+        let part_of_reserve = free / 32;
+        above_reserve.max(part_of_reserve).max(MIN_TENANT_BYTES)
+    }
+
+    /// How many due messages can wait for workers. The others stay in their pages.
+    pub(super) fn max_due(&self) -> u64 {
+        (self.limits.entries / 4 / ENTRY_BYTES).clamp(MIN_DUE, MAX_DUE)
     }
 
     pub(super) fn recent_actions_limit(&self) -> u64 {

@@ -6,7 +6,9 @@ use super::capacity::Capacity;
 use super::classifier::Classifier;
 use super::policy::MemoryPolicy;
 use super::sources::{SourceRange, Sources};
-use super::store::{History, Indexes, Journal, RecordCache, Scheduler};
+use super::store::{
+    FlowId, History, Indexes, Journal, MessageRef, RecordCache, Scheduler, flow_of_entry,
+};
 use crate::state::{
     BacklogId, Entry, Id, KeyHash, Lease, MessageMeta, Page, Stage, State, Stored, label,
 };
@@ -51,10 +53,28 @@ impl<'a> QueueView<'a> {
         self.cache.next_uncached(id, self.state.backlogs.get(&id)?)
     }
 
+    /// Returns whether only the scan can find work for an idle worker.
     pub(super) fn has_nothing_to_deliver(self) -> bool {
+        let is_held_back = self.capacity().held_back();
         let first_page = self.indexes.pages().first();
-        let has_due_page = first_page.is_some_and(|page| page.next.at <= self.now);
-        self.scheduler.is_empty() && self.indexes.starved().is_empty() && !has_due_page
+        let has_due_page = first_page.is_some_and(|page| page.next.at <= self.now)
+            && self.capacity().has_room_for_due();
+        let mut turns = self.scheduler.next_turns();
+        let mut starved = self.indexes.oldest_starved();
+        !has_due_page
+            && turns.all(|(flow, message)| is_held_back(flow, message))
+            && starved.all(|starved| is_held_back(starved.flow, starved.message))
+    }
+
+    /// Returns the flow of a backlog's first message, or of an entry that is ready.
+    pub(super) fn flow_of(self, message: MessageRef) -> Option<FlowId> {
+        match message {
+            MessageRef::Backlog(id) => {
+                let first = self.state.backlogs.get(&id)?.first()?;
+                Some(self.sources.flow_of(&first))
+            }
+            MessageRef::Entry(id) => flow_of_entry(self, self.entry(id)?),
+        }
     }
 
     /// Returns false if no message can be leased now.

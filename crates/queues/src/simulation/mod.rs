@@ -21,6 +21,7 @@ mod reading;
 mod replays;
 mod requests;
 mod retries;
+mod shares;
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -145,6 +146,20 @@ fn fail(reason: &str) -> Action {
     Action::Fail {
         min_delay: Duration::ZERO,
         reason: Some(reason.into()),
+    }
+}
+
+fn fail_for(min_delay: Duration) -> Action {
+    Action::Fail {
+        min_delay,
+        reason: Some("broken".into()),
+    }
+}
+
+fn postpone_for(delay: Duration) -> Action {
+    Action::Postpone {
+        delay,
+        reason: None,
     }
 }
 
@@ -338,13 +353,18 @@ impl World {
 
     /// Receives and acknowledges messages until none comes within `wait`. Returns them.
     async fn drain(&self, wait: Duration) -> Vec<Message> {
+        self.finish_all(&Action::Acknowledge, wait).await
+    }
+
+    /// Does the same with any action.
+    async fn finish_all(&self, action: &Action, wait: Duration) -> Vec<Message> {
         let mut all = Vec::new();
         loop {
             let messages = self.receive_many(100, wait).await;
             if messages.is_empty() {
                 return all;
             }
-            self.finish_many(&messages, &Action::Acknowledge).await;
+            self.finish_many(&messages, action).await;
             all.extend(messages);
         }
     }

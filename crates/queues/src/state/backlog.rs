@@ -127,6 +127,8 @@ pub(crate) struct Cursor {
 pub(crate) struct Backlog {
     pub labels: Labels,
     len: u64,
+    /// Whether any message has had a copy, including those that were taken.
+    has_copies: bool,
     /// Encoded [`Delta`]s. Those before `front` are taken.
     #[serde(with = "serde_bytes")]
     bytes: Vec<u8>,
@@ -150,6 +152,7 @@ impl Backlog {
         Self {
             labels,
             len: 0,
+            has_copies: false,
             bytes: Vec::new(),
             origin: 0,
             front: Cursor { base, position: 0 },
@@ -159,6 +162,10 @@ impl Backlog {
 
     pub(crate) fn len(&self) -> u64 {
         self.len
+    }
+
+    pub(super) fn may_have_copies(&self) -> bool {
+        self.has_copies
     }
 
     /// Returns the bytes that it takes in memory.
@@ -213,6 +220,7 @@ impl Backlog {
         self.bytes.extend_from_slice(encoded);
         self.back = Base::of(message);
         self.len += 1;
+        self.has_copies |= message.copy.is_some();
     }
 
     /// Removes the first `count` messages.

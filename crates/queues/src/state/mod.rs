@@ -332,12 +332,12 @@ impl State {
     /// Returns the offset before which nothing in the partition for copies is needed.
     pub(crate) fn first_needed_copy(&self) -> i64 {
         let with_entry = self.entries.values().map(|entry| entry.message);
-        let blocked = self
+        let waiting = self
             .backlogs
-            .iter()
-            .filter(|(id, _)| matches!(id, BacklogId::Key(_)))
-            .flat_map(|(_, backlog)| backlog.iter());
-        let copies = with_entry.chain(blocked).filter_map(|it| it.copy);
+            .values()
+            .filter(|backlog| backlog.may_have_copies())
+            .flat_map(|backlog| backlog.iter());
+        let copies = with_entry.chain(waiting).filter_map(|it| it.copy);
         let of_pages = self.pages.values().map(|page| page.first_needed);
         copies
             .map(|copy| copy.offset)

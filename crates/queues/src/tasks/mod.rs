@@ -198,6 +198,7 @@ impl Planner<'_> {
             engine.loader().drop_deliverable_records();
             engine.loader().drop_copied_records();
         }
+        engine.deliveries().make_room_for_due();
         engine.shrink();
     }
 

@@ -63,7 +63,7 @@ impl RecordCache {
         self.of_entries.get(&id)
     }
 
-    pub(super) fn entry_ids(&self) -> impl Iterator<Item = Id> {
+    pub(crate) fn entry_ids(&self) -> impl Iterator<Item = Id> {
         self.of_entries.keys().copied()
     }
 

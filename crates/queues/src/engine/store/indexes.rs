@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Class, FlowId, MessageRef};
+use super::{Class, FlowId, MessageRef, shrink_map};
 use crate::engine::records::{RecordAddress, RecordLocation};
 use crate::engine::view::QueueView;
 use crate::state::{
-    BacklogId, CopyState, Due, Entry, Id, KeyHash, Page, ReadyCause, Set, Stage, Stored,
+    BacklogId, CopyState, Due, Entry, Id, KeyHash, Map, Page, ReadyCause, Set, Stage, Stored,
+    TenantId,
 };
 use crate::time::QueueTime;
 
@@ -25,12 +26,20 @@ pub(crate) struct Unloaded {
     pub message: MessageRef,
 }
 
+/// The kinds of starved messages that take turns in loads. The backlog of a tenant has the new keys, which
+/// must not wait for the loads of busy ones. An entry must not wait for backlogs that are held back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StarvedKind {
+    Entry,
+    KeyBacklog,
+    TenantBacklog,
+}
+
 /// A message that lacks only its record to have a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Starved {
     pub flow: FlowId,
-    /// These are sorted apart. They have the new keys, which must not wait for the loads of busy ones.
-    pub is_tenant_backlog: bool,
+    pub kind: StarvedKind,
     pub address: RecordAddress,
     pub message: MessageRef,
 }
@@ -56,6 +65,7 @@ pub(crate) struct Indexes {
     due_count: u64,
     backlog_bytes: u64,
     entry_bytes: u64,
+    delivered_bytes: Map<TenantId, u64>,
     spare_record_bytes: u64,
 }
 
@@ -105,8 +115,22 @@ impl Indexes {
             .copied()
     }
 
-    pub(crate) fn starved(&self) -> &BTreeSet<Starved> {
-        &self.starved
+    /// Returns the oldest starved message of each flow, kind and location.
+    pub(crate) fn oldest_starved(&self) -> impl Iterator<Item = Starved> {
+        std::iter::successors(self.starved.first().copied(), |last| {
+            self.starved_after(*last)
+        })
+    }
+
+    /// Returns that of the flow, kind and location after those of `last`.
+    pub(crate) fn starved_after(&self, mut last: Starved) -> Option<Starved> {
+        last.address.offset = i64::MAX;
+        self.starved.range(last..).next().copied()
+    }
+
+    /// Returns the memory of a tenant's entries that were delivered at least once.
+    pub(crate) fn delivered_bytes(&self, tenant: TenantId) -> u64 {
+        self.delivered_bytes.get(&tenant).copied().unwrap_or(0)
     }
 
     /// Returns the keys whose first message is in a tenant's backlog or has an entry.
@@ -214,6 +238,15 @@ impl Indexes {
             self.slow_keys.remove(&key);
         }
         self.slow_keys.extend(after.slow_key);
+        if let Some(tenant) = before.tenant.or(after.tenant)
+            && before.delivered_bytes != after.delivered_bytes
+        {
+            let bytes = self.delivered_bytes.entry(tenant).or_default();
+            adjust(bytes, before.delivered_bytes, after.delivered_bytes);
+            if *bytes == 0 {
+                self.delivered_bytes.remove(&tenant);
+            }
+        }
     }
 
     pub(super) fn lock_key(&mut self, key: KeyHash) {
@@ -245,6 +278,7 @@ impl Indexes {
 
     pub(super) fn shrink(&mut self) {
         self.locked_keys.shrink_to_fit();
+        shrink_map(&mut self.delivered_bytes);
     }
 }
 
@@ -293,7 +327,10 @@ impl IndexedBacklog {
             if is_tenant_backlog || (!is_cached && !is_blocked) {
                 indexed.starved = Some(Starved {
                     flow: queue.sources.flow_of(&next),
-                    is_tenant_backlog,
+                    kind: match id {
+                        BacklogId::Tenant { .. } => StarvedKind::TenantBacklog,
+                        BacklogId::Key(_) => StarvedKind::KeyBacklog,
+                    },
                     address,
                     message,
                 });
@@ -319,6 +356,8 @@ pub(super) struct IndexedEntry {
     dead_letter: Option<Due>,
     due_count: u64,
     bytes: u64,
+    tenant: Option<TenantId>,
+    delivered_bytes: u64,
     spare_record_bytes: u64,
 }
 
@@ -329,9 +368,13 @@ impl IndexedEntry {
         };
         let mut indexed = Self {
             bytes: entry.size(),
+            tenant: Some(entry.message.tenant),
             to_copy: copy_time(entry).map(|at| Due { at, id }),
             ..Self::default()
         };
+        if entry.lease.is_some() {
+            indexed.delivered_bytes = indexed.bytes;
+        }
         indexed.add_stage(queue, entry);
         indexed.add_record(queue, entry);
         if !matches!(entry.stage, Stage::Delayed { .. } | Stage::Dead { .. }) {
@@ -392,7 +435,7 @@ impl IndexedEntry {
         let message = MessageRef::Entry(id);
         self.starved = flow.map(|flow| Starved {
             flow,
-            is_tenant_backlog: false,
+            kind: StarvedKind::Entry,
             address,
             message,
         });
@@ -406,7 +449,7 @@ impl IndexedEntry {
 }
 
 /// Returns the flow of an entry that can be delivered now.
-fn flow_of_entry(queue: QueueView<'_>, entry: &Entry) -> Option<FlowId> {
+pub(crate) fn flow_of_entry(queue: QueueView<'_>, entry: &Entry) -> Option<FlowId> {
     let Stage::Ready { cause, .. } = entry.stage else {
         return None;
     };
@@ -415,8 +458,8 @@ fn flow_of_entry(queue: QueueView<'_>, entry: &Entry) -> Option<FlowId> {
     }
     let first_flow = queue.sources.flow_of(&entry.message);
     let class = match cause {
-        ReadyCause::Due => Class::Due,
-        ReadyCause::Retry => Class::Retry,
+        ReadyCause::Due if entry.lease.is_none() => Class::Due,
+        ReadyCause::Due | ReadyCause::Retry => Class::Retry,
         ReadyCause::Returned => first_flow.class,
     };
     Some(FlowId {

@@ -42,7 +42,7 @@ use cache::LostMessage;
 pub(super) use cache::{CachedRecord, RecordCache};
 pub(super) use history::History;
 use indexes::{IndexedBacklog, IndexedEntry};
-pub(super) use indexes::{Indexes, Starved, Unloaded};
+pub(super) use indexes::{Indexes, Starved, Unloaded, flow_of_entry};
 pub(super) use journal::Journal;
 pub(crate) use journal::Write;
 pub(super) use partitions::{PartitionState, PartitionStates};
@@ -341,8 +341,12 @@ impl Store {
     pub(super) fn drop_entry_records(&mut self, selects: impl Fn(&Entry) -> bool) {
         let ids = self.cache.entry_ids();
         for id in Vec::from_iter(ids.filter(|id| selects(&self.state().entries[id]))) {
-            self.update_entry(id, |store| store.cache.remove(id));
+            self.drop_record(id);
         }
+    }
+
+    pub(super) fn drop_record(&mut self, id: Id) {
+        self.update_entry(id, |store| store.cache.remove(id));
     }
 
     /// Makes a change to an entry or its record. If that unlocks its key, the next message of the key is
@@ -568,9 +572,10 @@ impl Store {
     /// See [`Scheduler::peek`].
     pub(super) fn next_turn(
         &mut self,
-        is_possible: impl Fn(FlowId, MessageRef) -> bool,
+        is_possible: impl Fn(&Indexes, FlowId, MessageRef) -> bool,
     ) -> Option<MessageRef> {
-        self.scheduler.peek(is_possible)
+        self.scheduler
+            .peek(|flow, message| is_possible(&self.indexes, flow, message))
     }
 
     pub(super) fn take_turn(&mut self) {

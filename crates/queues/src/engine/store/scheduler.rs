@@ -17,7 +17,9 @@ pub(crate) enum Class {
     Topic(u32),
     Redriven,
     Replayed,
+    /// Delayed messages that were never delivered.
     Due,
+    /// Messages that have failed, or were postponed.
     Retry,
 }
 
@@ -71,6 +73,16 @@ impl Scheduler {
     pub(crate) fn has_turn(&self, id: FlowId) -> bool {
         let mut flows = self.flows.get(&id.tenant).into_iter().flatten();
         flows.any(|flow| flow.class == id.class)
+    }
+
+    /// Returns the first turn of each flow.
+    pub(crate) fn next_turns(&self) -> impl Iterator<Item = (FlowId, MessageRef)> {
+        self.tenants.iter().flat_map(|&tenant| {
+            self.flows[&tenant].iter().map(move |flow| {
+                let class = flow.class;
+                (FlowId { tenant, class }, flow.turns[0])
+            })
+        })
     }
 
     #[cfg(test)]

@@ -173,13 +173,10 @@ impl Queue {
         let _alone = this.redriving.lock().await;
         let mut taken = TakenDeadLetters::default();
         let mut has_advanced = false;
-        let takes_all = *filter == DeadLetterFilter::default();
-        let needs_memory = action == DeadLetterAction::Redrive || !takes_all;
         for mut range in self.open_ranges(after).await? {
             while !range.offsets.is_empty() {
                 let is_late = deadline < Instant::now() + STEP_TIME;
-                let is_full =
-                    needs_memory && !this.lock().engine.capacity().has_memory_for_backlogs();
+                let is_full = !self.has_memory_to_take(filter, action);
                 if has_advanced && (is_late || is_full) {
                     taken.next = Some(SearchCursor::of_range(PART, &range));
                     return Ok(taken);
@@ -200,6 +197,15 @@ impl Queue {
             }
         }
         Ok(taken)
+    }
+
+    fn has_memory_to_take(&self, filter: &DeadLetterFilter, action: DeadLetterAction) -> bool {
+        let shared = self.0.lock();
+        let capacity = shared.engine.capacity();
+        // Without a filter, it leaves no open dead letter behind, so it needs to remember only one offset.
+        let can_close = *filter == DeadLetterFilter::default() || capacity.free_repair_bytes() > 0;
+        let can_deliver = action != DeadLetterAction::Redrive || capacity.has_memory_for_backlogs();
+        can_close && can_deliver
     }
 
     /// Takes the matching dead letters of one fetch, and shortens the range. Returns their number.

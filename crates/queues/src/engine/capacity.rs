@@ -9,8 +9,8 @@ use crate::state::{BacklogId, ENTRY_BYTES, PAGE_SIZE};
 const MIN_OPEN_ENTRIES: usize = 16;
 /// The memory for a key in a hash table that has just doubled.
 const KEY_BYTES: u64 = 21;
-/// The memory for a range of offsets or keys in a B-tree.
-pub(super) const RANGE_BYTES: u64 = 50;
+/// The memory for a range of keys that need tombstones.
+const GARBAGE_BYTES: u64 = 50;
 /// A tenant's backlog with fewer cached records keeps a scanned one as long as any memory is free.
 const SHORT_HEAD: usize = 16;
 
@@ -59,11 +59,9 @@ impl<'a> Capacity<'a> {
             history,
             ..
         } = self.queue;
-        let sources = state.sources.values();
-        let skipped: usize = sources.map(|source| source.skipped.len()).sum();
-        let ranges = skipped + state.garbage.len();
+        let garbage = GARBAGE_BYTES * state.garbage.len() as u64;
         let backlogs = indexes.backlog_bytes() + KEY_BYTES * indexes.locked_keys().len() as u64;
-        let others = indexes.entry_bytes() + RANGE_BYTES * ranges as u64 + history.size();
+        let others = indexes.entry_bytes() + self.repair_bytes() + garbage + history.size();
         Usage {
             records: cache.bytes(),
             state: backlogs + others,
@@ -71,7 +69,18 @@ impl<'a> Capacity<'a> {
         }
     }
 
-    pub(super) fn free_entry_bytes(&self) -> u64 {
+    fn repair_bytes(&self) -> u64 {
+        let sources = self.queue.state.sources.values();
+        sources.map(|source| source.skipped.size()).sum()
+    }
+
+    /// A repair does not depend on free entries, because an operator needs it most when there are none.
+    pub(crate) fn free_repair_bytes(&self) -> u64 {
+        let limit = self.queue.policy.repair_limit();
+        limit.saturating_sub(self.repair_bytes())
+    }
+
+    fn free_entry_bytes(&self) -> u64 {
         let usage = self.usage();
         let used = usage.state - usage.backlogs;
         self.queue.policy.entry_limit().saturating_sub(used)

@@ -223,10 +223,10 @@ impl<'a> Metadata<'a> {
     /// Forgets the cancelled offsets that a partition has lost, because new records will get them.
     fn forget_skipped_from(&mut self, id: SourceId, end: i64) {
         let source = &self.store.state().sources[&id];
-        let lost = end..i64::MAX;
+        let has_lost = source.skipped.count_before(end) < source.skipped.len();
         // The queue can write and redrive a dead letter while it asks for the end of that partition.
-        if source.kind == SourceKind::Topic && source.skipped.overlaps(&lost) {
-            self.store.source_mut(id).skipped.remove(lost);
+        if source.kind == SourceKind::Topic && has_lost {
+            self.store.source_mut(id).skipped.remove_from(end);
         }
     }
 

@@ -151,6 +151,12 @@ impl MemoryPolicy {
         (self.limits.entries / 4 / ENTRY_BYTES).clamp(MIN_DUE, MAX_DUE)
     }
 
+    /// The limit for the offsets that operators have cancelled, redriven or discarded out of order, and
+    /// for those that a replay leaves out.
+    pub(super) fn repair_limit(&self) -> u64 {
+        self.limits.entries / 8
+    }
+
     pub(super) fn recent_actions_limit(&self) -> u64 {
         self.limits.state / 16
     }

@@ -186,7 +186,7 @@ impl<'a> Repairs<'a> {
         if !self.store.sources().is_unread(id) {
             return Ok(false);
         }
-        if self.store.capacity().free_entry_bytes() == 0 {
+        if self.store.capacity().free_repair_bytes() == 0 {
             return Err(sluice_kafka::Error::LimitReached(Limit::QueueStateBytes).into());
         }
         self.store.note(Bookkeeping::Skip(id));
@@ -215,7 +215,13 @@ impl<'a> Repairs<'a> {
     /// Marks dead letters as redriven or discarded.
     pub(crate) fn close_dead_letters(&mut self, source: SourceId, offsets: Range<i64>) {
         if offsets.start <= self.store.state().sources[&source].next {
-            return self.store.skip_to(source, offsets.end);
+            // Passing those that were closed earlier frees their memory.
+            let closed = &self.store.state().sources[&source].skipped;
+            let mut next = offsets.end;
+            while closed.contains(next) {
+                next += 1;
+            }
+            return self.store.skip_to(source, next);
         }
         for offset in offsets {
             let id = Id { source, offset };

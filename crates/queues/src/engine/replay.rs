@@ -7,14 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rangemap::RangeSet;
 use sluice_kafka::Record;
 use sluice_types::{Limit, Offsets, Timestamp};
 
-use super::capacity::RANGE_BYTES;
 use super::sources::SourceRange;
 use super::store::{Class, Store};
-use crate::state::{Id, MessageMeta, Replay, Source, SourceId, SourceKind};
+use crate::state::{Id, MessageMeta, OffsetSet, Replay, Source, SourceId, SourceKind};
 use crate::{
     Error, MessageState, Position, ReplayId, ReplaySelection, ReplayState, ReplayStatus,
     ReplayedPartition,
@@ -40,7 +38,7 @@ pub(crate) struct ReplayPlan {
 
 struct PlannedSource {
     range: SourceRange,
-    unfinished: RangeSet<i64>,
+    unfinished: OffsetSet,
 }
 
 impl ReplayPlan {
@@ -53,7 +51,7 @@ impl ReplayPlan {
         let replay = &self.replay;
         !self.sources[&source]
             .unfinished
-            .contains(&record.offset.get())
+            .contains(record.offset.get())
             && replay.selection.includes(record, replay.started_at)
     }
 
@@ -211,8 +209,7 @@ impl<'a> Replays<'a> {
                 });
             }
             if records > 0 {
-                let runs = offsets.chunk_by(|previous, next| previous + 1 == *next);
-                let unfinished = runs.map(|run| run[0]..run[0] + run.len() as i64).collect();
+                let unfinished = OffsetSet::from_iter(offsets);
                 plan.sources
                     .insert(range.source, PlannedSource { range, unfinished });
             }
@@ -230,11 +227,8 @@ impl<'a> Replays<'a> {
         {
             return Err(Error::ReplayRunning(previous.id.clone()));
         }
-        let ranges: usize = sources
-            .values()
-            .map(|planned| planned.unfinished.len())
-            .sum();
-        if RANGE_BYTES * ranges as u64 > self.store.capacity().free_entry_bytes() {
+        let sizes = sources.values().map(|planned| planned.unfinished.size());
+        if sizes.sum::<u64>() > self.store.capacity().free_repair_bytes() {
             return Err(sluice_kafka::Error::LimitReached(Limit::QueueStateBytes).into());
         }
         self.forget_previous_replay();

@@ -376,13 +376,8 @@ impl<'a> Report<'a> {
                 continue;
             };
             let offsets = offset.get()..known.source.next;
-            let cancelled = known
-                .source
-                .skipped
-                .iter()
-                .map(|range| range.end - range.start);
-            committed.repeated +=
-                (offsets.end - offsets.start + cancelled.sum::<i64>()).cast_unsigned();
+            let cancelled = known.source.skipped.len();
+            committed.repeated += (offsets.end - offsets.start).cast_unsigned() + cancelled;
             let range = SourceRange {
                 source: known.id,
                 at: known.source.at.clone(),

@@ -1,5 +1,8 @@
 //! Tests that no tenant and no repair can take all the memory for entries.
 
+use sluice_kafka::Error as KafkaError;
+use sluice_types::Limit;
+
 use super::*;
 
 /// About 500 entries fit.
@@ -122,4 +125,93 @@ fn the_failing_reminders_of_a_tenant_do_not_delay_those_of_another() {
             );
         });
     }
+}
+
+/// Discards dead letters until none matches, or the queue refuses. Returns their number.
+async fn discard(world: &World, reason: Option<&str>) -> Result<u64, Error> {
+    let queue = world.queue().await;
+    let filter = DeadLetterFilter {
+        reason: reason.map(str::to_owned),
+        ..DeadLetterFilter::default()
+    };
+    let mut count = 0;
+    let mut after = None;
+    loop {
+        let taking = queue.take_dead_letters(
+            &filter,
+            DeadLetterAction::Discard,
+            after.as_ref(),
+            far_deadline(),
+        );
+        let taken = taking.await?;
+        count += taken.count;
+        after = taken.next;
+        if after.is_none() {
+            return Ok(count);
+        }
+    }
+}
+
+/// Returns a world with dead letters whose reasons are "even" and "odd" in turn.
+async fn with_alternating_dead_letters(count: usize, memory: u64) -> Arc<World> {
+    let world = World::start(default_spec(), memory).await;
+    world.produce_many(count, JOB);
+    loop {
+        let messages = world.receive_many(1_000, secs(5)).await;
+        if messages.is_empty() {
+            return world;
+        }
+        // Under one lock, so that the dead letters are written in the order of the messages.
+        world.queue().await.0.change(|engine| {
+            for message in &messages {
+                let reason = ["even", "odd"][number_of(message) as usize % 2];
+                engine
+                    .deliveries()
+                    .finish(message.receipt, &Action::Reject(Some(reason.into())));
+            }
+        });
+    }
+}
+
+async fn discard_one_of_two_kinds(count: usize, memory: u64) {
+    let world = with_alternating_dead_letters(count, memory).await;
+    let half = count as u64 / 2;
+
+    assert_eq!(discard(&world, Some("odd")).await, Ok(half));
+
+    world.crash().await;
+    assert_others_are_served(&world, JOB).await;
+    assert_eq!(world.status().await.dead_letters, Some(half));
+    assert_eq!(discard(&world, Some("even")).await, Ok(half));
+    let queue = world.queue().await;
+    let shared = queue.0.lock();
+    let mut sources = shared.engine.view().state.sources.values();
+    assert!(sources.all(|source| source.skipped.size() == 0));
+}
+
+#[test]
+fn live_work_goes_on_after_every_second_dead_letter_was_discarded() {
+    run(5, discard_one_of_two_kinds(2_000, 80_000));
+}
+
+#[test]
+#[ignore = "260,000 dead letters: make soak"]
+fn live_work_goes_on_after_half_of_260_000_dead_letters_were_discarded() {
+    run(5, discard_one_of_two_kinds(260_000, SMALL_NODE));
+}
+
+#[test]
+fn a_repair_that_has_used_its_memory_is_refused_and_stops_no_live_work() {
+    run(6, async {
+        let world = with_alternating_dead_letters(3_000, 1).await;
+        let refusal = Err(KafkaError::LimitReached(Limit::QueueStateBytes).into());
+
+        // The step that passes the limit is completed, and may be the last one.
+        let _ = discard(&world, Some("odd")).await;
+        assert_eq!(discard(&world, Some("odd")).await, refusal);
+
+        assert_others_are_served(&world, JOB).await;
+        discard(&world, None).await.unwrap();
+        assert_eq!(world.status().await.dead_letters, Some(0));
+    });
 }

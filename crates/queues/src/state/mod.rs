@@ -12,12 +12,12 @@
 mod backlog;
 mod entry;
 mod meta;
+mod offset_set;
 mod page;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use foldhash::fast::FixedState;
-use rangemap::RangeSet;
 use serde::{Deserialize, Serialize};
 use sluice_types::{Timestamp, TopicId, TopicName, TopicPartition};
 
@@ -28,6 +28,7 @@ pub(crate) use entry::{
     CopyState, DeadLetterCause, ENTRY_BYTES, Entry, Lease, ReadyCause, Stage, Token,
 };
 pub(crate) use meta::{Fingerprint, Id, KeyHash, MessageMeta, SourceId, Stored, TenantId, label};
+pub(crate) use offset_set::OffsetSet;
 pub(crate) use page::{Due, PAGE_SIZE, Page, PageEntries, Taken};
 
 /// A hash map with a fixed order, so that a seed repeats a simulation. Clients cannot choose its keys:
@@ -60,7 +61,7 @@ pub(crate) struct Source {
     /// The leader epoch of the last record that was scanned.
     pub leader_epoch: Option<i32>,
     /// Later offsets that the scan leaves out, such as those of cancelled messages.
-    pub skipped: RangeSet<i64>,
+    pub skipped: OffsetSet,
     /// Where the partition ended when its topic last gained partitions. What precedes it comes before
     /// all later records of the topic.
     pub barrier: Option<i64>,
@@ -81,7 +82,7 @@ impl Source {
             kind,
             next,
             leader_epoch: None,
-            skipped: RangeSet::new(),
+            skipped: OffsetSet::default(),
             barrier: None,
             replaced_from: None,
         }
@@ -99,13 +100,12 @@ impl Source {
 
     /// Returns whether the scan has yet to take an offset.
     pub(crate) fn is_unread(&self, offset: i64) -> bool {
-        offset >= self.next && !self.skipped.contains(&offset)
+        offset >= self.next && !self.skipped.contains(offset)
     }
 
     /// Returns how many offsets before `end` the scan has yet to take.
     pub(crate) fn unread_before(&self, end: i64) -> u64 {
-        let skipped = self.skipped.iter().take_while(|it| it.start < end);
-        let skipped: i64 = skipped.map(|it| it.end.min(end) - it.start).sum();
+        let skipped = self.skipped.count_before(end).cast_signed();
         (end - self.next - skipped).max(0).cast_unsigned()
     }
 }
@@ -284,13 +284,13 @@ impl State {
                 if let Some(source) = self.sources.get_mut(&source) {
                     source.next = next;
                     source.leader_epoch = leader_epoch;
-                    source.skipped.remove(i64::MIN..next);
+                    source.skipped.remove_before(next);
                     source.barrier.take_if(|end| *end <= next);
                 }
             }
             Bookkeeping::Skip(id) => {
                 if let Some(source) = self.sources.get_mut(&id.source) {
-                    source.skipped.insert(id.offset..id.offset + 1);
+                    source.skipped.insert(id.offset);
                 }
             }
             Bookkeeping::CopiesEnd(end) => self.copies_end = end,

@@ -7,8 +7,6 @@ use crate::state::{BacklogId, ENTRY_BYTES, PAGE_SIZE};
 
 /// A queue can always deliver this many messages at a time.
 const MIN_OPEN_ENTRIES: usize = 16;
-/// The memory for a key in a hash table that has just doubled.
-const KEY_BYTES: u64 = 21;
 /// The memory for a range of keys that need tombstones.
 const GARBAGE_BYTES: u64 = 50;
 /// A tenant's backlog with fewer cached records keeps a scanned one as long as any memory is free.
@@ -60,7 +58,7 @@ impl<'a> Capacity<'a> {
             ..
         } = self.queue;
         let garbage = GARBAGE_BYTES * state.garbage.len() as u64;
-        let backlogs = indexes.backlog_bytes() + KEY_BYTES * indexes.locked_keys().len() as u64;
+        let backlogs = indexes.backlog_bytes() + indexes.locked_keys().size();
         let others = indexes.entry_bytes() + self.repair_bytes() + garbage + history.size();
         Usage {
             records: cache.bytes(),

@@ -72,6 +72,20 @@ fn a_tenant_whose_jobs_all_fail_stops_no_other_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "two million messages: make soak"]
+fn a_million_failing_jobs_of_a_tenant_stop_no_other_on_a_node_with_2_gib() {
+    for (order, action) in [
+        (QueueOrder::None, fail_for(HOUR)),
+        (QueueOrder::Key, postpone_for(HOUR)),
+    ] {
+        run(
+            1,
+            fail_one_tenant(order, &action, 1_000_000, 4 * SMALL_NODE),
+        );
+    }
+}
+
+#[test]
 fn twenty_tenants_that_fail_one_after_the_other_stop_no_other() {
     run(2, async {
         let world = World::start(with_tenants(QueueOrder::None), 4 * MEMORY).await;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use super::key_set::KeySet;
 use super::{Class, FlowId, MessageRef, shrink_map};
 use crate::engine::records::{RecordAddress, RecordLocation};
 use crate::engine::view::QueueView;
@@ -54,7 +55,7 @@ pub(crate) struct PageDue {
 pub(crate) struct Indexes {
     unloaded: BTreeSet<Unloaded>,
     starved: BTreeSet<Starved>,
-    locked_keys: Set<KeyHash>,
+    locked_keys: KeySet,
     slow_keys: Set<KeyHash>,
     timers: BTreeSet<Due>,
     delayed: BTreeSet<Due>,
@@ -134,7 +135,7 @@ impl Indexes {
     }
 
     /// Returns the keys whose first message is in a tenant's backlog or has an entry.
-    pub(crate) fn locked_keys(&self) -> &Set<KeyHash> {
+    pub(crate) fn locked_keys(&self) -> &KeySet {
         &self.locked_keys
     }
 
@@ -277,7 +278,7 @@ impl Indexes {
     }
 
     pub(super) fn shrink(&mut self) {
-        self.locked_keys.shrink_to_fit();
+        self.locked_keys.shrink();
         shrink_map(&mut self.delivered_bytes);
     }
 }

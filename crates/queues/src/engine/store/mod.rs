@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   journal.rs     the state, and its changes for the next frame of the log
-//!   indexes.rs     timers, locked keys and sums, which follow from the state
+//!   indexes.rs     timers, locked keys (key_set.rs) and sums, which follow from the state
 //!   cache.rs       the records in memory
 //!   scheduler.rs   which message is next
 //!   partitions.rs  what Kafka has reported about the partitions
@@ -15,6 +15,7 @@ mod cache;
 mod history;
 mod indexes;
 mod journal;
+mod key_set;
 mod partitions;
 mod scheduler;
 

@@ -3,7 +3,7 @@
 use super::paging::MIN_UNPAGED;
 use super::store::{Class, FlowId, Indexes, MessageRef};
 use super::view::QueueView;
-use crate::state::{BacklogId, ENTRY_BYTES, PAGE_SIZE};
+use crate::state::{BacklogId, ENTRY_BYTES, PAGE_SIZE, PageKind};
 
 /// A queue can always deliver this many messages at a time.
 const MIN_OPEN_ENTRIES: usize = 16;
@@ -84,10 +84,24 @@ impl<'a> Capacity<'a> {
         self.queue.policy.entry_limit().saturating_sub(used)
     }
 
-    /// Returns how many more messages can have an entry.
+    /// Returns how many more messages of backlogs can have an entry.
     pub(super) fn free_entries(&self) -> usize {
+        let has_pages = |kind| !self.queue.indexes.pages(kind).is_empty();
+        if has_pages(PageKind::Retrying) || has_pages(PageKind::Postponed) {
+            self.free_entries_above(self.queue.policy.paged_retry_reserve())
+        } else {
+            self.free_entries_above(0)
+        }
+    }
+
+    /// Returns the same for the messages of pages.
+    pub(super) fn free_entries_for_pages(&self) -> usize {
+        self.free_entries_above(0)
+    }
+
+    fn free_entries_above(&self, reserve: u64) -> usize {
         let open = self.queue.state.entries.len() - self.queue.indexes.delayed().len();
-        let free = (self.free_entry_bytes() / ENTRY_BYTES) as usize;
+        let free = (self.free_entry_bytes().saturating_sub(reserve) / ENTRY_BYTES) as usize;
         free.max(MIN_OPEN_ENTRIES.saturating_sub(open))
     }
 
@@ -105,8 +119,13 @@ impl<'a> Capacity<'a> {
         move |flow, message| share.holds_back(indexes, flow, message)
     }
 
-    pub(super) fn has_room_for_due(&self) -> bool {
-        self.queue.indexes.due_count() < self.queue.policy.max_due()
+    /// Returns whether so few messages of a kind wait for workers that more should leave their pages.
+    pub(super) fn has_room_for_due(&self, kind: PageKind) -> bool {
+        let waiting = match kind {
+            PageKind::Delayed => self.queue.indexes.due_count(),
+            PageKind::Postponed | PageKind::Retrying => self.queue.indexes.unpaged_retries(),
+        };
+        waiting < self.queue.policy.max_due()
     }
 
     /// Returns whether the queue can scan for idle workers.
@@ -153,7 +172,7 @@ impl<'a> Capacity<'a> {
     /// A few messages can always come back, however many later ones fill the memory.
     pub(super) fn has_memory_for_page(&self) -> bool {
         let open = self.queue.state.entries.len() - self.queue.indexes.delayed().len();
-        self.free_entries() >= MIN_UNPAGED || open < PAGE_SIZE
+        self.free_entries_for_pages() >= MIN_UNPAGED || open < PAGE_SIZE
     }
 
     pub(super) fn has_spare_memory(&self) -> bool {
@@ -162,7 +181,7 @@ impl<'a> Capacity<'a> {
 
     /// Returns whether a record that is overdue when it is scanned can get an entry, and thus pass a backlog.
     pub(super) fn has_room_for_overdue(&self) -> bool {
-        self.has_room_for_due() && self.has_spare_memory()
+        self.has_room_for_due(PageKind::Delayed) && self.has_spare_memory()
     }
 
     pub(super) fn has_room_for_record(&self) -> bool {

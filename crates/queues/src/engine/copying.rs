@@ -4,6 +4,7 @@
 //! A record is copied when its message may outlive it: a delayed one, a failed one, or one that is in
 //! flight for long. When many messages are delayed, their copies are written in the order of their
 //! times, and their entries move to pages. One fetch then returns records that are due together.
+//! The same happens to long retries, when they take more than half of the memory for entries.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,10 +15,12 @@ use sluice_kafka::Record;
 use super::paging::paged_form;
 use super::policy::MemoryPolicy;
 use super::records::Gathered;
+use super::reporting::MAX_LISTED;
 use super::store::Store;
 use super::view::QueueView;
 use crate::state::{
-    Bookkeeping, CopyState, Due, Garbage, Id, PAGE_SIZE, PageEntries, Stored, label,
+    BacklogId, Bookkeeping, CopyState, Due, Entry, Garbage, Id, PAGE_SIZE, PageEntries, PageKind,
+    Stored, label,
 };
 use crate::time::QueueTime;
 
@@ -28,6 +31,8 @@ const MAX_SORTED_RECORD_BYTES: u64 = 4 << 10;
 /// Only a message that waits this long moves to a page.
 const PAGE_AFTER: Duration = Duration::from_secs(10);
 const PAGE_SEARCH_INTERVAL: Duration = Duration::from_millis(100);
+/// A search for retries has no index of its own, so it visits more entries.
+const RETRY_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a copy or a dead letter waits after its write has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// After this time, a write with an unknown outcome is taken to have arrived or to be lost for good.
@@ -37,15 +42,16 @@ const LATE_WRITE_TIME: Duration = Duration::from_secs(15 * 60);
 pub(crate) struct CopyPlan {
     /// Those without a copy come first.
     pub ids: Vec<Id>,
-    /// Whether their entries move to pages afterwards.
-    pub is_for_pages: bool,
+    /// Set if their entries move to pages afterwards.
+    pub pages: Option<PageKind>,
 }
 
 /// What the choice of pages remembers.
 #[derive(Default)]
 pub(super) struct CopierState {
     next_search: QueueTime,
-    /// Whether the last search has found a whole group.
+    next_retry_search: QueueTime,
+    /// Whether the last search for delayed entries has found a whole group.
     has_group: bool,
 }
 
@@ -67,42 +73,110 @@ impl<'a> Copier<'a> {
         Self { store, state }
     }
 
-    /// Returns the messages that could move to pages, the latest first.
-    fn far_delayed(&self) -> impl Iterator<Item = Id> {
-        let soon = self.store.now() + PAGE_AFTER;
-        let latest_first = self.store.indexes().pageable().iter().rev();
-        latest_first
-            .take_while(move |due| due.at > soon)
-            .map(|due| due.id)
+    /// Returns the messages that could move to pages. Those that are needed last come first.
+    fn pageable(&self, kind: PageKind) -> Vec<Id> {
+        let queue = self.store.view();
+        let by_time = match kind {
+            PageKind::Delayed => queue.indexes.pageable(),
+            PageKind::Postponed | PageKind::Retrying => queue.indexes.timers(),
+        };
+        let far = by_time
+            .iter()
+            .rev()
+            .take_while(|due| due.at > queue.now + PAGE_AFTER)
+            .map(|due| due.id);
+        if kind == PageKind::Delayed {
+            return far.collect();
+        }
+        let entries = far.map(|id| &queue.state.entries[&id]);
+        let mut retries = Vec::from_iter(
+            entries.filter(|entry| PageKind::of(entry) == Some(kind) && self.can_page_retry(entry)),
+        );
+        // The oldest failures stay, because the status and its alert name them.
+        let oldest = retries
+            .iter()
+            .filter_map(|entry| Some((entry.first_failure?, entry.message.id)));
+        let named = Vec::from_iter(BTreeSet::from_iter(oldest).into_iter().take(MAX_LISTED));
+        retries.retain(|entry| named.iter().all(|(_, id)| *id != entry.message.id));
+        retries.iter().map(|entry| entry.message.id).collect()
+    }
+
+    fn can_page_retry(&self, entry: &Entry) -> bool {
+        let queue = self.store.view();
+        // The status says why a key is blocked, and the backlog of that key takes as much memory anyway.
+        let blocks_others = queue
+            .order_key(&entry.message)
+            .is_some_and(|key| queue.state.backlogs.contains_key(&BacklogId::Key(key)));
+        // In a page, its replay could not find it.
+        let is_replayed = queue.sources.is_replayed(entry.message.id.source);
+        entry.may_move_to_page() && !blocks_others && !is_replayed
     }
 
     pub(crate) fn plan_copies(&mut self) -> Option<CopyPlan> {
-        let queue = self.store.view();
-        let group = queue.policy.page_group();
-        if queue.indexes.pageable().len() < group {
+        self.plan_delayed_group()
+            .or_else(|| self.plan_retry_group())
+            .or_else(|| self.plan_single_copies())
+    }
+
+    fn plan_delayed_group(&mut self) -> Option<CopyPlan> {
+        let group = self.store.policy().page_group();
+        if self.store.indexes().pageable().len() < group {
             self.state.has_group = false;
-        } else if self.state.next_search <= queue.now {
-            let mut ids = Vec::from_iter(self.far_delayed().take(MemoryPolicy::MAX_PAGED_AT_ONCE));
-            self.state.has_group = ids.len() >= group;
-            if self.state.has_group {
-                ids.sort_by_cached_key(|id| (queue.state.entries[id].message.copy.is_some(), *id));
-                return Some(CopyPlan {
-                    ids,
-                    is_for_pages: true,
-                });
-            }
-            self.state.next_search = queue.now + PAGE_SEARCH_INTERVAL;
+            return None;
         }
-        let due = queue
-            .indexes
-            .to_copy()
-            .iter()
-            .take_while(|due| due.at <= queue.now);
-        let ids = Vec::from_iter(due.take(group).map(|due| due.id));
-        (!ids.is_empty()).then_some(CopyPlan {
+        if self.store.now() < self.state.next_search {
+            return None;
+        }
+        let plan = self.plan_group(PageKind::Delayed, group);
+        self.state.has_group = plan.is_some();
+        if plan.is_none() {
+            self.state.next_search = self.store.now() + PAGE_SEARCH_INTERVAL;
+        }
+        plan
+    }
+
+    /// With tenants, retries stay in memory, where each tenant has a share. Pages are read in the order of
+    /// their times, so the overdue retries of one tenant would delay those of all others.
+    fn plan_retry_group(&mut self) -> Option<CopyPlan> {
+        let queue = self.store.view();
+        if queue.spec.tenant_header.is_some()
+            || queue.now < self.state.next_retry_search
+            || queue.capacity().has_spare_memory()
+        {
+            return None;
+        }
+        // Pages may have left no room for a whole group.
+        let least = queue.policy.page_group().min(PAGE_SIZE);
+        let plan = self
+            .plan_group(PageKind::Retrying, least)
+            .or_else(|| self.plan_group(PageKind::Postponed, least));
+        if plan.is_none() {
+            self.state.next_retry_search = queue.now + RETRY_SEARCH_INTERVAL;
+        }
+        plan
+    }
+
+    fn plan_group(&self, kind: PageKind, least: usize) -> Option<CopyPlan> {
+        let mut ids = self.pageable(kind);
+        if ids.len() < least {
+            return None;
+        }
+        ids.truncate(MemoryPolicy::MAX_PAGED_AT_ONCE);
+        let entries = &self.store.state().entries;
+        // In the order of their records, so that few fetches gather them.
+        ids.sort_by_cached_key(|id| (entries[id].message.copy, *id));
+        Some(CopyPlan {
             ids,
-            is_for_pages: false,
+            pages: Some(kind),
         })
+    }
+
+    fn plan_single_copies(&self) -> Option<CopyPlan> {
+        let queue = self.store.view();
+        let to_copy = queue.indexes.to_copy().iter();
+        let due = to_copy.take_while(|due| due.at <= queue.now);
+        let ids = Vec::from_iter(due.take(queue.policy.page_group()).map(|due| due.id));
+        (!ids.is_empty()).then_some(CopyPlan { ids, pages: None })
     }
 
     /// Returns which of these records to copy, in the order in which they will be needed.
@@ -219,12 +293,13 @@ impl<'a> Copier<'a> {
     }
 
     /// Returns pages for the messages that were just copied. If those are few, others fill one page.
-    pub(crate) fn plan_pages(&self, copied: &[Id]) -> Vec<PageEntries> {
+    pub(crate) fn plan_pages(&self, kind: PageKind, copied: &[Id]) -> Vec<PageEntries> {
         let queue = self.store.view();
         let copied = BTreeSet::from_iter(copied);
         let has_copy = |id: &Id| queue.state.entries[id].message.copy.is_some();
         let (mut ids, others): (Vec<_>, Vec<_>) = self
-            .far_delayed()
+            .pageable(kind)
+            .into_iter()
             .filter(has_copy)
             .partition(|id| copied.contains(id));
         let missing = queue

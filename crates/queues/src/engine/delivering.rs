@@ -8,9 +8,11 @@ use sluice_kafka::Record;
 use sluice_types::RetryPolicy;
 
 use super::GRACE;
+use super::paging::Pager;
 use super::store::{Indexes, MessageRef, Store};
 use crate::state::{
-    BacklogId, CopyState, DeadLetterCause, Due, Entry, Id, Lease, ReadyCause, Stage, Token, label,
+    BacklogId, CopyState, DeadLetterCause, Due, Entry, Id, Lease, PageKind, ReadyCause, Stage,
+    Token, label,
 };
 use crate::{Action, MAX_HOLD, Message, Outcome, Receipt};
 
@@ -117,6 +119,9 @@ impl<'a> Deliveries<'a> {
         self.store.modify(id, |entry| {
             entry.stage = Stage::Sending;
             entry.lease = Some(lease);
+            if entry.copy_state == CopyState::Unpaged {
+                entry.copy_state = CopyState::Pending;
+            }
         });
         message_of(self.store.view().entry(id)?, self.store.cache().record(id)?)
     }
@@ -346,7 +351,7 @@ impl<'a> Deliveries<'a> {
         for id in &retrying {
             self.store.set_stage(*id, self.ready(ReadyCause::Retry));
         }
-        retrying.len() as u64
+        retrying.len() as u64 + Pager::new(self.store).end_backoffs()
     }
 
     /// Makes the delayed messages that are due ready, or puts them behind their keys. That happens in the
@@ -356,7 +361,7 @@ impl<'a> Deliveries<'a> {
             && due.at <= self.store.now()
         {
             let queue = self.store.view();
-            let first_page = queue.indexes.pages().first();
+            let first_page = queue.indexes.pages(PageKind::Delayed).first();
             let is_behind_page = first_page.is_some_and(|page| page.next < due);
             if is_behind_page && queue.has_key_order() && queue.capacity().has_memory_for_page() {
                 break;
@@ -393,7 +398,7 @@ impl<'a> Deliveries<'a> {
         let queue = self.store.view();
         let capacity = queue.capacity();
         let has_memory = capacity.usage().backlogs < queue.policy.overdue_backlog_limit();
-        if capacity.has_room_for_due() || !has_memory {
+        if capacity.has_room_for_due(PageKind::Delayed) || !has_memory {
             return;
         }
         for Due { id, .. } in self.held_back_reminders() {
@@ -434,8 +439,9 @@ impl<'a> Deliveries<'a> {
                     self.time_out(id);
                 }
                 Stage::Overdue { .. } => self.give_up(id),
-                Stage::Retrying { .. } => self.store.set_stage(id, self.ready(ReadyCause::Retry)),
-                Stage::Postponed { .. } => self.store.set_stage(id, self.ready(ReadyCause::Due)),
+                Stage::Retrying { .. } | Stage::Postponed { .. } => {
+                    self.store.set_stage(id, self.ready(ReadyCause::Retry));
+                }
                 _ => self.store.set_stage(id, self.ready(ReadyCause::Returned)),
             }
         }

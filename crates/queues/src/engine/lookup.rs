@@ -10,7 +10,8 @@ use super::records::{Load, LoadedRecord, RecordAddress};
 use super::view::QueueView;
 use crate::message::deliver_at;
 use crate::state::{
-    BacklogId, Entry, Id, KeyHash, MessageMeta, Page, SourceKind, Stage, State, Stored, label,
+    BacklogId, Entry, Id, KeyHash, MessageMeta, Page, PageKind, SourceKind, Stage, State, Stored,
+    label,
 };
 use crate::time::{QueueTime, millis};
 use crate::{InspectedMessage, MessageState, Position, ReplaySelection};
@@ -141,7 +142,8 @@ impl<'a> Lookup<'a> {
     pub(crate) fn pages_for(&self, sought: &Sought) -> Vec<Stored> {
         let may_have = |page: &Page| match sought {
             Sought::Key { hashes, .. } => hashes.iter().any(|key| page.may_have_key(*key)),
-            Sought::State(MessageState::Delayed) => true,
+            Sought::State(MessageState::Delayed) => page.kind != PageKind::Retrying,
+            Sought::State(MessageState::Retrying) => page.kind == PageKind::Retrying,
             Sought::State(MessageState::Waiting) => page.next.at <= self.queue.now,
             Sought::State(_) => false,
             Sought::Ids(ids) => ids.iter().any(|id| page.may_have(*id)),
@@ -279,7 +281,7 @@ impl<'a> Lookup<'a> {
     /// delay in their records.
     pub(crate) fn pages_for_replay(&self, selection: &ReplaySelection) -> Vec<Stored> {
         let may_be_doubled = |page: &Page| {
-            page.has_postponed
+            page.has_delivered
                 || (selection.includes_delayed && page.next.at <= self.queue.now + MAX_LATENESS)
         };
         self.queue.pages_where(may_be_doubled)

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::store::Store;
-use crate::state::{CopyState, Due, Entry, Id, Page, Stored};
+use crate::state::{CopyState, Due, Entry, Id, Page, PageKind, Stored};
 
 /// A page is read this long before its next message is due. It gives up all that are due within
 /// `UNPAGE_WITHIN`, and at least `MIN_UNPAGED`, as far as the memory allows it.
@@ -28,7 +28,7 @@ impl<'a> Pager<'a> {
 
     /// Replaces entries with the page that was written, except for those that have changed meanwhile.
     pub(crate) fn paged(&mut self, stored: Stored, entries: &[Entry]) {
-        let Some(mut page) = Page::new(stored, entries) else {
+        let Some(mut page) = Page::new(stored, entries, self.store.spec().order) else {
             return;
         };
         let mut next = None;
@@ -51,14 +51,20 @@ impl<'a> Pager<'a> {
 
     /// Returns the page to read now.
     pub(crate) fn due_page(&self) -> Option<Stored> {
+        PageKind::ALL
+            .into_iter()
+            .find_map(|kind| self.due_page_of(kind))
+    }
+
+    fn due_page_of(&self, kind: PageKind) -> Option<Stored> {
         let queue = self.store.view();
-        let first = queue.indexes.pages().first()?;
+        let first = queue.indexes.pages(kind).first()?;
         let is_wanted = if first.next.at <= queue.now {
             queue.capacity().has_memory_for_page()
         } else {
             first.next.at <= queue.now + READ_PAGE_AHEAD && queue.capacity().has_spare_memory()
         };
-        (is_wanted && queue.capacity().has_room_for_due()).then_some(first.page)
+        (is_wanted && queue.capacity().has_room_for_due(kind)).then_some(first.page)
     }
 
     /// Takes the entries that are due next out of a page that was read. Returns their identifiers.
@@ -70,7 +76,8 @@ impl<'a> Pager<'a> {
         } else {
             1
         };
-        let most = (queue.capacity().free_entries() / PAGES_SHARING_MEMORY).max(ALWAYS_UNPAGED);
+        let most =
+            (queue.capacity().free_entries_for_pages() / PAGES_SHARING_MEMORY).max(ALWAYS_UNPAGED);
         let sources = entries.iter().map(|entry| entry.message.id.source);
         let active = BTreeSet::from_iter(sources.filter(|source| queue.sources.is_active(*source)));
         let mut count = 0;
@@ -94,6 +101,9 @@ impl<'a> Pager<'a> {
             return Vec::new();
         };
         let mut taken = page.taken;
+        // An operator may have ended the backoffs since the page was read.
+        let mut entries = entries.to_vec();
+        self.store.view().update_paged(stored, &mut entries);
         let mut ids = Vec::new();
         let mut left = Vec::new();
         for (index, entry) in entries.iter().enumerate() {
@@ -116,11 +126,29 @@ impl<'a> Pager<'a> {
         ids
     }
 
+    /// Ends the backoff of all messages in pages. Returns their number.
+    pub(super) fn end_backoffs(&mut self) -> u64 {
+        let now = self.store.now();
+        let pages = self.store.state().pages.values();
+        let retrying = pages.filter(|page| page.kind == PageKind::Retrying);
+        let count = retrying.map(|page| page.len() - page.overdue(now)).sum();
+        if count > 0 {
+            self.store.rewrite(|state| {
+                for page in state.pages.values_mut() {
+                    if page.kind == PageKind::Retrying {
+                        page.end_backoffs(now);
+                    }
+                }
+            });
+        }
+        count
+    }
+
     /// Ends the messages of a page that Kafka no longer has.
     pub(crate) fn page_lost(&mut self, stored: Stored) {
         if let Some(page) = self.store.state().pages.get(&stored) {
             self.store.count_deleted(page.len());
-            self.store.remove_page(stored);
+            self.store.discard_page(stored);
         }
     }
 }

@@ -125,7 +125,13 @@ impl MemoryPolicy {
         self.limits.entries / 4
     }
 
-    /// What must be free for entries that only make a message more punctual.
+    /// What first deliveries leave free while retries are in pages, so that those can come back.
+    pub(super) fn paged_retry_reserve(&self) -> u64 {
+        self.limits.entries / 8
+    }
+
+    /// What must be free for entries that only make a message more punctual. With less, long retries
+    /// move to pages.
     pub(super) fn prefetch_reserve(&self) -> u64 {
         self.limits.entries / 2
     }

@@ -10,7 +10,8 @@ use sluice_types::{Offset, Offsets, Timestamp, TopicPartition};
 use super::sources::SourceRange;
 use super::view::QueueView;
 use crate::state::{
-    Backlog, BacklogId, Entry, Id, KeyHash, Map, MessageMeta, SourceKind, Stage, TenantId, label,
+    Backlog, BacklogId, Entry, Id, KeyHash, Map, MessageMeta, PageKind, SourceKind, Stage,
+    TenantId, label,
 };
 use crate::time::QueueTime;
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
 };
 
 /// How many keys, tenants and stuck messages the status lists.
-const MAX_LISTED: usize = 5;
+pub(super) const MAX_LISTED: usize = 5;
 /// How far into each tenant's backlog the status looks for the message that blocks a key.
 const MAX_SEARCHED_IN_BACKLOG: usize = 10_000;
 
@@ -130,7 +131,11 @@ impl<'a> Report<'a> {
         for page in self.queue.state.pages.values() {
             let overdue = page.overdue(self.queue.now);
             depth += overdue;
-            status.delayed += page.len() - overdue;
+            match page.kind {
+                PageKind::Delayed | PageKind::Postponed => status.delayed += page.len() - overdue,
+                PageKind::Retrying => status.retrying += page.len() - overdue,
+            }
+            status.stuck_count += page.count_failing(self.stuck_after(), self.queue.now);
         }
         for active in self.active_backlogs() {
             depth += active.backlog.len();
@@ -139,7 +144,7 @@ impl<'a> Report<'a> {
         let stuck = self.stuck_entries();
         QueueStatus {
             depth: Some(depth),
-            stuck_count: stuck.len() as u64,
+            stuck_count: status.stuck_count + stuck.len() as u64,
             stuck: lowest(stuck, |(since, entry)| (*since, entry.message.id))
                 .into_iter()
                 .map(|(since, entry)| self.stuck_message(entry, since))
@@ -194,16 +199,20 @@ impl<'a> Report<'a> {
             Stage::Ready { since, .. } | Stage::Delayed { until: since } => Some(since),
             _ => None,
         });
-        let of_pages = self.queue.indexes.pages().first().map(|page| page.next.at);
+        let of_pages = self.queue.indexes.page_deadlines();
         let due = of_entries
             .chain(of_pages)
             .filter(|at| *at <= self.queue.now);
         due.map(|at| self.millis_since(at)).chain(of_backlogs).max()
     }
 
+    fn stuck_after(&self) -> Duration {
+        Duration::from_millis(self.queue.spec.alert_after_ms.into())
+    }
+
     /// Returns the entries that have been failing or in flight for too long, each with the beginning.
     fn stuck_entries(&self) -> Vec<(QueueTime, &Entry)> {
-        let limit = Duration::from_millis(self.queue.spec.alert_after_ms.into());
+        let limit = self.stuck_after();
         let stuck_since = |entry: &Entry| match entry.stage {
             Stage::Delayed { .. } | Stage::Postponed { .. } | Stage::Dead { .. } => None,
             _ => entry

@@ -10,7 +10,7 @@ use super::store::{
     FlowId, History, Indexes, Journal, MessageRef, RecordCache, Scheduler, flow_of_entry,
 };
 use crate::state::{
-    BacklogId, Entry, Id, KeyHash, Lease, MessageMeta, Page, Stage, State, Stored, label,
+    BacklogId, Entry, Id, KeyHash, Lease, MessageMeta, Page, PageKind, Stage, State, Stored, label,
 };
 use crate::time::QueueTime;
 use crate::{MessageState, Receipt};
@@ -56,9 +56,11 @@ impl<'a> QueueView<'a> {
     /// Returns whether only the scan can find work for an idle worker.
     pub(super) fn has_nothing_to_deliver(self) -> bool {
         let is_held_back = self.capacity().held_back();
-        let first_page = self.indexes.pages().first();
-        let has_due_page = first_page.is_some_and(|page| page.next.at <= self.now)
-            && self.capacity().has_room_for_due();
+        let has_due_page = PageKind::ALL.into_iter().any(|kind| {
+            let first = self.indexes.pages(kind).first();
+            first.is_some_and(|page| page.next.at <= self.now)
+                && self.capacity().has_room_for_due(kind)
+        });
         let mut turns = self.scheduler.next_turns();
         let mut starved = self.indexes.oldest_starved();
         !has_due_page
@@ -116,7 +118,7 @@ impl<'a> QueueView<'a> {
 
     /// Returns whether a message that is due at this time must wait for one in a page.
     pub(super) fn has_earlier_reminder(self, due: QueueTime) -> bool {
-        let first_page = self.indexes.pages().first();
+        let first_page = self.indexes.pages(PageKind::Delayed).first();
         self.has_key_order() && first_page.is_some_and(|page| page.next.at <= due)
     }
 
@@ -132,7 +134,9 @@ impl<'a> QueueView<'a> {
             | Stage::Unconfirmed { .. }
             | Stage::InFlight { .. }
             | Stage::Overdue { .. } => MessageState::InFlight,
-            Stage::Retrying { .. } => MessageState::Retrying,
+            Stage::Retrying { at } if at > self.now => MessageState::Retrying,
+            // It is still in its page.
+            Stage::Retrying { .. } => MessageState::Waiting,
             Stage::Dead { .. } => MessageState::Dead,
         }
     }
@@ -192,6 +196,15 @@ impl<'a> QueueView<'a> {
     /// Returns whether the partition for copies may still have a page.
     pub(crate) fn may_have_page(self, page: Stored) -> bool {
         page.offset < self.state.copies_end
+    }
+
+    /// Applies what has happened to the entries of a page since it was written.
+    pub(crate) fn update_paged(self, page: Stored, entries: &mut [Entry]) {
+        if let Some(page) = self.state.pages.get(&page) {
+            for entry in entries {
+                page.update(entry);
+            }
+        }
     }
 
     pub(crate) fn is_in_page(self, page: Stored, index: usize) -> bool {

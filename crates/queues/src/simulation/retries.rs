@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::kafka::copies;
 use super::*;
+use crate::{MessageQuery, MessageState, PageRequest};
 
 fn in_key_order() -> QueueSpec {
     QueueSpec {
@@ -191,4 +193,135 @@ fn one_request_ends_all_backoffs_but_no_postponement() {
 
         assert_eq!(numbers(&world.drain(secs(1)).await), [0, 1]);
     });
+}
+
+const HOUR: Duration = Duration::from_secs(3_600);
+/// Four times as many as have room for their entries in [`with_paged_retries`].
+const MANY: u32 = 2_000;
+
+/// Returns a world in which a worker has sent an action for one message of each of many keys.
+async fn with_paged_retries(spec: QueueSpec, action: &Action) -> Arc<World> {
+    let world = World::start(spec, 400_000).await;
+    for key in 0..MANY {
+        world.produce(keyed(key));
+    }
+    assert_eq!(world.finish_all(action, secs(5)).await.len(), MANY as usize);
+    world
+}
+
+#[test]
+fn long_retries_leave_the_memory_and_keep_their_counts_and_their_keys() {
+    for (action, deliveries) in [(fail_for(HOUR), 3), (postpone_for(HOUR), 1)] {
+        run(8, async {
+            let world = with_paged_retries(in_key_order(), &action).await;
+            world
+                .broker
+                .delete_records(&partition(TOPIC, 0), MANY.into());
+            world.crash().await;
+            for key in 0..50 {
+                world.produce(keyed(key * 40));
+            }
+            assert!(world.receive(HOUR - secs(60)).await.is_none());
+
+            // They leave the memory a second time.
+            assert_eq!(
+                numbers(&world.finish_all(&action, secs(70)).await),
+                Vec::from_iter(0..MANY)
+            );
+            sleep(HOUR).await;
+
+            let delivered = world.drain(secs(5)).await;
+            assert_eq!(numbers(&delivered), Vec::from_iter(0..MANY + 50));
+            let mut first_of_key = BTreeMap::new();
+            for message in &delivered {
+                first_of_key.entry(key_of(message)).or_insert(message);
+            }
+            for message in first_of_key.values() {
+                assert!(number_of(message) < MANY);
+                assert_eq!(message.delivery_count, deliveries);
+            }
+            assert_eq!(world.broker.live_copies(), 0);
+        });
+    }
+}
+
+#[test]
+fn operators_see_cancel_and_retry_the_retries_in_pages() {
+    run(9, async {
+        let world = with_paged_retries(default_spec(), &fail_for(HOUR)).await;
+        assert_eq!(world.status().await.stuck_count, 0);
+        sleep(secs(301)).await;
+        assert_eq!(world.cancel(100).await, Cancelled::Cancelled);
+
+        let left = u64::from(MANY) - 1;
+        let status = world.status().await;
+        assert_eq!(
+            [status.retrying, status.stuck_count, status.delayed],
+            [left, left, 0]
+        );
+        assert_eq!(status.stuck[0].offset, 0);
+        let queue = world.queue().await;
+        let page = PageRequest {
+            limit: MANY as usize,
+            after: None,
+        };
+        let query = MessageQuery::State(MessageState::Retrying);
+        let found = queue.find_messages(&query, &page, far_deadline()).await;
+        assert_eq!(found.unwrap().items.len() as u64, left);
+
+        assert_eq!(queue.retry_now().await, Ok(left));
+        world.crash().await;
+        assert_eq!(world.drain(secs(2)).await.len() as u64, left);
+    });
+}
+
+#[test]
+fn a_key_goes_on_if_kafka_loses_the_page_with_its_retry() {
+    run(10, async {
+        let world = with_paged_retries(in_key_order(), &fail_for(secs(600))).await;
+        world
+            .broker
+            .lose_tail(&copies(), world.broker.end_of(&copies()));
+        world.produce(keyed(100));
+        sleep(secs(600)).await;
+
+        let delivered = numbers(&world.drain(secs(20)).await);
+
+        assert_eq!(delivered.last(), Some(&MANY));
+        assert_eq!(
+            delivered.len() as u64 + world.status().await.lost,
+            u64::from(MANY) + 1
+        );
+    });
+}
+
+/// Fails each of many jobs with the default backoff, until a job behind them comes.
+async fn pass_failing_jobs(count: u32, memory: u64) {
+    let world = World::start(default_spec(), memory).await;
+    world.produce_many(count as usize + 1, JOB);
+    let start = Instant::now();
+    let mut highest = 0;
+    while highest < count {
+        assert!(start.elapsed() < HOUR, "only {highest} have come");
+        let messages = world.receive_many(1_000, secs(5)).await;
+        world.finish_many(&messages, &fail("broken")).await;
+        highest = numbers(&messages).into_iter().fold(highest, u32::max);
+        sleep(ms(200)).await;
+    }
+    println!("the last job has come after {:?}", start.elapsed());
+    assert_eq!(
+        numbers(&world.drain(secs(400)).await),
+        Vec::from_iter(0..=count)
+    );
+}
+
+#[test]
+fn a_job_comes_behind_more_failing_ones_than_have_room_for_entries() {
+    run(11, pass_failing_jobs(1_000, 300_000));
+}
+
+#[test]
+#[ignore = "takes minutes: make soak"]
+fn a_job_comes_behind_50_000_failing_ones_on_a_small_node() {
+    run(11, pass_failing_jobs(50_000, SMALL_NODE));
 }

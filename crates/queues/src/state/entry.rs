@@ -27,7 +27,7 @@ pub(crate) const ENTRY_BYTES: u64 = 400;
 pub(crate) enum ReadyCause {
     /// Its delay is over.
     Due,
-    /// Its backoff is over.
+    /// Its backoff is over, or the time for which its key has waited.
     Retry,
     /// It was leased, but did not reach a worker.
     Returned,
@@ -121,7 +121,7 @@ pub(crate) enum CopyState {
     NotBefore(QueueTime),
     /// Kafka no longer has its record.
     RecordGone,
-    /// It has come back from a page, and does not move to another.
+    /// It has come back from a page, and does not move to another before its next delivery.
     Unpaged,
 }
 
@@ -165,6 +165,13 @@ impl Entry {
 
     pub(crate) fn is_dead(&self) -> bool {
         matches!(self.stage, Stage::Dead { .. })
+    }
+
+    pub(crate) fn may_move_to_page(&self) -> bool {
+        matches!(
+            self.copy_state,
+            CopyState::Pending | CopyState::NotBefore(_)
+        )
     }
 
     /// Returns its lease if a worker may be working on it.

@@ -7,7 +7,7 @@
 //! | its source, at or after `next` | those that were not scanned | 0 |
 //! | a [`Backlog`] | those that wait for their first delivery | 5 to 30 |
 //! | an [`Entry`] | those that are delayed, or have been delivered | 400 |
-//! | a [`Page`] | many that are delayed for long | 9 |
+//! | a [`Page`] | many that wait long for a delay or a backoff | 9 to 26 |
 
 mod backlog;
 mod entry;
@@ -29,7 +29,7 @@ pub(crate) use entry::{
 };
 pub(crate) use meta::{Fingerprint, Id, KeyHash, MessageMeta, SourceId, Stored, TenantId, label};
 pub(crate) use offset_set::OffsetSet;
-pub(crate) use page::{Due, PAGE_SIZE, Page, PageEntries, Taken};
+pub(crate) use page::{Due, PAGE_SIZE, Page, PageEntries, PageKind, Taken};
 
 /// A hash map with a fixed order, so that a seed repeats a simulation. Clients cannot choose its keys:
 /// those are offsets, or hashes with a secret seed.

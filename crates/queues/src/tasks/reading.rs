@@ -355,7 +355,12 @@ impl Inner {
             .await?;
         let stored = fetched.records.first();
         let stored = stored.filter(|it| key_of(it) == Some(page.key) && it.value.is_some());
-        stored.map(|it| decode(value_of(it))).transpose()
+        let Some(stored) = stored else {
+            return Ok(None);
+        };
+        let mut entries: PageEntries = decode(value_of(stored))?;
+        self.lock().engine.view().update_paged(page, &mut entries);
+        Ok(Some(entries))
     }
 
     /// Brings the next entries of a page back, with their records.

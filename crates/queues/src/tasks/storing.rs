@@ -53,11 +53,11 @@ impl Inner {
             }
         };
         self.store(values.collect(), copied).await?;
-        if !plan.is_for_pages {
+        let Some(kind) = plan.pages else {
             return Ok(());
-        }
+        };
         let ids = Vec::from_iter(selected.into_iter().map(|(id, _)| id));
-        let pages = self.lock().engine.copier().plan_pages(&ids);
+        let pages = self.lock().engine.copier().plan_pages(kind, &ids);
         let paged = |engine: &mut Engine, index: usize, stored| {
             if let Some(page) = stored {
                 engine.pager().paged(page, &pages[index]);

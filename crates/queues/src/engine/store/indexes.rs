@@ -12,8 +12,8 @@ use super::{Class, FlowId, MessageRef, shrink_map};
 use crate::engine::records::{RecordAddress, RecordLocation};
 use crate::engine::view::QueueView;
 use crate::state::{
-    BacklogId, CopyState, Due, Entry, Id, KeyHash, Map, Page, ReadyCause, Set, Stage, Stored,
-    TenantId,
+    BacklogId, CopyState, Due, Entry, Id, KeyHash, Map, Page, PageKind, ReadyCause, Set, Stage,
+    Stored, TenantId,
 };
 use crate::time::QueueTime;
 
@@ -62,8 +62,10 @@ pub(crate) struct Indexes {
     pageable: BTreeSet<Due>,
     to_copy: BTreeSet<Due>,
     dead_letters: BTreeSet<Due>,
-    pages: BTreeSet<PageDue>,
+    /// By their [`PageKind`].
+    pages: [BTreeSet<PageDue>; PageKind::ALL.len()],
     due_count: u64,
+    unpaged_retries: u64,
     backlog_bytes: u64,
     entry_bytes: u64,
     delivered_bytes: Map<TenantId, u64>,
@@ -81,6 +83,7 @@ impl Indexes {
         }
         for (stored, page) in &queue.state.pages {
             indexes.add_page(*stored, page);
+            indexes.locked_keys.extend(page.locked_keys());
         }
         for (id, backlog) in &queue.state.backlogs {
             if queue.has_key_order() && matches!(id, BacklogId::Tenant { .. }) {
@@ -134,7 +137,7 @@ impl Indexes {
         self.delivered_bytes.get(&tenant).copied().unwrap_or(0)
     }
 
-    /// Returns the keys whose first message is in a tenant's backlog or has an entry.
+    /// Returns the keys whose first message is in a tenant's backlog, an entry or a page.
     pub(crate) fn locked_keys(&self) -> &KeySet {
         &self.locked_keys
     }
@@ -161,7 +164,7 @@ impl Indexes {
         &self.delayed
     }
 
-    /// Returns the entries that can move to a page.
+    /// Returns the delayed entries that can move to a page.
     pub(crate) fn pageable(&self) -> &BTreeSet<Due> {
         &self.pageable
     }
@@ -174,8 +177,20 @@ impl Indexes {
         &self.dead_letters
     }
 
-    pub(crate) fn pages(&self) -> &BTreeSet<PageDue> {
-        &self.pages
+    pub(crate) fn pages(&self, kind: PageKind) -> &BTreeSet<PageDue> {
+        &self.pages[kind as usize]
+    }
+
+    /// Returns when the first page of each kind is due.
+    pub(crate) fn page_deadlines(&self) -> impl Iterator<Item = QueueTime> {
+        self.pages
+            .iter()
+            .filter_map(|pages| Some(pages.first()?.next.at))
+    }
+
+    /// Returns how many retries have come back from pages, and wait for workers.
+    pub(crate) fn unpaged_retries(&self) -> u64 {
+        self.unpaged_retries
     }
 
     /// Returns the earliest time of each index that is sorted by time.
@@ -187,7 +202,7 @@ impl Indexes {
             &self.dead_letters,
         ];
         let of_entries = sets.into_iter().filter_map(|set| Some(set.first()?.at));
-        of_entries.chain(self.pages.first().map(|page| page.next.at))
+        of_entries.chain(self.page_deadlines())
     }
 
     /// Returns how many ready messages were delayed.
@@ -229,6 +244,11 @@ impl Indexes {
             after.dead_letter,
         );
         adjust(&mut self.due_count, before.due_count, after.due_count);
+        adjust(
+            &mut self.unpaged_retries,
+            before.unpaged_retries,
+            after.unpaged_retries,
+        );
         adjust(&mut self.entry_bytes, before.bytes, after.bytes);
         adjust(
             &mut self.spare_record_bytes,
@@ -260,21 +280,22 @@ impl Indexes {
 
     pub(super) fn add_page(&mut self, stored: Stored, page: &Page) {
         self.entry_bytes += page.size();
-        self.pages.insert(PageDue {
+        self.pages[page.kind as usize].insert(PageDue {
             next: page.next,
             page: stored,
         });
     }
 
     /// Sets when a page is read next; `None` for never.
-    pub(super) fn reschedule_page(&mut self, page: Stored, next: Option<Due>) {
-        self.pages.retain(|due| due.page != page);
-        self.pages.extend(next.map(|next| PageDue { next, page }));
+    pub(super) fn reschedule_page(&mut self, kind: PageKind, page: Stored, next: Option<Due>) {
+        let pages = &mut self.pages[kind as usize];
+        pages.retain(|due| due.page != page);
+        pages.extend(next.map(|next| PageDue { next, page }));
     }
 
     pub(super) fn remove_page(&mut self, stored: Stored, page: &Page) {
         self.entry_bytes -= page.size();
-        self.reschedule_page(stored, None);
+        self.reschedule_page(page.kind, stored, None);
     }
 
     pub(super) fn shrink(&mut self) {
@@ -356,6 +377,7 @@ pub(super) struct IndexedEntry {
     to_copy: Option<Due>,
     dead_letter: Option<Due>,
     due_count: u64,
+    unpaged_retries: u64,
     bytes: u64,
     tenant: Option<TenantId>,
     delivered_bytes: u64,
@@ -393,18 +415,18 @@ impl IndexedEntry {
         match entry.stage {
             Stage::Delayed { .. } => {
                 self.delayed = Due::of(entry);
-                let can_move = matches!(
-                    entry.copy_state,
-                    CopyState::Pending | CopyState::NotBefore(_)
-                );
-                if can_move {
+                if entry.may_move_to_page() {
                     self.pageable = self.delayed;
                 }
             }
             Stage::Ready { cause, .. } => {
                 self.is_returned = cause == ReadyCause::Returned;
-                self.due_count =
-                    u64::from(cause == ReadyCause::Due && queue.sources.is_active(id.source));
+                if queue.sources.is_active(id.source) {
+                    self.due_count = u64::from(cause == ReadyCause::Due);
+                    self.unpaged_retries = u64::from(
+                        cause == ReadyCause::Retry && entry.copy_state == CopyState::Unpaged,
+                    );
+                }
             }
             Stage::Sending => {}
             Stage::Unconfirmed { until: at }

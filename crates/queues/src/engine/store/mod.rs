@@ -540,7 +540,11 @@ impl Store {
 
     // Pages.
 
+    /// Adds a page whose entries were just removed. It takes over their keys.
     pub(super) fn add_page(&mut self, stored: Stored, page: Page) {
+        for key in page.locked_keys() {
+            self.lock_key(key);
+        }
         self.indexes.add_page(stored, &page);
         self.journal.apply(Change::AddPage(stored, page));
     }
@@ -558,10 +562,20 @@ impl Store {
         let next_active = left
             .iter()
             .find(|due| self.sources().is_active(due.id.source));
-        self.indexes.reschedule_page(page, next_active.copied());
+        let kind = self.state().pages[&page].kind;
+        self.indexes
+            .reschedule_page(kind, page, next_active.copied());
     }
 
-    pub(super) fn remove_page(&mut self, stored: Stored) {
+    /// Removes a page together with the messages that it still has.
+    pub(super) fn discard_page(&mut self, stored: Stored) {
+        for key in Vec::from_iter(self.state().pages[&stored].locked_keys()) {
+            self.unlock_key(key);
+        }
+        self.remove_page(stored);
+    }
+
+    fn remove_page(&mut self, stored: Stored) {
         self.indexes
             .remove_page(stored, &self.journal.state().pages[&stored]);
         self.journal.apply(Change::RemovePage(stored));
@@ -607,8 +621,12 @@ impl Store {
         for (stored, page) in &queue.state.pages {
             // Only reading such a page shows when its first active message is due.
             if !queue.sources.is_active(page.next.id.source) {
-                let learned = self.indexes.pages().iter().find(|due| due.page == *stored);
-                rebuilt.reschedule_page(*stored, learned.map(|due| due.next));
+                let learned = self
+                    .indexes
+                    .pages(page.kind)
+                    .iter()
+                    .find(|due| due.page == *stored);
+                rebuilt.reschedule_page(page.kind, *stored, learned.map(|due| due.next));
             }
         }
         assert_eq!(self.indexes, rebuilt);

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use reqwest::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{AccessFile, TestNode, TestQueue, TestTopic, eventually};
+use sluice_tests::queue::ReceivedMessage;
+use sluice_tests::{AccessFile, TestKafka, TestNode, TestQueue, TestTopic, eventually};
 use tokio::time::Instant;
 
 use super::{DEADLINE, delivery_counts, new_queue, offsets, receive_during, wait_for_description};
@@ -50,6 +51,69 @@ async fn a_retry_ends_the_backoff_of_failed_messages_but_no_delay() {
     let again = queue.receive_count(2, json!({})).await;
     assert_eq!(offsets(&again), [0, 1]);
     assert_eq!(delivery_counts(&again), [2, 2]);
+}
+
+/// Fails the jobs of one customer, twice as many as have room in memory, until a job behind them comes.
+/// Then ends the backoffs, and checks that all of them can be finished.
+async fn pass_failing_jobs(mut options: Value) {
+    const FAILING: usize = 1_800;
+    let node = TestNode::builder().kafka(TestKafka::shared().await);
+    let node = node.env("SLUICE_LIMITS__QUEUE_BYTES", "2MiB").start().await;
+    let topic = TestTopic::create_for_node(&node, 1, &[]).await;
+    let queue = TestQueue::new(topic.client(), &[topic.name()]);
+    options["backoff_ms"] = json!(3_600_000);
+    queue.configure(options).await.expect(200);
+    let job_of = |customer| TestRecord::value(customer).header("customer", customer);
+    topic
+        .produce(std::iter::repeat_n(job_of("broken"), FAILING))
+        .await;
+    let batch = json!({"max_records": 200, "timeout_ms": 1_000});
+    let mut failed = 0;
+    eventually(DEADLINE, "no more jobs come", async || {
+        // The response is 429 for as long as the memory is full.
+        let response = queue.post("receive", queue.receive_body(&batch)).await;
+        if response.status() != Some(200) {
+            return false;
+        }
+        let messages = ReceivedMessage::all_of(&response.response());
+        if !messages.is_empty() {
+            queue.finish("release", &messages, json!({})).await;
+        }
+        failed += messages.len();
+        failed > 0 && messages.is_empty()
+    })
+    .await;
+
+    topic.produce([job_of("healthy")]).await;
+    eventually(DEADLINE, "the other job comes", async || {
+        let messages = queue.receive_count(1, json!({})).await;
+        queue.finish("release", &messages, json!({})).await;
+        failed += 1;
+        offsets(&messages) == [FAILING as i64]
+    })
+    .await;
+
+    let retried = queue.post("retry", json!({})).await.expect(200);
+    assert_eq!(retried["retried"], failed);
+    let mut finished = 0;
+    while finished <= FAILING {
+        let messages = queue
+            .receive_count((FAILING + 1 - finished).min(100), json!({}))
+            .await;
+        queue.ack(&messages).await;
+        finished += messages.len();
+    }
+    wait_for_description(&queue, "depth", 0).await;
+}
+
+#[tokio::test]
+async fn a_tenant_whose_jobs_all_fail_leaves_memory_for_the_others() {
+    pass_failing_jobs(json!({"tenant_header": "customer"})).await;
+}
+
+#[tokio::test]
+async fn long_retries_leave_memory_for_new_jobs() {
+    pass_failing_jobs(json!({})).await;
 }
 
 #[tokio::test]

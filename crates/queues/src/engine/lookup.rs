@@ -10,8 +10,7 @@ use super::records::{Load, LoadedRecord, RecordAddress};
 use super::view::QueueView;
 use crate::message::deliver_at;
 use crate::state::{
-    BacklogId, Entry, Id, KeyHash, MessageMeta, Page, PageKind, SourceKind, Stage, State, Stored,
-    label,
+    BacklogId, Entry, Id, KeyHash, MessageMeta, Page, PageKind, SourceKind, Stage, Stored, label,
 };
 use crate::time::{QueueTime, millis};
 use crate::{InspectedMessage, MessageState, Position, ReplaySelection};

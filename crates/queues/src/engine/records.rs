@@ -9,7 +9,7 @@ use sluice_types::TopicPartition;
 
 use super::sources::Sources;
 use super::store::{MessageRef, Store};
-use crate::state::{CopyState, Fingerprint, Id, MessageMeta, Source, SourceId};
+use crate::state::{CopyState, Fingerprint, Id, MessageMeta, SourceId};
 
 /// The partition from which a record can be read again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

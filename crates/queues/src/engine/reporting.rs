@@ -10,8 +10,7 @@ use sluice_types::{Offset, Offsets, Timestamp, TopicPartition};
 use super::sources::SourceRange;
 use super::view::QueueView;
 use crate::state::{
-    Backlog, BacklogId, Entry, Id, KeyHash, Map, MessageMeta, PageKind, SourceKind, Stage,
-    TenantId, label,
+    Backlog, BacklogId, Entry, Id, KeyHash, Map, MessageMeta, PageKind, SourceKind, Stage, TenantId,
 };
 use crate::time::QueueTime;
 use crate::{

@@ -14,7 +14,7 @@ use prometheus_metric_storage::MetricStorage;
 use serde::{Deserialize, Serialize};
 use sluice_cluster::operations::PeerCall;
 use sluice_raft::NodeState;
-use sluice_types::{ConsumerId, GroupId, NodeName};
+use sluice_types::{ConsumerId, GroupId, NodeName, TopicName};
 use tokio::time::{Instant, timeout};
 use utoipa::ToSchema;
 
@@ -59,8 +59,16 @@ pub struct Alert {
     pub failed_record: Option<FailedRecord>,
     /// The rest of `detail`, which quotes a message of the queue. Only nodes exchange this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(ignore)]
-    pub message_detail: Option<String>,
+    #[schema(ignore, value_type = Option<String>)]
+    pub message_detail: Option<MessageDetail>,
+}
+
+/// A text that quotes a message.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MessageDetail {
+    pub text: String,
+    /// The topics that a caller must be allowed to read to see it.
+    pub topics: BTreeSet<TopicName>,
 }
 
 pub(crate) fn critical(kind: &str, detail: impl Into<String>) -> Alert {

@@ -47,7 +47,7 @@ mod recorder;
 mod sessions;
 mod workers;
 
-pub use alerts::{Alert, AlertsQuery, Severity};
+pub use alerts::{Alert, AlertsQuery, MessageDetail, Severity};
 pub use backlogs::{Backlog, BacklogSample};
 pub use clients::{ClientRequests, SessionClients};
 pub use diagnosis::{Cause, Diagnosis};

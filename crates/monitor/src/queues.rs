@@ -14,7 +14,7 @@ use sluice_queues::{QueueStatus, StuckMessage};
 use sluice_types::{GroupId, QueueSpec};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::alerts::{self, Alert, Severity, info, warning};
+use crate::alerts::{self, Alert, MessageDetail, Severity, info, warning};
 use crate::backlogs::SHRINK_TIME;
 use crate::diagnosis::rounded;
 use crate::exchange::TIMEOUT;
@@ -114,7 +114,7 @@ impl CheckedQueue {
         if let Some(oldest) = status.stuck.first()
             && !spec.is_paused
         {
-            found.push(alert_of_stuck(status.stuck_count, oldest));
+            found.push(alert_of_stuck(status, oldest));
         }
         let DeadLetters(dead_letters, risen_at) = self.dead_letters;
         if dead_letters > 0 {
@@ -129,7 +129,7 @@ impl CheckedQueue {
     }
 }
 
-fn alert_of_stuck(count: u64, oldest: &StuckMessage) -> Alert {
+fn alert_of_stuck(status: &QueueStatus, oldest: &StuckMessage) -> Alert {
     let StuckMessage {
         topic,
         partition,
@@ -143,7 +143,7 @@ fn alert_of_stuck(count: u64, oldest: &StuckMessage) -> Alert {
     };
     let mut detail = format!(
         "It has {}. Offset {offset} in partition {partition} of {topic} has been {state} for {}.",
-        counted(count, "stuck message"),
+        counted(status.stuck_count, "stuck message"),
         rounded(Duration::from_millis(oldest.stuck_ms)),
     );
     if let Some(worker) = &oldest.worker {
@@ -157,7 +157,7 @@ fn alert_of_stuck(count: u64, oldest: &StuckMessage) -> Alert {
         message_detail += &format!(" Last reason: {reason:?}.");
     }
     Alert {
-        message_detail: Some(message_detail),
+        message_detail: Some(MessageDetail { text: message_detail, topics: status.topics.clone() }),
         ..warning("messages_stuck", detail)
     }
 }

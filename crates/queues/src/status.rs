@@ -1,11 +1,16 @@
 //! Defines what the owner of a queue reports about it.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use sluice_types::{Partition, TopicName};
 
 /// The status of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueStatus {
+    /// The topics whose keys, tenants and reasons this status can quote. The queue may have others by the
+    /// time that it is shown.
+    pub topics: BTreeSet<TopicName>,
     /// The messages that are not finished, delayed or retrying; `None` if Kafka did not report where the
     /// topics end. Offsets without a message count until they are read.
     pub depth: Option<u64>,

@@ -195,3 +195,37 @@ async fn the_alert_names_a_stuck_message_but_quotes_it_only_to_those_who_may_rea
         }
     }
 }
+
+#[tokio::test]
+async fn an_admin_port_that_refuses_records_quotes_no_message() {
+    let topic = TestTopic::create(1).await;
+    let node = TestNode::builder()
+        .kafka(topic.kafka())
+        .env("SLUICE_ADMIN__BIND", "0.0.0.0:0")
+        .env("SLUICE_METRICS__LAG_INTERVAL", "1s")
+        .start()
+        .await;
+    let queue = TestQueue::new(&node.client(), &[topic.name()]);
+    let options = json!({
+        "order": "key", "tenant_header": "tenant", "alert_after_ms": 1_000, "backoff_ms": 3_600_000,
+    });
+    queue.configure(options).await.expect(200);
+    let record = |value| TestRecord::value(value).key("private-key").header("tenant", "private-tenant");
+    topic.produce([record("fails"), record("waits")]).await;
+    let failing = queue.receive_count(1, json!({})).await;
+    let reason = json!({"reason": "private-reason"});
+    queue.finish("release", &failing, reason).await;
+
+    for (path, expected) in [("/api/alerts", "messages_stuck"), ("/api/queues", "stuck_ms")] {
+        let text = eventually(DEADLINE, "the stuck message is shown", async || {
+            let text = node.admin().call(Method::GET, path, ()).await.expect(200).text;
+            text.contains(expected).then_some(text)
+        })
+        .await;
+        assert!(!text.contains("private-"), "{text}");
+    }
+    let on_client_port = queue.describe().await.expect(200).text;
+    for quoted in ["private-key", "private-tenant", "private-reason"] {
+        assert!(on_client_port.contains(quoted), "{on_client_port}");
+    }
+}

@@ -64,12 +64,10 @@ async fn list(request: &RequestContext, Query(query): Query<AlertQuery>) -> Resu
     let total = alerts.len();
     alerts.truncate(query.limit.get());
     for alert in &mut alerts {
-        let message_detail = alert.message_detail.take();
-        let queue = alert.queue.as_ref().and_then(|it| state.queues.lookup(it));
-        if let Some(message_detail) = message_detail
-            && queue.is_some_and(|it| may_read(request, &it.spec))
+        if let Some(message_detail) = alert.message_detail.take()
+            && may_read(request, &message_detail.topics)
         {
-            alert.detail.push_str(&message_detail);
+            alert.detail.push_str(&message_detail.text);
         }
     }
     Reply::json(&AlertList { alerts, total })

@@ -134,10 +134,11 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
             let found = responses.iter_mut().find_map(|it| it.1.remove(&queue));
             let is_known = found.is_some();
             let status = found.unwrap_or_default();
-            let may_read = may_read(request, &spec);
+            let may_read_push = may_read(request, &spec.topics);
+            let may_read = may_read(request, &status.topics);
             let rate = rates.iter().find_map(|(_, of_node)| of_node.get(&queue));
             InspectedQueue {
-                push: PushDescription::new(&queue, &spec, &pushers, may_read),
+                push: PushDescription::new(&queue, &spec, &pushers, may_read_push),
                 node: state.queues.owner_name(&queue),
                 queue,
                 topics: spec.topics.clone(),

@@ -245,14 +245,15 @@ pub(crate) fn retry_window_ms(spec: &QueueSpec) -> Option<u64> {
     spec.retry.window().map(|window| window.as_millis() as u64)
 }
 
-/// Returns whether the caller may see what is taken from the queue's records. For a Kafka user, only
-/// Kafka could tell.
-pub(crate) fn may_read(request: &RequestContext, spec: &QueueSpec) -> bool {
+/// Returns whether the caller may see what is taken from the records of these topics. For a Kafka
+/// user, only Kafka could tell.
+pub(crate) fn may_read(request: &RequestContext, topics: &BTreeSet<TopicName>) -> bool {
+    let caller = request.caller();
     let read = RequiredRights {
-        read: spec.topics.iter().collect(),
+        read: topics.iter().collect(),
         ..RequiredRights::default()
     };
-    request.caller().kafka_user().is_none() && request.caller().has_rights(&read)
+    request.port().serves_records(caller, request.state()) && caller.kafka_user().is_none() && caller.has_rights(&read)
 }
 
 /// A request that describes a queue.
@@ -289,15 +290,15 @@ pub(super) async fn describe_queue(
         .times
         .of_part(call.times.step_deadline(RequestStep::ReadQueueDepth));
     let operations = state.operations();
-    let may_read = may_read(request, spec);
     let push = async {
         spec.push.as_ref()?;
         let pushers = ask_pushers(request, Some(name), RequestStep::AskNodes).await;
-        PushDescription::new(name, spec, &pushers, may_read)
+        PushDescription::new(name, spec, &pushers, may_read(request, &spec.topics))
     };
     let (push, status) = futures::join!(push, operations.describe(call, (name, known)));
     let node = status.as_ref().and_then(|_| state.queues.owner_name(name));
     let status = status.unwrap_or_default();
+    let may_read = may_read(request, &status.topics);
     Reply::json(&QueueDescription {
         alert_after_ms: spec.alert_after_ms,
         backoff_ms: spec.retry.backoff_ms,

@@ -22,6 +22,17 @@ pub enum PortKind {
     Admin,
 }
 
+impl PortKind {
+    /// Returns whether this port shows records, or anything that is taken from them, such as keys. The
+    /// caller also needs the right to read their topics.
+    pub fn serves_records(self, caller: &Caller, state: &AppState) -> bool {
+        match self {
+            Self::Client => true,
+            Self::Admin => caller.has_enforced_rules() || state.browser_rules.has_admin_records,
+        }
+    }
+}
+
 /// Whether a successful response of a route is JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseType {
@@ -91,7 +102,7 @@ impl Route {
             admin,
             ..RequiredRights::default()
         })?;
-        let has_records = caller.has_enforced_rules() || state.browser_rules.has_admin_records;
+        let has_records = port.serves_records(caller, state);
         if is_for_console && !has_records && self.access != RouteAccess::OwnIdentity {
             let detail = "Other machines can reach this admin port, so it serves topics, records and repairs only with enforced access rules, or with admin.anyone_uses_records.";
             return Err(Problem::new(Code::AccessDenied, detail));

@@ -90,6 +90,7 @@ impl<'a> Report<'a> {
             .filter(|known| known.partition.exists);
         let losses = self.queue.state.losses;
         let mut status = QueueStatus {
+            topics: self.queue.spec.topics.clone(),
             dead_letters: Some(
                 dead_letters
                     .map(|known| known.source.unread_before(known.partition.end))

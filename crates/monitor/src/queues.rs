@@ -157,7 +157,10 @@ fn alert_of_stuck(status: &QueueStatus, oldest: &StuckMessage) -> Alert {
         message_detail += &format!(" Last reason: {reason:?}.");
     }
     Alert {
-        message_detail: Some(MessageDetail { text: message_detail, topics: status.topics.clone() }),
+        message_detail: Some(MessageDetail {
+            text: message_detail,
+            topics: status.topics.clone(),
+        }),
         ..warning("messages_stuck", detail)
     }
 }

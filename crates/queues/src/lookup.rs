@@ -151,7 +151,7 @@ impl Lookup<'_> {
         position: &Position,
         after: Option<&SearchCursor>,
     ) -> Result<Option<SearchCursor>, Error> {
-        // The engine also knows topics that were taken out, which the client may have no right to read.
+        // The engine also accepts positions in the dead-letter topic, whose records can be from any topic.
         if !self.queue.reads(&position.at.topic) {
             let reason = format!("the queue does not read {}", position.at);
             return Err(Error::MessageNotFound(reason));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rangemap::RangeSet;
 use sluice_kafka::{Error as KafkaError, Record};
-use sluice_types::{IsolationLevel, Limit, Offset, QueueSpec, TopicPartition};
+use sluice_types::{IsolationLevel, Limit, Offset, TopicPartition};
 use tokio::time::Instant;
 
 use crate::engine::SourceRange;
@@ -26,12 +26,6 @@ const MAX_REASONS: usize = 10_000;
 const FETCH_BYTES: u64 = 512 << 10;
 
 impl Queue {
-    /// Returns the message of a dead letter, if the queue can deliver it again.
-    fn redrivable(&self, spec: &QueueSpec, dead_letter: Record) -> Option<Record> {
-        let message = self.0.dead_letters.message(dead_letter)?;
-        spec.topics.contains(&message.topic).then_some(message)
-    }
-
     /// Returns the dead letter in a record, if the queue has written it and it matches a filter.
     fn matching(&self, filter: &DeadLetterFilter, record: &Record) -> Option<DeadLetter> {
         let record = Some(record).filter(|it| filter.may_match(it))?;
@@ -221,15 +215,18 @@ impl Queue {
         let fetched = fetching.await?;
         let covered = range.offsets.start..fetched.end.min(range.offsets.end);
         range.offsets.start = covered.end;
-        let mut records = fetched.records;
-        records.retain(|it| self.matching(filter, it).is_some());
+        let mut matching = Vec::new();
+        for record in fetched.records {
+            if let Some(dead_letter) = self.matching(filter, &record) {
+                matching.push((record, dead_letter.origin));
+            }
+        }
         let wall = this.parts.clock.earliest();
         let mut count = 0;
         this.change(|engine| {
-            // Dead letters of a topic that was taken out stay open, in case it comes back.
             let mut closed = RangeSet::new();
             closed.extend(Some(covered).filter(|it| !it.is_empty()));
-            for dead_letter in records {
+            for (dead_letter, origin) in matching {
                 let id = Id {
                     source: range.source,
                     offset: dead_letter.offset.get(),
@@ -237,14 +234,14 @@ impl Queue {
                 if !engine.sources().is_unread(id) {
                     continue;
                 }
+                if engine.sources().is_removed(&origin.at.topic) {
+                    closed.remove(id.offset..id.offset + 1);
+                    continue;
+                }
                 if action == DeadLetterAction::Redrive {
                     let Some(message) = this.dead_letters.message(dead_letter) else {
                         continue;
                     };
-                    if !engine.spec().topics.contains(&message.topic) {
-                        closed.remove(id.offset..id.offset + 1);
-                        continue;
-                    }
                     engine.scanner().redrive(id, message, wall);
                 }
                 engine
@@ -290,18 +287,27 @@ impl Queue {
             let reason = format!("there is no record at {place}");
             return Err(Error::DeadLetterNotFound(reason));
         };
+        if !this.lock().engine.sources().is_unread(id) {
+            this.flush().await?;
+            return Ok(false);
+        }
+        let storage = &this.parts.storage;
+        let fetching = storage.fetch_range(at.clone(), offset..offset + 1, 0);
+        let record = fetching.await?.records.pop();
+        if let Some(record) = &record
+            && let Some(DeadLetter { origin, .. }) = this.dead_letters.describe(record)
+            && this.lock().engine.sources().is_removed(&origin.at.topic)
+        {
+            return Err(Error::DeadLetterNotFound(format!(
+                "the dead letter at {place} is from a topic that the queue no longer reads"
+            )));
+        }
         let mut message = None;
-        if action == DeadLetterAction::Redrive && this.lock().engine.sources().is_unread(id) {
-            let storage = &this.parts.storage;
-            let fetched = storage
-                .fetch_range(at.clone(), offset..offset + 1, 0)
-                .await?;
-            let spec = this.lock().engine.spec().clone();
-            let mut records = fetched.records.into_iter();
-            message = records.find_map(|it| self.redrivable(&spec, it));
+        if action == DeadLetterAction::Redrive {
+            message = record.and_then(|record| this.dead_letters.message(record));
             if message.is_none() {
                 return Err(Error::DeadLetterNotFound(format!(
-                    "the record at {place} cannot be redriven: this queue has not written it, it lacks its message, or the queue no longer reads the topic of that message"
+                    "the record at {place} cannot be redriven: this queue has not written it, or it lacks its message"
                 )));
             }
         }

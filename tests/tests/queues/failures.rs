@@ -210,15 +210,27 @@ async fn an_admin_port_that_refuses_records_quotes_no_message() {
         "order": "key", "tenant_header": "tenant", "alert_after_ms": 1_000, "backoff_ms": 3_600_000,
     });
     queue.configure(options).await.expect(200);
-    let record = |value| TestRecord::value(value).key("private-key").header("tenant", "private-tenant");
+    let record = |value| {
+        TestRecord::value(value)
+            .key("private-key")
+            .header("tenant", "private-tenant")
+    };
     topic.produce([record("fails"), record("waits")]).await;
     let failing = queue.receive_count(1, json!({})).await;
     let reason = json!({"reason": "private-reason"});
     queue.finish("release", &failing, reason).await;
 
-    for (path, expected) in [("/api/alerts", "messages_stuck"), ("/api/queues", "stuck_ms")] {
+    for (path, expected) in [
+        ("/api/alerts", "messages_stuck"),
+        ("/api/queues", "stuck_ms"),
+    ] {
         let text = eventually(DEADLINE, "the stuck message is shown", async || {
-            let text = node.admin().call(Method::GET, path, ()).await.expect(200).text;
+            let text = node
+                .admin()
+                .call(Method::GET, path, ())
+                .await
+                .expect(200)
+                .text;
             text.contains(expected).then_some(text)
         })
         .await;

@@ -253,7 +253,9 @@ pub(crate) fn may_read(request: &RequestContext, topics: &BTreeSet<TopicName>) -
         read: topics.iter().collect(),
         ..RequiredRights::default()
     };
-    request.port().serves_records(caller, request.state()) && caller.kafka_user().is_none() && caller.has_rights(&read)
+    request.port().serves_records(caller, request.state())
+        && caller.kafka_user().is_none()
+        && caller.has_rights(&read)
 }
 
 /// A request that describes a queue.

@@ -92,6 +92,7 @@ struct Replay {
     /// `null` for `latest`.
     #[schema(required)]
     until: Option<i64>,
+    /// `null` if it has none, or if one of its topics has since been taken out of the queue.
     #[schema(required)]
     key: Option<String>,
     include_delayed: bool,

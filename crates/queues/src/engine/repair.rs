@@ -33,6 +33,23 @@ impl<'a> Repairs<'a> {
         Self { store }
     }
 
+    /// Refuses an unfinished message of a topic that was taken out. The position in a request does not
+    /// always show the topic: that of a redriven message is in the dead-letter topic.
+    fn check_topic(&self, id: Id) -> Result<(), Error> {
+        let queue = self.store.view();
+        if !queue.sources.contains(id.source) || queue.sources.is_active(id.source) {
+            return Ok(());
+        }
+        let is_unfinished = queue.sources.is_unread(id)
+            || queue.entry(id).is_some()
+            || queue.find_in_backlogs(id).is_some();
+        if is_unfinished {
+            let reason = "the queue no longer reads the topic of this message";
+            return Err(Error::MessageNotFound(reason.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Applies an action to a message that is not in a page. `unread` is its record if it was not scanned
     /// a moment ago, and `wall` is the current time.
     pub(crate) fn intervene(
@@ -42,6 +59,7 @@ impl<'a> Repairs<'a> {
         unread: Option<Record>,
         wall: Timestamp,
     ) -> Result<Intervened, Error> {
+        self.check_topic(id)?;
         let unread = unread.filter(|record| {
             self.store.sources().is_unread(id) && self.store.sources().takes(id.source, record)
         });
@@ -166,6 +184,7 @@ impl<'a> Repairs<'a> {
 
     /// Ends a message that is not in flight and not in a page.
     pub(crate) fn cancel(&mut self, id: Id) -> Result<Cancelled, Error> {
+        self.check_topic(id)?;
         if self.skip(id)? {
             return Ok(Cancelled::Cancelled);
         }

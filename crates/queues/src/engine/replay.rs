@@ -112,9 +112,22 @@ impl<'a> Replays<'a> {
     pub(crate) fn list(&self) -> Vec<ReplayStatus> {
         let mut newest_first = self.store.state().replays.iter().rev();
         let newest = newest_first.next();
-        let newest = newest.map(|replay| status_of(replay, self.remaining_of_replay()));
-        let earlier = newest_first.map(|replay| status_of(replay, 0));
+        let newest = newest.map(|replay| self.visible_status(replay, self.remaining_of_replay()));
+        let earlier = newest_first.map(|replay| self.visible_status(replay, 0));
         newest.into_iter().chain(earlier).collect()
+    }
+
+    /// Leaves out what the status shows of topics that were taken out.
+    fn visible_status(&self, replay: &Replay, remaining: u64) -> ReplayStatus {
+        let sources = self.store.sources();
+        let mut status = status_of(replay, remaining);
+        status
+            .partitions
+            .retain(|partition| !sources.is_removed(&partition.at.topic));
+        if replay.topics.iter().any(|topic| sources.is_removed(topic)) {
+            status.selection.key = None;
+        }
+        status
     }
 
     fn replay_status(&self, id: &ReplayId) -> Result<ReplayStatus, Error> {
@@ -128,12 +141,13 @@ impl<'a> Replays<'a> {
         id: &ReplayId,
         selection: &ReplaySelection,
     ) -> Result<Option<ReplayStatus>, Error> {
-        match self.replay_status(id) {
-            Err(_) => Ok(None),
-            Ok(known) if known.selection != *selection => Err(Error::ReplayDiffers(id.clone())),
-            Ok(known) => Ok(Some(ReplayStatus {
+        let replays = &self.store.state().replays;
+        match replays.iter().find(|replay| replay.id == *id) {
+            None => Ok(None),
+            Some(known) if known.selection != *selection => Err(Error::ReplayDiffers(id.clone())),
+            Some(_) => Ok(Some(ReplayStatus {
                 is_repeated: true,
-                ..known
+                ..self.replay_status(id)?
             })),
         }
     }
@@ -160,6 +174,7 @@ impl<'a> Replays<'a> {
             replay: Replay {
                 id: id.clone(),
                 selection: selection.clone(),
+                topics: queue.spec.topics.clone(),
                 started_at: times.now,
                 records: 0,
                 left_out: 0,

@@ -62,8 +62,16 @@ impl<'a> Sources<'a> {
     }
 
     /// Returns whether the queue delivers the messages of a source.
-    pub(super) fn is_active(self, source: SourceId) -> bool {
+    pub(crate) fn is_active(self, source: SourceId) -> bool {
         self.partition(source).is_active()
+    }
+
+    /// Returns whether a topic was taken out of the queue, so that its sources are not active.
+    ///
+    /// Rights are checked only for the topics that the queue has now. So until such a topic comes back, no
+    /// request may show or select one of its messages, and none may be written to the dead-letter topic.
+    pub(crate) fn is_removed(self, topic: &TopicName) -> bool {
+        self.state.started.contains(topic) && !self.spec.topics.contains(topic)
     }
 
     /// Returns the sources that have not been replaced.
@@ -219,10 +227,7 @@ impl<'a> Sources<'a> {
 
     /// Returns the identifier of the message at a position.
     pub(crate) fn identify(self, at: &TopicPartition, offset: i64) -> Result<Id, Error> {
-        // The messages of a topic that was taken out can still be cancelled.
-        let mut sources = self.current();
-        let known =
-            sources.find(|known| known.source.at == *at && known.source.kind == SourceKind::Topic);
+        let known = self.of_topics().find(|known| known.source.at == *at);
         let Some(known) = known else {
             let reason = format!("the queue does not read {at}");
             return Err(Error::MessageNotFound(reason));

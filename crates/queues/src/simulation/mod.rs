@@ -18,6 +18,7 @@ mod lookups;
 mod model;
 mod random;
 mod reading;
+mod removed_topics;
 mod replays;
 mod requests;
 mod retries;

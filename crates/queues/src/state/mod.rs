@@ -115,6 +115,8 @@ impl Source {
 pub(crate) struct Replay {
     pub id: ReplayId,
     pub selection: ReplaySelection,
+    /// The topics that the queue had when it started.
+    pub topics: BTreeSet<TopicName>,
     pub started_at: Timestamp,
     /// How many offsets it reads, and how many it leaves out because their messages were unfinished.
     pub records: u64,

@@ -243,6 +243,12 @@ impl Inner {
             let source = engine.sources().topic_partition_of(*id).clone();
             let origin = record.as_ref().map_or(source.partition, |it| it.partition);
             let to = &partitions[origin.get() as usize % partitions.len()];
+            // The queue's topics can change while the records are read.
+            if !engine.sources().is_active(id.source)
+                || to.at.topic != engine.spec().dead_letter_topic
+            {
+                return None;
+            }
             let outgoing = OutgoingDeadLetter {
                 id: *id,
                 cause,

@@ -434,6 +434,8 @@ impl IndexedEntry {
             | Stage::Retrying { at }
             | Stage::Postponed { until: at }
             | Stage::Overdue { until: at } => self.timer = Some(Due { at, id }),
+            // Whoever has chosen the dead-letter topic may have no right to read this message.
+            Stage::Dead { .. } if !queue.sources.is_active(id.source) => {}
             Stage::Dead { .. } => {
                 let at = match entry.copy_state {
                     CopyState::NotBefore(at) => at,

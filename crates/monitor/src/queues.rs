@@ -115,6 +115,10 @@ impl CheckedQueue {
             && !spec.is_paused
         {
             found.push(alert_of_stuck(status, oldest));
+        } else if status.stuck_count > 0 && !spec.is_paused {
+            // The queue can name only those that it has in memory.
+            let detail = format!("It has {}.", counted(status.stuck_count, "stuck message"));
+            found.push(warning("messages_stuck", detail));
         }
         let DeadLetters(dead_letters, risen_at) = self.dead_letters;
         if dead_letters > 0 {

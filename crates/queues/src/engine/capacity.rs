@@ -105,6 +105,11 @@ impl<'a> Capacity<'a> {
         free.max(MIN_OPEN_ENTRIES.saturating_sub(open))
     }
 
+    pub(super) fn has_tenant_at_share(&self) -> bool {
+        let TenantShare(limit) = self.tenant_share(self.free_entries());
+        limit.is_some_and(|limit| self.queue.indexes.most_delivered_bytes() >= limit)
+    }
+
     pub(super) fn tenant_share(&self, free_entries: usize) -> TenantShare {
         let has_tenants = self.queue.spec.tenant_header.is_some();
         let free = free_entries as u64 * ENTRY_BYTES;

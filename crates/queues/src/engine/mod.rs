@@ -215,12 +215,16 @@ impl Engine {
     /// Returns how many bytes of new records to scan now, if any.
     pub(crate) fn plan_scan(&self, demand: Demand) -> Option<u64> {
         let queue = self.view();
-        let is_needed = demand == Demand::Waiting && queue.has_nothing_to_deliver();
-        let has_memory = if is_needed {
-            queue.capacity().has_memory_for_backlogs()
-        } else {
-            queue.capacity().has_memory_to_read_ahead()
+        let capacity = queue.capacity();
+        // The retries of a tenant that has used its share can keep the workers busy for a day, while its
+        // backlog hides the messages of the others.
+        let is_needed = || match demand {
+            Demand::NoWorkers => false,
+            Demand::Busy => capacity.has_tenant_at_share(),
+            Demand::Waiting => queue.has_nothing_to_deliver() || capacity.has_tenant_at_share(),
         };
+        let has_memory = capacity.has_memory_to_read_ahead()
+            || (capacity.has_memory_for_backlogs() && is_needed());
         let may_scan = has_memory && !queue.journal.is_backed_up() && !self.copier.is_behind(queue);
         may_scan.then_some(queue.policy.scan_step_bytes())
     }

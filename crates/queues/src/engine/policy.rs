@@ -103,10 +103,10 @@ impl MemoryPolicy {
         self.limits.read_ahead.midpoint(self.limits.state)
     }
 
-    /// The limit while the overdue reminders of a tenant that is held back move to its backlog. The other
-    /// half is for the new messages of all tenants.
+    /// The limit while the overdue reminders of a tenant that is held back move to its backlog. The rest
+    /// is for the new messages of all tenants.
     pub(super) fn overdue_backlog_limit(&self) -> u64 {
-        self.limits.read_ahead / 2
+        self.limits.read_ahead.midpoint(self.backlog_limit())
     }
 
     // Entries.

@@ -10,7 +10,8 @@ use sluice_types::{Offset, Offsets, Timestamp, TopicPartition};
 use super::sources::SourceRange;
 use super::view::QueueView;
 use crate::state::{
-    Backlog, BacklogId, Entry, Id, KeyHash, Map, MessageMeta, PageKind, SourceKind, Stage, TenantId,
+    Backlog, BacklogId, Entry, Id, KeyHash, Map, MessageMeta, Page, PageKind, Set, SourceKind,
+    Stage, TenantId,
 };
 use crate::time::QueueTime;
 use crate::{
@@ -245,9 +246,17 @@ impl<'a> Report<'a> {
     }
 
     fn blocked_keys(&self) -> Vec<BlockedKey> {
+        // A key cannot be described while its first message is in a page. It must not hide the others.
+        let state = self.queue.state;
+        let paged = state
+            .pages
+            .values()
+            .flat_map(Page::locked_keys)
+            .map(BacklogId::Key);
+        let paged = Set::from_iter(paged.filter(|id| state.backlogs.contains_key(id)));
         let blocking = self
             .active_backlogs()
-            .filter(|active| self.blocked_in(active) > 0);
+            .filter(|active| self.blocked_in(active) > 0 && !paged.contains(&active.id));
         let largest = lowest(blocking.collect(), |active| {
             (Reverse(self.blocked_in(active)), active.first.id)
         });

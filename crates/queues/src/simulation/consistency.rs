@@ -39,8 +39,8 @@ async fn check_until_closed(queue: &Queue, broker: &Broker) {
             if let Some(restored) = restorer.catch_up(&writer, |offset| broker.log_from(offset)) {
                 assert_eq!(*restored, stored_form(view.state));
             }
-            // A check visits every message, so a large queue is checked less often.
-            next_check = steps + message_count(view.state);
+            // A check visits every message, so a large queue is checked less often. So is a long run.
+            next_check = steps + message_count(view.state) + steps / 100;
         }
         false
     });

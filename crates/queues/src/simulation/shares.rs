@@ -86,6 +86,28 @@ fn a_million_failing_jobs_of_a_tenant_stop_no_other_on_a_node_with_2_gib() {
 }
 
 #[test]
+fn the_scan_passes_the_backlog_of_a_tenant_whose_retries_keep_the_workers_busy() {
+    run(7, async {
+        // Their backlog takes more than the queue would read ahead.
+        const JOBS: u32 = 7_600;
+        let world = World::start(with_tenants(QueueOrder::Key), MEMORY).await;
+        produce_for(&world, FAILING, JOBS, JOB);
+        produce_for(&world, HEALTHY, 1, JOB);
+        world.scan().await;
+        assert!(world.status().await.is_read_ahead_limited);
+        for _ in 0..100 {
+            let messages = world.receive_many(10, secs(1)).await;
+            if numbers(&messages).contains(&JOBS) {
+                return;
+            }
+            sleep(secs(1)).await;
+            world.finish_many(&messages, &postpone_for(secs(2))).await;
+        }
+        panic!("the job of the other tenant does not come");
+    });
+}
+
+#[test]
 fn twenty_tenants_that_fail_one_after_the_other_stop_no_other() {
     run(2, async {
         let world = World::start(with_tenants(QueueOrder::None), 4 * MEMORY).await;

@@ -137,6 +137,11 @@ impl Indexes {
         self.delivered_bytes.get(&tenant).copied().unwrap_or(0)
     }
 
+    /// Returns the same for the tenant that has the most.
+    pub(crate) fn most_delivered_bytes(&self) -> u64 {
+        self.delivered_bytes.values().copied().max().unwrap_or(0)
+    }
+
     /// Returns the keys whose first message is in a tenant's backlog, an entry or a page.
     pub(crate) fn locked_keys(&self) -> &KeySet {
         &self.locked_keys

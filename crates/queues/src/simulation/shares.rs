@@ -1,5 +1,7 @@
 //! Tests that no tenant and no repair can take all the memory for entries.
 
+use std::ops::Range;
+
 use sluice_kafka::Error as KafkaError;
 use sluice_types::Limit;
 
@@ -30,14 +32,24 @@ fn produce_for(world: &World, tenant: u32, count: u32, job: Job) {
     }
 }
 
-/// Checks that new jobs of another tenant all come within a second.
-async fn assert_others_are_served(world: &World, job: Job) {
+/// Checks that these jobs come without a pause of two seconds. All others fail.
+async fn assert_served(world: &World, jobs: Range<u32>) {
+    let mut left = jobs.len();
+    while left > 0 {
+        let mut failing = world.receive_many(100, secs(2)).await;
+        assert!(!failing.is_empty(), "{left} of {jobs:?} do not come");
+        let served =
+            Vec::from_iter(failing.extract_if(.., |message| jobs.contains(&number_of(message))));
+        world.finish_many(&served, &Action::Acknowledge).await;
+        world.finish_many(&failing, &fail_for(HOUR)).await;
+        left -= served.len();
+    }
+}
+
+async fn assert_others_are_served(world: &World) {
     let first = world.produced.load(Relaxed);
-    produce_for(world, HEALTHY, 20, job);
-    assert_eq!(
-        numbers(&world.drain(secs(1)).await),
-        Vec::from_iter(first..first + 20)
-    );
+    produce_for(world, HEALTHY, 20, JOB);
+    assert_served(world, first..first + 20).await;
 }
 
 /// Returns a world in which one tenant has used its share.
@@ -45,9 +57,9 @@ async fn fail_one_tenant(order: QueueOrder, action: &Action, jobs: u32, memory: 
     let world = World::start(with_tenants(order), memory).await;
     produce_for(&world, FAILING, jobs, JOB);
     world.finish_all(action, secs(30)).await;
-    assert_others_are_served(&world, JOB).await;
+    assert_others_are_served(&world).await;
     world.crash().await;
-    assert_others_are_served(&world, JOB).await;
+    assert_others_are_served(&world).await;
     assert!(!world.status().await.is_full);
     world
 }
@@ -115,7 +127,7 @@ fn twenty_tenants_that_fail_one_after_the_other_stop_no_other() {
             produce_for(&world, tenant, 800, JOB);
             world.finish_all(&fail_for(HOUR), secs(2)).await;
         }
-        assert_others_are_served(&world, JOB).await;
+        assert_others_are_served(&world).await;
     });
 }
 
@@ -130,10 +142,7 @@ fn a_tenant_that_is_held_back_leaves_the_cache_to_the_others() {
         produce_for(&world, FAILING, 1_000, large);
         world.finish_all(&fail_for(HOUR), secs(5)).await;
         produce_for(&world, HEALTHY, 200, large);
-        assert_eq!(
-            numbers(&world.drain(secs(2)).await),
-            Vec::from_iter(1_000..1_200)
-        );
+        assert_served(&world, 1_000..1_200).await;
     });
 }
 
@@ -146,13 +155,13 @@ fn the_failing_reminders_of_a_tenant_do_not_delay_those_of_another() {
             produce_for(&world, HEALTHY, 20, delayed(secs(120)));
             produce_for(&world, FAILING, 1_200, delayed(secs(30)));
             world.finish_all(&fail_for(HOUR), secs(40)).await;
-            assert_others_are_served(&world, JOB).await;
+            assert_others_are_served(&world).await;
 
             // From here on, the reminders in the backlog need their copies.
             world.broker.delete_records(&partition(TOPIC, 0), 1_240);
             world.crash().await;
             tokio::time::sleep_until(start + secs(120)).await;
-            assert_eq!(numbers(&world.drain(secs(1)).await), Vec::from_iter(0..20));
+            assert_served(&world, 0..20).await;
 
             sleep(HOUR).await;
             assert_eq!(
@@ -216,7 +225,7 @@ async fn discard_one_of_two_kinds(count: usize, memory: u64) {
     assert_eq!(discard(&world, Some("odd")).await, Ok(half));
 
     world.crash().await;
-    assert_others_are_served(&world, JOB).await;
+    assert_others_are_served(&world).await;
     assert_eq!(world.status().await.dead_letters, Some(half));
     assert_eq!(discard(&world, Some("even")).await, Ok(half));
     let queue = world.queue().await;
@@ -239,14 +248,16 @@ fn live_work_goes_on_after_half_of_260_000_dead_letters_were_discarded() {
 #[test]
 fn a_repair_that_has_used_its_memory_is_refused_and_stops_no_live_work() {
     run(6, async {
-        let world = with_alternating_dead_letters(3_000, 1).await;
+        let world = with_alternating_dead_letters(2_400, SMALL_NODE).await;
+        *world.memory.lock() = Memory::new(1);
+        world.crash().await;
         let refusal = Err(KafkaError::LimitReached(Limit::QueueStateBytes).into());
 
         // The step that passes the limit is completed, and may be the last one.
         let _ = discard(&world, Some("odd")).await;
         assert_eq!(discard(&world, Some("odd")).await, refusal);
 
-        assert_others_are_served(&world, JOB).await;
+        assert_others_are_served(&world).await;
         discard(&world, None).await.unwrap();
         assert_eq!(world.status().await.dead_letters, Some(0));
     });

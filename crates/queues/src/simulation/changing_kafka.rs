@@ -292,7 +292,7 @@ fn a_queue_does_not_start_afresh_when_its_log_is_empty() {
 }
 
 #[test]
-fn the_reminders_of_a_removed_topic_hold_up_no_other_and_can_be_cancelled() {
+fn the_reminders_of_a_removed_topic_hold_up_no_other() {
     run(13, async {
         let mut both = spec(QueueOrder::None);
         both.topics.insert(OTHER_TOPIC.parse().unwrap());
@@ -310,9 +310,9 @@ fn the_reminders_of_a_removed_topic_hold_up_no_other_and_can_be_cancelled() {
         };
         world.produce_many(50, job);
         assert_eq!(world.drain(secs(1)).await.len(), 50);
-        assert_eq!(world.cancel(0).await, Cancelled::Cancelled);
 
         world.set_spec(both).await;
+        assert_eq!(world.cancel(0).await, Cancelled::Cancelled);
         assert_eq!(
             numbers(&world.drain(secs(1)).await),
             Vec::from_iter(1..3_000)

@@ -2,6 +2,7 @@
 //! 3.1). The headers of a record become `ce-` attributes, so a producer cannot set `Authorization`,
 //! `Host` or a signature.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use bytes::{Bytes, BytesMut};
@@ -25,6 +26,7 @@ const MAX_HEADER_BYTES: usize = 64 << 10;
 const HEADER_BUDGET: usize = 3 << 10;
 const MAX_KEY_BYTES: usize = 1 << 10;
 
+const HEADERS_OMITTED: &str = "ce-kafkaheadersomitted";
 const KEY_OMITTED: &str = "ce-kafkakeyomitted";
 
 type Header<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -90,6 +92,10 @@ struct RecordJson<'a> {
     value_error: Option<String>,
     #[serde(borrow)]
     headers: &'a RawValue,
+    /// The names of the headers whose values are in Base64.
+    #[serde(borrow)]
+    binary_headers: Option<&'a RawValue>,
+    omitted_headers: Option<u64>,
 }
 
 impl Event {
@@ -128,8 +134,12 @@ impl Event {
         };
         others.retain(|(name, _)| names.is_none_or(|names| is_named(names, name)));
         event.add_position(message);
-        if !are_all {
-            event.set("ce-kafkaheadersomitted", true);
+        // A JSON object has only names that are text, and only the last value for each.
+        let selected_count = others.len();
+        others.retain(|(name, _)| str::from_utf8(name).is_ok());
+        let sent_count = BTreeSet::from_iter(others.iter().map(|(name, _)| name)).len();
+        if !are_all || sent_count < selected_count {
+            event.set(HEADERS_OMITTED, true);
         }
         let has_large_key = message
             .key
@@ -236,6 +246,12 @@ impl Event {
         if !record.headers.is_empty() {
             self.set("ce-kafkaheaders", parsed.headers.get());
         }
+        if let Some(names) = parsed.binary_headers {
+            self.set("ce-kafkabinaryheaders", names.get());
+        }
+        if parsed.omitted_headers.is_some() {
+            self.set(HEADERS_OMITTED, true);
+        }
         Ok(())
     }
 
@@ -271,8 +287,10 @@ impl Event {
             .insert(name, value.expect("only visible characters are left"));
     }
 
+    /// An empty value counts as absent: FastStream writes such a `content-type`, which Fastify refuses.
     fn copy_header(&mut self, headers: &[Header<'_>], from: &str, name: HeaderName) {
-        let value = header(headers, from).filter(|value| value.is_ascii());
+        let value = header(headers, from).map(<[u8]>::trim_ascii);
+        let value = value.filter(|value| !value.is_empty() && value.is_ascii());
         if let Some(Ok(value)) = value.map(HeaderValue::from_bytes) {
             self.headers.insert(name, value);
         }
@@ -345,7 +363,14 @@ fn is_named(names: &[String], name: &[u8]) -> bool {
 /// Returns the most bytes that a header takes in a request, with JSON's escapes and percent-encoding.
 /// The fixed part also keeps the attributes below the 100 headers that gunicorn and Tomcat accept.
 fn encoded_bytes((name, value): Header<'_>) -> usize {
-    let bytes = name.iter().chain(value.unwrap_or_default());
+    let value = value.unwrap_or_default();
+    // The name of a binary header is also in `ce-kafkabinaryheaders`.
+    let repeated_name: &[u8] = if str::from_utf8(value).is_ok() {
+        &[]
+    } else {
+        name
+    };
+    let bytes = name.iter().chain(value).chain(repeated_name);
     let lengths = bytes.map(|byte| match byte {
         b' ' | b'%' | b'\x7f' => 3,
         b'"' | b'\\' => 4,

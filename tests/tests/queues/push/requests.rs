@@ -60,11 +60,16 @@ async fn messages_arrive_as_signed_cloud_events_and_cannot_set_other_headers() {
         structured,
         large,
         TestRecord::tombstone(),
+        TestRecord::value("[1]")
+            .header("content-type", "")
+            .header("raw", "first")
+            .header("raw", [255])
+            .header("text", "/w=="),
     ];
     setup.topic.produce(records).await;
     setup.configure(5, json!({"secret": "billing"})).await;
 
-    let requests = setup.wait_for_requests(200, 6).await;
+    let requests = setup.wait_for_requests(200, 7).await;
     let with_body = |start: &[u8]| {
         requests
             .iter()
@@ -106,6 +111,18 @@ async fn messages_arrive_as_signed_cloud_events_and_cannot_set_other_headers() {
     assert_headers(
         with_body(b"text"),
         &[("content-type", "text/plain; charset=utf-8")],
+    );
+    assert_headers(
+        with_body(b"[1]"),
+        &[
+            ("content-type", "application/json"),
+            (
+                "ce-kafkaheaders",
+                "{%22content-type%22:%22%22,%22raw%22:%22/w==%22,%22text%22:%22/w==%22}",
+            ),
+            ("ce-kafkabinaryheaders", "[%22raw%22]"),
+            ("ce-kafkaheadersomitted", "true"),
+        ],
     );
     assert_headers(
         with_body(b"<a/>"),

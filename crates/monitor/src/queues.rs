@@ -104,7 +104,10 @@ impl CheckedQueue {
             found.push(warning("queue_growing", detail));
         } else if status.oldest_waiting_ms > Some(spec.alert_after_ms.into()) {
             let time = rounded(Duration::from_millis(spec.alert_after_ms.into()));
-            let detail = format!("Its oldest waiting message has waited for more than {time}.");
+            let mut detail = format!("Its oldest waiting message has waited for more than {time}.");
+            if !status.limited_by.is_empty() {
+                detail += " Its limits hold messages back.";
+            }
             found.push(warning("queue_behind", detail));
         }
         if status.is_read_ahead_limited && !status.is_full {

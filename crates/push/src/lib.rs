@@ -5,7 +5,7 @@
 //!     └─ pusher.rs    receives messages, has them sent, and finishes them
 //!         ├─ rights.rs     whether its principal may still push
 //!         ├─ status.rs     what it reports
-//!         ├─ flow/         when to send: a throttle and a circuit breaker, without I/O
+//!         ├─ flow/         when to send: a throttle, a circuit breaker and backpressure, without I/O
 //!         └─ endpoint.rs   sends one request, and reads its response
 //!             ├─ event.rs     a message as a CloudEvent
 //!             ├─ target.rs    the allowed URLs, and the secrets

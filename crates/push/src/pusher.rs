@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use sluice_cluster::operations::{Finish, Peers, ask_living_nodes};
 use sluice_cluster::queues::{self, QueueResponse, Receive};
 use sluice_config::LimitSettings;
-use sluice_queues::{Action, Message, Received};
+use sluice_queues::{Action, Backpressure, Message, Received, Traffic};
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
 use sluice_types::{GroupId, PushSpec, QueueSpec};
 use tokio::sync::watch;
@@ -80,6 +80,12 @@ pub(crate) struct Assignment {
     pub(crate) push: PushSpec,
 }
 
+impl Assignment {
+    fn limits(&self) -> Limits {
+        Limits::of(&self.spec, &self.push)
+    }
+}
+
 pub(crate) struct Pusher<P> {
     shared: Arc<Shared>,
     peers: P,
@@ -106,6 +112,21 @@ pub(crate) struct Pusher<P> {
     receive_error: Option<ReceiveError>,
 }
 
+impl<P> Pusher<P> {
+    fn set_backpressure(&self, backpressure: Backpressure) {
+        if let Some(Ok(queue)) = self.shared.parts.queues.local(&self.queue) {
+            queue.set_backpressure(backpressure);
+        }
+    }
+}
+
+impl<P> Drop for Pusher<P> {
+    /// The queue may go on with workers.
+    fn drop(&mut self) {
+        self.set_backpressure(Backpressure::default());
+    }
+}
+
 impl<P: Peers + Clone> Pusher<P> {
     pub(crate) fn new(
         shared: Arc<Shared>,
@@ -118,7 +139,7 @@ impl<P: Peers + Clone> Pusher<P> {
         let name = queue.as_str().parse().ok();
         Self {
             endpoint: Err("push is starting".to_owned()),
-            flow: Flow::new(Limits::of(&first.push), Instant::now()),
+            flow: Flow::new(first.limits(), Instant::now()),
             memory: shared.memory.of(name.as_ref()),
             connections: shared.connections.of(name.as_ref()),
             job_bytes: LimitSettings::CONNECTION_BYTES,
@@ -156,6 +177,8 @@ impl<P: Peers + Clone> Pusher<P> {
                 self.end_request(ended);
             }
             let now = Instant::now();
+            let backpressure = self.flow.backpressure(now);
+            self.set_backpressure(backpressure);
             let mut wake_up = WakeUp(refresh_at);
             if let Ok(endpoint) = self.endpoint.clone()
                 && let Some(elsewhere) = self.open_elsewhere
@@ -192,9 +215,9 @@ impl<P: Peers + Clone> Pusher<P> {
 
     fn set_assignment(&mut self, next: Option<Assignment>) {
         let last_url = self.assignment.as_ref().map(|it| &it.push.url);
-        match next.as_ref().map(|it| &it.push) {
-            Some(push) if last_url == Some(&push.url) => self.flow.set_limits(Limits::of(push)),
-            Some(push) => self.flow = Flow::new(Limits::of(push), Instant::now()),
+        match &next {
+            Some(next) if last_url == Some(&next.push.url) => self.flow.set_limits(next.limits()),
+            Some(next) => self.flow = Flow::new(next.limits(), Instant::now()),
             None => self.open_elsewhere = None,
         }
         self.assignment = next;
@@ -389,12 +412,13 @@ impl<P: Peers + Clone> Pusher<P> {
                 wake_up.no_later_than(if send_at > now { send_at } else { end });
                 return;
             }
-            self.flow.sent(now);
             job.received.set_may_arrive(true);
             let attempt = Attempt {
                 id: message_id(&self.queue, job.message()),
+                traffic: Traffic::of(job.message().tenant, job.message().failures),
                 sent_at: now,
             };
+            self.flow.sent(attempt);
             let connection = [&self.connections, Capacity::of_process().open_files()]
                 .map(|budget| budget.clone().force_reserve(1));
             let endpoint = Arc::clone(endpoint);
@@ -421,6 +445,7 @@ impl<P: Peers + Clone> Pusher<P> {
             return;
         };
         job.received.set_may_arrive(false);
+        self.flow.ended(attempt);
         self.shared.count_attempt(match &result {
             Ok(()) => "success",
             Err(SendError::Rejected(_)) => "rejected",
@@ -512,6 +537,10 @@ impl<P: Peers + Clone> Pusher<P> {
             Some(error) => tracing::warn!(queue = %self.queue, ?state, error, "push is failing"),
             None => tracing::info!(queue = %self.queue, "push is active"),
         }
+        let has_tenants = self
+            .assignment
+            .as_ref()
+            .is_some_and(|assignment| assignment.spec.tenant_header.is_some());
         *status = PushStatus {
             state,
             error: error.cloned(),
@@ -522,6 +551,11 @@ impl<P: Peers + Clone> Pusher<P> {
                 rate_per_second: limits.rate,
                 reason: self.overload.clone(),
             }),
+            slowed_tenants: if has_tenants {
+                self.flow.slowed_tenants()
+            } else {
+                0
+            },
             last_failure: self.last_failure.clone(),
         };
     }

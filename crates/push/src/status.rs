@@ -30,6 +30,8 @@ pub struct PushStatus {
     pub is_stopping: bool,
     /// `None` if only the configuration limits the requests.
     pub slowed: Option<Slowed>,
+    /// How many tenants are held back, because their requests are refused or keep failing.
+    pub slowed_tenants: usize,
     /// The last failure, until its message succeeds or the queue is empty.
     pub last_failure: Option<FailedMessage>,
 }

@@ -4,6 +4,7 @@
 //!   queue.rs               the requests. Each gets its response after the next write to the delivery log
 //!     ├─ lookup.rs, repair.rs, replay.rs, redrive.rs   those of operators, which read through search.rs
 //!     ├─ received.rs         messages on their way to a worker
+//!     ├─ backpressure.rs     the messages that push wants held back
 //!     ├─ shared.rs           what requests and tasks share, behind one lock
 //!     ├─ tasks/              all I/O: the log, the scan, loads, copies, dead letters
 //!     ├─ engine/             decides who gets which message, without I/O or a clock
@@ -16,6 +17,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backpressure;
 mod dead_letters;
 mod engine;
 mod error;
@@ -42,6 +44,7 @@ mod storage;
 mod tasks;
 mod time;
 
+pub use backpressure::{Backpressure, Traffic};
 pub use dead_letters::DeadLetterAction;
 pub use error::{Error, RecoveryCause};
 pub use inspection::{
@@ -62,5 +65,8 @@ pub use queue::{Queue, QueueParts, Receive, ResponseLimit, WorkerRights};
 pub use received::Received;
 pub use replay::{ReplayId, ReplaySelection, ReplayState, ReplayStatus, ReplayedPartition};
 pub use search::SearchCursor;
-pub use status::{BlockedKey, InFlightMessage, QueueStatus, StuckMessage, TenantBacklog};
+pub use state::TenantId;
+pub use status::{
+    BlockedKey, InFlightMessage, LimitKind, QueueStatus, StuckMessage, TenantBacklog,
+};
 pub use storage::{SharedClock, Storage};

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use sluice_kafka::Record;
 use sluice_types::{GroupId, RecordHeaders, Timestamp};
 
-use crate::state::{Id, SourceId, Token};
+use crate::state::{Id, SourceId, TenantId, Token};
 use crate::time::millis;
 use crate::{ReplayId, SharedClock};
 
@@ -65,6 +65,7 @@ pub(crate) fn deliver_at(record: &Record) -> Option<i64> {
 pub struct Message {
     pub record: Arc<Record>,
     pub receipt: Receipt,
+    pub tenant: TenantId,
     /// Set if a replay delivers it.
     pub replay: Option<ReplayId>,
     /// How often workers have received the message, including this delivery. At least 1.

@@ -20,7 +20,8 @@ use crate::shared::{IDLE_TIME, Inner, Phase, Shared, Waiter};
 use crate::state::{Id, Secrets, State};
 use crate::time::QueueTime;
 use crate::{
-    Action, Error, Memory, Metrics, Outcome, QueueStatus, Receipt, Received, SharedClock, Storage,
+    Action, Backpressure, Error, Memory, Metrics, Outcome, QueueStatus, Receipt, Received,
+    SharedClock, Storage,
 };
 
 /// How much longer than requested a receive waits for records that Kafka is known to have.
@@ -172,6 +173,14 @@ impl Queue {
         if !Arc::ptr_eq(self.0.lock().engine.spec(), spec) {
             self.0.change(|engine| engine.set_spec(Arc::clone(spec)));
             self.refresh();
+        }
+    }
+
+    /// Holds messages back until the next call. A new owner begins without backpressure.
+    pub fn set_backpressure(&self, backpressure: Backpressure) {
+        if *self.0.lock().engine.view().backpressure() != backpressure {
+            self.0
+                .change(|engine| engine.set_backpressure(backpressure));
         }
     }
 
@@ -351,6 +360,7 @@ impl Queue {
         let mut status = shared.engine.report().status(wall);
         if !shared.knows_ends {
             status.depth = None;
+            status.workable = None;
             status.dead_letters = None;
         }
         if status.unwritten_dead_letters > 0 {

@@ -15,6 +15,10 @@ pub struct QueueStatus {
     /// topics end. Offsets without a message count until they are read.
     pub depth: Option<u64>,
     pub in_flight: u64,
+    /// The messages in flight, and those that no key, limit or pause holds back; `None` as for `depth`.
+    pub workable: Option<u64>,
+    /// The limits that hold messages back.
+    pub limited_by: BTreeSet<LimitKind>,
     /// Those of the in-flight messages that had been delivered before.
     pub redelivered: u64,
     /// The messages that wait for their delay, or that a worker has postponed.
@@ -66,6 +70,17 @@ pub struct QueueStatus {
     /// Whether it lacks the memory to scan its topics to their ends. Later messages get no turns yet, and
     /// later reminders are not copied.
     pub is_read_ahead_limited: bool,
+}
+
+/// A limit that can hold messages back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LimitKind {
+    MaxInFlight,
+    Rate,
+    TenantMaxInFlight,
+    TenantRate,
+    /// A tenant's share of the memory for unfinished messages.
+    TenantMemory,
 }
 
 /// A message that has been failing or in flight for long.

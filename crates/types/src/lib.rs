@@ -9,6 +9,7 @@
 
 mod claim;
 mod clock;
+mod delivery_limits;
 mod filter;
 mod handover;
 mod id;
@@ -31,6 +32,7 @@ mod topic;
 
 pub use claim::{AssignmentMode, Claim, CreationStamp, Epoch, SeekSeq};
 pub use clock::{Clock, SystemClock, Timestamp};
+pub use delivery_limits::{DeliveryLimits, DeliveryRate};
 pub use filter::{Filter, FilterField, InvalidJsonPointer, JsonPointer, ReadFilter, TokenClaims};
 pub use handover::Handover;
 pub use id::{ConsumerId, GroupId, InvalidId, WriterName};

@@ -14,8 +14,6 @@ pub struct PushSpec {
     pub secret: Option<SecretName>,
     /// The most requests at a time, in the whole cluster.
     pub concurrency: NonZeroU32,
-    /// The most requests in 1,000 seconds, in the whole cluster.
-    pub rate: Option<NonZeroU32>,
     pub timeout_ms: u32,
     pub key_format: Format,
     /// `None` means that the content type follows from the value.

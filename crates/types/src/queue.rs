@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    GroupId, InvalidTopic, IsolationLevel, Offsets, PushSpec, RetryPolicy, Timestamp, TopicName,
+    DeliveryLimits, GroupId, InvalidTopic, IsolationLevel, Offsets, PushSpec, RetryPolicy,
+    Timestamp, TopicName,
 };
 
 /// Where a new queue starts in topics that already have records.
@@ -58,6 +59,10 @@ pub struct QueueSpec {
     pub alert_after_ms: u32,
     /// The record header that names the tenant of a message. Tenants take turns.
     pub tenant_header: Option<String>,
+    /// The limits for all messages together.
+    pub limits: DeliveryLimits,
+    /// The limits for the messages of each tenant.
+    pub tenant_limits: DeliveryLimits,
     /// Whether the queue delivers nothing for now.
     pub is_paused: bool,
     /// The dead-letter topic. It is not one of `topics`.
@@ -80,6 +85,8 @@ impl QueueSpec {
             retry: RetryPolicy::DEFAULT,
             alert_after_ms: Self::DEFAULT_ALERT_AFTER_MS,
             tenant_header: None,
+            limits: DeliveryLimits::NONE,
+            tenant_limits: DeliveryLimits::NONE,
             is_paused: false,
             dead_letter_topic,
             push: None,

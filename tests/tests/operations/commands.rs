@@ -213,6 +213,7 @@ async fn a_queue_is_created_changed_purged_and_deleted() {
     let command = |verb: &str| format!("queues {verb} {name}");
     let create = command("create") + &format!(" {topic} --start-offsets {topic}/0/1");
     let settings = " --order key --max-deliveries 2 --backoff 2s --max-backoff 1min \
+                    --rate-per-second 0.5 --max-in-flight 7 --tenant-max-in-flight 2 \
                     --tenant-header shop --dead-letter-topic ";
     let create = create + settings + &unique("letters");
     shell.expect(&create, 0, "Max deliveries 2").await;
@@ -223,11 +224,14 @@ async fn a_queue_is_created_changed_purged_and_deleted() {
 
     let queue = TestQueue::named(&shell.0.client(), &name, &[&topic]);
     let before = queue.describe().await.expect(200);
-    let change = command("change") + " --alert-after 1h";
+    let change = command("change") + " --alert-after 1h --max-in-flight unlimited";
     shell.expect(&change, 0, "Alert after 60 min").await;
     let after = queue.describe().await.expect(200);
     let kept = "topics order start max_deliveries backoff_ms max_backoff_ms tenant_header \
-                dead_letter_topic paused";
+                dead_letter_topic paused tenant_max_in_flight";
+    assert_eq!(before["max_in_flight"], 7);
+    assert!(after["max_in_flight"].is_null());
+    assert_eq!(after["rate_per_second"], 0.5);
     for field in kept.split(' ') {
         assert_eq!(after[field], before[field], "{field}");
     }

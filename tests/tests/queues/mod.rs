@@ -7,6 +7,7 @@
 //! failures.rs          the backoff of failed messages, stuck messages, retry and pause
 //! waiting_messages.rs  delays, cancelling, long jobs and late acknowledgements
 //! order.rs             the messages of a key come one after the other
+//! limits.rs            how tenants share the workers, and their limits
 //! delivery_counts.rs   what does not count as a delivery
 //! dead_letters.rs      messages that are rejected or delivered too often
 //! redrive.rs           dead letters become messages again
@@ -32,6 +33,7 @@ mod delivery_counts;
 mod delivery_log;
 mod failures;
 mod invalid_requests;
+mod limits;
 mod moving;
 mod nodes;
 mod order;

@@ -95,6 +95,27 @@ async fn delays_and_long_jobs_survive_the_loss_of_the_owner() {
 }
 
 #[tokio::test]
+async fn the_limits_hold_on_every_node_and_after_the_loss_of_the_owner() {
+    let (cluster, owner, queues) = start_with_queue(3).await;
+    let limits = json!({"rate_per_second": 0.001, "max_in_flight": 1});
+    queues[0].configure(limits).await.expect(200);
+    wait_for_description(&queues[0], "workable", 1).await;
+    let job = queues[1]
+        .receive_count(1, json!({"visibility_ms": 600_000}))
+        .await;
+
+    cluster.kill(owner).await;
+
+    let both = json!(["max_in_flight", "rate_per_second"]);
+    wait_for_description(&queues[2], "limited_by", both).await;
+    ack_until_known(&queues[1], &job).await;
+    assert_eq!(queues[2].receive(json!({"timeout_ms": 300})).await, []);
+    queues[1].configure(json!({})).await.expect(200);
+    let others = queues[2].receive_count(2, json!({})).await;
+    assert_eq!(delivery_counts(&others), [1, 1]);
+}
+
+#[tokio::test]
 async fn an_owner_that_was_frozen_does_not_deliver_what_its_successor_has_finished() {
     let (cluster, owner, queues) = start_with_queue(3).await;
     let mut messages = queues[0]

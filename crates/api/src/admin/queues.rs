@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use sluice_cluster::queues::StatusQuery;
 use sluice_monitor::QueueRatesQuery;
+use sluice_types::DeliveryRate;
 
 use super::ask_all;
 use crate::prelude::*;
@@ -11,6 +12,7 @@ use crate::queues::configuration::{ApiMaxDeliveries, ApiQueueOrder};
 use crate::queues::description::{
     BlockedKey, StuckMessage, TenantBacklog, may_read, retry_window_ms,
 };
+use crate::queues::limits::ApiLimitKind;
 use crate::queues::push::{PushDescription, ask_pushers};
 
 operation! {
@@ -29,7 +31,7 @@ operation! {
 
 /// The queues of the cluster.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"], "order": "none", "paused": false, "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "retrying": 2, "oldest_waiting_ms": 5300, "finished_per_second": 41.5, "failed_per_second": 0.2, "tenant_header": null, "tenants": [], "stuck_count": 0, "stuck": [], "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "blocked": 0, "blocked_keys": [], "lost": 0, "in_flight": 12, "delayed": 0, "waiting": 3, "oldest_in_flight_ms": 81200, "dead_letters": 7, "stalled_ms": null, "error": null, "push": null}], "silent_nodes": []}))]
+#[schema(example = json!({"queues": [{"queue": "thumbnails", "topics": ["orders"], "order": "none", "paused": false, "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "retrying": 2, "oldest_waiting_ms": 5300, "finished_per_second": 41.5, "failed_per_second": 0.2, "tenant_header": null, "rate_per_second": null, "max_in_flight": 12, "tenant_rate_per_second": null, "tenant_max_in_flight": null, "limited_by": ["max_in_flight"], "workable": 12, "tenants": [], "stuck_count": 0, "stuck": [], "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "blocked": 0, "blocked_keys": [], "lost": 0, "in_flight": 12, "delayed": 0, "waiting": 3, "oldest_in_flight_ms": 81200, "dead_letters": 7, "stalled_ms": null, "error": null, "push": null}], "silent_nodes": []}))]
 struct InspectedQueues {
     queues: Vec<InspectedQueue>,
     /// The nodes that did not respond within 250 ms. Their queues have no figures.
@@ -92,6 +94,20 @@ struct InspectedQueue {
     failed_per_second: Option<f64>,
     #[schema(required)]
     tenant_header: Option<String>,
+    #[schema(required)]
+    rate_per_second: Option<f64>,
+    #[schema(required)]
+    max_in_flight: Option<u32>,
+    #[schema(required)]
+    tenant_rate_per_second: Option<f64>,
+    #[schema(required)]
+    tenant_max_in_flight: Option<u32>,
+    /// The limits that hold messages back at present.
+    limited_by: Vec<ApiLimitKind>,
+    /// How many messages workers could be working on now: those in flight, and those that no key, limit or
+    /// pause holds back. A rate counts with what it allows in a second. `null` as for `depth`.
+    #[schema(value_type = Option<i64>, required, minimum = 0)]
+    workable: Option<u64>,
     /// The five tenants with the most waiting messages; empty without `tenant_header`.
     tenants: Vec<TenantBacklog>,
     /// How many requests wait for messages.
@@ -163,6 +179,12 @@ async fn list(request: &RequestContext, _: NoParameters) -> Result<Reply, Proble
                 finished_per_second: rate.map(|it| it.finished),
                 failed_per_second: rate.map(|it| it.failed),
                 tenant_header: spec.tenant_header.clone(),
+                rate_per_second: spec.limits.rate.map(DeliveryRate::per_second),
+                max_in_flight: spec.limits.max_in_flight.map(u32::from),
+                tenant_rate_per_second: spec.tenant_limits.rate.map(DeliveryRate::per_second),
+                tenant_max_in_flight: spec.tenant_limits.max_in_flight.map(u32::from),
+                limited_by: status.limited_by.into_iter().map(ApiLimitKind).collect(),
+                workable: status.workable,
                 tenants: TenantBacklog::all(status.tenants, may_read),
                 waiting: status.waiting,
                 oldest_in_flight_ms: status.oldest.map(|oldest| oldest.in_flight_ms),

@@ -9,6 +9,7 @@ use sluice_cluster::queues::{self, KnownQueue, PutMode, QueueAccess, default_dea
 use sluice_types::{MaxDeliveries, QueueOrder, QueueSpec, QueueStart, RetryPolicy};
 
 use super::description::{QueueDescription, describe_queue};
+use super::limits::{self, MaxInFlight, Rate};
 use super::push::{self, ApiPush, PushConfiguration};
 use super::start::{self, ApiQueueStart};
 use super::{ApiQueueName, CHANGE_ERRORS, ManagedQueue, RequestedQueue};
@@ -72,6 +73,15 @@ struct QueueConfiguration {
     /// By default, the queue has no tenants. After a change, waiting messages that the queue has
     /// already read keep their old tenants.
     tenant_header: Option<Text<100>>,
+    /// The most deliveries per second, including retries, for all workers together: 0.001 to 1,000,000.
+    /// By default there is no limit.
+    rate_per_second: Option<Rate>,
+    /// The most messages in flight, for all workers together: 1 to 1,000,000. By default there is no limit.
+    max_in_flight: Option<MaxInFlight>,
+    /// As `rate_per_second`, for each tenant. It needs `tenant_header`.
+    tenant_rate_per_second: Option<Rate>,
+    /// As `max_in_flight`, for each tenant. It needs `tenant_header`.
+    tenant_max_in_flight: Option<MaxInFlight>,
     /// Where dead letters are written, by default the name of the queue and `.dead-letters`. It must
     /// not be one of `topics`, and not begin with `__`.
     dead_letter_topic: Option<ApiTopicName>,
@@ -177,6 +187,11 @@ pub(super) fn parse(
             format!("must be at least backoff_ms, which is {backoff_ms}, not {max_backoff_ms}");
         fields.add_error("max_backoff_ms", message);
     }
+    for limit in ["tenant_rate_per_second", "tenant_max_in_flight"] {
+        if fields.value(limit).is_some() && fields.value("tenant_header").is_none() {
+            fields.add_error(limit, "can be set only together with tenant_header");
+        }
+    }
     let body = fields.parse()?;
     Ok(QueueSpec {
         topics: body.topics.0.into_iter().collect(),
@@ -193,6 +208,8 @@ pub(super) fn parse(
         },
         alert_after_ms: body.alert_after_ms.count(),
         tenant_header: body.tenant_header.map(|name| name.0),
+        limits: limits::from_fields(body.rate_per_second, body.max_in_flight),
+        tenant_limits: limits::from_fields(body.tenant_rate_per_second, body.tenant_max_in_flight),
         is_paused: false,
         dead_letter_topic: body
             .dead_letter_topic

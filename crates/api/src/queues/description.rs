@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use sluice_cluster::queues::{KnownQueue, QueueAccess};
-use sluice_types::QueueSpec;
+use sluice_types::{DeliveryRate, QueueSpec};
 
 use super::configuration::{ApiMaxDeliveries, ApiQueueOrder};
+use super::limits::ApiLimitKind;
 use super::push::{PushDescription, ask_pushers};
 use super::start::ApiQueueStart;
 use super::{ApiQueueName, RequestedQueue};
@@ -24,7 +25,7 @@ operation! {
 
 /// A queue, and what is going on in it.
 #[derive(Serialize, ToSchema)]
-#[schema(example = json!({"queue": "thumbnails", "topics": ["orders"], "order": "key", "start": "earliest", "isolation_level": "read_committed", "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "tenant_header": null, "paused": false, "retrying": 2, "stuck_count": 0, "stuck": [], "oldest_waiting_ms": 5300, "tenants": [], "read_ahead_limited": false, "compacted": 0, "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "in_flight": 12, "redelivered": 1, "delayed": 0, "blocked": 40, "blocked_keys": [{"key": "customer-7", "blocked": 40, "topic": "orders", "partition": 2, "offset": 4711, "delivery_count": 1, "in_flight_ms": 81200, "retry_in_ms": null, "reason": null}], "waiting": 3, "stalled_ms": null, "kafka_error": null, "lost": 0, "push": null, "oldest_in_flight": {"topic": "orders", "partition": 2, "offset": 4711, "in_flight_ms": 81200, "delivery_count": 1}, "dead_letters": 7, "unwritten_dead_letters": 0, "dead_letter_error": null}))]
+#[schema(example = json!({"queue": "thumbnails", "topics": ["orders"], "order": "key", "start": "earliest", "isolation_level": "read_committed", "max_deliveries": 3, "backoff_ms": 1000, "max_backoff_ms": 300000, "retry_window_ms": 3000, "alert_after_ms": 300000, "tenant_header": null, "rate_per_second": null, "max_in_flight": 12, "tenant_rate_per_second": null, "tenant_max_in_flight": null, "limited_by": ["max_in_flight"], "workable": 12, "paused": false, "retrying": 2, "stuck_count": 0, "stuck": [], "oldest_waiting_ms": 5300, "tenants": [], "read_ahead_limited": false, "compacted": 0, "dead_letter_topic": "thumbnails.dead-letters", "node": "sluice-1", "depth": 1204, "in_flight": 12, "redelivered": 1, "delayed": 0, "blocked": 40, "blocked_keys": [{"key": "customer-7", "blocked": 40, "topic": "orders", "partition": 2, "offset": 4711, "delivery_count": 1, "in_flight_ms": 81200, "retry_in_ms": null, "reason": null}], "waiting": 3, "stalled_ms": null, "kafka_error": null, "lost": 0, "push": null, "oldest_in_flight": {"topic": "orders", "partition": 2, "offset": 4711, "in_flight_ms": 81200, "delivery_count": 1}, "dead_letters": 7, "unwritten_dead_letters": 0, "dead_letter_error": null}))]
 pub(super) struct QueueDescription {
     #[schema(value_type = i64, minimum = 1)]
     alert_after_ms: u32,
@@ -106,6 +107,20 @@ pub(super) struct QueueDescription {
     stuck_count: u64,
     #[schema(required)]
     tenant_header: Option<String>,
+    #[schema(required)]
+    rate_per_second: Option<f64>,
+    #[schema(required)]
+    max_in_flight: Option<u32>,
+    #[schema(required)]
+    tenant_rate_per_second: Option<f64>,
+    #[schema(required)]
+    tenant_max_in_flight: Option<u32>,
+    /// The limits that hold messages back at present.
+    limited_by: Vec<ApiLimitKind>,
+    /// How many messages workers could be working on now: those in flight, and those that no key, limit or
+    /// pause holds back. A rate counts with what it allows in a second. `null` as for `depth`.
+    #[schema(value_type = Option<i64>, required, minimum = 0)]
+    workable: Option<u64>,
     /// The five tenants with the most waiting messages, among those that the queue has read; empty
     /// without `tenant_header`. Retries and delayed messages do not count.
     tenants: Vec<TenantBacklog>,
@@ -340,6 +355,12 @@ pub(super) async fn describe_queue(
         stuck: StuckMessage::all(status.stuck, may_read),
         stuck_count: status.stuck_count,
         tenant_header: spec.tenant_header.clone(),
+        rate_per_second: spec.limits.rate.map(DeliveryRate::per_second),
+        max_in_flight: spec.limits.max_in_flight.map(u32::from),
+        tenant_rate_per_second: spec.tenant_limits.rate.map(DeliveryRate::per_second),
+        tenant_max_in_flight: spec.tenant_limits.max_in_flight.map(u32::from),
+        limited_by: status.limited_by.into_iter().map(ApiLimitKind).collect(),
+        workable: status.workable,
         tenants: TenantBacklog::all(status.tenants, may_read),
         topics: spec.topics.clone(),
         unwritten_dead_letters: status.unwritten_dead_letters,

@@ -9,6 +9,7 @@
 //! start.rs             takes over the offsets of a consumer group, and hands them back
 //! configuration.rs     creates, changes and deletes a queue
 //! description.rs       describes it
+//! limits.rs            its limits, as fields of both
 //! pause.rs             pauses and resumes it
 //! retry.rs             retries its failed messages now
 //! purge.rs             empties it
@@ -23,6 +24,7 @@ pub(crate) mod configuration;
 mod dead_letters;
 pub(crate) mod description;
 mod finish;
+pub(crate) mod limits;
 mod list;
 mod messages;
 mod pause;

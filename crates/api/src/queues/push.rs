@@ -1,7 +1,5 @@
 //! Configures and describes the push of a queue.
 
-use std::num::NonZeroU32;
-
 use sluice_config::UrlPrefix;
 use sluice_formats::needs_schema;
 use sluice_http::error::FieldError;
@@ -27,8 +25,6 @@ pub(super) struct PushConfiguration {
     /// The most requests at a time, in the whole cluster: {min} to {max}, by default {default}.
     #[schema(default = 10)]
     concurrency: Integer<1, 1_000>,
-    /// The most requests per second, in the whole cluster: 0.001 to 1,000,000. By default there is no limit.
-    rate_per_second: Option<Rate>,
     /// How long a request can take, in milliseconds: {min} to {max}, by default {default}.
     #[schema(default = 30_000)]
     timeout_ms: Integer<100, 900_000>,
@@ -102,22 +98,6 @@ impl HeaderNames {
     }
 }
 
-/// A number of requests in 1,000 seconds, which is given per second.
-#[derive(Deserr)]
-#[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> String)]
-struct Rate(NonZeroU32);
-
-inline_schema!(Rate = json!({"type": "number", "minimum": 0.001, "maximum": 1_000_000}));
-
-impl Rate {
-    fn parse(value: &Value) -> Result<Self, String> {
-        let rate = value.as_f64().filter(|it| (0.001..=1e6).contains(it));
-        let rate = rate.and_then(|it| NonZeroU32::new((it * 1_000.0).round() as u32));
-        rate.map(Self)
-            .ok_or_else(|| must_be("a number from 0.001 to 1000000", value))
-    }
-}
-
 /// The field `push` of a queue's configuration.
 #[derive(Deserr)]
 #[deserr(error = FieldErrors, try_from(&Value) = Self::parse -> Vec<FieldError>)]
@@ -140,7 +120,6 @@ impl ApiPush {
             url: push.url.0,
             secret: push.secret.map(|name| name.0),
             concurrency: push.concurrency.non_zero(),
-            rate: push.rate_per_second.map(|rate| rate.0),
             timeout_ms: push.timeout_ms.count(),
             key_format: push.key_format.0,
             value_format: push.value_format.map(|format| format.0),
@@ -186,8 +165,6 @@ pub(crate) struct PushDescription {
     #[schema(required)]
     headers: Option<Vec<String>>,
     concurrency: u32,
-    #[schema(required)]
-    rate_per_second: Option<f64>,
     timeout_ms: u32,
     key_format: ApiFormat,
     #[schema(required)]
@@ -210,6 +187,8 @@ pub(crate) struct PushDescription {
     /// limits it.
     #[schema(required)]
     limit: Option<PushLimit>,
+    /// For how many tenants push has slowed down, because their requests are refused or keep failing.
+    slowed_tenants: usize,
     /// The last failure; `null` once its message has succeeded or the queue is empty.
     #[schema(required)]
     last_failure: Option<PushFailure>,
@@ -259,7 +238,6 @@ impl PushDescription {
             secret: push.secret.clone(),
             headers: push.headers.clone(),
             concurrency: push.concurrency.get(),
-            rate_per_second: push.rate.map(|it| f64::from(it.get()) / 1_000.0),
             timeout_ms: push.timeout_ms,
             key_format: ApiFormat(push.key_format),
             value_format: push.value_format.map(ApiFormat),
@@ -279,6 +257,7 @@ impl PushDescription {
                 rate_per_second: (it.rate_per_second * 100.0).round() / 100.0,
                 reason: it.reason,
             }),
+            slowed_tenants: status.slowed_tenants,
             last_failure: status.last_failure.map(|it| PushFailure {
                 topic: ApiTopicName(it.at.topic),
                 partition: ApiPartition(it.at.partition),

@@ -149,6 +149,13 @@ fn the_settings_for_retries_are_checked() {
         ("max_backoff_ms", json!(0)),
         ("max_backoff_ms", json!(999)),
         ("alert_after_ms", json!(999)),
+        ("rate_per_second", json!(0)),
+        ("rate_per_second", json!(1_000_001)),
+        ("max_in_flight", json!(0)),
+        ("max_in_flight", json!(1.5)),
+        // These lack `tenant_header`.
+        ("tenant_rate_per_second", json!(1)),
+        ("tenant_max_in_flight", json!(1)),
     ] {
         assert_eq!(error_fields(with(name, value)), [name]);
     }

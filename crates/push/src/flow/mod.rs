@@ -3,25 +3,34 @@
 //! ```text
 //!   throttle.rs  slows down while the endpoint is overloaded
 //!   breaker.rs   only probes while nothing succeeds
+//!   tenants.rs   slows down single tenants, and retries
 //! ```
-//! Neither has a say in what becomes of a message: that follows from its own response.
+//! None of them has a say in what becomes of a message: that follows from its own response.
 
 mod breaker;
+#[cfg(test)]
+mod simulation;
+mod tenants;
 #[cfg(test)]
 mod tests;
 mod throttle;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use sluice_queues::{Backpressure, Traffic};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use breaker::CircuitBreaker;
+use tenants::Tenants;
 pub(crate) use throttle::Limits;
-use throttle::Throttle;
+use throttle::{Checkpoint, Throttle};
 
 /// Messages are received this long before they are sent, which hides the write to the delivery log.
 const LEAD: Duration = Duration::from_millis(20);
+/// For how long the success of other traffic shows that the endpoint is not down.
+const SUCCESS_TTL: Duration = Duration::from_secs(60);
 
 /// The way in which a request has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,18 +57,31 @@ impl FailureKind {
     }
 }
 
-/// One request.
-#[derive(Clone, Copy, Debug)]
+/// One request. The order is that of sending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Attempt {
+    pub(crate) sent_at: Instant,
     /// The ID of its message.
     pub(crate) id: Uuid,
-    pub(crate) sent_at: Instant,
+    pub(crate) traffic: Traffic,
+}
+
+/// The failures that have slowed the endpoint down since the last success.
+struct Slowdown {
+    before: Checkpoint,
+    /// Only a few, because the breaker opens.
+    causes: BTreeSet<Traffic>,
 }
 
 /// The flow control for one endpoint.
 pub(crate) struct Flow {
     throttle: Throttle,
     breaker: CircuitBreaker,
+    tenants: Tenants,
+    slowdown: Option<Slowdown>,
+    /// When the last request of healthy traffic ended; `None` if it has failed. While it is set, the
+    /// failures of other traffic are not the fault of the endpoint.
+    healthy_success_at: Option<Instant>,
 }
 
 impl Flow {
@@ -67,6 +89,9 @@ impl Flow {
         Self {
             throttle: Throttle::new(limits, now),
             breaker: CircuitBreaker::default(),
+            tenants: Tenants::default(),
+            slowdown: None,
+            healthy_success_at: None,
         }
     }
 
@@ -119,29 +144,99 @@ impl Flow {
         free_places.min(self.throttle.sendable_within(time))
     }
 
-    pub(crate) fn sent(&mut self, now: Instant) {
-        self.throttle.sent(now);
+    /// Returns which messages the queue should hold back.
+    pub(crate) fn backpressure(&mut self, now: Instant) -> Backpressure {
+        self.tenants.forget_old_failures(now);
+        self.tenants
+            .backpressure(self.throttle.configured.concurrency)
+    }
+
+    pub(crate) fn slowed_tenants(&self) -> usize {
+        self.tenants.unhealthy_count()
+    }
+
+    pub(crate) fn sent(&mut self, attempt: Attempt) {
+        self.throttle.sent(attempt);
+    }
+
+    /// Notes that a request is no longer open, whatever its result.
+    pub(crate) fn ended(&mut self, attempt: Attempt) {
+        self.throttle.ended(attempt);
     }
 
     /// Notes that the endpoint has acknowledged or rejected a message.
     pub(crate) fn succeeded(&mut self, attempt: Attempt, now: Instant) {
+        let traffic = attempt.traffic;
         self.breaker.close();
+        // The first failures of a tenant look like overload, until another tenant succeeds.
+        let is_other_and_failing =
+            |cause: &Traffic| cause.tenant() != traffic.tenant() && self.tenants.is_failing(*cause);
+        if let Some(slowdown) = self.slowdown.take()
+            && slowdown.causes.iter().all(is_other_and_failing)
+        {
+            self.throttle.restore(slowdown.before);
+        }
         self.throttle.succeeded(attempt.sent_at, now);
+        if !self.tenants.is_slowed(traffic) {
+            self.throttle.speed_up();
+            self.healthy_success_at = Some(now);
+        }
+        self.tenants.succeeded(traffic);
     }
 
     pub(crate) fn failed(&mut self, attempt: Attempt, kind: FailureKind, now: Instant) {
-        // Otherwise an outage, or one bad message on a quiet queue, would lower the rate without end.
-        let is_news = !self.is_down() && !self.breaker.has_counted(attempt.id);
-        match kind {
-            FailureKind::Refused if is_news => self.throttle.refused(attempt.sent_at, now),
-            FailureKind::TimedOut if is_news => self.throttle.timed_out(attempt.sent_at, now),
-            _ => {}
+        let traffic = attempt.traffic;
+        if self.tenants.is_healthy(traffic) || kind == FailureKind::Unreachable {
+            self.healthy_success_at = None;
         }
-        self.breaker.failed(attempt, kind, now);
+        // Otherwise an outage would lower the rates without end.
+        if !self.is_down() {
+            if kind == FailureKind::Refused {
+                self.throttle.refused();
+                self.tenants.slow_down(traffic, self.throttle.rate(), now);
+            }
+            if self.shows_overload(attempt, kind) {
+                self.slow_down(attempt, now);
+            }
+        }
+        if kind != FailureKind::Unreachable {
+            self.tenants.failed(traffic, now);
+        }
+        if self
+            .healthy_success_at
+            .is_none_or(|at| at + SUCCESS_TTL <= now)
+        {
+            self.breaker.failed(attempt, kind, now);
+        }
+    }
+
+    /// Returns whether a failure is a new sign that the whole endpoint gets too many requests.
+    fn shows_overload(&self, attempt: Attempt, kind: FailureKind) -> bool {
+        if self.healthy_success_at.is_some() || self.breaker.has_counted(attempt.id) {
+            return false;
+        }
+        match kind {
+            // A message that has failed before may be refused at any rate.
+            FailureKind::Refused => !attempt.traffic.is_retry(),
+            // If a later request has succeeded, the cause was the message or a replica.
+            FailureKind::TimedOut => !self.throttle.has_later_success(attempt),
+            FailureKind::NotSent | FailureKind::Unreachable | FailureKind::Other => false,
+        }
+    }
+
+    fn slow_down(&mut self, attempt: Attempt, now: Instant) {
+        let slowdown = self.slowdown.get_or_insert_with(|| Slowdown {
+            before: self.throttle.checkpoint(),
+            causes: BTreeSet::new(),
+        });
+        slowdown.causes.insert(attempt.traffic);
+        self.throttle.slow_down(now - attempt.sent_at);
     }
 
     /// Forgets the failures, because their messages have left the queue.
     pub(crate) fn forget_failures(&mut self) {
         self.breaker.close();
+        self.tenants = Tenants::default();
+        self.slowdown = None;
     }
 }

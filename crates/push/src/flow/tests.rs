@@ -1,217 +1,13 @@
-//! Runs the flow control against simulated endpoints, behind a queue with the default retry policy.
-
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
-
-use sluice_types::RetryPolicy;
+//! Runs the flow control against simulated endpoints.
 
 use super::FailureKind::{Other, Refused, TimedOut, Unreachable};
+use super::simulation::*;
 use super::*;
 
-const TIMEOUT_MS: u64 = 30_000;
 const HOUR_MS: u64 = 3_600_000;
 
-/// What an endpoint knows when it gets a request.
-#[derive(Clone, Copy)]
-struct Request {
-    at_ms: u64,
-    message: u64,
-    /// How many requests it is working on.
-    busy: usize,
-}
-
-#[derive(Clone, Copy)]
-struct Response {
-    after_ms: u64,
-    failure: Option<FailureKind>,
-    retry_after: Duration,
-}
-
-fn success(after_ms: u64) -> Response {
-    Response {
-        after_ms,
-        failure: None,
-        retry_after: Duration::ZERO,
-    }
-}
-
-fn failure(kind: FailureKind) -> Response {
-    let after_ms = if kind == TimedOut { TIMEOUT_MS } else { 1 };
-    Response {
-        failure: Some(kind),
-        ..success(after_ms)
-    }
-}
-
-#[derive(Clone, Copy, Default)]
-struct Message {
-    number: u64,
-    deliveries: u16,
-    failures: u16,
-}
-
-struct OpenRequest {
-    message: Message,
-    attempt: Attempt,
-    response: Response,
-}
-
-/// The messages of a simulated queue: each key has a run of consecutive numbers.
-#[derive(Clone, Copy)]
-struct Backlog {
-    keys: u64,
-    per_key: u64,
-}
-
-fn unordered(messages: u64) -> Backlog {
-    Backlog {
-        keys: messages,
-        per_key: 1,
-    }
-}
-
-#[derive(Default)]
-struct Results {
-    /// The milliseconds at which messages have succeeded.
-    successes: Vec<u64>,
-    failures: usize,
-    dead_letters: usize,
-    was_down: bool,
-}
-
-impl Results {
-    fn rate_in(&self, ms: Range<u64>) -> f64 {
-        let count = self.successes.iter().filter(|it| ms.contains(*it)).count();
-        count as f64 * 1_000.0 / (ms.end - ms.start) as f64
-    }
-}
-
-/// A queue and its pusher. The maps are ordered by a millisecond and the number of a message.
-struct Simulation {
-    backlog: Backlog,
-    flow: Flow,
-    ready: VecDeque<Message>,
-    retrying: BTreeMap<(u64, u64), Message>,
-    open: BTreeMap<(u64, u64), OpenRequest>,
-    results: Results,
-}
-
-impl Simulation {
-    fn end(&mut self, request: OpenRequest, ms: u64, now: Instant) {
-        let OpenRequest {
-            mut message,
-            attempt,
-            response,
-        } = request;
-        let Some(kind) = response.failure else {
-            self.flow.succeeded(attempt, now);
-            self.results.successes.push(ms);
-            return self.start_next_of_key(message);
-        };
-        self.flow.failed(attempt, kind, now);
-        self.results.failures += 1;
-        self.results.was_down |= self.flow.is_down();
-        message.failures += 1;
-        message.deliveries += u16::from(kind.uses_delivery());
-        let policy = RetryPolicy::DEFAULT;
-        if policy.max_deliveries.is_reached(message.deliveries) {
-            self.results.dead_letters += 1;
-            return self.start_next_of_key(message);
-        }
-        let jitter = 1.0 + RetryPolicy::JITTER * (2.0 * fastrand::f64() - 1.0);
-        let delay = policy.backoff(message.failures).mul_f64(jitter);
-        let due = ms + delay.max(response.retry_after).as_millis() as u64;
-        self.retrying.insert((due, message.number), message);
-    }
-
-    fn start_next_of_key(&mut self, ended: Message) {
-        let number = ended.number + 1;
-        if !number.is_multiple_of(self.backlog.per_key) {
-            self.ready.push_back(Message {
-                number,
-                ..Message::default()
-            });
-        }
-    }
-}
-
-/// Pushes with the default limits, until the queue is empty or the time is over.
-fn push(backlog: Backlog, end_ms: u64, mut endpoint: impl FnMut(Request) -> Response) -> Results {
-    fastrand::seed(1);
-    let start = Instant::now();
-    let limits = Limits {
-        concurrency: 10,
-        rate: f64::INFINITY,
-    };
-    let first_of = |key| Message {
-        number: key * backlog.per_key,
-        ..Message::default()
-    };
-    let mut it = Simulation {
-        backlog,
-        flow: Flow::new(limits, start),
-        ready: (0..backlog.keys).map(first_of).collect(),
-        retrying: BTreeMap::new(),
-        open: BTreeMap::new(),
-        results: Results::default(),
-    };
-    let mut ms = 0;
-    while ms < end_ms {
-        let now = start + Duration::from_millis(ms);
-        while let Some(ended) = it.open.first_entry().filter(|entry| entry.key().0 <= ms) {
-            let request = ended.remove();
-            it.end(request, ms, now);
-        }
-        while let Some(due) = it
-            .retrying
-            .first_entry()
-            .filter(|entry| entry.key().0 <= ms)
-        {
-            it.ready.push_back(due.remove());
-        }
-        while it.open.len() < it.flow.max_open(now)
-            && it.flow.send_at() <= now
-            && let Some(message) = it.ready.pop_front()
-        {
-            let accepted = it
-                .open
-                .values()
-                .filter(|open| open.response.failure.is_none());
-            let response = endpoint(Request {
-                at_ms: ms,
-                message: message.number,
-                busy: accepted.count(),
-            });
-            it.flow.sent(now);
-            let attempt = Attempt {
-                id: Uuid::from_u128(message.number.into()),
-                sent_at: now,
-            };
-            let key = (ms + response.after_ms, message.number);
-            it.open.insert(
-                key,
-                OpenRequest {
-                    message,
-                    attempt,
-                    response,
-                },
-            );
-        }
-        let mut events = Vec::new();
-        events.extend(it.open.keys().next().map(|key| key.0));
-        events.extend(it.retrying.keys().next().map(|key| key.0));
-        if !it.ready.is_empty() {
-            let send_ms = (it.flow.send_at() - start).as_micros().div_ceil(1_000) as u64;
-            // As in the pusher, a full window is checked every 50 ms.
-            events.push(if send_ms > ms { send_ms } else { ms + 50 });
-        }
-        ms = events.into_iter().min().unwrap_or(end_ms);
-    }
-    it.results
-}
-
 /// Returns an endpoint like nginx's `limit_req` without a burst.
-fn evenly_spaced(interval_ms: u64, response_ms: u64) -> impl FnMut(Request) -> Response {
+fn evenly_spaced(interval_ms: u64, response_ms: u64) -> impl FnMut(Request) -> Response + Clone {
     let mut free_at = 0;
     move |request| {
         if request.at_ms < free_at {
@@ -222,14 +18,27 @@ fn evenly_spaced(interval_ms: u64, response_ms: u64) -> impl FnMut(Request) -> R
     }
 }
 
-/// Asserts that push uses 85 % of a limit in requests per second, with under 20 % refused.
+/// Asserts that push uses 85 % of a limit in requests per second, with under 20 % refused, however many
+/// tenants share it.
 #[track_caller]
-fn assert_adapts(limit: f64, endpoint: impl FnMut(Request) -> Response) {
-    let results = push(unordered(50_000), 120_000, endpoint);
-    let used = results.rate_in(0..120_000) / limit;
-    let refused = results.failures as f64 / (results.failures + results.successes.len()) as f64;
-    println!("{limit} a second: {used:.2} used, {refused:.2} refused");
-    assert!(used >= 0.85 && refused < 0.2);
+fn assert_adapts(limit: f64, endpoint: impl FnMut(Request) -> Response + Clone) {
+    for tenants in [1, 2, 3, 20] {
+        let backlogs = vec![unordered(24_000 / tenants); tenants as usize];
+        let results = push_tenants(&backlogs, 120_000, endpoint.clone());
+        let used = results.rate_in(0..120_000) / limit;
+        let refused = results.refused_part();
+        let fewest = results
+            .successes_by_tenant
+            .values()
+            .map(Vec::len)
+            .min()
+            .unwrap();
+        let least_share = fewest as f64 * tenants as f64 / results.successes.len() as f64;
+        println!(
+            "{limit} a second, {tenants} tenants: {used:.2} used, {refused:.2} refused, {least_share:.2} of a fair share"
+        );
+        assert!(used >= 0.85 && refused < 0.2 && least_share > 0.5);
+    }
 }
 
 #[test]
@@ -243,7 +52,7 @@ fn push_adapts_to_a_rate_limit_without_bursts() {
 #[test]
 fn push_adapts_to_a_limit_for_each_second() {
     let mut counts = [0; 120];
-    assert_adapts(20.0, |request| {
+    assert_adapts(20.0, move |request| {
         let count = &mut counts[request.at_ms as usize / 1_000];
         *count += 1;
         if *count <= 20 {
@@ -348,8 +157,8 @@ fn a_bad_rollout_makes_no_dead_letter() {
     for keys in [1, 10, 40, 1_000] {
         for half_broken_ms in [100, 8_000] {
             let backlog = Backlog {
-                keys,
                 per_key: 5_000 / keys,
+                ..unordered(keys)
             };
             let results = push(backlog, 2 * HOUR_MS, |request| {
                 let is_half_broken = request.at_ms < half_broken_ms;
@@ -413,4 +222,101 @@ fn retry_after_stops_no_other_message() {
         _ => success(10),
     });
     assert!(while_down.successes[0] < 10_000);
+}
+
+/// Returns messages that arrive one after the other.
+fn arriving(messages: u64, interval_ms: u64) -> Backlog {
+    Backlog {
+        interval_ms,
+        ..unordered(messages)
+    }
+}
+
+/// Returns the most milliseconds that an arriving message of the tenant 0 has waited after `from_ms`.
+#[track_caller]
+fn longest_wait(results: &Results, backlog: Backlog, from_ms: u64) -> u64 {
+    let successes = &results.successes_by_tenant[&0];
+    assert_eq!(successes.len() as u64, backlog.keys);
+    let arrivals = (1..).map(|count| from_ms.max(count * backlog.interval_ms));
+    let waits = successes
+        .iter()
+        .zip(arrivals)
+        .map(|(ms, arrival)| ms.saturating_sub(arrival));
+    waits.max().unwrap()
+}
+
+#[test]
+fn tenants_that_are_refused_or_hang_do_not_hold_up_another() {
+    for (kind, open_until_ms) in [(Refused, 0), (Other, 0), (TimedOut, TIMEOUT_MS)] {
+        for good in [unordered(800), arriving(3_000, 50), arriving(30, 5_000)] {
+            for bad_tenants in [1, 3] {
+                let mut backlogs = vec![good];
+                backlogs.extend(vec![unordered(300); bad_tenants]);
+                let results = push_tenants(&backlogs, 200_000, |request| match request.tenant {
+                    0 => success(10),
+                    _ => failure(kind),
+                });
+                let waited = longest_wait(&results, good, open_until_ms);
+                let case = format!("{kind:?}, {bad_tenants} bad, every {} ms", good.interval_ms);
+                println!("{case}: waited {waited} ms, {} failures", results.failures);
+                assert!(waited < 10_000, "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn push_adapts_to_the_limits_of_single_tenants() {
+    for limited_tenants in [1, 5] {
+        let good = arriving(12_000, 10);
+        let mut backlogs = vec![good];
+        backlogs.extend(vec![unordered(3_000); limited_tenants]);
+        let mut counts = [[0; 130]; 6];
+        let results = push_tenants(&backlogs, 130_000, |request| {
+            let count = &mut counts[request.tenant as usize][request.at_ms as usize / 1_000];
+            *count += 1;
+            if request.tenant == 0 || *count <= 10 {
+                success(10)
+            } else {
+                failure(Refused)
+            }
+        });
+        let accepted = results.successes_by_tenant[&1].len();
+        let refused = results.failures / limited_tenants;
+        println!(
+            "{limited_tenants} limited: {accepted} accepted, {refused} refused, {}",
+            results.successes_by_tenant[&0].len()
+        );
+        assert!(accepted > 1_100 && refused < accepted / 2);
+        assert!(longest_wait(&results, good, 60_000) < 1_000);
+    }
+}
+
+#[test]
+fn messages_that_are_always_refused_or_hang_do_not_hold_up_the_others() {
+    for (kind, every) in [(Refused, 1), (Refused, 2), (Refused, 50), (TimedOut, 50)] {
+        let results = push(arriving(12_100, 99), 1_200_000, |request| {
+            if request.message < 100 * every && request.message.is_multiple_of(every) {
+                failure(kind)
+            } else {
+                success(10)
+            }
+        });
+        assert_eq!(results.successes.len(), 12_000, "{kind:?}, every {every}");
+    }
+}
+
+#[test]
+fn push_adapts_to_a_limit_although_all_messages_are_retries() {
+    let retries = Backlog {
+        failures: 1,
+        ..unordered(5_000)
+    };
+    let results = push(retries, 120_000, evenly_spaced(50, 2));
+    let rate = results.rate_in(0..120_000);
+    let refused = results.refused_part();
+    assert!(
+        rate > 14.0 && refused < 0.25,
+        "{rate} a second, {refused} refused"
+    );
 }

@@ -3,13 +3,16 @@
 //! Each overload lowers the rate, and each success raises it a little. The two balance when one
 //! request in eight is refused, so rarer refusals that do not depend on the rate cannot keep it low.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sluice_types::PushSpec;
+use sluice_types::{DeliveryRate, PushSpec, QueueSpec};
 use tokio::time::Instant;
 
+use super::Attempt;
+
 /// The factors for the rate after an overload, and after a success.
-const DECREASE: f64 = 0.93;
+pub(super) const DECREASE: f64 = 0.93;
 const INCREASE: f64 = 1.01;
 /// The response time in seconds from which the first rate is computed.
 const ASSUMED_RESPONSE_TIME: f64 = 0.25;
@@ -19,7 +22,7 @@ const REFUSED_INTERVAL: f64 = 0.15;
 /// How much the rate exceeds what the lowered concurrency needs, so that requests whose response
 /// times vary can keep all places busy.
 const PACING_GAIN: f64 = 1.2;
-/// A lowered concurrency applies for at least this long after a request was sent.
+/// A request counts towards a lowered concurrency for at least this long.
 const MIN_PATIENCE: Duration = Duration::from_millis(100);
 /// A timer can be this late, so the requests of this time can be sent together.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
@@ -34,8 +37,9 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn of(push: &PushSpec) -> Self {
-        let rate = push.rate.map(|it| f64::from(it.get()) / 1_000.0);
+    /// The queue enforces its rate, but allows small bursts. The throttle spaces them evenly.
+    pub(crate) fn of(queue: &QueueSpec, push: &PushSpec) -> Self {
+        let rate = queue.limits.rate.map(DeliveryRate::per_second);
         Self {
             concurrency: push.concurrency.get() as usize,
             rate: rate.unwrap_or(f64::INFINITY),
@@ -46,6 +50,13 @@ impl Limits {
     fn full_rate(self, response_time: f64) -> f64 {
         (self.concurrency as f64 / response_time).min(self.rate)
     }
+}
+
+/// What a throttle had learned about its endpoint at one time.
+#[derive(Clone, Copy)]
+pub(super) struct Checkpoint {
+    rate: f64,
+    was_ever_overloaded: bool,
 }
 
 /// The throttle for one endpoint.
@@ -63,6 +74,7 @@ pub(super) struct Throttle {
     success_sent_at: Option<Instant>,
     /// How many requests were refused since the last success.
     refusals: u32,
+    open: BTreeSet<Attempt>,
 }
 
 impl Throttle {
@@ -76,7 +88,26 @@ impl Throttle {
             last_due: None,
             success_sent_at: None,
             refusals: 0,
+            open: BTreeSet::new(),
         }
+    }
+
+    /// Returns the requests per second that the endpoint seems to take.
+    pub(super) fn rate(&self) -> f64 {
+        self.rate
+    }
+
+    pub(super) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
+            rate: self.rate,
+            was_ever_overloaded: self.was_ever_overloaded,
+        }
+    }
+
+    /// Takes back the overloads since a checkpoint.
+    pub(super) fn restore(&mut self, checkpoint: Checkpoint) {
+        self.rate = checkpoint.rate;
+        self.was_ever_overloaded = checkpoint.was_ever_overloaded;
     }
 
     /// Returns the present limits, if they are below the configured ones. The concurrency follows
@@ -91,13 +122,18 @@ impl Throttle {
     }
 
     /// Returns how many requests can be open. Requests that hang must not stop all others, so a
-    /// lowered concurrency does not apply when nothing was sent for four response times.
+    /// lowered concurrency leaves out those that have been open for four response times.
     pub(super) fn max_open(&self, now: Instant) -> usize {
+        let Some(lowered) = self.lowered() else {
+            return self.configured.concurrency;
+        };
         let response_time = Duration::from_secs_f64(self.response_time.unwrap_or(0.0));
         let patience = MIN_PATIENCE.max(4 * response_time);
-        let has_waited = self.last_due.is_some_and(|due| now >= due + patience);
-        let lowered = self.lowered().filter(|_| !has_waited);
-        lowered.unwrap_or(self.configured).concurrency
+        let hanging = self
+            .open
+            .iter()
+            .take_while(|attempt| attempt.sent_at + patience <= now);
+        (lowered.concurrency + hanging.count()).min(self.configured.concurrency)
     }
 
     pub(super) fn send_at(&self) -> Instant {
@@ -124,32 +160,45 @@ impl Throttle {
         (open as f64 * part.min(1.0)) as usize
     }
 
-    pub(super) fn sent(&mut self, now: Instant) {
-        self.last_due = Some(self.send_at().max(now - TIMER_SLACK));
+    pub(super) fn sent(&mut self, attempt: Attempt) {
+        self.last_due = Some(self.send_at().max(attempt.sent_at - TIMER_SLACK));
+        self.open.insert(attempt);
+    }
+
+    pub(super) fn ended(&mut self, attempt: Attempt) {
+        self.open.remove(&attempt);
     }
 
     pub(super) fn succeeded(&mut self, sent_at: Instant, now: Instant) {
         let time = (now - sent_at).as_secs_f64();
-        let average = self.response_time.map_or(time, |it| 0.9 * it + 0.1 * time);
+        if self.response_time.is_none() {
+            // Until now, a timeout had to stand in for the response time.
+            let first_rate = self.configured.full_rate(ASSUMED_RESPONSE_TIME);
+            self.rate = self.rate.max(first_rate.min(1.0 / time));
+        }
+        let average = self
+            .response_time
+            .map_or(time, |average| 0.9 * average + 0.1 * time);
         self.response_time = Some(average);
         self.success_sent_at = self.success_sent_at.max(Some(sent_at));
         self.refusals = 0;
-        self.set_rate(self.rate * INCREASE, average);
     }
 
-    pub(super) fn refused(&mut self, sent_at: Instant, now: Instant) {
+    pub(super) fn speed_up(&mut self) {
+        let response_time = self.response_time.unwrap_or(ASSUMED_RESPONSE_TIME);
+        self.set_rate(self.rate * INCREASE, response_time);
+    }
+
+    pub(super) fn refused(&mut self) {
         self.refusals = self.refusals.saturating_add(1);
-        self.slow_down(now - sent_at);
     }
 
-    /// If a later request has succeeded, the cause was the message or a replica, and not the load.
-    pub(super) fn timed_out(&mut self, sent_at: Instant, now: Instant) {
-        if self.success_sent_at <= Some(sent_at) {
-            self.slow_down(now - sent_at);
-        }
+    pub(super) fn has_later_success(&self, attempt: Attempt) -> bool {
+        self.success_sent_at > Some(attempt.sent_at)
     }
 
-    fn slow_down(&mut self, elapsed: Duration) {
+    /// `elapsed` is the time that the failed request has taken.
+    pub(super) fn slow_down(&mut self, elapsed: Duration) {
         self.was_ever_overloaded = true;
         let response_time = self.response_time.unwrap_or(elapsed.as_secs_f64());
         self.set_rate(self.rate * DECREASE, response_time);

@@ -1,5 +1,6 @@
 //! Applies backpressure: compares what a queue uses with its [policy](super::MemoryPolicy).
 
+use super::limiter::FlowLimits;
 use super::paging::MIN_UNPAGED;
 use super::store::{Class, FlowId, Indexes, MessageRef};
 use super::view::QueueView;
@@ -58,7 +59,7 @@ impl<'a> Capacity<'a> {
             ..
         } = self.queue;
         let garbage = GARBAGE_BYTES * state.garbage.len() as u64;
-        let backlogs = indexes.backlog_bytes() + indexes.locked_keys().size();
+        let backlogs = indexes.backlog_bytes() + indexes.locked_keys().size() + state.rates.size();
         let others = indexes.entry_bytes() + self.repair_bytes() + garbage + history.size();
         Usage {
             records: cache.bytes(),
@@ -121,7 +122,8 @@ impl<'a> Capacity<'a> {
     pub(super) fn held_back(&self) -> impl Fn(FlowId, MessageRef) -> bool + use<'a> {
         let share = self.tenant_share(self.free_entries());
         let indexes = self.queue.indexes;
-        move |flow, message| share.holds_back(indexes, flow, message)
+        let limits = FlowLimits::new(self.queue);
+        move |flow, message| share.holds_back(indexes, flow, message) || limits.hold_back(flow)
     }
 
     /// Returns whether so few messages of a kind wait for workers that more should leave their pages.
@@ -148,7 +150,10 @@ impl<'a> Capacity<'a> {
 
     /// Returns whether the memory keeps the queue from delivering messages that it has not delivered.
     pub(crate) fn is_full(&self) -> bool {
-        let is_stuck = !self.has_memory_for_backlogs() && self.queue.has_nothing_to_deliver();
+        // A limited tenant with a large backlog is slow, but not stuck.
+        let is_stuck = !self.has_memory_for_backlogs()
+            && self.queue.has_nothing_to_deliver()
+            && !self.queue.has_limited_flow();
         is_stuck || self.free_entries() == 0
     }
 

@@ -8,8 +8,9 @@ use sluice_kafka::Record;
 use sluice_types::RetryPolicy;
 
 use super::GRACE;
+use super::limiter::{FlowLimits, Quota};
 use super::paging::Pager;
-use super::store::{Indexes, MessageRef, Store};
+use super::store::{MessageRef, Rank, Store, Turn};
 use crate::state::{
     BacklogId, CopyState, DeadLetterCause, Due, Entry, Id, Lease, PageKind, ReadyCause, Stage,
     Token, label,
@@ -44,25 +45,23 @@ impl<'a> Deliveries<'a> {
         let mut messages = Vec::new();
         let mut bytes = 0;
         let mut free_entries = queue.capacity().free_entries();
-        while messages.len() < wanted.messages {
-            let share = self.store.capacity().tenant_share(free_entries);
-            let is_possible = |indexes: &Indexes, flow, message| {
-                let has_entry = free_entries > 0 || matches!(message, MessageRef::Entry(_));
-                has_entry && !share.holds_back(indexes, flow, message)
-            };
-            let Some(message) = self.store.next_turn(is_possible) else {
-                break;
-            };
-            let Some(size) = self.deliverable_record(message).map(|record| record.size()) else {
-                self.store.take_turn();
+        // Leases only raise ranks and use up limits, so a tenant that was passed over needs no second look.
+        let mut rank = Rank::default();
+        while messages.len() < wanted.messages
+            && let Some(turn) = self.next_turn(rank, free_entries)
+        {
+            rank = turn.rank;
+            let Some(size) = self.deliverable_record(turn).map(|record| record.size()) else {
+                self.store.take_turn(turn.flow);
                 continue;
             };
             if bytes + size > wanted.bytes && !messages.is_empty() {
                 break;
             }
             bytes += size;
-            self.store.take_turn();
-            messages.extend(match message {
+            self.store.take_turn(turn.flow);
+            self.store.take_rate_slots(turn.flow.traffic());
+            messages.extend(match turn.message {
                 MessageRef::Backlog(id) => {
                     free_entries -= 1;
                     self.lease_from_backlog(id, wanted)
@@ -77,11 +76,28 @@ impl<'a> Deliveries<'a> {
         messages
     }
 
-    /// Returns the record of a message, unless its turn is stale.
-    fn deliverable_record(&self, message: MessageRef) -> Option<&Arc<Record>> {
+    /// Returns the first turn from a rank on that the limits and the memory allow.
+    fn next_turn(&self, from: Rank, free_entries: usize) -> Option<Turn> {
         let queue = self.store.view();
-        match message {
+        if Quota::of_queue(queue).is_used_up() {
+            return None;
+        }
+        let limits = FlowLimits::new(queue);
+        let share = queue.capacity().tenant_share(free_entries);
+        queue.scheduler.next_turns(from).find(|turn| {
+            let has_entry = free_entries > 0 || matches!(turn.message, MessageRef::Entry(_));
+            has_entry
+                && !limits.hold_back(turn.flow)
+                && !share.holds_back(queue.indexes, turn.flow, turn.message)
+        })
+    }
+
+    /// Returns the record of a message, unless its turn is stale.
+    fn deliverable_record(&self, turn: Turn) -> Option<&Arc<Record>> {
+        let queue = self.store.view();
+        match turn.message {
             MessageRef::Backlog(id) if queue.indexes.is_blocked(id) => None,
+            MessageRef::Backlog(id) if queue.state.next_tenant_in(id)? != turn.flow.tenant => None,
             MessageRef::Backlog(id) => queue.cache.first(id),
             MessageRef::Entry(id) if queue.entry(id)?.is_ready() => queue.cache.record(id),
             MessageRef::Entry(_) => None,
@@ -484,6 +500,7 @@ fn message_of(entry: &Entry, record: &Arc<Record>) -> Option<Message> {
             id: entry.message.id,
             token: entry.lease.as_ref()?.token,
         },
+        tenant: entry.message.tenant,
         replay: None,
         delivery_count: entry.delivery_count(),
         failures: entry.failures,

@@ -131,11 +131,18 @@ impl<'a> Loader<'a> {
     }
 
     /// Returns the oldest starved message of the next flow, kind and location.
+    ///
+    /// A tenant with a limit is held back at most moments. Its records are loaded while there is ample room,
+    /// so that they are at hand for its next turn.
     fn next_starved(&self, reader: Reader) -> Option<Starved> {
-        let indexes = self.store.indexes();
-        let last = self.state.last_examined.get(&reader);
-        let following = last.and_then(|last| indexes.starved_after(*last));
-        following.or_else(|| indexes.oldest_starved().next())
+        let queue = self.store.view();
+        let has_ample_room = queue.cache.bytes() < queue.policy.cache_limit_for_scan();
+        let is_held_back = queue.capacity().held_back();
+        let after = |last: &Starved| queue.indexes.starved_after(*last);
+        let next = self.state.last_examined.get(&reader).and_then(after);
+        std::iter::successors(next, after)
+            .chain(queue.indexes.oldest_starved())
+            .find(|starved| has_ample_room || !is_held_back(starved.flow, starved.message))
     }
 
     fn plan_load_for(&mut self, starved: Starved) -> Option<Load> {
@@ -152,9 +159,6 @@ impl<'a> Loader<'a> {
         if let MessageRef::Backlog(id) = starved.message
             && self.store.cache().head_length(id) >= LONG_HEAD
         {
-            return None;
-        }
-        if self.is_held_back(starved) {
             return None;
         }
         let is_flow_empty = !self.store.view().scheduler.has_turn(starved.flow);
@@ -215,11 +219,6 @@ impl<'a> Loader<'a> {
             loader.credited_at = queue.now;
         }
         loader.credit = loader.credit.min(queue.policy.cache_limit().cast_signed());
-    }
-
-    fn is_held_back(&self, starved: Starved) -> bool {
-        let is_held_back = self.store.capacity().held_back();
-        is_held_back(starved.flow, starved.message)
     }
 
     fn held_back(&self) -> impl Fn(MessageRef) -> bool {

@@ -17,7 +17,9 @@
 //!     sources.rs     partitions and offsets
 //!     classifier.rs  the key and the tenant of a record
 //!     capacity.rs    backpressure: what fits within the thresholds of policy.rs
+//!     limiter.rs     what the rates and the limits for messages in flight allow
 //!     reporting.rs   the status
+//!     workable.rs    how much work there is for workers
 //!     lookup.rs      finds unfinished messages for operators
 //!
 //!   store/           the data. It logs and indexes every change
@@ -27,6 +29,7 @@ mod capacity;
 mod classifier;
 mod copying;
 mod delivering;
+mod limiter;
 mod loading;
 mod lookup;
 mod metadata;
@@ -40,15 +43,16 @@ mod scanning;
 mod sources;
 mod store;
 mod view;
+mod workable;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_types::{QueueSpec, Timestamp};
 
-use crate::Message;
 use crate::state::{Stage, State};
 use crate::time::QueueTime;
+use crate::{Backpressure, Message};
 
 use capacity::Capacity;
 pub(crate) use capacity::Usage;
@@ -56,6 +60,7 @@ pub(crate) use copying::CopyPlan;
 use copying::{Copier, CopierState};
 use delivering::Deliveries;
 pub(crate) use delivering::Wanted;
+use limiter::Quota;
 pub(crate) use loading::Reader;
 use loading::{Loader, LoaderState};
 use lookup::Lookup;
@@ -186,6 +191,10 @@ impl Engine {
         self.store.set_spec(spec);
     }
 
+    pub(crate) fn set_backpressure(&mut self, backpressure: Backpressure) {
+        self.store.set_backpressure(backpressure);
+    }
+
     pub(crate) fn policy(&self) -> &MemoryPolicy {
         self.store.policy()
     }
@@ -241,13 +250,20 @@ impl Engine {
         let is_exhausted = queue.has_nothing_to_deliver()
             && !queue.sources.is_behind()
             && queue.plan_replay_scan().is_empty();
-        queue.spec.is_paused || queue.capacity().is_full() || is_exhausted
+        queue.spec.is_paused
+            || Quota::of_queue(queue).is_used_up()
+            || queue.capacity().is_full()
+            || is_exhausted
     }
 
     /// Returns when something is due next, other than what is due already.
     pub(crate) fn next_due(&self) -> Option<QueueTime> {
         let deadlines = self.store.indexes().first_deadlines();
-        let all = deadlines.chain([self.loader.next_eviction()]);
+        let queue = self.view();
+        let all = deadlines
+            .chain([self.loader.next_eviction()])
+            .chain(Quota::of_queue(queue).next_slot_at())
+            .chain(queue.pacer.next_due(queue.spec, queue.now));
         all.filter(|at| *at > self.now()).min()
     }
 

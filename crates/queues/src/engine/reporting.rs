@@ -9,6 +9,7 @@ use sluice_types::{Offset, Offsets, Timestamp, TopicPartition};
 
 use super::sources::SourceRange;
 use super::view::QueueView;
+use super::workable::Workable;
 use crate::state::{
     Backlog, BacklogId, Entry, Id, KeyHash, Map, MessageMeta, Page, PageKind, Set, SourceKind,
     Stage, TenantId,
@@ -115,6 +116,7 @@ impl<'a> Report<'a> {
             .map(|known| known.source.unread_before(known.partition.end))
             .sum();
         depth += self.queue.sources.unread_of_replay();
+        let mut unclassified = depth;
         for entry in self.active_entries() {
             match entry.stage {
                 Stage::Delayed { until } | Stage::Postponed { until } if until > self.queue.now => {
@@ -132,6 +134,7 @@ impl<'a> Report<'a> {
         for page in self.queue.state.pages.values() {
             let overdue = page.overdue(self.queue.now);
             depth += overdue;
+            unclassified += overdue;
             match page.kind {
                 PageKind::Delayed | PageKind::Postponed => status.delayed += page.len() - overdue,
                 PageKind::Retrying => status.retrying += page.len() - overdue,
@@ -143,8 +146,11 @@ impl<'a> Report<'a> {
             status.blocked += self.blocked_in(&active);
         }
         let stuck = self.stuck_entries();
+        let workable = Workable::of(self.queue, unclassified);
         QueueStatus {
             depth: Some(depth),
+            workable: Some(workable.count),
+            limited_by: workable.limited_by,
             stuck_count: status.stuck_count + stuck.len() as u64,
             stuck: lowest(stuck, |(since, entry)| (*since, entry.message.id))
                 .into_iter()

@@ -4,16 +4,18 @@ use sluice_types::{QueueOrder, QueueSpec};
 
 use super::capacity::Capacity;
 use super::classifier::Classifier;
+use super::limiter::FlowLimits;
 use super::policy::MemoryPolicy;
 use super::sources::{SourceRange, Sources};
 use super::store::{
-    FlowId, History, Indexes, Journal, MessageRef, RecordCache, Scheduler, flow_of_entry,
+    FlowId, History, Indexes, Journal, MessageRef, Pacer, Rank, RecordCache, Scheduler,
+    flow_of_entry,
 };
 use crate::state::{
     BacklogId, Entry, Id, KeyHash, Lease, MessageMeta, Page, PageKind, Stage, State, Stored, label,
 };
 use crate::time::QueueTime;
-use crate::{MessageState, Receipt};
+use crate::{Backpressure, MessageState, Receipt};
 
 /// A read-only view of the [store](super::Store), with the queries that need several of its parts.
 #[derive(Clone, Copy)]
@@ -26,6 +28,7 @@ pub(crate) struct QueueView<'a> {
     pub cache: &'a RecordCache,
     pub(super) indexes: &'a Indexes,
     pub(super) scheduler: &'a Scheduler,
+    pub(super) pacer: &'a Pacer,
     pub(super) history: &'a History,
     pub(super) policy: &'a MemoryPolicy,
 }
@@ -61,11 +64,26 @@ impl<'a> QueueView<'a> {
             first.is_some_and(|page| page.next.at <= self.now)
                 && self.capacity().has_room_for_due(kind)
         });
-        let mut turns = self.scheduler.next_turns();
+        let mut turns = self.scheduler.next_turns(Rank::default());
         let mut starved = self.indexes.oldest_starved();
         !has_due_page
-            && turns.all(|(flow, message)| is_held_back(flow, message))
+            && turns.all(|turn| is_held_back(turn.flow, turn.message))
             && starved.all(|starved| is_held_back(starved.flow, starved.message))
+    }
+
+    /// Returns whether a message waits for the limits of its tenant, or for backpressure.
+    pub(super) fn has_limited_flow(self) -> bool {
+        let limits = FlowLimits::new(self);
+        let cached = self
+            .scheduler
+            .next_turns(Rank::default())
+            .map(|turn| turn.flow);
+        let starved = self.indexes.oldest_starved().map(|starved| starved.flow);
+        cached.chain(starved).any(|flow| limits.hold_back(flow))
+    }
+
+    pub(crate) fn backpressure(self) -> &'a Backpressure {
+        self.pacer.backpressure()
     }
 
     /// Returns the flow of a backlog's first message, or of an entry that is ready.

@@ -5,13 +5,6 @@ use std::collections::BTreeMap;
 use super::kafka::OTHER_TOPIC;
 use super::*;
 
-fn of_tenant(tenant: u32) -> Job {
-    Job {
-        tenant: Some(tenant),
-        ..JOB
-    }
-}
-
 /// Produces a job while a slow worker is busy. Returns how many others are delivered before it.
 async fn overtaken_by(world: &World, job: Job) -> usize {
     let first = world.receive(secs(60)).await.unwrap();

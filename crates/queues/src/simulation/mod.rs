@@ -14,6 +14,7 @@ mod consistency;
 mod delays;
 mod fairness;
 mod kafka;
+mod limits;
 mod lookups;
 mod model;
 mod random;
@@ -114,6 +115,13 @@ const JOB: Job = Job {
 fn keyed(key: u32) -> Job {
     Job {
         key: Some(key),
+        ..JOB
+    }
+}
+
+fn of_tenant(tenant: u32) -> Job {
+    Job {
+        tenant: Some(tenant),
         ..JOB
     }
 }

@@ -47,11 +47,11 @@ impl From<KeyHash> for [u8; 8] {
     }
 }
 
-/// The hash of a tenant's name. Tenants with the same hash share their turns.
+/// The hash of a tenant's name. Tenants with the same hash share their turns and their limits.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
-pub(crate) struct TenantId(pub u32);
+pub struct TenantId(pub u32);
 
 impl TenantId {
     /// The tenant of all records without the header.

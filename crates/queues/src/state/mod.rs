@@ -14,6 +14,7 @@ mod entry;
 mod meta;
 mod offset_set;
 mod page;
+mod rates;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,9 +28,11 @@ pub(crate) use backlog::{Backlog, BacklogId, Cursor, Labels, TenantLabel};
 pub(crate) use entry::{
     CopyState, DeadLetterCause, ENTRY_BYTES, Entry, Lease, ReadyCause, Stage, Token,
 };
-pub(crate) use meta::{Fingerprint, Id, KeyHash, MessageMeta, SourceId, Stored, TenantId, label};
+pub use meta::TenantId;
+pub(crate) use meta::{Fingerprint, Id, KeyHash, MessageMeta, SourceId, Stored, label};
 pub(crate) use offset_set::OffsetSet;
 pub(crate) use page::{Due, PAGE_SIZE, Page, PageEntries, PageKind, Taken};
+pub(crate) use rates::{RateChange, RateSlot, RateSlots};
 
 /// A hash map with a fixed order, so that a seed repeats a simulation. Clients cannot choose its keys:
 /// those are offsets, or hashes with a secret seed.
@@ -172,6 +175,7 @@ pub(crate) struct State {
     /// and closes one only when a record arrives.
     pub roll_at: Option<QueueTime>,
     pub losses: Losses,
+    pub rates: RateSlots,
     /// The last few, the oldest first.
     pub replays: Vec<Replay>,
 }
@@ -205,6 +209,7 @@ pub(crate) enum Change {
         next: Due,
     },
     RemovePage(Stored),
+    Rate(RateChange),
 }
 
 /// A [`Change`] that touches no backlog, entry or page.
@@ -237,6 +242,7 @@ impl State {
             garbage: BTreeSet::new(),
             roll_at: None,
             losses: Losses::default(),
+            rates: RateSlots::default(),
             replays: Vec::new(),
         }
     }
@@ -270,6 +276,7 @@ impl State {
                     page.next = next;
                 }
             }
+            Change::Rate(change) => self.rates.apply(change),
             Change::RemovePage(stored) => {
                 self.pages.remove(&stored);
             }
@@ -304,6 +311,14 @@ impl State {
             }
             Bookkeeping::RollAt(time) => self.roll_at = time,
             Bookkeeping::Losses(losses) => self.losses = losses,
+        }
+    }
+
+    /// Returns the tenant of a backlog's first message. The messages of a key can have different ones.
+    pub(crate) fn next_tenant_in(&self, id: BacklogId) -> Option<TenantId> {
+        match id {
+            BacklogId::Tenant { tenant, .. } => Some(tenant),
+            BacklogId::Key(_) => Some(self.backlogs.get(&id)?.first()?.tenant),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::cli::terminal::{confirm, show_progress};
 use crate::cli::time::{LogTime, parse_millis};
 
 /// The fields of a queue's description that are its configuration.
-const SETTINGS: [&str; 11] = [
+const SETTINGS: [&str; 15] = [
     "topics",
     "order",
     "start",
@@ -23,18 +23,23 @@ const SETTINGS: [&str; 11] = [
     "max_backoff_ms",
     "alert_after_ms",
     "tenant_header",
+    "rate_per_second",
+    "max_in_flight",
+    "tenant_rate_per_second",
+    "tenant_max_in_flight",
     "dead_letter_topic",
     "push",
 ];
 
 /// The fields of `push` that are not its configuration.
-const PUSH_STATUS: [&str; 7] = [
+const PUSH_STATUS: [&str; 8] = [
     "principal",
     "state",
     "error",
     "node",
     "open_requests",
     "limit",
+    "slowed_tenants",
     "last_failure",
 ];
 
@@ -117,9 +122,30 @@ struct Settings {
     /// The record header that names the tenant, so that tenants take turns. An empty name removes it
     #[arg(long, value_name = "NAME")]
     tenant_header: Option<String>,
+    /// The most deliveries per second, such as 100 or 0.5, or unlimited
+    #[arg(long, value_name = "NUMBER", value_parser = parse_limit)]
+    rate_per_second: Option<Value>,
+    /// The most messages in flight, or unlimited
+    #[arg(long, value_name = "NUMBER", value_parser = parse_limit)]
+    max_in_flight: Option<Value>,
+    /// The most deliveries per second for each tenant, or unlimited
+    #[arg(long, value_name = "NUMBER", value_parser = parse_limit)]
+    tenant_rate_per_second: Option<Value>,
+    /// The most messages in flight for each tenant, or unlimited
+    #[arg(long, value_name = "NUMBER", value_parser = parse_limit)]
+    tenant_max_in_flight: Option<Value>,
     /// The dead-letter topic
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<TopicName>,
+}
+
+/// Returns the value for the field of a limit. The node checks its range.
+fn parse_limit(text: &str) -> Result<Value, &'static str> {
+    if text == "unlimited" {
+        return Ok(Value::Null);
+    }
+    let number = text.parse().map_err(|_| "must be a number, or unlimited")?;
+    Ok(Value::Number(number))
 }
 
 impl Settings {
@@ -137,6 +163,17 @@ impl Settings {
         });
         for (field, value) in parameters(given).as_object().into_iter().flatten() {
             configuration[field] = value.clone();
+        }
+        let limits = [
+            ("rate_per_second", &self.rate_per_second),
+            ("max_in_flight", &self.max_in_flight),
+            ("tenant_rate_per_second", &self.tenant_rate_per_second),
+            ("tenant_max_in_flight", &self.tenant_max_in_flight),
+        ];
+        for (field, flag) in limits {
+            if let Some(value) = flag {
+                configuration[field] = value.clone();
+            }
         }
         if configuration["tenant_header"] == "" {
             configuration["tenant_header"] = Value::Null;

@@ -110,6 +110,7 @@ fn figures(queue: &Value) -> String {
     lines.add_fields(
         queue,
         &[
+            ("Workable", "workable"),
             ("Oldest waiting", "oldest_waiting_ms"),
             ("In flight", "in_flight"),
             ("Oldest in flight", "oldest_in_flight/in_flight_ms"),
@@ -122,6 +123,9 @@ fn figures(queue: &Value) -> String {
             ("Waiting requests", "waiting"),
         ],
     );
+    if !items(&queue["limited_by"]).is_empty() {
+        lines.add_fields(queue, &[("Limited by", "limited_by")]);
+    }
     let rare = [
         ("Blocked", "blocked"),
         ("Lost", "lost"),
@@ -170,7 +174,11 @@ fn settings(queue: &Value) -> String {
         &[
             ("Retries last about", "retry_window_ms"),
             ("Alert after", "alert_after_ms"),
+            ("Rate per second", "rate_per_second"),
+            ("Max in flight", "max_in_flight"),
             ("Tenant header", "tenant_header"),
+            ("Rate per tenant", "tenant_rate_per_second"),
+            ("Max per tenant", "tenant_max_in_flight"),
             ("Dead letter topic", "dead_letter_topic"),
             ("Push URL", "push/url"),
             ("Push concurrency", "push/concurrency"),

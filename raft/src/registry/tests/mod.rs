@@ -287,6 +287,11 @@ pub(crate) fn queue_spec(max_deliveries: u16) -> QueueSpec {
         },
         alert_after_ms: 3,
         tenant_header: Some("t".to_owned()),
+        limits: sluice_types::DeliveryLimits {
+            rate: sluice_types::DeliveryRate::new(0.004),
+            max_in_flight: 5.try_into().ok(),
+        },
+        tenant_limits: sluice_types::DeliveryLimits::NONE,
         is_paused: true,
         dead_letter_topic: "letters".parse().unwrap(),
         push: None,

@@ -325,7 +325,6 @@ fn a_queue_with_push_is_written_as_it_was_recorded() {
         url: "https://example.com/".to_owned(),
         secret: "billing".parse().ok(),
         concurrency: 1.try_into().unwrap(),
-        rate: 2.try_into().ok(),
         timeout_ms: 3,
         key_format: sluice_types::Format::Binary,
         value_format: Some(sluice_types::Format::Avro),

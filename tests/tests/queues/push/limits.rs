@@ -58,7 +58,8 @@ async fn a_slow_endpoint_leaves_memory_for_other_queues_and_the_rate_is_kept() {
         .produce((0..12).map(|_| TestRecord::value("small")))
         .await;
     let other = TestQueue::new(&setup.node.client(), &[topic.name()]);
-    let configuration = setup.configuration(5, json!({"rate_per_second": 5}));
+    let mut configuration = setup.configuration(5, json!({}));
+    configuration["rate_per_second"] = 5.into();
     other.configure(configuration).await.expect(200);
     setup.wait_for_requests(200, 12).await;
     assert!(began.elapsed() >= Duration::from_secs(2));
@@ -68,4 +69,57 @@ async fn a_slow_endpoint_leaves_memory_for_other_queues_and_the_rate_is_kept() {
     setup.wait_for_requests(201, 5).await;
     // Half of 1 MiB, for messages that take 36 kB with their connections.
     assert!(setup.endpoint.count(202) <= 14);
+}
+
+#[tokio::test]
+async fn tenants_that_are_refused_or_hang_do_not_stop_another() {
+    let endpoint = TestEndpoint::start(|request| match &request.body[..] {
+        b"refused" => 429.into(),
+        b"hangs" => EndpointResponse {
+            delay: 10 * DEADLINE,
+            ..202.into()
+        },
+        _ => 200.into(),
+    });
+    let setup = Setup::start(TestNode::builder(), endpoint).await;
+    let jobs = |tenant: &'static str| {
+        (0..300).map(move |_| TestRecord::value(tenant).header("shop", tenant))
+    };
+    setup
+        .topic
+        .produce(jobs("refused").chain(jobs("hangs")))
+        .await;
+    let mut configuration = setup.configuration(10_000, json!({"timeout_ms": 1_000}));
+    configuration["tenant_header"] = "shop".into();
+    setup.queue.configure(configuration).await.expect(200);
+    setup.wait_for_push("slowed_tenants", 2).await;
+
+    setup.topic.produce(jobs("good")).await;
+
+    setup.wait_for_requests(200, 300).await;
+}
+
+#[tokio::test]
+async fn retries_that_hang_take_only_half_of_the_requests() {
+    let endpoint = TestEndpoint::start(|request| {
+        match (&request.body[..], request.header("ce-deliverycount")) {
+            (b"bad", Some("1")) => 500.into(),
+            (b"bad", _) => EndpointResponse {
+                delay: 10 * DEADLINE,
+                ..202.into()
+            },
+            _ => 200.into(),
+        }
+    });
+    let setup = Setup::start(TestNode::builder(), endpoint).await;
+    setup.write("bad", 6).await;
+    setup
+        .configure(5, json!({"concurrency": 4, "timeout_ms": 600_000}))
+        .await;
+    setup.wait_for_requests(202, 2).await;
+
+    setup.write("good", 20).await;
+
+    setup.wait_for_requests(200, 20).await;
+    assert_eq!(setup.endpoint.count(202), 2);
 }

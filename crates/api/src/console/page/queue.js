@@ -12,7 +12,8 @@ import { Replays, RunningReplay, StartReplay } from './replays.js';
 function PushLimit({ push }) {
   const { concurrency, rate_per_second: rate, reason } = push.limit ?? push;
   return html`${number(concurrency)} at a time${rate && `, ${rate.toLocaleString('en')} per second`}
-    <p class="faint">${reason ? `Lowered after ${reason}` : 'As configured'}</p>`;
+    <p class="faint">${reason ? `Lowered after ${reason}` : 'As configured'}</p>
+    ${push.slowed_tenants > 0 && html`<p class="faint">Slowed down for ${count(push.slowed_tenants, 'tenant')}</p>`}`;
 }
 
 const Push = ({ push }) => html`
@@ -85,6 +86,27 @@ const Tenants = ({ queue }) => html`
     ]} />
   <//>`;
 
+const LIMITS = {
+  rate_per_second: 'Deliveries per second',
+  max_in_flight: 'Messages in flight',
+  tenant_rate_per_second: 'Deliveries per second for each tenant',
+  tenant_max_in_flight: 'Messages in flight for each tenant',
+  tenant_memory: 'Memory for the unfinished messages of each tenant',
+};
+
+function Limits({ queue }) {
+  const fields = Object.keys(LIMITS).filter(field => queue[field] != null || queue.limited_by.includes(field));
+  if (fields.length === 0) return null;
+  return html`
+    <${Card} title="Limits">
+      <${Table} rows=${fields} columns=${[
+        ['Limit', field => LIMITS[field], 'prose'],
+        ['At most', field => queue[field]?.toLocaleString('en') ?? 'Its share', 'n'],
+        ['State', field => (queue.limited_by.includes(field) ? badge('warn', 'Holds messages back') : text(null))],
+      ]} />
+    <//>`;
+}
+
 function retries({ max_deliveries, retry_window_ms }) {
   if (retry_window_ms == null) return 'Unlimited';
   return `${count(max_deliveries, 'delivery', 'deliveries')}${retry_window_ms ? `, in about ${duration(retry_window_ms)}` : ''}`;
@@ -100,6 +122,7 @@ function Status({ queue, alerts }) {
     <div class="columns">
       <div class="view">
         <${Backlog} name=${name} title="Depth" unit="messages" current=${queue.depth} />
+        <${Limits} queue=${queue} />
         ${queue.tenants.length > 0 && html`<${Tenants} queue=${queue} />`}
         ${!queue.push && html`<${Workers} name=${name} />`}
         <${Facts} facts=${{

@@ -19,7 +19,8 @@ export function queueState(queue, alerts) {
   if (PUSH_STATES[queue.push?.state]) return badge(...PUSH_STATES[queue.push.state]);
   const isUnattended = queue.depth && !queue.in_flight && !queue.waiting && !queue.push && !queue.finished_per_second;
   const doubt = (isUnattended && badge('plain', 'No worker waits')) || (queue.dead_letters && badge('warn', 'Dead letters'));
-  return alertBadge(alerts, 'queue', queue.queue, queue.depth != null && (doubt || badge('good', queue.push ? 'Pushing' : 'Healthy')));
+  const limited = queue.limited_by.length > 0 && badge('plain', 'At its limit');
+  return alertBadge(alerts, 'queue', queue.queue, queue.depth != null && (doubt || limited || badge('good', queue.push ? 'Pushing' : 'Healthy')));
 }
 
 const deadLetters = ({ queue, dead_letters }) =>

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use super::in_flight::InFlight;
 use super::key_set::KeySet;
 use super::{Class, FlowId, MessageRef, shrink_map};
 use crate::engine::records::{RecordAddress, RecordLocation};
@@ -16,6 +17,7 @@ use crate::state::{
     Stored, TenantId,
 };
 use crate::time::QueueTime;
+use crate::{MessageState, Traffic};
 
 /// How long a message can be in flight before its record is copied.
 const COPY_AFTER: Duration = Duration::from_secs(5);
@@ -69,6 +71,7 @@ pub(crate) struct Indexes {
     backlog_bytes: u64,
     entry_bytes: u64,
     delivered_bytes: Map<TenantId, u64>,
+    in_flight: InFlight,
     spare_record_bytes: u64,
 }
 
@@ -130,6 +133,10 @@ impl Indexes {
     pub(crate) fn starved_after(&self, mut last: Starved) -> Option<Starved> {
         last.address.offset = i64::MAX;
         self.starved.range(last..).next().copied()
+    }
+
+    pub(crate) fn in_flight(&self) -> &InFlight {
+        &self.in_flight
     }
 
     /// Returns the memory of a tenant's entries that were delivered at least once.
@@ -260,6 +267,7 @@ impl Indexes {
             before.spare_record_bytes,
             after.spare_record_bytes,
         );
+        self.in_flight.update(before.in_flight, after.in_flight);
         if let Some(key) = before.slow_key {
             self.slow_keys.remove(&key);
         }
@@ -306,6 +314,7 @@ impl Indexes {
     pub(super) fn shrink(&mut self) {
         self.locked_keys.shrink();
         shrink_map(&mut self.delivered_bytes);
+        self.in_flight.shrink();
     }
 }
 
@@ -372,6 +381,7 @@ impl IndexedBacklog {
 pub(super) struct IndexedEntry {
     pub turn: Option<FlowId>,
     pub is_returned: bool,
+    pub in_flight: Option<Traffic>,
     pub locked_key: Option<KeyHash>,
     unloaded: Option<Unloaded>,
     starved: Option<Starved>,
@@ -402,6 +412,9 @@ impl IndexedEntry {
         };
         if entry.lease.is_some() {
             indexed.delivered_bytes = indexed.bytes;
+        }
+        if queue.state_of(entry) == MessageState::InFlight {
+            indexed.in_flight = Some(Traffic::of(entry.message.tenant, entry.failures));
         }
         indexed.add_stage(queue, entry);
         indexed.add_record(queue, entry);
@@ -490,6 +503,7 @@ pub(crate) fn flow_of_entry(queue: QueueView<'_>, entry: &Entry) -> Option<FlowI
     let class = match cause {
         ReadyCause::Due if entry.lease.is_none() => Class::Due,
         ReadyCause::Due | ReadyCause::Retry => Class::Retry,
+        ReadyCause::Returned if entry.failures > 0 => Class::Retry,
         ReadyCause::Returned => first_flow.class,
     };
     Some(FlowId {

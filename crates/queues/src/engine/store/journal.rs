@@ -121,6 +121,7 @@ impl Journal {
     pub(super) fn shrink(&mut self) {
         shrink_map(&mut self.state.backlogs);
         shrink_map(&mut self.state.entries);
+        shrink_map(&mut self.state.rates.tenants);
     }
 
     pub(crate) fn has_changes(&self) -> bool {

@@ -5,17 +5,20 @@
 //!   indexes.rs     timers, locked keys (key_set.rs) and sums, which follow from the state
 //!   cache.rs       the records in memory
 //!   scheduler.rs   which message is next
+//!   pacer.rs       when the rates allow the next delivery
 //!   partitions.rs  what Kafka has reported about the partitions
 //!   history.rs     the latest actions of workers
 //! ```
-//! Other modules get only shared references to the first four. The compiler thus ensures that every
+//! Other modules get only shared references to the first five. The compiler thus ensures that every
 //! change passes a method of [`Store`], which logs it and updates the indexes.
 
 mod cache;
 mod history;
+mod in_flight;
 mod indexes;
 mod journal;
 mod key_set;
+mod pacer;
 mod partitions;
 mod scheduler;
 
@@ -38,6 +41,7 @@ use crate::state::{
     Map, MessageMeta, Page, Replay, Source, SourceId, SourceKind, Stage, State, Stored, Taken,
 };
 use crate::time::QueueTime;
+use crate::{Backpressure, Traffic};
 
 use cache::LostMessage;
 pub(super) use cache::{CachedRecord, RecordCache};
@@ -46,8 +50,9 @@ use indexes::{IndexedBacklog, IndexedEntry};
 pub(super) use indexes::{Indexes, Starved, Unloaded, flow_of_entry};
 pub(super) use journal::Journal;
 pub(crate) use journal::Write;
+pub(super) use pacer::Pacer;
 pub(super) use partitions::{PartitionState, PartitionStates};
-pub(super) use scheduler::{Class, FlowId, MessageRef, Scheduler};
+pub(super) use scheduler::{Class, FlowId, MessageRef, Rank, Scheduler, Turn};
 
 /// A little more than the `max.compaction.lag.ms` of the log's topic.
 const ROLL_AFTER: Duration = Duration::from_secs(61 * 60);
@@ -61,6 +66,7 @@ pub(super) struct Store {
     indexes: Indexes,
     cache: RecordCache,
     scheduler: Scheduler,
+    pacer: Pacer,
     partitions: PartitionStates,
     history: History,
 }
@@ -71,6 +77,7 @@ impl Store {
             spec,
             now,
             policy: MemoryPolicy::default(),
+            pacer: Pacer::new(&state.rates),
             journal: Journal::new(state),
             indexes: Indexes::default(),
             cache: RecordCache::default(),
@@ -92,6 +99,7 @@ impl Store {
             cache: &self.cache,
             indexes: &self.indexes,
             scheduler: &self.scheduler,
+            pacer: &self.pacer,
             history: &self.history,
             policy: &self.policy,
         }
@@ -164,6 +172,8 @@ impl Store {
     }
 
     pub(super) fn shrink(&mut self) {
+        self.pacer
+            .forget_idle_tenants(&mut self.journal, &self.spec, self.now);
         self.journal.shrink();
         self.cache.shrink();
         self.indexes.shrink();
@@ -362,12 +372,18 @@ impl Store {
     fn reindex_entry(&mut self, id: Id, before: &IndexedEntry) {
         let after = IndexedEntry::of(self.view(), id);
         self.indexes.update_entry(before, &after);
+        if let Some(traffic) = before.in_flight.xor(after.in_flight) {
+            self.scheduler
+                .update_rank(traffic.tenant(), self.indexes.in_flight());
+        }
         if let (None, Some(flow)) = (before.turn, after.turn) {
             if after.is_returned {
                 // It has had its turn, but no worker has seen it.
-                self.scheduler.push_front(flow, MessageRef::Entry(id));
+                self.scheduler
+                    .push_front(flow, MessageRef::Entry(id), self.indexes.in_flight());
             } else {
-                self.scheduler.push_back(flow, MessageRef::Entry(id));
+                self.scheduler
+                    .push_back(flow, MessageRef::Entry(id), self.indexes.in_flight());
             }
         }
         match (before.locked_key, after.locked_key) {
@@ -484,7 +500,8 @@ impl Store {
     fn push_record(&mut self, id: BacklogId, message: &MessageMeta, cached: CachedRecord) {
         if cached.is_ok() && matches!(id, BacklogId::Tenant { .. }) {
             let flow = self.sources().flow_of(message);
-            self.scheduler.push_back(flow, MessageRef::Backlog(id));
+            self.scheduler
+                .push_back(flow, MessageRef::Backlog(id), self.indexes.in_flight());
         }
         self.cache
             .push(id, &self.journal.state().backlogs[&id], cached);
@@ -533,7 +550,8 @@ impl Store {
             && let Some(first) = self.state().backlogs[&id].first()
         {
             let flow = self.sources().flow_of(&first);
-            self.scheduler.push_back(flow, MessageRef::Backlog(id));
+            self.scheduler
+                .push_back(flow, MessageRef::Backlog(id), self.indexes.in_flight());
         }
         result
     }
@@ -584,23 +602,25 @@ impl Store {
 
     // Turns.
 
-    /// See [`Scheduler::peek`].
-    pub(super) fn next_turn(
-        &mut self,
-        is_possible: impl Fn(&Indexes, FlowId, MessageRef) -> bool,
-    ) -> Option<MessageRef> {
-        self.scheduler
-            .peek(|flow, message| is_possible(&self.indexes, flow, message))
+    pub(super) fn take_turn(&mut self, flow: FlowId) {
+        self.scheduler.take(flow);
     }
 
-    pub(super) fn take_turn(&mut self) {
-        self.scheduler.take();
+    pub(super) fn take_rate_slots(&mut self, traffic: Traffic) {
+        self.pacer
+            .take_slots(&mut self.journal, &self.spec, traffic, self.now);
+    }
+
+    pub(super) fn set_backpressure(&mut self, backpressure: Backpressure) {
+        self.pacer.set_backpressure(backpressure);
     }
 
     /// Removes the turns of messages whose records are no longer cached.
     pub(super) fn drop_stale_turns(&mut self) {
         let mut left = Map::from_iter(self.cache.head_lengths());
-        self.scheduler.retain(|message| match message {
+        let state = self.journal.state();
+        self.scheduler.retain(|tenant, message| match message {
+            MessageRef::Backlog(id) if state.next_tenant_in(id) != Some(tenant) => false,
             MessageRef::Entry(id) => self.cache.record(id).is_some(),
             MessageRef::Backlog(id) => match left.get_mut(&id) {
                 Some(0) | None => false,
@@ -630,6 +650,8 @@ impl Store {
             }
         }
         assert_eq!(self.indexes, rebuilt);
+
+        self.scheduler.assert_ranked_by(self.indexes.in_flight());
 
         // A turn too many is skipped, but a message without one would wait for good.
         let turns = std::collections::BTreeSet::from_iter(self.scheduler.turns());

@@ -1,4 +1,5 @@
-//! Decides which message is next: round-robin over tenants, then over their flows.
+//! Decides which message is next: that of the tenant with the fewest in flight. It goes round-robin over
+//! tenants with equally many, and over the flows of a tenant.
 //!
 //! A *flow* is a FIFO queue of turns. A tenant has one for each topic, the reminders that are due,
 //! and the retries. Within a flow, messages go in the order in which they became deliverable. The next
@@ -6,8 +7,10 @@
 //!
 //! Only messages whose records are in memory have a turn. `loading.rs` decides which those are.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
+use super::in_flight::InFlight;
+use crate::Traffic;
 use crate::state::{BacklogId, Id, Map, SourceId, TenantId};
 
 /// A kind of messages that must not hold up other kinds.
@@ -27,6 +30,15 @@ pub(crate) enum Class {
 pub(crate) struct FlowId {
     pub tenant: TenantId,
     pub class: Class,
+}
+
+impl FlowId {
+    pub(crate) fn traffic(self) -> Traffic {
+        match self.class {
+            Class::Retry => Traffic::Retries(self.tenant),
+            _ => Traffic::FirstAttempts(self.tenant),
+        }
+    }
 }
 
 /// A reference to a message: the next one of a backlog, or one with an entry.
@@ -50,11 +62,33 @@ struct Flow {
     turns: VecDeque<MessageRef>,
 }
 
+/// The position of a tenant in the order of deliveries. The default is before all others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    in_flight: u32,
+    /// It is the highest for the tenant that has had the last turn.
+    sequence: u64,
+}
+
+/// The first turn of a flow.
+#[derive(Clone, Copy)]
+pub(crate) struct Turn {
+    pub rank: Rank,
+    pub flow: FlowId,
+    pub message: MessageRef,
+}
+
+struct Tenant {
+    rank: Rank,
+    /// Never empty. The next one is first.
+    flows: VecDeque<Flow>,
+}
+
 #[derive(Default)]
 pub(crate) struct Scheduler {
-    /// The keys of `flows`, with the next tenant first.
-    tenants: VecDeque<TenantId>,
-    flows: Map<TenantId, VecDeque<Flow>>,
+    tenants: Map<TenantId, Tenant>,
+    order: BTreeMap<Rank, TenantId>,
+    last_sequence: u64,
 }
 
 impl Scheduler {
@@ -62,51 +96,72 @@ impl Scheduler {
         self.tenants.is_empty()
     }
 
+    fn flows(&self) -> impl Iterator<Item = &Flow> {
+        self.tenants.values().flat_map(|tenant| &tenant.flows)
+    }
+
     /// Returns whether any tenant has a turn of this class.
     pub(crate) fn has_class(&self, class: Class) -> bool {
-        self.flows
-            .values()
-            .flatten()
-            .any(|flow| flow.class == class)
+        self.flows().any(|flow| flow.class == class)
     }
 
     pub(crate) fn has_turn(&self, id: FlowId) -> bool {
-        let mut flows = self.flows.get(&id.tenant).into_iter().flatten();
-        flows.any(|flow| flow.class == id.class)
+        let tenant = self.tenants.get(&id.tenant);
+        tenant.is_some_and(|tenant| tenant.flows.iter().any(|flow| flow.class == id.class))
     }
 
-    /// Returns the first turn of each flow.
-    pub(crate) fn next_turns(&self) -> impl Iterator<Item = (FlowId, MessageRef)> {
-        self.tenants.iter().flat_map(|&tenant| {
-            self.flows[&tenant].iter().map(move |flow| {
-                let class = flow.class;
-                (FlowId { tenant, class }, flow.turns[0])
+    /// Returns the first turn of each flow in the order of delivery, for the tenants from a rank on.
+    pub(crate) fn next_turns(&self, from: Rank) -> impl Iterator<Item = Turn> {
+        self.order.range(from..).flat_map(|(&rank, &tenant)| {
+            self.tenants[&tenant].flows.iter().map(move |flow| Turn {
+                rank,
+                flow: FlowId {
+                    tenant,
+                    class: flow.class,
+                },
+                message: flow.turns[0],
             })
         })
     }
 
     #[cfg(test)]
     pub(super) fn turns(&self) -> impl Iterator<Item = MessageRef> {
-        let flows = self.flows.values().flatten();
-        flows.flat_map(|flow| flow.turns.iter().copied())
+        self.flows().flat_map(|flow| flow.turns.iter().copied())
+    }
+
+    #[cfg(test)]
+    pub(super) fn assert_ranked_by(&self, in_flight: &InFlight) {
+        assert_eq!(self.order.len(), self.tenants.len());
+        for (rank, id) in &self.order {
+            assert_eq!(*rank, self.tenants[id].rank);
+            assert_eq!(rank.in_flight, in_flight.of_tenant(*id).all());
+        }
     }
 
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
 
-    pub(super) fn push_back(&mut self, id: FlowId, message: MessageRef) {
-        self.turns_of(id).push_back(message);
+    pub(super) fn push_back(&mut self, id: FlowId, message: MessageRef, in_flight: &InFlight) {
+        self.turns_of(id, in_flight).push_back(message);
     }
 
-    pub(super) fn push_front(&mut self, id: FlowId, message: MessageRef) {
-        self.turns_of(id).push_front(message);
+    pub(super) fn push_front(&mut self, id: FlowId, message: MessageRef, in_flight: &InFlight) {
+        self.turns_of(id, in_flight).push_front(message);
     }
 
-    fn turns_of(&mut self, id: FlowId) -> &mut VecDeque<MessageRef> {
-        let flows = self.flows.entry(id.tenant).or_insert_with(|| {
-            self.tenants.push_back(id.tenant);
-            VecDeque::with_capacity(1)
+    fn turns_of(&mut self, id: FlowId, in_flight: &InFlight) -> &mut VecDeque<MessageRef> {
+        let Tenant { flows, .. } = self.tenants.entry(id.tenant).or_insert_with(|| {
+            self.last_sequence += 1;
+            let rank = Rank {
+                in_flight: in_flight.of_tenant(id.tenant).all(),
+                sequence: self.last_sequence,
+            };
+            self.order.insert(rank, id.tenant);
+            Tenant {
+                rank,
+                flows: VecDeque::with_capacity(1),
+            }
         });
         let index = flows.iter().position(|flow| flow.class == id.class);
         let index = index.unwrap_or_else(|| {
@@ -119,60 +174,49 @@ impl Scheduler {
         &mut flows[index].turns
     }
 
-    /// Returns the next turn, without taking it. Flows whose next turn is not possible are passed over.
-    pub(super) fn peek(
-        &mut self,
-        is_possible: impl Fn(FlowId, MessageRef) -> bool,
-    ) -> Option<MessageRef> {
-        for _ in 0..self.tenants.len() {
-            let tenant = *self.tenants.front()?;
-            let flows = self.flows.get_mut(&tenant)?;
-            for _ in 0..flows.len() {
-                let flow = flows.front()?;
-                let class = flow.class;
-                let message = *flow.turns.front()?;
-                if is_possible(FlowId { tenant, class }, message) {
-                    return Some(message);
-                }
-                flows.rotate_left(1);
-            }
-            self.tenants.rotate_left(1);
+    /// Moves a tenant whose number of messages in flight has changed.
+    pub(super) fn update_rank(&mut self, id: TenantId, in_flight: &InFlight) {
+        if let Some(tenant) = self.tenants.get_mut(&id) {
+            self.order.remove(&tenant.rank);
+            tenant.rank.in_flight = in_flight.of_tenant(id).all();
+            self.order.insert(tenant.rank, id);
         }
-        None
     }
 
-    /// Takes the turn that [`peek`](Self::peek) has returned. Its flow and its tenant go to the back.
-    pub(super) fn take(&mut self) {
-        let Some(tenant) = self.tenants.pop_front() else {
+    /// Takes the first turn of a flow. The flow and its tenant go behind their equals.
+    pub(super) fn take(&mut self, id: FlowId) {
+        let Some(tenant) = self.tenants.get_mut(&id.tenant) else {
             return;
         };
-        let flows = self.flows.entry(tenant).or_default();
-        if let Some(mut flow) = flows.pop_front() {
+        if let Some(index) = tenant.flows.iter().position(|flow| flow.class == id.class)
+            && let Some(mut flow) = tenant.flows.remove(index)
+        {
             flow.turns.pop_front();
             if !flow.turns.is_empty() {
-                flows.push_back(flow);
+                tenant.flows.push_back(flow);
             }
         }
-        if flows.is_empty() {
-            self.flows.remove(&tenant);
+        self.order.remove(&tenant.rank);
+        if tenant.flows.is_empty() {
+            self.tenants.remove(&id.tenant);
         } else {
-            self.tenants.push_back(tenant);
+            self.last_sequence += 1;
+            tenant.rank.sequence = self.last_sequence;
+            self.order.insert(tenant.rank, id.tenant);
         }
     }
 
-    /// Keeps the selected turns, in their order.
-    pub(super) fn retain(&mut self, mut keeps: impl FnMut(MessageRef) -> bool) {
-        self.flows.retain(|_, flows| {
-            flows.retain_mut(|flow| {
-                flow.turns.retain(|message| keeps(*message));
+    /// Keeps the selected turns, in their order. `keeps` also gets the tenant that has the turn.
+    pub(super) fn retain(&mut self, mut keeps: impl FnMut(TenantId, MessageRef) -> bool) {
+        self.tenants.retain(|id, tenant| {
+            tenant.flows.retain_mut(|flow| {
+                flow.turns.retain(|message| keeps(*id, *message));
                 flow.turns.shrink_to_fit();
                 !flow.turns.is_empty()
             });
-            !flows.is_empty()
+            !tenant.flows.is_empty()
         });
-        self.tenants
-            .retain(|tenant| self.flows.contains_key(tenant));
-        self.flows.shrink_to_fit();
+        self.order.retain(|_, id| self.tenants.contains_key(id));
         self.tenants.shrink_to_fit();
     }
 }

@@ -1,0 +1,77 @@
+//! Counts the messages that workers could be working on, for autoscalers.
+
+use std::collections::BTreeSet;
+
+use sluice_types::DeliveryLimits;
+
+use super::limiter::Quota;
+use super::store::MessageRef;
+use super::view::QueueView;
+use crate::LimitKind;
+use crate::state::{BacklogId, Map, TenantId};
+
+/// The work that a queue has now, and the limits that hold more back.
+pub(super) struct Workable {
+    pub count: u64,
+    pub limited_by: BTreeSet<LimitKind>,
+}
+
+impl Workable {
+    /// `unclassified` messages are due, but their keys and tenants are not known: they were not scanned, or
+    /// are in pages.
+    pub(super) fn of(queue: QueueView<'_>, unclassified: u64) -> Self {
+        let mut count = u64::from(queue.indexes.in_flight().of_queue().all());
+        let mut limited_by = BTreeSet::new();
+        if queue.spec.is_paused {
+            return Self { count, limited_by };
+        }
+        let mut waiting = 0;
+        for (tenant, ready) in ready_by_tenant(queue, &mut limited_by) {
+            waiting += Quota::of_tenant(queue, tenant).allowed_of(ready, &mut limited_by);
+        }
+        let may_be_held_back = queue.has_key_order()
+            || queue.spec.tenant_limits != DeliveryLimits::NONE
+            || limited_by.contains(&LimitKind::TenantMemory);
+        if may_be_held_back {
+            // One worker is enough to make the queue find out.
+            waiting = waiting.max(unclassified.min(1));
+        } else {
+            waiting += unclassified;
+        }
+        count += Quota::of_queue(queue).allowed_of(waiting, &mut limited_by);
+        Self { count, limited_by }
+    }
+}
+
+/// Counts the messages that wait neither for a time, nor for their key, nor for their tenant's memory.
+fn ready_by_tenant(
+    queue: QueueView<'_>,
+    limited_by: &mut BTreeSet<LimitKind>,
+) -> Map<TenantId, u64> {
+    let capacity = queue.capacity();
+    let share = capacity.tenant_share(capacity.free_entries());
+    let mut counts = Map::default();
+    let mut add = |message, count| match queue.flow_of(message) {
+        Some(flow) if share.holds_back(queue.indexes, flow, message) => {
+            limited_by.insert(LimitKind::TenantMemory);
+        }
+        Some(flow) => *counts.entry(flow.tenant).or_default() += count,
+        None => {}
+    };
+    for id in queue.state.entries.keys() {
+        add(MessageRef::Entry(*id), 1);
+    }
+    for (&id, backlog) in &queue.state.backlogs {
+        let is_active = backlog
+            .first()
+            .is_some_and(|first| queue.sources.is_active(first.id.source));
+        if is_active && !queue.indexes.is_blocked(id) {
+            let count = match id {
+                BacklogId::Tenant { .. } => backlog.len(),
+                BacklogId::Key(_) => 1,
+            };
+            add(MessageRef::Backlog(id), count);
+        }
+    }
+    counts
+}

@@ -10,11 +10,14 @@ use reqwest::{Client, Method, Request, Response, redirect};
 use sluice_access_rules::Caller;
 use sluice_admission::webhook::standard_signature;
 use sluice_config::{LimitSettings, PushSettings};
-use sluice_formats::RecordEncoder;
+use sluice_formats::{RecordEncoder, needs_schema};
 use sluice_queues::{MAX_HOLD, Message};
 use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceSpan};
-use sluice_runtime::{Deadline, ResponseBudget, WaitingShare, http_client_builder, root_cause};
+use sluice_runtime::{
+    Deadline, Reservation, ResponseBudget, WaitingShare, http_client_builder, root_cause,
+};
 use sluice_types::{Clock, PushSpec, Timestamp};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout_at;
 use uuid::Uuid;
@@ -62,6 +65,8 @@ pub(crate) enum SendError {
     /// The endpoint wants the message to become a dead letter, for this reason.
     Rejected(String),
     Failed(Failure),
+    /// The converted message needs this many bytes, which the queue's other requests do not leave.
+    NoMemory(u64),
 }
 
 pub(crate) struct Failure {
@@ -110,22 +115,25 @@ pub(crate) struct Endpoint {
     /// The budget for connections and converted values. The queue counts the messages.
     pub(crate) memory: ResponseBudget,
     pub(crate) conversion_memory: WaitingShare,
+    /// The permits for conversions with a schema, whose size is known and counted only afterwards.
+    pub(crate) conversions: Arc<Semaphore>,
 }
 
 impl Endpoint {
     /// Returns `Ok` if the response has a status of 2xx that IANA has registered.
+    ///
+    /// `memory` is what was reserved for the message. It is corrected to what the request needs.
     pub(crate) async fn send(
         self: Arc<Self>,
         message: &Message,
         id: Uuid,
+        memory: &mut Reservation,
     ) -> Result<(), SendError> {
         let mut event = self.convert(message, id).await?;
-        let value_bytes = message.value.as_ref().map(|value| value.len());
-        let is_copy = value_bytes != Some(event.body.len());
-        let copied_bytes = if is_copy { event.body.len() as u64 } else { 0 };
+        resize(memory, unconverted_bytes(message) + event.converted_bytes)?;
         let _held = self
             .memory
-            .hold(LimitSettings::CONNECTION_BYTES + copied_bytes);
+            .hold(LimitSettings::CONNECTION_BYTES + event.converted_bytes);
 
         let parent = trace_of(message);
         let span = TraceSpan::of_sent_request("POST", parent);
@@ -161,7 +169,16 @@ impl Endpoint {
         let id = id.to_string();
         let deadline = Deadline::after(CONVERSION_TIMEOUT);
         let share = &self.conversion_memory;
-        let converting = Event::of(message, &id, &self.push, &self.encoder, share, deadline);
+        let has_schema =
+            needs_schema(self.push.key_format) || self.push.value_format.is_some_and(needs_schema);
+        let converting = async {
+            let _permit = if has_schema {
+                self.conversions.acquire().await.ok()
+            } else {
+                None
+            };
+            Event::of(message, &id, &self.push, &self.encoder, share, deadline).await
+        };
         let summary = match timeout_at(deadline.instant(), converting).await {
             Ok(Ok(event)) => return Ok(event),
             Ok(Err(EventError::Invalid(reason))) => return Err(SendError::Invalid(reason)),
@@ -244,6 +261,22 @@ impl Endpoint {
             SendError::without_response(FailureKind::Other, format!("no response: {cause}"))
         }
     }
+}
+
+/// Returns the memory for a message and its connection.
+pub(crate) fn unconverted_bytes(message: &Message) -> u64 {
+    LimitSettings::CONNECTION_BYTES + message.size()
+}
+
+/// Sets the memory of a request. The only one of a queue can have any size, so that it makes progress.
+fn resize(memory: &mut Reservation, bytes: u64) -> Result<(), SendError> {
+    let is_alone = memory.budget().used_in_share() == Some(memory.amount());
+    if bytes <= memory.amount() || is_alone {
+        memory.force_set(bytes);
+        return Ok(());
+    }
+    let grown = memory.try_grow(bytes - memory.amount());
+    grown.map_err(|_| SendError::NoMemory(bytes))
 }
 
 fn since_1970(time: Timestamp) -> Duration {

@@ -77,6 +77,8 @@ pub(crate) enum EventError {
 pub(crate) struct Event {
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
+    /// The memory of the body; 0 if that is the value of the record.
+    pub(crate) converted_bytes: u64,
     /// The header values share its memory. The client copies them several times.
     header_values: BytesMut,
 }
@@ -111,6 +113,7 @@ impl Event {
         let mut event = Self {
             headers: HeaderMap::with_capacity(24),
             body: message.value.clone().unwrap_or_default(),
+            converted_bytes: 0,
             header_values: BytesMut::with_capacity(512),
         };
         let names = push.headers.as_deref();
@@ -170,6 +173,7 @@ impl Event {
             // Its future is large, and would be copied with the task of each request.
             Box::pin(writing).await.map_err(EventError::Formats)?;
             json.push(b'}');
+            json.shrink_to_fit();
             let added = event.add_converted(&json.into(), record);
             added.map_err(EventError::Invalid)?;
         }
@@ -228,6 +232,7 @@ impl Event {
             return Err(error);
         }
         if record.value.is_some() {
+            self.converted_bytes = json.len() as u64;
             self.body = json.slice_ref(parsed.value.get().as_bytes());
             self.headers
                 .insert(CONTENT_TYPE, HeaderValue::from_static(JSON));

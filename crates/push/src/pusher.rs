@@ -12,11 +12,11 @@ use sluice_config::LimitSettings;
 use sluice_queues::{Action, Backpressure, Message, Received, Traffic};
 use sluice_runtime::{Budget, Capacity, Count, Deadline, Reservation, fair_share};
 use sluice_types::{GroupId, PushSpec, QueueSpec};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-use crate::endpoint::{Endpoint, Failure, SendError, new_client};
+use crate::endpoint::{Endpoint, Failure, SendError, new_client, unconverted_bytes};
 use crate::event::message_id;
 use crate::flow::{Attempt, Flow, Limits};
 use crate::pushers::{Shared, StatusSlot};
@@ -35,6 +35,8 @@ const PEER_INTERVAL: Duration = Duration::from_millis(200);
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A message that could not be sent within this time goes back to the queue.
 const MAX_BUFFER_TIME: Duration = Duration::from_secs(1);
+/// How many messages of a queue are converted at a time. A small record can become megabytes of JSON.
+const MAX_CONVERSIONS: usize = 2;
 /// How long Kafka has to store the result of a request. Afterwards the message may be sent again.
 const FINISH_TIME: Duration = Duration::from_secs(60);
 
@@ -42,7 +44,7 @@ const FINISH_TIME: Duration = Duration::from_secs(60);
 struct Job {
     received: Received,
     received_at: Instant,
-    _memory: Reservation,
+    memory: Reservation,
 }
 
 impl Job {
@@ -99,6 +101,9 @@ pub(crate) struct Pusher<P> {
     /// This queue's share of the memory for push, and what the last message has needed of it.
     memory: Budget,
     job_bytes: u64,
+    /// What a conversion is expected to add to a message. It is a part of `job_bytes`.
+    converted_bytes: u64,
+    conversions: Arc<Semaphore>,
     /// Its share of the connections.
     connections: Budget<Count>,
     /// Messages that are about to be sent.
@@ -143,6 +148,8 @@ impl<P: Peers + Clone> Pusher<P> {
             memory: shared.memory.of(name.as_ref()),
             connections: shared.connections.of(name.as_ref()),
             job_bytes: LimitSettings::CONNECTION_BYTES,
+            converted_bytes: 0,
+            conversions: Arc::new(Semaphore::new(MAX_CONVERSIONS)),
             buffer: VecDeque::new(),
             requests: JoinSet::new(),
             open_elsewhere: None,
@@ -288,6 +295,7 @@ impl<P: Peers + Clone> Pusher<P> {
             encoder: parts.encoder.clone(),
             clock: Arc::clone(&parts.clock),
             memory: parts.response_budget.of(principal),
+            conversions: Arc::clone(&self.conversions),
             conversion_memory: parts.response_budget.waiting_share(principal),
             caller,
         })
@@ -377,16 +385,16 @@ impl<P: Peers + Clone> Pusher<P> {
         };
         self.receive_error = None;
         for received in received.split() {
-            self.job_bytes = LimitSettings::CONNECTION_BYTES + received.messages()[0].size();
+            self.job_bytes = unconverted_bytes(&received.messages()[0]) + self.converted_bytes;
             if self.headroom() == 0 {
                 // The messages are larger than expected. The rest goes back to the queue.
                 break;
             }
-            let _memory = self.memory.clone().force_reserve(self.job_bytes);
+            let memory = self.memory.clone().force_reserve(self.job_bytes);
             self.buffer.push_back(Job {
                 received,
                 received_at,
-                _memory,
+                memory,
             });
         }
     }
@@ -423,7 +431,8 @@ impl<P: Peers + Clone> Pusher<P> {
                 .map(|budget| budget.clone().force_reserve(1));
             let endpoint = Arc::clone(endpoint);
             self.requests.spawn(async move {
-                let result = endpoint.send(job.message(), attempt.id).await;
+                let message = &job.received.messages()[0];
+                let result = endpoint.send(message, attempt.id, &mut job.memory).await;
                 drop(connection);
                 EndedRequest {
                     job,
@@ -446,15 +455,12 @@ impl<P: Peers + Clone> Pusher<P> {
         };
         job.received.set_may_arrive(false);
         self.flow.ended(attempt);
-        self.shared.count_attempt(match &result {
-            Ok(()) => "success",
-            Err(SendError::Rejected(_)) => "rejected",
-            Err(SendError::Invalid(_)) => "invalid",
-            Err(SendError::Failed(_)) => "failure",
-        });
         let message = job.message();
         let action = match result {
+            // The message goes back to the queue, and is received again when this much is free.
+            Err(SendError::NoMemory(bytes)) => return self.expect_size(message, bytes),
             Ok(()) => {
+                self.shared.count_attempt("success");
                 self.flow.succeeded(attempt, Instant::now());
                 self.last_failure.take_if(|it| {
                     it.at == message.topic_partition() && it.offset == message.offset
@@ -462,12 +468,20 @@ impl<P: Peers + Clone> Pusher<P> {
                 Action::Acknowledge
             }
             Err(SendError::Rejected(reason)) => {
+                self.shared.count_attempt("rejected");
                 self.flow.succeeded(attempt, Instant::now());
                 Action::Reject(Some(reason.into()))
             }
-            Err(SendError::Invalid(reason)) => Action::Reject(Some(reason.into())),
-            Err(SendError::Failed(failure)) => self.after_failure(message, attempt, failure),
+            Err(SendError::Invalid(reason)) => {
+                self.shared.count_attempt("invalid");
+                Action::Reject(Some(reason.into()))
+            }
+            Err(SendError::Failed(failure)) => {
+                self.shared.count_attempt("failure");
+                self.after_failure(message, attempt, failure)
+            }
         };
+        self.expect_size(message, job.memory.amount());
         let queues = self.shared.parts.queues.clone();
         let name = self.queue.clone();
         let peers = self.peers.clone();
@@ -480,6 +494,14 @@ impl<P: Peers + Clone> Pusher<P> {
                 .await;
             drop(received);
         });
+    }
+
+    /// Learns from the bytes that a request has needed. The estimate falls slowly, so that small messages
+    /// do not keep taking the memory for which a large one waits.
+    fn expect_size(&mut self, message: &Message, bytes: u64) {
+        let unconverted = unconverted_bytes(message);
+        self.converted_bytes = (bytes - unconverted).max(self.converted_bytes / 8 * 7);
+        self.job_bytes = unconverted + self.converted_bytes;
     }
 
     fn after_failure(&mut self, message: &Message, attempt: Attempt, failure: Failure) -> Action {

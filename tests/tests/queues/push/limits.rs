@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use serde_json::json;
 use sluice_tests::kafka::TestRecord;
-use sluice_tests::{EndpointResponse, TestEndpoint, TestNode, TestQueue, TestTopic};
+use sluice_tests::{
+    EndpointResponse, TestEndpoint, TestNode, TestQueue, TestSchemaRegistry, TestTopic, unique,
+};
 use tokio::time::Instant;
 
 use super::Setup;
@@ -122,4 +124,39 @@ async fn retries_that_hang_take_only_half_of_the_requests() {
 
     setup.wait_for_requests(200, 20).await;
     assert_eq!(setup.endpoint.count(202), 2);
+}
+
+#[tokio::test]
+async fn records_that_expand_count_with_the_size_of_their_json() {
+    const RESPONSE_TIME: Duration = Duration::from_millis(300);
+    let registry = TestSchemaRegistry::shared().await;
+    let node = TestNode::builder()
+        .env("SLUICE_SCHEMA_REGISTRY__URL", registry.url())
+        .env("SLUICE_LIMITS__QUEUE_BYTES", "4MiB");
+    let endpoint = TestEndpoint::start(|_| EndpointResponse {
+        delay: RESPONSE_TIME,
+        ..200.into()
+    });
+    let setup = Setup::start(node, endpoint).await;
+    let item = json!({"type": "enum", "name": "Item", "symbols": ["s".repeat(200)]});
+    let schema = json!({"type": "array", "items": item});
+    let id = registry.register(&unique("push"), &schema).await;
+    // One block of 1,024 items, and the end of the array.
+    let value = [&[0], &id.to_be_bytes()[..], &[0x80, 0x10], &[0; 1_025]].concat();
+    setup
+        .topic
+        .produce((0..8).map(|_| TestRecord::value(value.clone())))
+        .await;
+
+    setup
+        .configure(1, json!({"value_format": "avro", "concurrency": 1_000}))
+        .await;
+
+    let requests = setup.wait_for_requests(200, 8).await;
+    let mut arrivals = Vec::from_iter(requests.iter().map(|request| request.arrived_at));
+    arrivals.sort();
+    // Half of 1 MiB is enough for two bodies of 208 kB at a time.
+    for three in arrivals.windows(3) {
+        assert!(three[2] - three[0] >= RESPONSE_TIME);
+    }
 }

@@ -10,7 +10,7 @@ use reqwest::{Client, Method, Request, Response, redirect};
 use sluice_access_rules::Caller;
 use sluice_admission::webhook::standard_signature;
 use sluice_config::{LimitSettings, PushSettings};
-use sluice_formats::{RecordEncoder, needs_schema};
+use sluice_formats::RecordEncoder;
 use sluice_queues::{MAX_HOLD, Message};
 use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceSpan};
 use sluice_runtime::{
@@ -169,16 +169,15 @@ impl Endpoint {
         let id = id.to_string();
         let deadline = Deadline::after(CONVERSION_TIMEOUT);
         let share = &self.conversion_memory;
-        let has_schema =
-            needs_schema(self.push.key_format) || self.push.value_format.is_some_and(needs_schema);
-        let converting = async {
-            let _permit = if has_schema {
-                self.conversions.acquire().await.ok()
-            } else {
-                None
-            };
-            Event::of(message, &id, &self.push, &self.encoder, share, deadline).await
-        };
+        let converting = Event::of(
+            message,
+            &id,
+            &self.push,
+            &self.encoder,
+            share,
+            &self.conversions,
+            deadline,
+        );
         let summary = match timeout_at(deadline.instant(), converting).await {
             Ok(Ok(event)) => return Ok(event),
             Ok(Err(EventError::Invalid(reason))) => return Err(SendError::Invalid(reason)),

@@ -16,6 +16,7 @@ use sluice_queues::Message;
 use sluice_runtime::telemetry::traces::{TRACEPARENT, TraceContext};
 use sluice_runtime::{Deadline, WaitingShare};
 use sluice_types::{Format, GroupId, PushSpec, RecordHeaders, RecordRef, Timestamp};
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 /// No common server accepts more.
@@ -101,13 +102,14 @@ struct RecordJson<'a> {
 }
 
 impl Event {
-    /// Returns the event of a message. `share` and `deadline` limit its conversion.
+    /// Returns the event of a message. `share`, `permits` and `deadline` limit its conversion.
     pub(crate) async fn of(
         message: &Message,
         id: &str,
         push: &PushSpec,
         encoder: &RecordEncoder,
         share: &WaitingShare,
+        permits: &Semaphore,
         deadline: Deadline,
     ) -> Result<Self, EventError> {
         let mut event = Self {
@@ -167,6 +169,14 @@ impl Event {
         if record.key.is_some() || record.value.is_some() || !others.is_empty() {
             let value_format = value_format.or(Some(Format::Binary));
             let format = MessageFormat::new(Some(push.key_format), value_format);
+            let mut _permit = None;
+            if record.value.is_some() || needs_schema(push.key_format) {
+                // A slow registry must not keep the permits from messages whose schemas are known.
+                let fetching =
+                    encoder.prefetch_schemas(record, format, share.principal(), deadline);
+                Box::pin(fetching).await.map_err(EventError::Formats)?;
+                _permit = permits.acquire().await.ok();
+            }
             let format = (format.with(push.protobuf), HeadersFormat::Object);
             let mut json = b"{".to_vec();
             let writing = encoder.write_members(&mut json, record, format, share, true, deadline);

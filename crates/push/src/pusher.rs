@@ -184,7 +184,7 @@ impl<P: Peers + Clone> Pusher<P> {
                 self.end_request(ended);
             }
             let now = Instant::now();
-            let backpressure = self.flow.backpressure(now);
+            let backpressure = self.backpressure(now);
             self.set_backpressure(backpressure);
             let mut wake_up = WakeUp(refresh_at);
             if let Ok(endpoint) = self.endpoint.clone()
@@ -228,6 +228,14 @@ impl<P: Peers + Clone> Pusher<P> {
             None => self.open_elsewhere = None,
         }
         self.assignment = next;
+    }
+
+    fn backpressure(&mut self, now: Instant) -> Backpressure {
+        if self.assignment.is_none() {
+            return Backpressure::default();
+        }
+        let affordable = self.requests.len() + self.buffer.len() + self.headroom();
+        self.flow.backpressure(affordable, now)
     }
 
     fn waits_for_other_nodes(&self) -> bool {
@@ -334,7 +342,7 @@ impl<P: Peers + Clone> Pusher<P> {
         let max_messages = wanted.min(self.headroom());
         if max_messages == 0 {
             // Headroom and a lowered concurrency can change although no request ends.
-            if wanted > 0 || self.flow.lowered().is_some() {
+            if wanted > 0 || self.flow.lowered().is_some() || self.flow.is_down() {
                 wake_up.no_later_than(now + CHECK_INTERVAL);
             }
             return None;

@@ -81,6 +81,8 @@ pub enum LimitKind {
     TenantRate,
     /// A tenant's share of the memory for unfinished messages.
     TenantMemory,
+    /// The [backpressure](crate::Backpressure) of push.
+    Push,
 }
 
 /// A message that has been failing or in flight for long.

@@ -77,6 +77,22 @@ impl RecordEncoder {
         Ok(true)
     }
 
+    /// Fetches the schemas of a record, so that [`write_members`](Self::write_members) need not wait for
+    /// the registry.
+    ///
+    /// # Errors
+    /// As `write_members`.
+    pub async fn prefetch_schemas(
+        &self,
+        record: RecordRef<'_>,
+        format: MessageFormat,
+        principal: Option<&PrincipalName>,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
+        let schemas = self.schemas_of(&record, format, principal, deadline).await;
+        schemas.map(drop)
+    }
+
     /// Returns a copy of the record's schemas, so that no lock is held while it is converted.
     async fn schemas_of(
         &self,

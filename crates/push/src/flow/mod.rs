@@ -4,10 +4,12 @@
 //!   throttle.rs  slows down while the endpoint is overloaded
 //!   breaker.rs   only probes while nothing succeeds
 //!   tenants.rs   slows down single tenants, and retries
+//!   canary.rs    tells their limits from that of the endpoint
 //! ```
 //! None of them has a say in what becomes of a message: that follows from its own response.
 
 mod breaker;
+mod canary;
 #[cfg(test)]
 mod simulation;
 mod tenants;
@@ -15,7 +17,6 @@ mod tenants;
 mod tests;
 mod throttle;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sluice_queues::{Backpressure, Traffic};
@@ -23,12 +24,15 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use breaker::CircuitBreaker;
+use canary::Canary;
 use tenants::Tenants;
 pub(crate) use throttle::Limits;
-use throttle::{Checkpoint, Throttle};
+use throttle::Throttle;
 
 /// Messages are received this long before they are sent, which hides the write to the delivery log.
 const LEAD: Duration = Duration::from_millis(20);
+/// For how long a probe that is likely to fail is the only request.
+const PROBE_PATIENCE: Duration = Duration::from_secs(1);
 /// For how long the success of other traffic shows that the endpoint is not down.
 const SUCCESS_TTL: Duration = Duration::from_secs(60);
 
@@ -66,22 +70,16 @@ pub(crate) struct Attempt {
     pub(crate) traffic: Traffic,
 }
 
-/// The failures that have slowed the endpoint down since the last success.
-struct Slowdown {
-    before: Checkpoint,
-    /// Only a few, because the breaker opens.
-    causes: BTreeSet<Traffic>,
-}
-
 /// The flow control for one endpoint.
 pub(crate) struct Flow {
     throttle: Throttle,
     breaker: CircuitBreaker,
     tenants: Tenants,
-    slowdown: Option<Slowdown>,
-    /// When the last request of healthy traffic ended; `None` if it has failed. While it is set, the
-    /// failures of other traffic are not the fault of the endpoint.
+    canary: Canary,
+    /// When healthy traffic last succeeded; `None` after an [unexpected](Self::is_unexpected) failure. While
+    /// it is set, failures are not the fault of the endpoint.
     healthy_success_at: Option<Instant>,
+    has_last_retry_succeeded: bool,
 }
 
 impl Flow {
@@ -90,8 +88,9 @@ impl Flow {
             throttle: Throttle::new(limits, now),
             breaker: CircuitBreaker::default(),
             tenants: Tenants::default(),
-            slowdown: None,
+            canary: Canary::default(),
             healthy_success_at: None,
+            has_last_retry_succeeded: false,
         }
     }
 
@@ -110,11 +109,13 @@ impl Flow {
 
     /// Returns how many requests can be open.
     pub(crate) fn max_open(&self, now: Instant) -> usize {
-        if self.is_down() {
-            1
-        } else {
-            self.throttle.max_open(now)
+        if !self.is_down() {
+            return self.throttle.max_open(now);
         }
+        // The probe of a tenant whose requests hang must not keep another tenant from trying.
+        let hanging = self.throttle.open_for(PROBE_PATIENCE, now);
+        let ignored = hanging.filter(|attempt| self.tenants.is_likely_to_fail(attempt.traffic));
+        (1 + ignored.count()).min(self.throttle.configured.concurrency)
     }
 
     /// Returns from when a message can be sent, if fewer than [`max_open`](Self::max_open) requests
@@ -144,11 +145,16 @@ impl Flow {
         free_places.min(self.throttle.sendable_within(time))
     }
 
-    /// Returns which messages the queue should hold back.
-    pub(crate) fn backpressure(&mut self, now: Instant) -> Backpressure {
+    /// Returns which messages the queue should hold back. The node has the memory and the connections for
+    /// `affordable` requests.
+    pub(crate) fn backpressure(&mut self, affordable: usize, now: Instant) -> Backpressure {
         self.tenants.forget_old_failures(now);
+        // Requests that are likely to fail may also hang, so they must leave room for others.
+        let half = affordable
+            .clamp(1, self.throttle.configured.concurrency)
+            .div_ceil(2) as u32;
         self.tenants
-            .backpressure(self.throttle.configured.concurrency)
+            .backpressure(if self.is_down() { 1 } else { half })
     }
 
     pub(crate) fn slowed_tenants(&self) -> usize {
@@ -168,26 +174,28 @@ impl Flow {
     pub(crate) fn succeeded(&mut self, attempt: Attempt, now: Instant) {
         let traffic = attempt.traffic;
         self.breaker.close();
-        // The first failures of a tenant look like overload, until another tenant succeeds.
-        let is_other_and_failing =
-            |cause: &Traffic| cause.tenant() != traffic.tenant() && self.tenants.is_failing(*cause);
-        if let Some(slowdown) = self.slowdown.take()
-            && slowdown.causes.iter().all(is_other_and_failing)
-        {
-            self.throttle.restore(slowdown.before);
-        }
         self.throttle.succeeded(attempt.sent_at, now);
         if !self.tenants.is_slowed(traffic) {
             self.throttle.speed_up();
+        }
+        if self.tenants.is_healthy(traffic) {
             self.healthy_success_at = Some(now);
+            self.canary.succeeded(traffic.tenant(), now);
         }
         self.tenants.succeeded(traffic);
+        self.has_last_retry_succeeded |= traffic.is_retry();
     }
 
     pub(crate) fn failed(&mut self, attempt: Attempt, kind: FailureKind, now: Instant) {
         let traffic = attempt.traffic;
-        if self.tenants.is_healthy(traffic) || kind == FailureKind::Unreachable {
+        if self.is_unexpected(traffic, kind) {
             self.healthy_success_at = None;
+            if kind == FailureKind::Refused {
+                self.canary.refused(traffic.tenant());
+            }
+        }
+        if traffic.is_retry() {
+            self.has_last_retry_succeeded = false;
         }
         // Otherwise an outage would lower the rates without end.
         if !self.is_down() {
@@ -195,12 +203,12 @@ impl Flow {
                 self.throttle.refused();
                 self.tenants.slow_down(traffic, self.throttle.rate(), now);
             }
-            if self.shows_overload(attempt, kind) {
-                self.slow_down(attempt, now);
+            if self.shows_overload(attempt, kind, now) {
+                self.throttle.slow_down(now - attempt.sent_at);
             }
         }
         if kind != FailureKind::Unreachable {
-            self.tenants.failed(traffic, now);
+            self.tenants.failed(traffic, kind, now);
         }
         if self
             .healthy_success_at
@@ -210,33 +218,32 @@ impl Flow {
         }
     }
 
+    /// Returns whether neither the tenant nor the message explains a failure.
+    fn is_unexpected(&self, traffic: Traffic, kind: FailureKind) -> bool {
+        match kind {
+            FailureKind::Unreachable => true,
+            // A bad message is refused at any rate. That says nothing new, unless retries do succeed.
+            FailureKind::Refused if traffic.is_retry() && !self.has_last_retry_succeeded => false,
+            _ => !self.tenants.is_failing(traffic),
+        }
+    }
+
     /// Returns whether a failure is a new sign that the whole endpoint gets too many requests.
-    fn shows_overload(&self, attempt: Attempt, kind: FailureKind) -> bool {
+    fn shows_overload(&self, attempt: Attempt, kind: FailureKind, now: Instant) -> bool {
         if self.healthy_success_at.is_some() || self.breaker.has_counted(attempt.id) {
             return false;
         }
         match kind {
-            // A message that has failed before may be refused at any rate.
-            FailureKind::Refused => !attempt.traffic.is_retry(),
+            FailureKind::Refused => !self.canary.shows_spare_capacity(now),
             // If a later request has succeeded, the cause was the message or a replica.
             FailureKind::TimedOut => !self.throttle.has_later_success(attempt),
             FailureKind::NotSent | FailureKind::Unreachable | FailureKind::Other => false,
         }
     }
 
-    fn slow_down(&mut self, attempt: Attempt, now: Instant) {
-        let slowdown = self.slowdown.get_or_insert_with(|| Slowdown {
-            before: self.throttle.checkpoint(),
-            causes: BTreeSet::new(),
-        });
-        slowdown.causes.insert(attempt.traffic);
-        self.throttle.slow_down(now - attempt.sent_at);
-    }
-
     /// Forgets the failures, because their messages have left the queue.
     pub(crate) fn forget_failures(&mut self) {
         self.breaker.close();
         self.tenants = Tenants::default();
-        self.slowdown = None;
     }
 }

@@ -152,7 +152,7 @@ impl Simulation {
 
     /// Takes a message of the tenant with the fewest open requests, as the queue does.
     fn take_next(&mut self) -> Option<Message> {
-        let backpressure = self.flow.backpressure(self.now());
+        let backpressure = self.flow.backpressure(usize::MAX, self.now());
         let likely_to_fail = self.count_open(|traffic| backpressure.is_likely_to_fail(traffic));
         let has_room = Some(likely_to_fail) < backpressure.max_likely_to_fail;
         let next = self
@@ -263,7 +263,7 @@ impl Simulation {
         let mut events = Vec::new();
         events.extend(self.open.keys().next().map(|key| key.0));
         events.extend(self.later.keys().next().map(|key| key.0));
-        let backpressure = self.flow.backpressure(self.now());
+        let backpressure = self.flow.backpressure(usize::MAX, self.now());
         for traffic in &self.turns {
             let send_at = self
                 .flow

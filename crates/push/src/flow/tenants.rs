@@ -14,6 +14,7 @@ use sluice_queues::{Backpressure, Traffic};
 use sluice_types::DeliveryRate;
 use tokio::time::Instant;
 
+use super::FailureKind;
 use super::throttle::DECREASE;
 
 /// The factor for the rate after a success. It balances one refusal in six requests.
@@ -41,12 +42,19 @@ struct LoweredRate {
 struct History {
     failed_at: Instant,
     failures_in_a_row: u32,
+    /// Whether one of those was a timeout.
+    has_timed_out: bool,
     rate: Option<LoweredRate>,
 }
 
 impl History {
     fn is_failing(&self) -> bool {
         self.failures_in_a_row >= FAILING_AFTER
+    }
+
+    /// One timeout is enough, because waiting for more would cost the other tenants minutes.
+    fn is_likely_to_fail(&self) -> bool {
+        self.is_failing() || self.has_timed_out
     }
 
     fn applied_rate(&self) -> Option<f64> {
@@ -62,6 +70,14 @@ pub(super) struct Tenants {
 }
 
 impl Tenants {
+    pub(super) fn is_likely_to_fail(&self, traffic: Traffic) -> bool {
+        traffic.is_retry()
+            || self
+                .histories
+                .get(&traffic)
+                .is_some_and(History::is_likely_to_fail)
+    }
+
     pub(super) fn is_failing(&self, traffic: Traffic) -> bool {
         self.histories
             .get(&traffic)
@@ -99,6 +115,7 @@ impl Tenants {
             return;
         };
         history.failures_in_a_row = 0;
+        history.has_timed_out = false;
         match &mut history.rate {
             Some(rate) if rate.own < rate.of_endpoint => rate.own *= INCREASE,
             _ => {
@@ -107,9 +124,10 @@ impl Tenants {
         }
     }
 
-    pub(super) fn failed(&mut self, traffic: Traffic, now: Instant) {
+    pub(super) fn failed(&mut self, traffic: Traffic, kind: FailureKind, now: Instant) {
         let history = self.history_of(traffic, now);
         history.failed_at = now;
+        history.has_timed_out |= kind == FailureKind::TimedOut;
         history.failures_in_a_row = history.failures_in_a_row.saturating_add(1);
     }
 
@@ -138,6 +156,7 @@ impl Tenants {
         self.histories.entry(traffic).or_insert(History {
             failed_at: now,
             failures_in_a_row: 0,
+            has_timed_out: false,
             rate: None,
         })
     }
@@ -147,18 +166,16 @@ impl Tenants {
             .retain(|_, history| now < history.failed_at + FORGET_AFTER);
     }
 
-    /// Returns what the queue should hold back. Requests that are likely to fail may also hang, so they
-    /// get only half of the concurrency.
-    pub(super) fn backpressure(&self, concurrency: usize) -> Backpressure {
+    pub(super) fn backpressure(&self, max_likely_to_fail: u32) -> Backpressure {
         let mut backpressure = Backpressure {
-            max_likely_to_fail: Some(concurrency.div_ceil(2) as u32),
+            max_likely_to_fail: Some(max_likely_to_fail),
             ..Backpressure::default()
         };
         for (traffic, history) in &self.histories {
             if let Some(rate) = history.applied_rate().and_then(DeliveryRate::new) {
                 backpressure.rates.insert(*traffic, rate);
             }
-            if history.is_failing() && !traffic.is_retry() {
+            if history.is_likely_to_fail() && !traffic.is_retry() {
                 backpressure.failing_tenants.insert(traffic.tenant());
             }
         }

@@ -40,8 +40,9 @@ impl Limits {
     /// The queue enforces its rate, but allows small bursts. The throttle spaces them evenly.
     pub(crate) fn of(queue: &QueueSpec, push: &PushSpec) -> Self {
         let rate = queue.limits.rate.map(DeliveryRate::per_second);
+        let max_in_flight = queue.limits.max_in_flight.unwrap_or(push.concurrency);
         Self {
-            concurrency: push.concurrency.get() as usize,
+            concurrency: push.concurrency.min(max_in_flight).get() as usize,
             rate: rate.unwrap_or(f64::INFINITY),
         }
     }
@@ -50,13 +51,6 @@ impl Limits {
     fn full_rate(self, response_time: f64) -> f64 {
         (self.concurrency as f64 / response_time).min(self.rate)
     }
-}
-
-/// What a throttle had learned about its endpoint at one time.
-#[derive(Clone, Copy)]
-pub(super) struct Checkpoint {
-    rate: f64,
-    was_ever_overloaded: bool,
 }
 
 /// The throttle for one endpoint.
@@ -97,17 +91,11 @@ impl Throttle {
         self.rate
     }
 
-    pub(super) fn checkpoint(&self) -> Checkpoint {
-        Checkpoint {
-            rate: self.rate,
-            was_ever_overloaded: self.was_ever_overloaded,
-        }
-    }
-
-    /// Takes back the overloads since a checkpoint.
-    pub(super) fn restore(&mut self, checkpoint: Checkpoint) {
-        self.rate = checkpoint.rate;
-        self.was_ever_overloaded = checkpoint.was_ever_overloaded;
+    /// Returns the requests that have been open for at least this time.
+    pub(super) fn open_for(&self, time: Duration, now: Instant) -> impl Iterator<Item = &Attempt> {
+        self.open
+            .iter()
+            .take_while(move |attempt| attempt.sent_at + time <= now)
     }
 
     /// Returns the present limits, if they are below the configured ones. The concurrency follows
@@ -129,10 +117,7 @@ impl Throttle {
         };
         let response_time = Duration::from_secs_f64(self.response_time.unwrap_or(0.0));
         let patience = MIN_PATIENCE.max(4 * response_time);
-        let hanging = self
-            .open
-            .iter()
-            .take_while(|attempt| attempt.sent_at + patience <= now);
+        let hanging = self.open_for(patience, now);
         (lowered.concurrency + hanging.count()).min(self.configured.concurrency)
     }
 

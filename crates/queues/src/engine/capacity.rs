@@ -153,7 +153,7 @@ impl<'a> Capacity<'a> {
         // A limited tenant with a large backlog is slow, but not stuck.
         let is_stuck = !self.has_memory_for_backlogs()
             && self.queue.has_nothing_to_deliver()
-            && !self.queue.has_limited_flow();
+            && !self.queue.has_limited_backlog();
         is_stuck || self.free_entries() == 0
     }
 

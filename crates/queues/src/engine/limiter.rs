@@ -117,6 +117,10 @@ impl<'a> FlowLimits<'a> {
     }
 
     pub(super) fn hold_back(&self, flow: FlowId) -> bool {
+        self.has_backpressure(flow) || Quota::of_tenant(self.queue, flow.tenant).is_used_up()
+    }
+
+    pub(super) fn has_backpressure(&self, flow: FlowId) -> bool {
         let queue = self.queue;
         let traffic = flow.traffic();
         let lacks_room =
@@ -125,6 +129,6 @@ impl<'a> FlowLimits<'a> {
             .pacer
             .slowed_until(traffic)
             .is_some_and(|at| at > queue.now);
-        lacks_room || is_slowed || Quota::of_tenant(queue, flow.tenant).is_used_up()
+        lacks_room || is_slowed
     }
 }

@@ -71,15 +71,19 @@ impl<'a> QueueView<'a> {
             && starved.all(|starved| is_held_back(starved.flow, starved.message))
     }
 
-    /// Returns whether a message waits for the limits of its tenant, or for backpressure.
-    pub(super) fn has_limited_flow(self) -> bool {
+    /// Returns whether a backlog waits only for the limits of its tenant, or for backpressure.
+    pub(super) fn has_limited_backlog(self) -> bool {
         let limits = FlowLimits::new(self);
-        let cached = self
-            .scheduler
-            .next_turns(Rank::default())
-            .map(|turn| turn.flow);
-        let starved = self.indexes.oldest_starved().map(|starved| starved.flow);
-        cached.chain(starved).any(|flow| limits.hold_back(flow))
+        let share = self.capacity().tenant_share(self.capacity().free_entries());
+        let is_limited = |flow, message| {
+            matches!(message, MessageRef::Backlog(_))
+                && limits.hold_back(flow)
+                && !share.holds_back(self.indexes, flow, message)
+        };
+        let mut turns = self.scheduler.next_turns(Rank::default());
+        let mut starved = self.indexes.oldest_starved();
+        turns.any(|turn| is_limited(turn.flow, turn.message))
+            || starved.any(|starved| is_limited(starved.flow, starved.message))
     }
 
     pub(crate) fn backpressure(self) -> &'a Backpressure {

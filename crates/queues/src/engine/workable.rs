@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use sluice_types::DeliveryLimits;
 
-use super::limiter::Quota;
+use super::limiter::{FlowLimits, Quota};
 use super::store::MessageRef;
 use super::view::QueueView;
 use crate::LimitKind;
@@ -38,22 +38,33 @@ impl Workable {
         } else {
             waiting += unclassified;
         }
+        // A first delivery needs the memory for an entry.
+        let with_entry = queue
+            .state
+            .entries
+            .values()
+            .filter(|entry| entry.is_ready());
+        waiting = waiting.min((with_entry.count() + queue.capacity().free_entries()) as u64);
         count += Quota::of_queue(queue).allowed_of(waiting, &mut limited_by);
         Self { count, limited_by }
     }
 }
 
-/// Counts the messages that wait neither for a time, nor for their key, nor for their tenant's memory.
+/// Counts the messages that do not wait for a time, their key, their tenant's memory or backpressure.
 fn ready_by_tenant(
     queue: QueueView<'_>,
     limited_by: &mut BTreeSet<LimitKind>,
 ) -> Map<TenantId, u64> {
     let capacity = queue.capacity();
     let share = capacity.tenant_share(capacity.free_entries());
+    let limits = FlowLimits::new(queue);
     let mut counts = Map::default();
     let mut add = |message, count| match queue.flow_of(message) {
         Some(flow) if share.holds_back(queue.indexes, flow, message) => {
             limited_by.insert(LimitKind::TenantMemory);
+        }
+        Some(flow) if limits.has_backpressure(flow) => {
+            limited_by.insert(LimitKind::Push);
         }
         Some(flow) => *counts.entry(flow.tenant).or_default() += count,
         None => {}

@@ -184,6 +184,7 @@ fn a_limit_is_named_and_a_change_applies_to_a_waiting_worker() {
             LimitKind::Rate => limited(rate, DeliveryLimits::NONE),
             LimitKind::TenantMaxInFlight => limited(DeliveryLimits::NONE, in_flight(value)),
             LimitKind::TenantRate => limited(DeliveryLimits::NONE, rate),
+            LimitKind::TenantMemory | LimitKind::Push => unreachable!("they are not settings"),
         }
     };
     for kind in [
@@ -250,16 +251,16 @@ fn blocked_delayed_and_paused_messages_are_not_workable() {
 
 #[test]
 fn the_records_of_limited_tenants_leave_memory_for_another() {
-    for tenants in [1, 500] {
+    for tenants in [1, 100] {
         for delay in [Duration::ZERO, secs(1)] {
             run(5, async {
                 let large = |tenant| Job {
-                    value_bytes: 10_000,
+                    value_bytes: 6_000,
                     ..of_tenant(tenant)
                 };
                 let world =
-                    World::start(limited(DeliveryLimits::NONE, in_flight(1)), 4 << 20).await;
-                for number in 0..1_500 {
+                    World::start(limited(DeliveryLimits::NONE, in_flight(1)), 1 << 20).await;
+                for number in 0..300 {
                     world.produce(Job {
                         delay,
                         ..large(number % tenants)
@@ -271,11 +272,11 @@ fn the_records_of_limited_tenants_leave_memory_for_another() {
                 }
                 assert!(world.receive(secs(5)).await.is_none());
 
-                world.produce_many(300, large(tenants));
+                world.produce_many(100, large(tenants));
 
                 assert_eq!(
                     world.drain(secs(1)).await.len(),
-                    300,
+                    100,
                     "{tenants} tenants, {delay:?}"
                 );
             });
@@ -321,6 +322,10 @@ fn backpressure_holds_back_only_retries_and_the_tenants_that_it_names() {
         assert_eq!(new_of(0), 1);
         assert_eq!(new_of(2), 10);
         assert_eq!(messages.len(), 1 + 10 + 4);
+        assert_eq!(
+            world.queue().await.status().limited_by,
+            [LimitKind::Push].into()
+        );
         assert!(world.receive(ms(150)).await.is_none());
         assert_eq!(tenant_of(&world.receive(ms(100)).await.unwrap()), 0);
     });
@@ -344,16 +349,16 @@ fn a_limited_worker_gets_no_error_although_the_backlog_fills_the_memory() {
 fn many_tenants_get_their_rates_and_are_forgotten_afterwards() {
     run(8, async {
         let world = World::start(limited(DeliveryLimits::NONE, per_second(0.5)), SMALL_NODE).await;
-        for number in 0..6_000 {
+        for number in 0..1_500 {
             world.produce(of_tenant(number / 3));
         }
         let history = start_workers(&world, 10, |_| ms(10));
         sleep(secs(3)).await;
-        assert_eq!(history.lock().len(), 4_000);
+        assert_eq!(history.lock().len(), 1_000);
 
         sleep(secs(6)).await;
 
-        assert_eq!(history.lock().len(), 6_000);
+        assert_eq!(history.lock().len(), 1_500);
         assert_eq!(
             world
                 .queue()

@@ -169,7 +169,18 @@ async fn simulate() -> Result<(), String> {
         QueueOrder::Key
     };
     let memory = *fastrand::choice(&[1, 20_000, 1 << 20]).unwrap();
-    let world = World::new("jobs", spec(order), Memory::new(memory));
+    let random_limits = || sluice_types::DeliveryLimits {
+        rate: chance(4)
+            .then_some(20.0)
+            .and_then(sluice_types::DeliveryRate::new),
+        max_in_flight: chance(4).then(|| fastrand::u32(2..5).try_into().unwrap()),
+    };
+    let spec = QueueSpec {
+        limits: random_limits(),
+        tenant_limits: random_limits(),
+        ..spec(order)
+    };
+    let world = World::new("jobs", spec, Memory::new(memory));
     let run = Arc::new(Run {
         world: Arc::clone(&world),
         model: Mutex::new(Model::new(order)),

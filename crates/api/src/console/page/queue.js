@@ -92,16 +92,17 @@ const LIMITS = {
   tenant_rate_per_second: 'Deliveries per second for each tenant',
   tenant_max_in_flight: 'Messages in flight for each tenant',
   tenant_memory: 'Memory for the unfinished messages of each tenant',
+  push: 'Pushes of retries, and of tenants that fail',
 };
 
 function Limits({ queue }) {
-  const fields = Object.keys(LIMITS).filter(field => queue[field] != null || queue.limited_by.includes(field));
+  const fields = Object.keys(LIMITS).filter(field => Number.isFinite(queue[field]) || queue.limited_by.includes(field));
   if (fields.length === 0) return null;
   return html`
     <${Card} title="Limits">
       <${Table} rows=${fields} columns=${[
         ['Limit', field => LIMITS[field], 'prose'],
-        ['At most', field => queue[field]?.toLocaleString('en') ?? 'Its share', 'n'],
+        ['At most', field => (Number.isFinite(queue[field]) ? queue[field].toLocaleString('en') : 'Automatic'), 'n'],
         ['State', field => (queue.limited_by.includes(field) ? badge('warn', 'Holds messages back') : text(null))],
       ]} />
     <//>`;

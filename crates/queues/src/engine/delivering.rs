@@ -1,6 +1,6 @@
 //! Hands messages to workers, and applies their actions and the passing of time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -427,10 +427,12 @@ impl<'a> Deliveries<'a> {
         self.store.drop_stale_turns();
     }
 
+    /// Returns those of the tenants that have at least the average number. With limits, every busy tenant
+    /// is held back at most moments, and its few reminders must not go behind its backlog.
     fn held_back_reminders(&self) -> BTreeSet<Due> {
         let queue = self.store.view();
         let is_held_back = queue.capacity().held_back();
-        let mut reminders = BTreeSet::new();
+        let mut by_tenant = BTreeMap::<_, Vec<Due>>::new();
         for (&id, entry) in &queue.state.entries {
             let message = MessageRef::Entry(id);
             if let Stage::Ready { since, .. } = entry.stage
@@ -438,10 +440,14 @@ impl<'a> Deliveries<'a> {
                 && let Some(flow) = queue.flow_of(message)
                 && is_held_back(flow, message)
             {
-                reminders.insert(Due { at: since, id });
+                let reminders = by_tenant.entry(flow.tenant).or_default();
+                reminders.push(Due { at: since, id });
             }
         }
-        reminders
+        let count: usize = by_tenant.values().map(Vec::len).sum();
+        let average = count / by_tenant.len().max(1);
+        by_tenant.retain(|_, reminders| reminders.len() >= average);
+        by_tenant.into_values().flatten().collect()
     }
 
     /// Ends the stages that are due. Returns how many messages have timed out.

@@ -374,3 +374,26 @@ fn many_tenants_get_their_rates_and_are_forgotten_afterwards() {
         );
     });
 }
+
+#[test]
+fn the_reminders_of_one_limited_tenant_do_not_put_those_of_another_behind_its_backlog() {
+    run(9, async {
+        let world = World::start(limited(DeliveryLimits::NONE, per_second(0.2)), 1 << 20).await;
+        let reminder = |tenant, delay| Job {
+            delay,
+            ..of_tenant(tenant)
+        };
+        world.produce(reminder(0, secs(2)));
+        world.produce_many(100, of_tenant(0));
+        world.produce_many(1_000, reminder(1, secs(3)));
+
+        let mut delivered = Vec::new();
+        for _ in 0..8 {
+            let message = world.receive(secs(10)).await.unwrap();
+            world.ack(&message).await;
+            delivered.push(number_of(&message));
+        }
+
+        assert!(delivered.contains(&0), "{delivered:?}");
+    });
+}

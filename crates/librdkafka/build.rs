@@ -11,7 +11,13 @@ use serde_json::Value;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const OWN_FILES: [&str; 3] = ["fair_fetch.c", "fair_fetch.h", "request.c"];
+const OWN_FILES: [&str; 5] = [
+    "fair_fetch.c",
+    "fair_fetch.h",
+    "request.c",
+    "send_queue.c",
+    "send_queue.h",
+];
 
 fn main() {
     if let Err(error) = build() {

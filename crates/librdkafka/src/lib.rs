@@ -3,6 +3,7 @@
 //! ```text
 //!   patches/      changes to the source that rdkafka-sys contains
 //!   fair_fetch.c  reads partitions in turn, and limits the memory of all consumers
+//!   send_queue.c  removes refused and withdrawn records from a producer's queue
 //!   request.c     sends the requests that librdkafka's API lacks
 //!   build.rs      applies the patches to a copy of the source, and compiles it
 //! ```

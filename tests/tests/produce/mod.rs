@@ -8,6 +8,7 @@
 //! refused_records.rs  records that Kafka refuses
 //! requests.rs         invalid requests
 //! retries.rs          batches that librdkafka sends again
+//! unsent_records.rs   records that cannot be sent in time
 //! memory_limits.rs    how much memory a node uses
 //! outages.rs          brokers and nodes that fail while records are written
 //! status.rs           requests that are answered before Kafka has acknowledged
@@ -23,6 +24,7 @@ mod refused_records;
 mod requests;
 mod retries;
 mod status;
+mod unsent_records;
 
 use std::time::Duration;
 

@@ -265,7 +265,7 @@ async fn accepted_records_are_written_before_sigterm_ends_the_node() {
 }
 
 #[tokio::test]
-async fn without_kafka_the_response_says_which_records_may_have_been_written() {
+async fn without_kafka_records_are_reported_as_not_written_and_stay_so() {
     let kafka = TestKafka::start().await;
     let node = TestNode::builder().kafka(&kafka).start().await;
     let client = node.client();
@@ -284,48 +284,26 @@ async fn without_kafka_the_response_says_which_records_may_have_been_written() {
     assert!(refused["offsets"].is_null(), "{}", refused.json);
     assert!(began.elapsed() < Duration::from_secs(3) + TIME_TOLERANCE);
 
-    // The deadline is shorter than the time for which a record is retried. So the records may still
-    // be written, and they are when Kafka is back.
     let began = Instant::now();
-    let unknown = produce_within(&client, &topic, 2_000, &["a", "b"]).await;
-    let unknown = unknown.expect_problem(504, "outcome_unknown");
+    let unsent = produce_within(&client, &topic, 2_000, &["a", "b"]).await;
+    let unsent = unsent.expect_problem(504, "kafka_timeout");
     assert!(began.elapsed() < Duration::from_secs(2) + TIME_TOLERANCE);
-    let may_be = Some("outcome_unknown");
-    assert_eq!(error_codes(&unknown), [may_be, may_be]);
+    assert_eq!(error_codes(&unsent), [Some("kafka_timeout"); 2]);
     kafka.restart().await.unwrap();
-    eventually(DEADLINE, "what was in the queue is written", async || {
-        let read = kafka.read_all(&topic).await;
-        read.is_ok_and(|records| records.len() == 3)
+    // After a long outage, the node refuses records until a broker has responded to it.
+    eventually(DEADLINE, "a record is written", async || {
+        produce_within(&client, &topic, 30_000, &["last"])
+            .await
+            .status()
+            == Some(200)
     })
     .await;
-
-    // With the full deadline, it becomes known that an unsent record was not written.
-    kafka.kill().unwrap();
-    let began = Instant::now();
-    let late = produce_within(&client, &topic, 30_000, &["c"]).await;
-    assert!(began.elapsed() < Duration::from_secs(30) + TIME_TOLERANCE);
-    let is_known = match late.status() {
-        Some(504) if late.code() == Some("kafka_timeout") => true,
-        _ => {
-            // The connection may have broken while the record of an earlier request was being sent.
-            drop(late.expect_problem(504, "outcome_unknown"));
-            false
-        }
-    };
-    kafka.restart().await.unwrap();
-    // After so long an outage, the node refuses records until a broker has answered it.
-    wait_for_metric(&node, "sluice_kafka_breaker_open 0\n").await;
-    produce_within(&client, &topic, 30_000, &["last"])
-        .await
-        .expect(200);
     let values: Vec<String> = read_all(&kafka, &topic)
         .await
         .iter()
         .map(|record| record.text().to_owned())
         .collect();
-    if is_known {
-        assert_eq!(values, ["first", "a", "b", "last"]);
-    }
+    assert_eq!(values, ["first", "last"]);
 }
 
 async fn wait_until_queued(node: &TestNode, records: usize) {

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 use sluice_tests::kafka::StoredRecord;
-use sluice_tests::{ApiClient, ApiResponse, TestKafka, TestNode, unique};
+use sluice_tests::{ApiClient, ApiResponse, SeededRng, TestKafka, TestNode, unique};
 use sluice_types::{Clock, SystemClock};
 use tokio::sync::watch;
 
@@ -58,16 +58,14 @@ async fn on_a_compacted_topic_only_records_without_a_key_are_refused() {
     let reported = error_detail(&response, 2);
     assert!(reported.contains("InvalidRecord"), "{reported}");
     assert!(reported.contains("without a key"), "{reported}");
-    let mut found = read_all(kafka, &topic).await;
-    // The order depends on which records shared a batch, so they are sorted.
-    found.sort_by_key(|record| record.key.clone());
+    let found = read_all(kafka, &topic).await;
     let keys: Vec<&[u8]> = found.iter().flat_map(|r| r.key.as_deref()).collect();
-    assert_eq!(keys, [&b""[..], b"a", b"b", b"d"]);
-    assert_eq!(found[0].text(), "\"\"");
-    assert_eq!(found[1].timestamp, Some(1_704_545_600_000));
+    assert_eq!(keys, [&b"a"[..], b"b", b"", b"d"]);
+    assert_eq!(found[2].text(), "\"\"");
+    assert_eq!(found[0].timestamp, Some(1_704_545_600_000));
     let header = ("trace".to_owned(), Some(b"x".to_vec()));
-    assert_eq!(found[1].headers, [header]);
-    assert_eq!(found[2].value, None);
+    assert_eq!(found[0].headers, [header]);
+    assert_eq!(found[1].value, None);
 }
 
 #[tokio::test]
@@ -85,9 +83,7 @@ async fn a_refused_timestamp_fails_only_its_own_record() {
     let reported = error_detail(&response, 3);
     assert!(reported.contains("InvalidTimestamp"), "{reported}");
     let found = read_all(kafka, &topic).await;
-    let mut sorted = values(&found);
-    sorted.sort_unstable();
-    assert_eq!(sorted, ["0", "1", "2", "4", "5", "6"]);
+    assert_eq!(values(&found), ["0", "1", "2", "4", "5", "6"]);
 }
 
 #[tokio::test]
@@ -173,22 +169,55 @@ async fn bad_records_of_one_client_do_not_affect_other_clients() {
 }
 
 #[tokio::test]
-async fn records_that_are_too_many_for_one_batch_are_written() {
-    let (kafka, client, topic) = strict_topic(&[("max.message.bytes", "20000")]).await;
-    let record = |n: usize| json!({"value": format!("{n:02}{}", "x".repeat(1_000))});
-    let mut records: Vec<Value> = (0..40).map(record).collect();
-    let body = json!({"records": records});
-    let response = client.produce(&topic, &[], body).await.expect(200);
-    assert_eq!(error_codes(&response), [None; 40]);
-    assert_eq!(read_all(kafka, &topic).await.len(), 40);
-    // A record that is too large by itself must still get an error.
-    records[20] = json!({"value": "x".repeat(30_000)});
-    let body = json!({"records": records});
-    let response = client.produce(&topic, &[], body).await.expect(200);
-    let mut expected = [None; 40];
-    expected[20] = Some("record_too_large");
-    assert_eq!(error_codes(&response), expected);
-    assert_eq!(read_all(kafka, &topic).await.len(), 79);
+async fn refused_records_change_neither_the_order_nor_the_results_of_the_others() {
+    // The records need several batches, even without a small limit.
+    const COUNT: usize = 1_900;
+    const REFUSED: [usize; 5] = [0, 7, 8, 1_200, COUNT - 1];
+    let microseconds = SystemClock.now().as_millis() * 1_000;
+    let mut rng = SeededRng::from_env();
+    let incompressible =
+        String::from_iter((0..60_000).map(|_| char::from(b'a' + rng.below(26) as u8)));
+    for (setting, bad_record, code) in [
+        (
+            ("cleanup.policy", "compact"),
+            json!({"value": 1}),
+            "invalid_record",
+        ),
+        (
+            MAX_ONE_HOUR_AHEAD[0],
+            json!({"value": 1, "timestamp": microseconds}),
+            "invalid_record",
+        ),
+        (
+            ("max.message.bytes", "20000"),
+            json!({"value": incompressible}),
+            "record_too_large",
+        ),
+    ] {
+        for compression in ["none", "lz4"] {
+            let (kafka, client, topic) = strict_topic(&[setting]).await;
+            let good_record =
+                |n| json!({"key": "k", "value": n, "headers": {"padding": "x".repeat(700)}});
+            let mut records = Vec::from_iter((0..COUNT).map(good_record));
+            let mut codes = [None; COUNT];
+            for n in REFUSED {
+                records[n] = bad_record.clone();
+                codes[n] = Some(code);
+            }
+            let query = [("compression", compression)];
+            let response = client.produce(&topic, &query, json!({"records": records}));
+            let response = response.await.expect(200);
+            assert_eq!(error_codes(&response), codes, "{setting:?} {compression}");
+
+            let written = Vec::from_iter((0..COUNT).filter(|n| !REFUSED.contains(n)));
+            let stored = read_all(kafka, &topic).await;
+            assert_eq!(stored.len(), written.len());
+            for (record, n) in stored.iter().zip(written) {
+                assert_eq!(record.text(), n.to_string(), "{setting:?} {compression}");
+                assert_eq!(entries(&response)[n]["offset"], record.offset);
+            }
+        }
+    }
 }
 
 #[tokio::test]

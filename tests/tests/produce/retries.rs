@@ -3,7 +3,7 @@
 use kacrab_protocol::generated::ErrorCode;
 use serde_json::json;
 use sluice_tests::kafka::{ApiKey, ProduceResponseData, RewritingProxy};
-use sluice_tests::{ApiResponse, TestKafka, TestNode, eventually, unique};
+use sluice_tests::{ApiResponse, TestKafka, TestNode, eventually};
 
 use crate::produce::{DEADLINE, create_topic, entries, error_codes, read_all};
 use crate::transactions::{expect_values, node_behind_proxy, transaction};
@@ -92,9 +92,14 @@ async fn a_lost_response_and_a_new_epoch_write_no_record_twice() {
     let (node, proxy) = node_behind_proxy().await;
     let client = node.client();
     let topic = create_topic(kafka, 1).await;
-    let compacted = unique("keyed");
-    let created = kafka.create_topic_with(&compacted, 1, &[("cleanup.policy", "compact")]);
-    created.await.unwrap();
+    let other = create_topic(kafka, 1).await;
+    let refused_topic = other.clone();
+    proxy.rewrite(move |response: &mut ProduceResponseData| {
+        let of_topic = &mut response.responses[0];
+        if of_topic.name.as_str() == refused_topic {
+            of_topic.partition_responses[0].error_code = ErrorCode::PolicyViolation.code();
+        }
+    });
     let record = |value: u8| json!({"records": [{"value": value}]});
 
     let first = proxy.hold_request(ApiKey::Produce, &topic);
@@ -103,8 +108,8 @@ async fn a_lost_response_and_a_new_epoch_write_no_record_twice() {
         let mut retry = proxy.hold_request(ApiKey::Produce, &topic);
         first.reset_client();
         first.deliver().await;
-        // Kafka refuses a record without a key, which starts a new epoch.
-        let refused = client.produce(&compacted, &[], record(0));
+        // An error for a whole batch starts a new epoch.
+        let refused = client.produce(&other, &[], record(0));
         let refuse_retries = async {
             loop {
                 retry.wait_until_held().await;
@@ -129,42 +134,19 @@ async fn a_lost_response_and_a_new_epoch_write_no_record_twice() {
 }
 
 #[tokio::test]
-async fn an_error_after_the_append_writes_no_record_twice() {
-    const NOT_LEADER_OR_FOLLOWER: i16 = 6;
-    let kafka = TestKafka::shared().await;
-    let topic = unique("keyed");
-    let created = kafka.create_topic_with(&topic, 1, &[("cleanup.policy", "compact")]);
-    created.await.unwrap();
-    let (node, proxy) = node_behind_proxy().await;
-    let mut is_first = true;
-    proxy.rewrite(move |response: &mut ProduceResponseData| {
-        let code = &mut response.responses[0].partition_responses[0].error_code;
-        if *code == 0 && std::mem::take(&mut is_first) {
-            *code = NOT_LEADER_OR_FOLLOWER;
-        }
-    });
-    // Kafka refuses their batch, so each is sent again alone, without idempotence.
-    let body = json!({"records": [{"value": 1}, {"key": "k", "value": 2}]});
-    let response = node.client().produce(&topic, &[], body).await.response();
-    expect_values(kafka, &topic, &["2"]).await;
-    // If they had separate batches, the second one was repeated with idempotence.
-    let codes = error_codes(&response);
-    assert!(
-        matches!(codes[1], None | Some("outcome_unknown")),
-        "{codes:?}"
-    );
-}
-
-#[tokio::test]
 async fn a_written_record_is_not_reported_as_failed_if_its_retry_is_refused() {
     let kafka = TestKafka::shared().await;
     let (node, proxy) = node_behind_proxy().await;
-    for refusal in [
-        ErrorCode::MessageTooLarge,
-        ErrorCode::TopicAuthorizationFailed,
+    for (after_append, refusal) in [
+        (ErrorCode::RequestTimedOut, ErrorCode::MessageTooLarge),
+        (
+            ErrorCode::RequestTimedOut,
+            ErrorCode::TopicAuthorizationFailed,
+        ),
+        (ErrorCode::NotLeaderOrFollower, ErrorCode::InvalidRecord),
     ] {
         let topic = create_topic(kafka, 1).await;
-        let mut next = ErrorCode::RequestTimedOut.code();
+        let mut next = after_append.code();
         proxy.rewrite(move |response: &mut ProduceResponseData| {
             let code = &mut response.responses[0].partition_responses[0].error_code;
             if *code == 0 {

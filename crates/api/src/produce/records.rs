@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::HeaderName;
+use actix_web::http::header::{HeaderName, HeaderValue};
 use sluice_access_rules::Caller;
 use sluice_cluster::LocalId;
 use sluice_http::error::{all_records_failed, shutting_down};
@@ -20,6 +20,8 @@ use super::body::{ApiProduceRequest, parse};
 use super::new_schema::NewSchemas;
 use super::status::{ApiAsyncRequestId, ProduceStatus};
 use crate::prelude::*;
+
+const WAIT_FOR_LEADER: &str = "x-wait-for-leader";
 
 operation! {
     /// Writes records to a topic.
@@ -43,7 +45,10 @@ operation! {
     query: ProduceQuery,
     openapi: {
         operation_id = "produce",
-        params(("topic" = inline(ApiTopicName), Path, description = "The topic")),
+        params(
+            ("topic" = inline(ApiTopicName), Path, description = "The topic"),
+            ("x-wait-for-leader" = Option<bool>, Header, nullable = false, description = "With `false`, unsent records fail with `kafka_unavailable` once their partition has been unavailable for a second. By default, they wait until the deadline"),
+        ),
         request_body = ApiProduceRequest,
         responses(
             (status = 200, description = "At least one record was written", body = ProduceResponse, headers(
@@ -104,6 +109,16 @@ struct Produce {
     records: ProduceRequest,
     new_schemas: NewSchemas,
     buffered_bytes: Reservation,
+    waits_for_leader: bool,
+}
+
+fn waits_for_leader(request: &RequestContext) -> Result<bool, Problem> {
+    let header = request.headers().get(WAIT_FOR_LEADER);
+    match header.map(HeaderValue::as_bytes) {
+        None | Some(b"true") => Ok(true),
+        Some(b"false") => Ok(false),
+        Some(_) => Err(invalid_field(WAIT_FOR_LEADER, "must be true or false")),
+    }
 }
 
 impl Input for Produce {
@@ -138,6 +153,7 @@ impl Input for Produce {
             new_schemas: NewSchemas::new(body.new_schemas, &records)?,
             records,
             buffered_bytes,
+            waits_for_leader: waits_for_leader(request)?,
         })
     }
 
@@ -160,14 +176,20 @@ async fn produce(request: &RequestContext, input: Produce) -> Result<Reply, Prob
     let mut records = input.records;
     let body = input.buffered_bytes;
     input.new_schemas.register(request, &mut records).await?;
-    if !records.is_async {
-        let delivery = producers.enqueue(records, body, &identity, principal, deadline);
-        return produce_response(&delivery.await?.outcomes(deadline).await, &topic);
-    }
     let record_count = records.records.len();
-    let (id, pending_request) = register_request(state, request.caller(), record_count)?;
+    let async_request = if records.is_async {
+        Some(register_request(state, request.caller(), record_count)?)
+    } else {
+        None
+    };
     let delivery = producers.enqueue(records, body, &identity, principal, deadline);
     let delivery = delivery.await?;
+    if !input.waits_for_leader {
+        delivery.fail_without_leader();
+    }
+    let Some((id, pending_request)) = async_request else {
+        return produce_response(&delivery.outcomes(deadline).await, &topic);
+    };
     if delivery.has_failed() {
         return produce_response(&delivery.outcomes(deadline).await, &topic);
     }

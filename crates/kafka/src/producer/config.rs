@@ -1,6 +1,7 @@
 //! Configures producers and sets their librdkafka properties.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rdkafka::ClientConfig;
 
@@ -40,8 +41,7 @@ const DEFAULT_PROPERTIES: &[(&str, &str)] = &[
     ("acks", "all"),
     // Requests wait for the acknowledgement, so no record waits until its batch is full.
     ("linger.ms", "0"),
-    // A little less than the time of a request. So a record that was never sent is reported as not
-    // written.
+    // A little less than the time of a request, so that no record is retried after its response.
     ("delivery.timeout.ms", "28000"),
     // The same as in Java's producers: a key always gets the same partition, whichever client
     // writes.
@@ -65,16 +65,6 @@ const ALIASES: [(&str, &str); 3] = [
     ("message.timeout.ms", "delivery.timeout.ms"),
     ("queue.buffering.max.ms", "linger.ms"),
     ("retries", "message.send.max.retries"),
-];
-
-/// The properties of a producer that sends every record at once and in its own batch. A record is
-/// sent only once, so it cannot be written twice. An idempotent producer would need a new epoch
-/// after each refused record, and would send nothing until then.
-const SINGLE_RECORD_PROPERTIES: &[(&str, &str)] = &[
-    ("batch.num.messages", "1"),
-    ("linger.ms", "0"),
-    ("enable.idempotence", "false"),
-    ("message.send.max.retries", "0"),
 ];
 
 /// How many bytes Kafka's record format may add to a record.
@@ -126,11 +116,14 @@ impl ProducerConfig {
     }
 }
 
-/// Returns the properties of a producer that sends records alone, for the one with `shared_config`.
-pub(super) fn single_record_config(shared_config: &ClientConfig) -> ClientConfig {
-    let mut client = shared_config.clone();
-    override_properties(&mut client, SINGLE_RECORD_PROPERTIES);
-    client
+/// Returns for how long a producer with these properties retries a record, unless that is unlimited.
+pub(super) fn delivery_timeout(client: &ClientConfig) -> Option<Duration> {
+    let names = ["delivery.timeout.ms", "message.timeout.ms"];
+    let millis = names.iter().find_map(|name| client.get(name))?;
+    match millis.parse().ok()? {
+        0 => None,
+        millis => Some(Duration::from_millis(millis)),
+    }
 }
 
 /// Sets these properties, under whichever name the operator has set them.

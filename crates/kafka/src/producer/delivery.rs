@@ -1,6 +1,8 @@
 //! Collects the outcomes of a request's records, and waits for the last one.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use sluice_runtime::telemetry::traces::TraceSpan;
@@ -10,15 +12,25 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::account_producers::UnacknowledgedRequest;
-use super::kafka_producer::KafkaProducer;
+use super::kafka_producer::{KafkaProducer, WITHDRAW_INTERVAL};
 use super::metrics::ProducerMetrics;
 use super::record::{RecordError, RecordOutcome};
+use crate::client::ffi::Withdrawable;
+
+/// How long before its deadline a request withdraws its unsent records, at most.
+const WITHDRAW_TIME: Duration = Duration::from_millis(250);
+/// How long any record waits for a leader. A new connection or a planned election takes less.
+const MIN_LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// The outcomes of the records of one produce request. It lives as long as one of them is pending,
 /// and holds their bytes in the budget. So long, the request counts as open.
 pub(super) struct DeliveryTracker {
     outcomes: Mutex<TrackedOutcomes>,
     completed: Notify,
+    // These two are set only after all records are in the queue, and never reset. Therefore no record
+    // is written after an earlier one of its request and partition was withdrawn.
+    is_expiring: AtomicBool,
+    fails_without_leader: AtomicBool,
     /// The number of partitions that the topic had when the request arrived.
     partition_count: i32,
     _charge: Reservation,
@@ -45,6 +57,8 @@ impl DeliveryTracker {
         Arc::new(Self {
             outcomes: Mutex::new(outcomes),
             completed: Notify::new(),
+            is_expiring: AtomicBool::new(false),
+            fails_without_leader: AtomicBool::new(false),
             partition_count: partitions,
             _charge: charge,
             _open_request: open_request,
@@ -76,6 +90,16 @@ impl DeliveryTracker {
     fn is_complete(&self) -> bool {
         self.outcomes.lock().pending == 0
     }
+
+    /// Waits for all outcomes. Returns whether they were known in time.
+    async fn completes_by(&self, time: Instant) -> bool {
+        let completed = async {
+            while !self.is_complete() {
+                self.completed.notified().await;
+            }
+        };
+        timeout_at(time, completed).await.is_ok()
+    }
 }
 
 /// A handle that reports the outcome of one record, which is not known yet and must be reported.
@@ -104,8 +128,23 @@ impl PendingRecord {
     }
 
     /// Cancels the report of the outcome, because the record was not put into the producer's queue.
-    pub(super) fn withdraw(mut self) {
+    pub(super) fn cancel_report(mut self) {
         self.is_completed = true;
+    }
+
+    pub(super) fn withdrawal_error(&self) -> RecordError {
+        if self.tracker.is_expiring.load(Ordering::Acquire) {
+            return RecordError::KafkaTimeout;
+        }
+        RecordError::KafkaUnavailable("its partition has no leader that accepts writes".to_owned())
+    }
+}
+
+impl Withdrawable for PendingRecord {
+    fn is_withdrawn(&self, unavailable_for: Duration) -> bool {
+        let is_expiring = self.tracker.is_expiring.load(Ordering::Acquire);
+        let fails_without_leader = self.tracker.fails_without_leader.load(Ordering::Acquire);
+        is_expiring || (fails_without_leader && unavailable_for >= MIN_LEADER_WAIT)
     }
 }
 
@@ -125,7 +164,7 @@ pub struct Delivery {
     pub(super) tracker: Arc<DeliveryTracker>,
     pub(super) producer: Option<Arc<KafkaProducer>>,
     /// Called if the topic may no longer exist.
-    pub(super) on_topic_missing: Box<dyn FnOnce() + Send>,
+    pub(super) on_topic_missing: Box<dyn FnOnce() + Send + Sync>,
     pub(super) metrics: Arc<ProducerMetrics>,
     pub(super) started_at: Instant,
     pub(super) span: TraceSpan,
@@ -139,17 +178,63 @@ impl Delivery {
         all.all(|outcome| matches!(outcome, Some(Err(_))))
     }
 
-    /// Waits until the outcomes of all records are known, or until the deadline. Records that are
-    /// still pending then have an unknown outcome. Returns the outcomes in the order of the
-    /// request.
-    pub async fn outcomes(self, deadline: Deadline) -> Vec<RecordOutcome> {
-        let completed = async {
-            while !self.tracker.is_complete() {
-                self.tracker.completed.notified().await;
-            }
+    /// Lets unsent records fail with [`RecordError::KafkaUnavailable`] once their partition has been
+    /// unavailable for a second, instead of waiting until the deadline.
+    pub fn fail_without_leader(&self) {
+        self.tracker
+            .fails_without_leader
+            .store(true, Ordering::Release);
+    }
+
+    /// Returns when unsent records are withdrawn. That is also before librdkafka lets them expire,
+    /// after which all partitions would have to wait for a new epoch.
+    fn expiry_time(&self, mut deadline: Deadline) -> Instant {
+        if let Some(producer) = &self.producer
+            && let Some(timeout) = producer.delivery_timeout
+        {
+            deadline = deadline.min(Deadline::at(self.started_at + timeout));
+        }
+        deadline.instant() - WITHDRAW_TIME.min(deadline.remaining() / 4)
+    }
+
+    fn withdraw_unsent(&self) {
+        if let Some(producer) = &self.producer {
+            producer.withdraw_unsent();
+        }
+    }
+
+    /// Returns whether all outcomes were known before the deadline.
+    async fn wait(&self, deadline: Deadline) -> bool {
+        let expires_at = self.expiry_time(deadline);
+        let is_complete = if self.tracker.fails_without_leader.load(Ordering::Acquire) {
+            self.wait_and_withdraw(expires_at).await
+        } else {
+            self.tracker.completes_by(expires_at).await
         };
-        let in_time = timeout_at(deadline.instant(), completed).await.is_ok();
-        if in_time {
+        if is_complete {
+            return true;
+        }
+        self.tracker.is_expiring.store(true, Ordering::Release);
+        self.withdraw_unsent();
+        self.wait_and_withdraw(deadline.instant()).await
+    }
+
+    async fn wait_and_withdraw(&self, until: Instant) -> bool {
+        while Instant::now() < until {
+            let next_search = until.min(Instant::now() + WITHDRAW_INTERVAL);
+            if self.tracker.completes_by(next_search).await {
+                return true;
+            }
+            self.withdraw_unsent();
+        }
+        false
+    }
+
+    /// Waits for the outcomes of all records, and returns them in the order of the request. Shortly
+    /// before the deadline, unsent records are withdrawn with [`RecordError::KafkaTimeout`]. Those
+    /// that are still pending at the deadline have an unknown outcome.
+    pub async fn outcomes(self, deadline: Deadline) -> Vec<RecordOutcome> {
+        if self.wait(deadline).await {
             let took = self.started_at.elapsed().as_secs_f64();
             self.metrics.acknowledged.observe(took);
         }
@@ -186,8 +271,6 @@ impl Delivery {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use prometheus::Registry;
     use sluice_runtime::Budget;
     use sluice_types::{Offset, Partition};

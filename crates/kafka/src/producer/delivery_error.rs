@@ -54,6 +54,10 @@ pub(super) fn record_error(
             format!("Kafka refuses it: {code}; compacted topics accept no record without a key")
                 .into(),
         ),
+        // Kafka returns one code for all invalid records of a batch, and prefers this one.
+        Code::InvalidTimestamp if !has_key => RecordError::Invalid(
+            format!("Kafka refuses it: {code}; the topic's message.timestamp settings may not allow its timestamp, or the topic is compacted and needs a key").into(),
+        ),
         Code::InvalidTimestamp => RecordError::Invalid(
             format!("Kafka refuses it: {code}; the topic's message.timestamp settings may not allow its timestamp").into(),
         ),

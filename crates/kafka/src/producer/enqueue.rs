@@ -143,7 +143,7 @@ impl Enqueuer {
             self.metrics.record_bytes.inc_by(bytes as u64);
             return Ok(Ok(()));
         };
-        pending_record.withdraw();
+        pending_record.cancel_report();
         match code {
             Code::UnknownPartition | Code::UnknownTopic | Code::UnknownTopicOrPartition
                 if !self.has_refreshed_metadata =>

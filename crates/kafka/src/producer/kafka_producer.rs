@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rdkafka::client::ClientContext;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
@@ -14,17 +15,22 @@ use sluice_runtime::{BlockingPool, Headroom};
 use sluice_types::{Clock, Offset, Partition, SystemClock, Timestamp};
 use tokio::time::Instant;
 
+use super::config::delivery_timeout;
 use super::delivery::PendingRecord;
 use super::delivery_error::{self, WriteStatus};
 use super::metrics::{ProducerMetrics, SentByteCounters};
 use super::record::{RecordError, RecordMetadata};
-use super::single_retry::SingleRetry;
-use crate::client::{self, CircuitBreaker, LibrdkafkaClient, RefusedLogins};
+use crate::client::{self, CircuitBreaker, LibrdkafkaClient, RefusedLogins, ffi};
 use crate::{Error, Kafka};
 
 /// How long a replaced producer may continue to send its records. This is longer than a record is
 /// tried.
 const DROP_FLUSH_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The shortest time between two searches for withdrawn records.
+pub(super) const WITHDRAW_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause after a search is at least this many times as long as the search.
+const WITHDRAW_PAUSE_FACTOR: u32 = 10;
 
 /// A record with the bytes that Kafka gets.
 pub(super) struct SerializedRecord<'r> {
@@ -37,7 +43,6 @@ pub(super) struct SerializedRecord<'r> {
 
 /// The resources that a Kafka producer needs besides its properties, such as metrics and the
 /// circuit breaker.
-#[derive(Clone)]
 pub(super) struct ProducerResources {
     pub(super) metrics: Arc<ProducerMetrics>,
     blocking: BlockingPool,
@@ -66,23 +71,13 @@ const INIT_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) struct KafkaProducer {
     producer: Option<LibrdkafkaClient<ThreadedProducer<DeliveryContext>>>,
     blocking: BlockingPool,
+    next_withdrawal: Mutex<Instant>,
+    pub(super) delivery_timeout: Option<Duration>,
 }
 
 impl KafkaProducer {
-    /// Creates a producer. Records that Kafka refuses as a batch are sent once more, each one
-    /// alone. Blocks for a short time.
+    /// Creates a producer. Blocks for a short time.
     pub(super) fn new(client: &ClientConfig, resources: ProducerResources) -> Result<Self, Error> {
-        let single_retry = SingleRetry::new(client, resources.clone());
-        Self::create(client, resources, Some(single_retry))
-    }
-
-    /// Creates a producer. Without `single_retry`, its batches must have one record each, so that
-    /// Kafka's error is final. Blocks for a short time.
-    pub(super) fn create(
-        client: &ClientConfig,
-        resources: ProducerResources,
-        single_retry: Option<SingleRetry>,
-    ) -> Result<Self, Error> {
         let _admission = client::admit_client(Headroom::NEEDED)?;
         let codec = client.get("compression.codec").unwrap_or("none");
         let context = |refused_logins| DeliveryContext {
@@ -92,11 +87,12 @@ impl KafkaProducer {
             has_fatal_error: AtomicBool::new(false),
             breaker: resources.breaker,
             has_embedded_broker: resources.has_embedded_broker,
-            single_retry,
         };
         Ok(Self {
             producer: Some(LibrdkafkaClient::create(client, context)?),
             blocking: resources.blocking,
+            next_withdrawal: Mutex::new(Instant::now()),
+            delivery_timeout: delivery_timeout(client),
         })
     }
 
@@ -140,6 +136,21 @@ impl KafkaProducer {
         })
     }
 
+    /// Removes the unsent records for which their requests no longer wait. One search serves all
+    /// requests, so this does nothing shortly after another one.
+    pub(super) fn withdraw_unsent(&self) {
+        let Some(mut next_withdrawal) = self.next_withdrawal.try_lock() else {
+            return;
+        };
+        let began = Instant::now();
+        if began < *next_withdrawal {
+            return;
+        }
+        ffi::withdraw(self.producer());
+        let pause = WITHDRAW_INTERVAL.max(began.elapsed() * WITHDRAW_PAUSE_FACTOR);
+        *next_withdrawal = Instant::now() + pause;
+    }
+
     /// Returns whether the producer has failed permanently, and accepts no more records.
     pub(super) fn has_fatal_error(&self) -> bool {
         let context = self.producer().context();
@@ -175,19 +186,11 @@ impl KafkaProducer {
     /// Waits until the producer's queue has no records. Returns how many records are left. Blocks.
     pub(super) fn flush(&self, wait: Duration) -> i32 {
         let producer = self.producer();
-        let began = Instant::now();
-        let left = match producer.flush(wait) {
+        match producer.flush(wait) {
             Ok(()) => 0,
             // This also counts events that wait for the polling thread, such as statistics.
             Err(_) => producer.in_flight_count(),
-        };
-        // All refused records have now been passed to the retry.
-        let alone = producer
-            .context()
-            .single_retry
-            .as_ref()
-            .and_then(SingleRetry::current);
-        left + alone.map_or(0, |alone| alone.flush(wait.saturating_sub(began.elapsed())))
+        }
     }
 
     /// Makes the producer fail permanently, for tests.
@@ -226,9 +229,6 @@ struct DeliveryContext {
     has_fatal_error: AtomicBool,
     breaker: Arc<CircuitBreaker>,
     has_embedded_broker: bool,
-    /// The second attempt for records that Kafka has refused as a batch. `None` if batches have one
-    /// record each.
-    single_retry: Option<SingleRetry>,
     refused_logins: RefusedLogins,
 }
 
@@ -263,25 +263,19 @@ impl ProducerContext for DeliveryContext {
     type DeliveryOpaque = Box<PendingRecord>;
 
     fn delivery(&self, result: &DeliveryResult<'_>, pending_record: Box<PendingRecord>) {
-        let settled = match result {
+        let outcome = match result {
             Ok(message) => {
                 self.breaker.note_response();
-                Some((
-                    self.record_metadata(message, &pending_record),
-                    *pending_record,
-                ))
+                self.record_metadata(message, &pending_record)
             }
-            Err((error, message)) => {
-                let code = error.rdkafka_error_code().unwrap_or(Code::Fail);
-                self.handle_failure(code, message, *pending_record)
-                    .map(|(error, pending_record)| (Err(error), pending_record))
-            }
+            Err((error, message)) => match error.rdkafka_error_code() {
+                Some(ffi::WITHDRAWN) => Err(pending_record.withdrawal_error()),
+                code => Err(failure(code.unwrap_or(Code::Fail), message)),
+            },
         };
         self.metrics.queued.dec();
-        if let Some((outcome, pending_record)) = settled {
-            self.metrics.count_outcome(&outcome);
-            pending_record.complete(outcome);
-        }
+        self.metrics.count_outcome(&outcome);
+        pending_record.complete(outcome);
     }
 }
 
@@ -300,33 +294,15 @@ impl DeliveryContext {
         }
         Ok(written)
     }
+}
 
-    /// Returns the error of a record that was not acknowledged. Returns `None` if the record is
-    /// sent once more, together with its pending record.
-    fn handle_failure(
-        &self,
-        code: Code,
-        message: &BorrowedMessage<'_>,
-        pending_record: PendingRecord,
-    ) -> Option<(RecordError, PendingRecord)> {
-        let status = if client::may_be_written(message) {
-            WriteStatus::MaybeWritten
-        } else {
-            WriteStatus::NotWritten
-        };
-        match &self.single_retry {
-            Some(single_retry)
-                if status == WriteStatus::NotWritten
-                    && delivery_error::may_concern_other_record(code) =>
-            {
-                single_retry.send(message, pending_record).err()
-            }
-            _ => {
-                let has_key = message.key().is_some();
-                let error =
-                    delivery_error::record_error(code, status, message.partition(), has_key);
-                Some((error, pending_record))
-            }
-        }
-    }
+/// Returns the error of a record that was not acknowledged.
+fn failure(code: Code, message: &BorrowedMessage<'_>) -> RecordError {
+    let status = if client::may_be_written(message) {
+        WriteStatus::MaybeWritten
+    } else {
+        WriteStatus::NotWritten
+    };
+    let has_key = message.key().is_some();
+    delivery_error::record_error(code, status, message.partition(), has_key)
 }

@@ -8,8 +8,8 @@
 //!                                 convert.rs       all records: text -> bytes (sluice_formats)
 //!                                 enqueue.rs       each record in order, with a PendingRecord
 //!                                 kafka_producer.rs    librdkafka's queue
-//!                                      |           if refused with its batch: once more, alone
-//!                                      |           (single_retry.rs)
+//!                                      |           refused and withdrawn records leave it one by one
+//!                                      |           (crates/librdkafka/send_queue.c)
 //!                                 delivery reports -> PendingRecord -> delivery.rs
 //!                                                                         |
 //!   outcomes, in the order of the request <------- Delivery --------------+
@@ -30,7 +30,6 @@ mod metrics;
 mod producers;
 mod record;
 mod record_writer;
-mod single_retry;
 #[cfg(test)]
 mod tests;
 mod topic_cache;

@@ -67,7 +67,7 @@ pub struct ProducerRecord {
 impl ProducerRecord {
     /// Returns how many bytes of the budget the record uses until Kafka has acknowledged it. A
     /// schema can make the record longer than its text: the converter counts that.
-    pub(super) fn buffer_cost(&self) -> u64 {
+    pub fn buffer_cost(&self) -> u64 {
         let texts = [&self.key, &self.value].into_iter().flatten();
         let bytes = texts.map(Bytes::len).sum::<usize>() + self.headers.size();
         bytes as u64 + RECORD_OVERHEAD + HEADER_OVERHEAD * self.headers.len() as u64

@@ -153,45 +153,100 @@ async fn a_missing_topic_is_reported_before_anything_is_sent() {
     assert_eq!(producers.budget().used(), 0);
 }
 
-/// Makes the broker refuse the next batch of records.
-fn refuse_a_batch(broker: &MockBrokers) {
-    let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE;
-    broker.request_errors(RDKafkaApiKey::Produce, &[error]);
-}
-
-#[tokio::test]
-async fn records_that_are_refused_with_their_batch_are_sent_alone_and_counted_once() {
-    let broker = broker();
-    let producers = producers(&broker, 1 << 20);
-    for round in 1..=2 {
-        refuse_a_batch(&broker);
-        let values = (0..20).map(|n| n.to_string());
-        let delivery = enqueue(&producers, produce_request(values)).await.unwrap();
-        assert_eq!(producers.flush(soon()).await, 0);
-        let outcomes = delivery.outcomes(soon()).await;
-        let mut found = offsets(&outcomes);
-        found.sort();
-        let expected = (20 * (round - 1)..20 * round).map(|offset| Offset::new(offset).unwrap());
-        assert_eq!(found, expected.collect::<Vec<_>>());
-        let metrics = producers.metrics();
-        assert_eq!(metrics.queued.get(), 0);
-        assert_eq!(metrics.written_records(), 20 * round.unsigned_abs());
-        assert_eq!(producers.budget().used(), 0);
+/// Returns a request with a record for each of these partitions.
+fn request_to(partitions: &[i32]) -> ProduceRequest {
+    let mut request = produce_request(partitions.iter().map(i32::to_string));
+    for (record, partition) in request.records.iter_mut().zip(partitions) {
+        record.partition = Partition::new(*partition).ok();
     }
+    request
+}
+
+/// Returns the offset or the error code of each record.
+async fn results(delivery: Delivery, deadline: Deadline) -> Vec<Result<i64, &'static str>> {
+    let result = |outcome: RecordOutcome| match outcome {
+        Ok(written) => Ok(written.offset.get()),
+        Err(error) => Err(error.code()),
+    };
+    let outcomes = delivery.outcomes(deadline).await;
+    outcomes.into_iter().map(result).collect()
 }
 
 #[tokio::test]
-async fn a_record_refused_in_the_single_retry_is_refused() {
+async fn a_refused_batch_is_halved_if_the_broker_names_no_record() {
+    let broker = broker();
+    // Without a leader, the records gather for one batch.
+    broker.partition_leader(TOPIC, 1, None).unwrap();
+    let producers = producers(&broker, 1 << 20);
+    let delivery = enqueue(&producers, request_to(&[1; 4])).await.unwrap();
+    let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_RECORD; 3];
+    broker.request_errors(RDKafkaApiKey::Produce, &refusals);
+    broker.partition_leader(TOPIC, 1, Some(1)).unwrap();
+    let expected = [Err("invalid_record"), Ok(0), Ok(1), Ok(2)];
+    assert_eq!(results(delivery, soon()).await, expected);
+    assert_eq!(producers.flush(soon()).await, 0);
+    assert_eq!(producers.metrics().queued.get(), 0);
+    assert_eq!(producers.metrics().written_records(), 3);
+    assert_eq!(producers.budget().used(), 0);
+}
+
+#[tokio::test]
+async fn a_request_need_not_wait_for_a_leader_that_is_down() {
+    let brokers = MockCluster::new(2).unwrap();
+    brokers.create_topic(TOPIC, 2, 1).unwrap();
+    brokers.partition_leader(TOPIC, 0, Some(1)).unwrap();
+    brokers.partition_leader(TOPIC, 1, Some(2)).unwrap();
+    let producers = producers(&brokers, 1 << 20);
+    let first = enqueue(&producers, request_to(&[0])).await.unwrap();
+    assert_eq!(results(first, soon()).await, [Ok(0)]);
+
+    brokers.broker_down(2).unwrap();
+    let mixed = enqueue(&producers, request_to(&[1, 0])).await.unwrap();
+    let waiting = enqueue(&producers, request_to(&[1])).await.unwrap();
+    mixed.fail_without_leader();
+    assert_eq!(
+        results(mixed, soon()).await,
+        [Err("kafka_unavailable"), Ok(1)]
+    );
+    brokers.broker_up(2).unwrap();
+    assert_eq!(results(waiting, soon()).await, [Ok(0)]);
+}
+
+#[tokio::test]
+async fn a_request_need_not_wait_for_missing_replicas() {
     let broker = broker();
     let producers = producers(&broker, 1 << 20);
-    refuse_a_batch(&broker);
-    refuse_a_batch(&broker);
-    let delivery = enqueue(&producers, produce_request(["1".to_owned()])).await;
-    let outcomes = delivery.unwrap().outcomes(soon()).await;
-    assert_eq!(outcomes, [Err(RecordError::TooLarge { limit: None })]);
-    assert_eq!(producers.metrics().written_records(), 0);
-    let next = enqueue(&producers, produce_request(["2".to_owned()])).await;
-    next.unwrap().outcomes(soon()).await[0].as_ref().unwrap();
+    let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_ENOUGH_REPLICAS; 100];
+    broker.request_errors(RDKafkaApiKey::Produce, &refusals);
+    let before = enqueue(&producers, request_to(&[1])).await.unwrap();
+    let failing = enqueue(&producers, request_to(&[1, 1])).await.unwrap();
+    let after = enqueue(&producers, request_to(&[1])).await.unwrap();
+    failing.fail_without_leader();
+    assert_eq!(
+        results(failing, soon()).await,
+        [Err("kafka_unavailable"); 2]
+    );
+    broker.clear_request_errors(RDKafkaApiKey::Produce);
+    assert_eq!(results(before, soon()).await, [Ok(0)]);
+    assert_eq!(results(after, soon()).await, [Ok(1)]);
+}
+
+#[tokio::test]
+async fn records_without_a_key_avoid_a_partition_without_a_leader() {
+    let broker = broker();
+    broker.partition_leader(TOPIC, 1, None).unwrap();
+    // Each record gets its own random choice.
+    let properties = [("sticky.partitioning.linger.ms".to_owned(), "0".to_owned())];
+    let producers = producers_with(&broker, 1 << 20, BTreeMap::new(), properties.into());
+    let mut request = request_to(&[0; 100]);
+    for record in &mut request.records {
+        record.partition = None;
+    }
+    let delivery = enqueue(&producers, request).await.unwrap();
+    assert_eq!(
+        results(delivery, soon()).await,
+        Vec::from_iter((0..100).map(Ok))
+    );
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 //!                  have names that are not UTF-8, on which rdkafka panics
 //! commit_queue.rs  commits whose results come for each partition and on their own queue, so that
 //!                  they never wait behind unread records
+//! send_queue.rs    withdraws records that a producer has not sent
 //! client.rs        versions, token, membership, positions, and the write status of a record
 //! responses.rs     which broker has responded to a client, and which responses were lost
 //! topic_ids.rs     the ids of topics, and their leaders as one broker knows them
@@ -25,6 +26,7 @@ mod process;
 mod record_queue;
 mod request;
 mod responses;
+mod send_queue;
 #[cfg(test)]
 mod thread_tests;
 mod topic_ids;
@@ -51,5 +53,6 @@ pub(crate) use record_queue::{
 pub use record_queue::{consumer_bytes, consumer_count, limit_consumer_memory};
 pub(crate) use request::{Request, Response};
 pub(crate) use responses::{ResponseObserver, create_observed, guard_commits};
+pub(crate) use send_queue::{WITHDRAWN, Withdrawable, withdraw};
 pub(crate) use topic_ids::{brokers_known_to, leaders_known_to, topic_ids};
 pub(crate) use writer_offsets::{alter_group_offsets, group_offsets, send_offsets};

@@ -14,7 +14,7 @@ SHELL_SCRIPTS = $$($(SHFMT) --find .ci deploy examples tests)
 # Fails if a program is missing. The arguments are its name, and what to install.
 needs = @command -v $(1) >/dev/null || { echo "$(1) is missing: install $(2)" >&2; exit 1; }
 
-.PHONY: help help-all librdkafka push senders verify fix reference test soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
+.PHONY: help help-all librdkafka push senders fluent-bit verify fix reference test soak clients bench bench-clients bench-compare bench-protobuf bench-registry chart chart-config image-lint release-lint compose dashboards metrics balancer balancers browser console readme pictures stream-clients serializers rest-clients contract skew fmt lint clippy doc deny deny-advisories logs links
 
 # Prints the targets whose description begins with the argument.
 describe = @sed -nE 's/^([a-z%-]+):[^\#]* $(1) (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -173,6 +173,9 @@ serializers: $(TOOLS)/serializers ## exchange records with Confluent's serialize
 
 rest-clients: ## run four clients of Confluent's REST Proxy through haproxy, and kill a node (Python 3.12 as PYTHON, Node; Debian: haproxy)
 	tests/checks/check-rest-clients $(ARGS)
+
+fluent-bit: ## ship files with a real Fluent Bit, which must be in PATH
+	tests/checks/check-fluent-bit $(ARGS)
 
 contract: $(TOOLS)/python ## test both ports against their /openapi.json, with schemathesis and three nodes
 	$(TOOLS)/python/bin/python tests/checks/check-contract $(ARGS)

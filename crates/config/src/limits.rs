@@ -30,7 +30,8 @@ section! {
         pub stream_buffer_bytes: u64 = budget("1MiB", "1/32 of memory_bytes"),
         /// The maximum size of a request that writes records.
         pub body_bytes: usize = size("1KiB"..="1GiB").default("16MiB"),
-        /// The maximum number of records in a produce request.
+        /// The maximum number of records in a produce request. `ingest` and version 2 of the REST
+        /// Proxy API write more in parts of this size.
         pub produce_records: usize = number(1..=1_000_000).default(10_000),
         /// The maximum size of a produced record: key, value and headers. Kafka has its own limit.
         pub record_bytes: usize = size("1KiB"..="512MiB").default("1MiB"),

@@ -23,25 +23,27 @@ async fn send(
 }
 
 #[tokio::test]
-async fn fluent_bit_can_read_the_response_for_a_hundred_records() {
+async fn fluent_bit_can_send_a_whole_chunk_and_read_the_response() {
+    const LINES: usize = 20_001;
     let topic = TestTopic::create(1).await;
-    let record = json!({"partition": 0, "key": "k", "value": {"@timestamp": 1.5, "log": "line"}});
+    let mut records = Vec::from_iter((0..LINES).map(|line| json!({"value": line})));
+    records.insert(5, json!({"partition": 1, "value": "refused"}));
     let path = format!("/topics/{}", topic.name());
-    let body = json!({"records": vec![record; 100]});
+    let headers = [("content-type", JSON_V2), ("user-agent", "Fluent-Bit")];
     let response = send(
         &topic,
         Method::POST,
         &path,
-        &[("content-type", JSON_V2), ("user-agent", "Fluent-Bit")],
-        body,
-    )
-    .await
-    .expect(200);
-    assert!(
-        (1..3_700).contains(&response.text.len()),
-        "{}",
-        response.text
+        &headers,
+        json!({"records": records}),
     );
+    let response = response.await.expect(200);
+    assert_eq!(response.json, json!({"written": LINES, "failed": 1}));
+    let stored = topic.kafka().read_all(topic.name()).await.unwrap();
+    let lines = stored
+        .iter()
+        .map(|record| record.text().parse::<usize>().unwrap());
+    assert!(lines.eq(0..LINES));
 }
 
 #[tokio::test]

@@ -213,7 +213,7 @@ async fn write(request: &RequestContext, topic: &TopicName, body: Body) -> Resul
 }
 
 /// Repeats an attempt for which the producers' buffer has no capacity, until the deadline.
-async fn retry_while_full<T, F: Future<Output = Result<T, Error>>>(
+pub(crate) async fn retry_while_full<T, F: Future<Output = Result<T, Error>>>(
     deadline: Deadline,
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, Error> {

@@ -2,6 +2,8 @@
 //!
 //! Most clients look only at the status. So it is 200 only if sending the request again cannot help.
 
+use std::borrow::Cow;
+
 use actix_web::http::header::USER_AGENT;
 use bytes::Bytes;
 use serde::Deserialize;
@@ -10,13 +12,13 @@ use sluice_formats::{SchemaId, needs_schema};
 use sluice_http::error::record_problem;
 use sluice_http::input::body::parse_body;
 use sluice_kafka::{ProduceRequest, ProducerRecord, RecordError, RecordOutcome};
-use sluice_types::RestServer;
+use sluice_types::{Limit, RestServer};
 
 use super::errors::{Numbered, REFUSED, RETRIABLE};
 use super::input::{Bounded, Lenient, PartitionNumber, invalid_body, path_partition, sent_format};
 use super::writing::{
-    Encoding, Header, check_subject, convert, converter, decode_headers, payload_bytes, register,
-    send,
+    Encoding, Header, can_pass, check_subject, convert, converter, decode_headers, payload_bytes,
+    register, send,
 };
 use crate::prelude::*;
 
@@ -64,14 +66,18 @@ impl Input for Produce {
     async fn parse(request: &mut RequestContext) -> Result<Self, Problem> {
         let topic = request.path_topic()?;
         let partition = path_partition(request)?;
-        let (body, buffered) = request.read_records().await?;
+        let (body, mut buffered) = request.read_records().await?;
         let format = sent_format(request.headers());
-        let max_records = request.state().config.limits.produce_records;
         let name = topic.clone();
         let parsing = parse_body(body, &buffered, move |body| {
-            parse(body, &name, partition, format, max_records)
+            parse(body, &name, partition, format)
         });
         let (records, sources) = parsing.await?;
+        if records.len() > request.state().config.limits.produce_records {
+            // So many records can take far more memory than their text.
+            let reserved = buffered.try_grow(size_of_val(records.as_slice()) as u64);
+            reserved.map_err(|_| Limit::ProduceBufferBytes)?;
+        }
         Ok(Self {
             topic,
             partition,
@@ -99,16 +105,12 @@ fn parse(
     topic: &TopicName,
     partition: Option<Partition>,
     format: Format,
-    max_records: usize,
 ) -> Result<(Vec<ProducerRecord>, [Source; 2]), Problem> {
     let body: Body<'_> = serde_json::from_slice(bytes).map_err(|error| invalid_body(&error))?;
     let count = body.records.0.len();
     let mut header_count = 0;
-    if !(1..=max_records).contains(&count) {
-        return Err(invalid_field(
-            "records",
-            format!("must have 1 to {max_records} records, not {count}"),
-        ));
+    if count == 0 {
+        return Err(invalid_field("records", "must have a record"));
     }
     let slice = |text: &RawValue| bytes.slice_ref(text.get().as_bytes());
     let mut records = Vec::with_capacity(count);
@@ -207,7 +209,7 @@ struct Entry {
 #[derive(Default, Serialize)]
 struct EntryError {
     error_code: Option<u64>,
-    error: Option<String>,
+    error: Option<Cow<'static, str>>,
 }
 
 #[derive(Serialize)]
@@ -243,9 +245,22 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
     // The producers count the records from here on.
     drop(converter);
     let outcomes = send(request, &topic, records, input.buffered).await?;
-    let has_nulls = has_null_errors(request);
-    let offsets = Vec::from_iter(outcomes.iter().map(|it| entry(it, &topic, has_nulls)));
+    let config = &request.state().config;
+    // Only Confluent's entries have `"error": null`.
+    let has_nulls = config.rest_proxy.replaces == RestServer::Confluent;
+    let has_many = outcomes.len() > config.limits.produce_records;
+    // So many sentences would be far larger than the request.
+    let describe = |error: &RecordError| {
+        if has_many {
+            Cow::Borrowed(error.code())
+        } else {
+            record_problem(error, &topic).detail
+        }
+    };
+    let offsets = || Vec::from_iter(outcomes.iter().map(|outcome| entry(outcome, describe, has_nulls)));
     let errors = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+    let failed = errors().count();
+    let written = outcomes.len() - failed;
     let is_for_request = |error: &&RecordError| match error {
         RecordError::PartitionNotFound(_) => input.partition.is_some(),
         error => matches!(
@@ -255,7 +270,16 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
     };
     let passing = errors().find(|error| can_pass(error));
     if let Some(error) = passing.or_else(|| errors().find(is_for_request)) {
-        let problem = record_problem(error, &topic).with("offsets", json!(offsets));
+        let mut problem = record_problem(error, &topic);
+        // In an error, the entries take many times the memory of their text.
+        if is_fluent_bit(request) || has_many {
+            let cause = &problem.detail;
+            problem.detail =
+                format!("{written} records were written, and {failed} have an error. {cause}")
+                    .into();
+        } else {
+            problem = problem.with("offsets", json!(offsets()));
+        }
         return Err(if passing.is_some() {
             problem.numbered(RETRIABLE)
         } else {
@@ -263,35 +287,29 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
         });
     }
     let [key_schema_id, value_schema_id] = encodings.map(Encoding::schema_number);
-    let response = Reply::json(&Response {
-        offsets,
-        key_schema_id,
-        value_schema_id,
-    })?;
-    Ok(response.with_record_count(outcomes.len() - errors().count()))
+    let response = if is_fluent_bit(request) {
+        Reply::json(&json!({"written": written, "failed": failed}))?
+    } else {
+        Reply::json(&Response {
+            offsets: offsets(),
+            key_schema_id,
+            value_schema_id,
+        })?
+    };
+    Ok(response.with_record_count(written))
 }
 
-fn can_pass(error: &RecordError) -> bool {
-    use RecordError::{BufferFull, Internal, KafkaTimeout, KafkaUnavailable, OutcomeUnknown};
-    matches!(
-        error,
-        BufferFull | KafkaUnavailable(_) | KafkaTimeout | OutcomeUnknown(_) | Internal(_)
-    )
-}
-
-/// Returns whether the entry of a written record has `"error": null`, as only with Confluent.
 /// Fluent Bit ignores the entries, and sends a batch again if its response has more than 4 KB.
-fn has_null_errors(request: &RequestContext) -> bool {
+fn is_fluent_bit(request: &RequestContext) -> bool {
     let agent = request.headers().get(USER_AGENT);
-    request.state().config.rest_proxy.replaces == RestServer::Confluent
-        && !agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Fluent-Bit"))
+    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Fluent-Bit"))
 }
 
-fn entry(outcome: &RecordOutcome, topic: &TopicName, has_nulls: bool) -> Entry {
+fn entry(outcome: &RecordOutcome, describe: impl Fn(&RecordError) -> Cow<'static, str>, has_nulls: bool) -> Entry {
     let written = outcome.as_ref().ok();
     let error = outcome.as_ref().err().map(|error| EntryError {
         error_code: Some(if can_pass(error) { RETRIABLE } else { REFUSED }),
-        error: Some(record_problem(error, topic).detail.into_owned()),
+        error: Some(describe(error)),
     });
     Entry {
         partition: written.map(|it| it.partition),

@@ -11,13 +11,15 @@ use sluice_formats::{
     SchemaRef, Serializer,
 };
 use sluice_kafka::{
-    Compression, Converter, Error, ProduceRequest, ProducerRecord, RecordOutcome, RefusedRecords,
+    Compression, Converter, Error, ProduceRequest, ProducerRecord, RecordError, RecordOutcome,
+    RefusedRecords,
 };
 use sluice_runtime::work;
-use sluice_types::{RecordHeaders, RestServer};
+use sluice_types::{Limit, RecordHeaders, RestServer};
 
 use super::errors::Numbered;
 use super::input::Bounded;
+use crate::ingest::retry_while_full;
 use crate::prelude::*;
 
 /// Strimzi names a header by `key`, and version 3 by `name`.
@@ -92,7 +94,7 @@ pub(super) async fn check_subject(
 pub(super) fn unusable_schema(part: &str, error: SchemaError) -> Problem {
     match error {
         SchemaError::Unavailable(reason) => Error::SchemaRegistryUnavailable(reason).into(),
-        SchemaError::TooSlow => sluice_types::Limit::Conversions.into(),
+        SchemaError::TooSlow => Limit::Conversions.into(),
         error => Problem::new(
             Code::SchemaNotFound,
             format!("The schema for the {part} cannot be used: {error}."),
@@ -218,12 +220,13 @@ pub(super) fn compact(json: &mut Bytes) {
     *json = out.into();
 }
 
-/// Sends converted records, and waits for their outcomes.
+/// Sends converted records, and waits for their outcomes. The other servers do not limit the number
+/// of records, so more than `limits.produce_records` are sent in parts, one after another.
 pub(super) async fn send(
     request: &RequestContext,
     topic: &TopicName,
     mut records: Vec<ProducerRecord>,
-    buffered: Reservation,
+    mut buffered: Reservation,
 ) -> Result<Vec<RecordOutcome>, Problem> {
     let producers = request.producers(topic)?;
     let identity = request.caller().kafka_identity();
@@ -246,7 +249,7 @@ pub(super) async fn send(
             record.partition = number.and_then(|number| Partition::new(number.cast_signed()).ok());
         }
     }
-    let records = ProduceRequest {
+    let part_of = |records| ProduceRequest {
         topic: topic.clone(),
         // With this format, bytes are written unchanged.
         key_format: Format::Json,
@@ -258,8 +261,69 @@ pub(super) async fn send(
         records,
     };
     let principal = request.caller().sharing_principal();
-    let delivery = producers
-        .enqueue(records, buffered, &identity, principal, deadline)
-        .await?;
-    Ok(delivery.outcomes(deadline).await)
+    let enqueue =
+        |records, freed| producers.enqueue(part_of(records), freed, &identity, principal, deadline);
+    let part_records = request.state().config.limits.produce_records;
+    if records.len() <= part_records {
+        let delivery = enqueue(records, buffered).await?;
+        return Ok(delivery.outcomes(deadline).await);
+    }
+    reserve_for_parts(&mut buffered, &records, part_records)?;
+    let mut outcomes = Vec::with_capacity(records.len());
+    for part in records.chunks(part_records) {
+        let attempt = || enqueue(part.to_vec(), buffered.begin_more());
+        let delivery = if outcomes.is_empty() {
+            attempt().await?
+        } else {
+            // An error of the whole request would claim that nothing was written.
+            let Ok(delivery) = retry_while_full(deadline, attempt).await else {
+                break;
+            };
+            delivery
+        };
+        let of_part = delivery.outcomes(deadline).await;
+        let will_be_repeated = of_part
+            .iter()
+            .any(|outcome| outcome.as_ref().is_err_and(can_pass));
+        outcomes.extend(of_part);
+        if will_be_repeated {
+            break;
+        }
+    }
+    outcomes.resize(records.len(), Err(RecordError::KafkaTimeout));
+    Ok(outcomes)
+}
+
+/// Counts the converted bytes and the outcomes, which stay in memory until the last part is written.
+fn reserve_for_parts(
+    buffered: &mut Reservation,
+    records: &[ProducerRecord],
+    part_records: usize,
+) -> Result<(), Error> {
+    let record_bytes = |record: &ProducerRecord| {
+        size_of::<RecordOutcome>() + payload_bytes(record) + record.headers.size()
+    };
+    let held_bytes = records.iter().map(record_bytes).sum::<usize>() as u64;
+    let part_bytes = |part: &[ProducerRecord]| part.iter().map(ProducerRecord::buffer_cost).sum();
+    let largest_part: u64 = records
+        .chunks(part_records)
+        .map(part_bytes)
+        .max()
+        .unwrap_or(0);
+    let limit = buffered.budget().max_reservation();
+    if buffered.amount() + held_bytes + largest_part > limit {
+        let key = Limit::ProduceBufferBytes.name();
+        return Err(Error::RequestTooLarge { limit, key });
+    }
+    let reserved = buffered.try_grow(held_bytes);
+    reserved.map_err(|_| Error::LimitReached(Limit::ProduceBufferBytes))
+}
+
+/// Returns whether sending the record again can help.
+pub(super) fn can_pass(error: &RecordError) -> bool {
+    use RecordError::{BufferFull, Internal, KafkaTimeout, KafkaUnavailable, OutcomeUnknown};
+    matches!(
+        error,
+        BufferFull | KafkaUnavailable(_) | KafkaTimeout | OutcomeUnknown(_) | Internal(_)
+    )
 }

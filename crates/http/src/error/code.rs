@@ -356,7 +356,7 @@ codes! {
         }
         InconsistentGroupProtocol = "inconsistent_group_protocol", 409, "The group uses another protocol", Client, Refused {
             cause: "The group's members use another assignment strategy, or the group is a queue, a streams group, or a KIP-848 group before Kafka 4.0.",
-            action: "Set `assignment_strategy` to theirs, or use another group.",
+            action: "Set `assignment_strategy` to theirs. If Sluice does not have it, stop them first, or use another group.",
         }
         GroupJoinRefused = "group_join_refused", 409, "Kafka does not admit the session", Kafka, Refused {
             cause: "Kafka does not admit the session, usually because of `group.max.size` or the node's `session.timeout.ms`.",

@@ -268,7 +268,7 @@ impl From<sluice_kafka::Error> for Problem {
             ),
             Error::InconsistentProtocol => Self::new(
                 Code::InconsistentGroupProtocol,
-                "The group does not accept this session. If its members use another assignment strategy, set assignment_strategy to theirs. If the group is a queue or belongs to Kafka Streams, or if its members use the new protocol (group.protocol=consumer) with a Kafka before 4.0, use another group_id.",
+                "The group does not accept this session. If its members use another assignment strategy, set assignment_strategy to theirs: range, roundrobin or cooperative-sticky. With any other, such as that of KafkaJS, stop them first. If the group is a queue or belongs to Kafka Streams, or if its members use the new protocol (group.protocol=consumer) with a Kafka before 4.0, use another group_id.",
             ),
             Error::JoinRefused(reason) => Self::new(
                 Code::GroupJoinRefused,

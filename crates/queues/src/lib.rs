@@ -19,6 +19,7 @@
 
 mod backpressure;
 mod dead_letters;
+mod delivery_time;
 mod engine;
 mod error;
 mod inspection;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use sluice_kafka::Record;
 use sluice_types::{GroupId, RecordHeaders, Timestamp};
 
+use crate::delivery_time::{DELIVER_AT, DeliveryTime};
 use crate::state::{Id, SourceId, TenantId, Token};
 use crate::time::millis;
 use crate::{ReplayId, SharedClock};
@@ -20,25 +21,12 @@ pub const MAX_HOLD: Duration = Duration::from_secs(12 * 3_600);
 /// The longest delay that a request can set.
 pub const MAX_DELAY: Duration = Duration::from_secs(366 * 24 * 3_600);
 
-/// The header with the time of a delayed message, in decimal milliseconds since 1970.
-const DELIVER_AT: &[u8] = b"sluice-deliver-at";
-
 /// Adds the header that lets queues deliver a record only when `delay` has passed after `now`.
 pub fn add_delay_header(headers: &mut RecordHeaders, now: Timestamp, delay: Duration) {
     if !delay.is_zero() {
         let time = now.as_millis().saturating_add(millis(delay));
         headers.push(DELIVER_AT, Some(time.to_string().as_bytes()));
     }
-}
-
-/// Returns the time in the last such header. The inner `None` means that it is not a number.
-fn time_in(headers: &RecordHeaders) -> Option<Option<i64>> {
-    let header = headers.iter().filter(|it| it.name == DELIVER_AT).last()?;
-    Some(
-        header
-            .value
-            .and_then(|it| str::from_utf8(it).ok()?.parse().ok()),
-    )
 }
 
 /// Checks that header, if a client has set it.
@@ -49,15 +37,20 @@ pub fn check_delay_header(
     headers: &RecordHeaders,
     clock: &impl SharedClock,
 ) -> Result<(), &'static str> {
-    let is_allowed = |time| time <= clock.latest().as_millis() + millis(MAX_DELAY);
-    if time_in(headers).is_none_or(|time| time.is_some_and(is_allowed)) {
-        return Ok(());
+    match DeliveryTime::of(headers) {
+        DeliveryTime::Unset => Ok(()),
+        DeliveryTime::At(time) if time <= clock.latest().as_millis() + millis(MAX_DELAY) => Ok(()),
+        DeliveryTime::At(_) | DeliveryTime::Invalid => Err(
+            "can have sluice-deliver-at only as milliseconds since 1970 or an RFC 3339 time, at most 366 days ahead",
+        ),
     }
-    Err("can have sluice-deliver-at only as milliseconds since 1970, at most 366 days ahead")
 }
 
 pub(crate) fn deliver_at(record: &Record) -> Option<i64> {
-    time_in(&record.headers)?
+    match DeliveryTime::of(&record.headers) {
+        DeliveryTime::At(time) => Some(time),
+        DeliveryTime::Unset | DeliveryTime::Invalid => None,
+    }
 }
 
 /// One delivery of a record.

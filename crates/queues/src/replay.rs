@@ -11,11 +11,11 @@ use sluice_kafka::{Error as KafkaError, Record};
 use sluice_types::{Offsets, Partitions, Timestamp, TopicPartition};
 use tokio::time::Instant;
 
+use crate::delivery_time::DeliveryTime;
 use crate::engine::{Engine, ReplayPlan, ReplayTimes};
 use crate::inspection::has_key;
 use crate::log::encode;
 use crate::lookup::CATCH_UP_TIME;
-use crate::message::deliver_at;
 use crate::search::{BackwardScan, SearchBudget, SearchPart};
 use crate::state::Id;
 use crate::{Error, Position, Queue};
@@ -75,9 +75,12 @@ impl ReplaySelection {
 
     /// Returns whether a replay that has started at this time delivers a record within its offsets.
     pub(crate) fn includes(&self, record: &Record, started_at: Timestamp) -> bool {
-        let has_ended = |due| self.includes_delayed && due <= started_at.as_millis();
-        self.key.as_ref().is_none_or(|key| has_key(record, key))
-            && deliver_at(record).is_none_or(has_ended)
+        let is_due = match DeliveryTime::of(&record.headers) {
+            DeliveryTime::Unset => true,
+            DeliveryTime::At(due) => self.includes_delayed && due <= started_at.as_millis(),
+            DeliveryTime::Invalid => false,
+        };
+        is_due && self.key.as_ref().is_none_or(|key| has_key(record, key))
     }
 }
 

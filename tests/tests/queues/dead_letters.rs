@@ -41,6 +41,34 @@ fn text_headers(letter: &StoredRecord) -> Vec<(&str, &str)> {
 }
 
 #[tokio::test]
+async fn a_record_with_an_unreadable_time_is_a_dead_letter_until_it_is_redriven() {
+    let (topic, queue) = new_queue(1).await;
+    let at = |time: &[u8]| {
+        TestRecord::value("v")
+            .key("k")
+            .header("sluice-deliver-at", time)
+    };
+    let records = [
+        at(b"4000000000000.5"),
+        at(br#""2096-10-02T07:06:40.000+00:00""#),
+        at(&4_000_000_000_000_i64.to_be_bytes()),
+        TestRecord::value("now").key("k"),
+    ];
+    topic.produce(records).await;
+    let messages = queue.receive_count(1, json!({"order": "key"})).await;
+    assert_eq!(offsets(&messages), [3]);
+    queue.ack(&messages).await;
+    wait_for_description(&queue, "delayed", 2).await;
+
+    let mut letter = first_letter(&topic, &letter_topic(&queue)).await;
+    letter.headers.retain(|(name, _)| name == "sluice-detail");
+    let (_, detail) = text_headers(&letter)[0];
+    assert!(detail.starts_with("sluice-deliver-at must be"), "{detail}");
+    queue.post("redrive", json!({})).await.expect(200);
+    assert_eq!(offsets(&queue.receive_count(1, json!({})).await), [2]);
+}
+
+#[tokio::test]
 async fn a_rejected_message_becomes_a_dead_letter_with_all_its_parts() {
     let (topic, queue) = new_queue(1).await;
     let record = TestRecord::value([0, 255])

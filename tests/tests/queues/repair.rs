@@ -112,7 +112,7 @@ async fn the_messages_of_a_key_are_found_in_every_state_and_can_be_acted_on() {
 async fn a_replay_delivers_the_finished_messages_of_its_range_once() {
     let (topic, queue) = new_queue(1).await;
     let record = |second: i64| TestRecord::value("v").key("k").timestamp(second * 1_000);
-    let reminder = record(4).header("sluice-deliver-at", "1");
+    let reminder = record(4).header("sluice-deliver-at", "2020-01-01T00:00:00Z");
     let records = [
         record(1),
         record(2),

@@ -65,7 +65,7 @@ async fn delayed_records_hold_up_no_other_and_cost_no_delivery() {
     client.produce(name, &[], many).await.expect(200);
     let with_header = |value| TestRecord::value(value).header("sluice-deliver-at", value);
     topic
-        .produce(["9223372036854775807", "never"].map(with_header))
+        .produce(["9223372036854775807", "0"].map(with_header))
         .await;
     let first = queue.receive_count(1, json!({})).await;
     assert_eq!(offsets(&first), [MANY as i64 + 1]);

@@ -257,7 +257,13 @@ pub(super) async fn produce(request: &RequestContext, input: Produce) -> Result<
             record_problem(error, &topic).detail
         }
     };
-    let offsets = || Vec::from_iter(outcomes.iter().map(|outcome| entry(outcome, describe, has_nulls)));
+    let offsets = || {
+        Vec::from_iter(
+            outcomes
+                .iter()
+                .map(|outcome| entry(outcome, describe, has_nulls)),
+        )
+    };
     let errors = || outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
     let failed = errors().count();
     let written = outcomes.len() - failed;
@@ -305,7 +311,11 @@ fn is_fluent_bit(request: &RequestContext) -> bool {
     agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Fluent-Bit"))
 }
 
-fn entry(outcome: &RecordOutcome, describe: impl Fn(&RecordError) -> Cow<'static, str>, has_nulls: bool) -> Entry {
+fn entry(
+    outcome: &RecordOutcome,
+    describe: impl Fn(&RecordError) -> Cow<'static, str>,
+    has_nulls: bool,
+) -> Entry {
     let written = outcome.as_ref().ok();
     let error = outcome.as_ref().err().map(|error| EntryError {
         error_code: Some(if can_pass(error) { RETRIABLE } else { REFUSED }),

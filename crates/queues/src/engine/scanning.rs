@@ -14,9 +14,10 @@ use sluice_types::{PartitionMap, Timestamp, TopicPartition};
 use super::delivering::Deliveries;
 use super::sources::{KnownSource, SourceRange};
 use super::store::Store;
-use crate::message::deliver_at;
+use crate::delivery_time::{DeliveryTime, INVALID_TIME};
 use crate::state::{
-    BacklogId, Bookkeeping, CopyState, Entry, Id, Source, SourceId, SourceKind, Stage,
+    BacklogId, Bookkeeping, CopyState, DeadLetterCause, Entry, Id, Source, SourceId, SourceKind,
+    Stage,
 };
 use crate::time::QueueTime;
 
@@ -233,13 +234,23 @@ impl<'a> Scanner<'a> {
     /// Makes a record a message of the queue. `wall` is a time that has passed.
     fn admit(&mut self, id: Id, record: Record, demand: Demand, wall: Timestamp) {
         let message = self.store.view().classifier().summarize(id, &record);
-        if let Some(time) = deliver_at(&record)
+        let delivery_time = DeliveryTime::of(&record.headers);
+        // With a redrive, an operator has decided that the message is due.
+        if delivery_time == DeliveryTime::Invalid && self.is_from_topic(id) {
+            let cause = DeadLetterCause::Rejected;
+            let entry = Entry {
+                reason: Some(INVALID_TIME.into()),
+                ..Entry::new(message, Stage::Dead { cause })
+            };
+            return self.put_scanned(entry, record);
+        }
+        if let DeliveryTime::At(time) = delivery_time
             && !self.store.sources().is_replayed(id.source)
         {
             let until = self.queue_time(time, wall);
             Deliveries::new(self.store).end_delays();
-            let is_new = self.store.state().sources[&id.source].kind == SourceKind::Topic;
-            let passes_backlog = is_new && self.store.capacity().has_room_for_overdue();
+            let passes_backlog =
+                self.is_from_topic(id) && self.store.capacity().has_room_for_overdue();
             if until > self.store.now()
                 || self.store.view().has_earlier_reminder(until)
                 || passes_backlog
@@ -248,8 +259,7 @@ impl<'a> Scanner<'a> {
                     copy_state: CopyState::NotBefore(self.store.now() + GATHER_TIME),
                     ..Entry::new(message, Stage::Delayed { until })
                 };
-                let has_room = self.store.capacity().has_room_for_record();
-                self.store.put(entry, has_room.then(|| Arc::new(record)));
+                self.put_scanned(entry, record);
                 // If it is overdue, it must precede the next record with its key.
                 return Deliveries::new(self.store).end_delays();
             }
@@ -271,6 +281,15 @@ impl<'a> Scanner<'a> {
             labels,
             keeps_record.then(|| Arc::new(record)),
         );
+    }
+
+    fn is_from_topic(&self, id: Id) -> bool {
+        self.store.state().sources[&id.source].kind == SourceKind::Topic
+    }
+
+    fn put_scanned(&mut self, entry: Entry, record: Record) {
+        let has_room = self.store.capacity().has_room_for_record();
+        self.store.put(entry, has_room.then(|| Arc::new(record)));
     }
 
     /// Converts a wall-clock time. `wall` is a time that has passed.

@@ -153,7 +153,7 @@ impl Broker {
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        Timestamp::from_millis(1_000_000_000 + self.start.elapsed().as_millis() as i64)
+        Timestamp::from_millis(1_000_000_000_000 + self.start.elapsed().as_millis() as i64)
     }
 
     /// Returns how many bytes all fetches have cost.

@@ -37,7 +37,8 @@ export const show = (value, max, indent) => {
 function Record({ record, note, startsOpen }) {
   const [isOpen, setOpen] = useState(startsOpen);
   const { topic, partition, offset, timestamp, key, value, headers, cursor, ...notes } = record;
-  const dueAt = Number(headers?.['sluice-deliver-at']);
+  const deliverAt = String(headers?.['sluice-deliver-at']).replaceAll('"', '');
+  const dueAt = Number(deliverAt) || Date.parse(deliverAt);
   const pairs = Object.entries({ ...headers, ...notes });
   return html`
     <details open=${isOpen} ontoggle=${event => setOpen(event.target.open)}>

@@ -1,0 +1,80 @@
+//! Reads the header `sluice-deliver-at`, in the forms that native producers write.
+
+use sluice_types::RecordHeaders;
+
+pub(crate) const DELIVER_AT: &[u8] = b"sluice-deliver-at";
+
+/// The reason of a dead letter whose time is [invalid](DeliveryTime::Invalid). It does not quote the
+/// value, because dead letters are grouped by their reasons.
+pub(crate) const INVALID_TIME: &str =
+    "sluice-deliver-at must be text: milliseconds since 1970, or an RFC 3339 time";
+
+/// A time in 1973. Smaller numbers are seconds or durations, and their messages would be due at once.
+const MIN_MILLIS: f64 = 1e11;
+
+/// The time before which a record must not be delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeliveryTime {
+    Unset,
+    /// Milliseconds since 1970, rounded up.
+    At(i64),
+    /// The header has no time that can be read, so any delivery could be too early.
+    Invalid,
+}
+
+impl DeliveryTime {
+    /// If the header is repeated, the last one counts.
+    pub(crate) fn of(headers: &RecordHeaders) -> Self {
+        let matching = headers.iter().filter(|header| header.name == DELIVER_AT);
+        let Some(header) = matching.last() else {
+            return Self::Unset;
+        };
+        header.value.and_then(parse).map_or(Self::Invalid, Self::At)
+    }
+}
+
+fn parse(value: &[u8]) -> Option<i64> {
+    // Spring Kafka writes objects as JSON, so a time has quotes.
+    let text = str::from_utf8(value).ok()?.trim_matches('"');
+    if let Ok(millis) = text.parse::<f64>() {
+        // As a time and as a duration, 0 means at once.
+        let is_time = millis == 0.0 || (millis.is_finite() && millis >= MIN_MILLIS);
+        return is_time.then_some(millis.ceil() as i64);
+    }
+    let time: jiff::Timestamp = text.parse().ok()?;
+    let has_fraction = time.subsec_nanosecond() % 1_000_000 > 0;
+    Some(time.as_millisecond() + i64::from(has_fraction))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIME: i64 = 1_800_000_000_000;
+
+    #[test]
+    fn a_time_is_never_read_as_an_earlier_one() {
+        for (text, expected) in [
+            ("1800000000000", Some(TIME)),
+            ("1800000000000.25", Some(TIME + 1)),
+            ("1.8E12", Some(TIME)),
+            ("9223372036854775807", Some(i64::MAX)),
+            ("0", Some(0)),
+            ("2027-01-15T08:00:00Z", Some(TIME)),
+            ("2027-01-15T03:00:00-05:00", Some(TIME)),
+            ("2027-01-15 08:00:00.000001+00:00", Some(TIME + 1)),
+            (r#""2027-01-15T08:00:00.000+00:00""#, Some(TIME)),
+            // Without an offset, the time zone is unknown.
+            ("2027-01-15T08:00:00", None),
+            ("1800000000.25", None),
+            ("86400000", None),
+            ("-1", None),
+            ("NaN", None),
+            ("inf", None),
+            ("", None),
+        ] {
+            assert_eq!(parse(text.as_bytes()), expected, "{text}");
+        }
+        assert_eq!(parse(&TIME.to_be_bytes()), None);
+    }
+}

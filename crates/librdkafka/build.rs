@@ -11,7 +11,8 @@ use serde_json::Value;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const OWN_FILES: [&str; 5] = [
+const OWN_FILES: [&str; 6] = [
+    "broker_list.c",
     "fair_fetch.c",
     "fair_fetch.h",
     "request.c",

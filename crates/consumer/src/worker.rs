@@ -26,6 +26,8 @@ use super::transaction::Transactional;
 
 /// How often the `KafkaConsumer` is polled, even if the program does not poll.
 const TICK: Duration = Duration::from_secs(1);
+/// How often a random broker is asked for the leaders.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The limit on how long leaving the consumer group may take.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the final commit may take after the consumer was dropped.
@@ -162,6 +164,8 @@ impl Worker {
             .map_or(TICK, |every| every.min(TICK));
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut refreshes = interval(REFRESH_INTERVAL);
+        refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.step();
             if self.close_result.is_some() {
@@ -184,6 +188,11 @@ impl Worker {
                 }
                 () = self.wake.notified() => {}
                 _ = ticks.tick() => self.member.skip_gaps(),
+                _ = refreshes.tick() => {
+                    if let Some(connection) = &self.member.connection {
+                        connection.consumer.refresh_at_random_broker();
+                    }
+                }
                 () = wait_until(deadline) => {}
             }
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures::future::select_ok;
+use prometheus::IntGaugeVec;
 use sluice_formats::CachedSchemaRegistry;
 use sluice_runtime::{BlockingPool, Deadline};
 use sluice_types::{KafkaIdentity, KnownTopics, TopicId, TopicName};
@@ -14,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::accounts::KafkaAccounts;
 use crate::client::{
-    Closer, KafkaCluster, KafkaUsers, ReachabilityCache, TopicIdCache, member_timeout,
+    BrokerWatch, Closer, KafkaCluster, KafkaUsers, ReachabilityCache, TopicIdCache, member_timeout,
 };
 use crate::member::ignore_refusal;
 use crate::{Config, Error, Feature, LostCommits};
@@ -39,6 +40,7 @@ pub struct Kafka {
     pub lost_commits: Arc<LostCommits>,
     pub schemas: Option<CachedSchemaRegistry>,
     reachability: ReachabilityCache,
+    fenced_brokers: IntGaugeVec,
     logged_features: Once,
 }
 
@@ -61,6 +63,8 @@ impl Kafka {
         let blocking = BlockingPool::new()?;
         let accounts = KafkaAccounts::new(config.clone(), users, closer.clone(), blocking.clone())?;
         accounts.breaker().register_metric(metrics)?;
+        let fenced_brokers = BrokerWatch::register_metric(metrics)
+            .map_err(|error| Error::Internal(error.to_string()))?;
         Ok(Arc::new(Self {
             config,
             accounts: Arc::new(accounts),
@@ -70,6 +74,7 @@ impl Kafka {
             lost_commits: Arc::default(),
             schemas,
             reachability: ReachabilityCache::default(),
+            fenced_brokers,
             logged_features: Once::new(),
         }))
     }
@@ -162,6 +167,13 @@ impl Kafka {
             }
         });
         Ok(())
+    }
+
+    /// Moves all clients of this cluster away from brokers that the controller has fenced, until the
+    /// future is dropped. [`check`](Self::check) must be called regularly meanwhile.
+    pub fn watch_brokers(&self) -> impl Future<Output = ()> + Send + use<> {
+        let cluster = self.accounts.own().cluster.clone();
+        BrokerWatch::new(cluster, self.fenced_brokers.clone()).run()
     }
 
     /// Checks that a broker accepts a new TCP connection: a new firewall rule often spares open ones.

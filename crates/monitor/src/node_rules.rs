@@ -286,6 +286,12 @@ fn of_state(metrics: &Metrics, time: Timestamp) -> Vec<Alert> {
         );
         found.push(warning("clock_skew", detail));
     }
+    for broker in metrics.raised("sluice_kafka_broker_fenced", "broker") {
+        let detail = format!(
+            "Kafka no longer lists broker {broker}, which still responds. It is probably cut off from the controller."
+        );
+        found.push(warning("broker_fenced", detail));
+    }
     for issuer in metrics.raised("sluice_issuer_fetch_failed", "issuer") {
         let detail = format!("The keys of the issuer {issuer} cannot be fetched.");
         found.push(warning("issuer_unreachable", detail));
@@ -349,6 +355,7 @@ mod tests {
             ("no_quorum", "sluice_raft_has_leader N", 1, 0),
             ("no_quorum", "sluice_cluster_lease_remaining_seconds N", 2, 0),
             ("kafka_unreachable", "sluice_kafka_reachable N", 1, 0),
+            ("broker_fenced", "sluice_kafka_broker_fenced broker=2 N", 0, 1),
             ("kafka_unavailable", "sluice_http_requests_total code=kafka_unavailable N; sluice_http_requests_total code=kafka_timeout 9", 0, 1),
             ("produce_failing", "sluice_producer_errors_total code=kafka_timeout N; sluice_producer_errors_total code=invalid_record 9", 0, 1),
             ("producer_replaced", "sluice_producer_replaced_total N", 0, 1),

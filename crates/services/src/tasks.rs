@@ -13,10 +13,11 @@
 //! cluster_clock, queues          here       reads the other nodes' clocks; runs this node's queues
 //! push                           here       sends the messages of queues to their URLs
 //! count_peers                    here       reads `cluster.peers` again, for the monitor
+//! broker_watch                   here       moves all Kafka clients away from fenced brokers
 //! kafka_health                   here       checks whether Kafka is reachable
 //! monitor                        here       measures for operators
 //! ```
-//! The last two are started again if they fail. If another one fails, the process exits, and the
+//! The last three are started again if they fail. If another one fails, the process exits, and the
 //! other nodes take its sessions over. Tasks that serve one object, such as a queue or an issuer of
 //! tokens, end with it and are not in this list.
 
@@ -49,6 +50,8 @@ impl Services {
             let bootstrap = bootstrap.clone();
             async move { health.watch_kafka(&kafka, &bootstrap).await }
         });
+        let kafka = self.kafka.clone();
+        tasks.spawn_restarting("broker_watch", move || kafka.watch_brokers());
 
         let monitor = self.monitor.clone();
         let configured = contacts.clone();

@@ -9,6 +9,7 @@
 //! network_faults.rs   one node does not reach Kafka for a short time
 //! excluded_nodes.rs   one node does not reach Kafka for long
 //! broker_loss.rs      a broker fails while sessions get new owners
+//! fenced_broker.rs    a broker is cut off from the controller, but not from its clients
 //! kafka_down/         what clients see while Kafka is unavailable
 //! draining_nodes.rs   nodes drain
 //! scaling.rs          several nodes join or leave at a time
@@ -23,6 +24,7 @@ mod broker_loss;
 mod client_churn;
 mod draining_nodes;
 mod excluded_nodes;
+mod fenced_broker;
 mod frozen_nodes;
 mod frozen_takeover;
 mod kafka_down;

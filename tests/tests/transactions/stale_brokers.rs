@@ -93,6 +93,9 @@ async fn nothing_is_written_twice(kafka: &TestKafka, informed: &ApiClient, misle
         assert_eq!(last_sequence(misled, writer).await, 0);
     }
 
+    // The nodes would leave the stale broker within seconds. This extends the time before that.
+    let hold_watch = || kafka.hold_request(ApiKey::Metadata, "sluice-broker-watch");
+    let _held_watches: Vec<_> = std::iter::repeat_with(hold_watch).take(200).collect();
     kafka.cut_off(stale).await;
     for writer in ["repeats", "asks"] {
         write(informed, writer).await;

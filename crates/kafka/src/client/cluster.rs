@@ -136,6 +136,23 @@ impl KafkaCluster {
         Ok(Arc::clone(slot.insert(Arc::new(client))))
     }
 
+    /// Creates another client of this account, which shares no connection and no circuit breaker.
+    pub(super) fn separate_client(
+        &self,
+        configure: impl FnOnce(&mut ClientConfig),
+    ) -> Result<Self, Error> {
+        let _admission = admit_client(Headroom::NEEDED)?;
+        let mut settings = self.settings.clone();
+        configure(&mut settings);
+        let breaker = Arc::new(CircuitBreaker::new()?);
+        Self::create(settings, breaker, self.closer.clone())
+    }
+
+    /// Returns `bootstrap.servers` as it is configured.
+    pub(super) fn bootstrap_servers(&self) -> &str {
+        self.settings.get("bootstrap.servers").unwrap_or_default()
+    }
+
     /// Returns the client for the functions of [`ffi`].
     pub(crate) fn native(&self) -> &Client<ClusterContext> {
         self.client.client()
@@ -335,8 +352,7 @@ impl KafkaCluster {
     }
 
     fn note_brokers(&self, metadata: &Metadata) {
-        let configured = self.settings.get("bootstrap.servers").unwrap_or_default();
-        let bootstrap_servers = known_brokers::note(configured, metadata);
+        let bootstrap_servers = known_brokers::note(self.bootstrap_servers(), metadata);
         Capacity::of_process().set_brokers(metadata.brokers().len() + bootstrap_servers);
     }
 
@@ -370,7 +386,7 @@ impl KafkaCluster {
 
     /// Runs the callbacks that wait. With a timeout of zero, rdkafka would stop after the first log
     /// line, and there are dozens per second while no broker can be reached.
-    fn run_callbacks(&self) {
+    pub(super) fn run_callbacks(&self) {
         while self.client.poll(CALLBACK_TIME).is_some() {}
     }
 }

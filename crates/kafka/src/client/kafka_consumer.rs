@@ -4,6 +4,7 @@
 //! others return at once.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -282,12 +283,24 @@ impl KafkaConsumer {
         for id in others.into_iter().filter(|_| silent > 0) {
             let alive = ffi::brokers_known_to(client, id, deadline.remaining());
             let alive = alive.map_err(|code| unconfirmed(format!("broker {id}: {code}")))?;
-            if !alive.contains(&coordinator) {
+            if !alive.contains_key(&coordinator) {
                 let why = format!("broker {id} does not list broker {coordinator}");
                 return Err(unconfirmed(why));
             }
         }
         Ok(commits)
+    }
+
+    /// Requests metadata from a random broker, in the background. In a process without
+    /// [`Kafka::watch_brokers`](crate::Kafka::watch_brokers), regular calls keep the consumer from
+    /// staying with a broker that the controller has fenced.
+    pub fn refresh_at_random_broker(&self) {
+        let client = self.consumer().client();
+        let order = RandomState::new();
+        let brokers = ffi::learned_brokers(client).into_iter();
+        if let Some(broker) = brokers.min_by_key(|id| order.hash_one(id)) {
+            ffi::refresh_if_outdated(client, &[broker]);
+        }
     }
 
     /// Returns whether more than one broker has responded to this consumer as its coordinator.

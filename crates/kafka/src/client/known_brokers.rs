@@ -15,8 +15,10 @@ static KNOWN: Mutex<BTreeMap<String, Vec<String>>> = Mutex::new(BTreeMap::new())
 static NEXT_START: AtomicUsize = AtomicUsize::new(0);
 
 pub(super) fn address(broker: &MetadataBroker) -> String {
-    let host = broker.host();
-    let port = broker.port();
+    join_address(broker.host(), broker.port())
+}
+
+pub(super) fn join_address(host: &str, port: i32) -> String {
     if host.contains(':') && !host.starts_with('[') {
         format!("[{host}]:{port}")
     } else {

@@ -12,6 +12,7 @@ use rdkafka::producer::{Producer, ProducerContext, ThreadedProducer};
 use sluice_runtime::{Admission, Capacity, Headroom};
 
 use super::oauth::{OauthToken, TokenFeed, TokenSource};
+use super::open_clients::{self, Registration};
 use super::{ffi, forward_log, known_brokers};
 use crate::Error;
 
@@ -21,6 +22,7 @@ pub(crate) struct LibrdkafkaClient<T> {
     // Dropped before `client`. Otherwise, the thread that sets the tokens could be the last to have the
     // client, and would have to close it.
     tokens: Option<TokenFeed>,
+    _registration: Registration,
     client: Arc<T>,
 }
 
@@ -60,6 +62,10 @@ impl<T> LibrdkafkaClient<T> {
         C: ClientContext + 'static,
         T: FromClientConfigAndContext<C> + RdkafkaClient<C>,
     {
+        let configured_servers = config
+            .get("bootstrap.servers")
+            .unwrap_or_default()
+            .to_owned();
         let mut config = config.clone();
         if let Some(servers) = config.get("bootstrap.servers").map(known_brokers::extend) {
             config.set("bootstrap.servers", servers);
@@ -79,7 +85,13 @@ impl<T> LibrdkafkaClient<T> {
                 }
             }))
         });
-        Ok(Self { tokens, client })
+        let listening = Arc::clone(&client);
+        let listener = move |brokers: &[i32]| ffi::refresh_if_outdated(listening.base(), brokers);
+        Ok(Self {
+            tokens,
+            _registration: open_clients::register(configured_servers, Box::new(listener)),
+            client,
+        })
     }
 
     /// Returns the Kafka client for librdkafka queues and other objects that keep it.

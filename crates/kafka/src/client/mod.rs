@@ -1,6 +1,7 @@
 //! Wraps librdkafka for the other modules: the Kafka consumer of a session, its callbacks, the
 //! threads that close it, and some functions for producers.
 
+mod broker_watch;
 mod circuit_breaker;
 mod client_config;
 mod closer;
@@ -19,10 +20,12 @@ mod login;
 mod memory;
 mod oauth;
 mod offset_lookup;
+mod open_clients;
 mod reachability;
 mod reader;
 mod topic_ids;
 
+pub(crate) use broker_watch::BrokerWatch;
 pub use circuit_breaker::CircuitBreaker;
 pub use client_config::{
     GroupMembership, UNUSED_GROUP_ID, base_config, check_property, consumer_config, member_timeout,

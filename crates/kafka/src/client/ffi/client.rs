@@ -13,6 +13,8 @@ use crate::client::oauth::OauthToken;
 unsafe extern "C" {
     /// Added by `20-api-versions.patch`.
     fn sluice_max_version(client: *mut sys::rd_kafka_t, api_key: u8) -> c_int;
+    /// Defined in `crates/librdkafka/broker_list.c`.
+    fn sluice_refresh_if_outdated(client: *mut sys::rd_kafka_t, ids: *const i32, count: usize);
 }
 
 /// Returns the highest version of a request that the broker has to which the client has connected
@@ -23,6 +25,31 @@ pub(crate) fn max_version<C: rdkafka::ClientContext>(
 ) -> i32 {
     // SAFETY: the client lives through the call.
     unsafe { sluice_max_version(client.native_ptr(), api_key) }
+}
+
+/// Returns the ids of the brokers in the latest metadata that the client has received.
+pub(crate) fn learned_brokers<C: rdkafka::ClientContext>(
+    client: &rdkafka::client::Client<C>,
+) -> Vec<i32> {
+    let mut count = 0;
+    // SAFETY: the client lives through the calls. The array has `count` ids. It
+    // belongs to this function and is freed once, after it was copied.
+    unsafe {
+        let native = sys::rd_kafka_brokers_learned_ids(client.native_ptr(), &mut count);
+        let ids = (0..count).map(|index| *native.add(index)).collect();
+        sys::rd_kafka_mem_free(client.native_ptr(), native.cast());
+        ids
+    }
+}
+
+/// If the client knows a broker that is not among these sorted ids, it requests metadata from one
+/// that is, in the background.
+pub(crate) fn refresh_if_outdated<C: rdkafka::ClientContext>(
+    client: &rdkafka::client::Client<C>,
+    brokers: &[i32],
+) {
+    // SAFETY: the client and the ids live through the call, which any thread may make.
+    unsafe { sluice_refresh_if_outdated(client.native_ptr(), brokers.as_ptr(), brokers.len()) }
 }
 
 /// Sets the token with which a client logs in from now on (SASL mechanism `OAUTHBEARER`).

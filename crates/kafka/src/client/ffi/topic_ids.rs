@@ -12,6 +12,7 @@ use sluice_types::TopicId;
 use super::admin::items;
 use super::conversion::{copy_text, error_code};
 use super::writer_offsets::{admin_request, c_string};
+use crate::client::known_brokers::join_address;
 
 /// *Blocking.* Returns the ids of those topics that exist; `None` if Kafka reports no id.
 ///
@@ -57,7 +58,7 @@ pub(crate) fn leaders_known_to<C: rdkafka::ClientContext>(
     Ok(topics.pop().unwrap_or_default())
 }
 
-/// *Blocking.* Asks one broker for the ids of all brokers that are alive.
+/// *Blocking.* Asks one broker for the ids and addresses of all brokers that are alive.
 ///
 /// # Errors
 /// It did not respond in time.
@@ -65,7 +66,7 @@ pub(crate) fn brokers_known_to<C: rdkafka::ClientContext>(
     client: &rdkafka::client::Client<C>,
     broker: i32,
     wait: Duration,
-) -> Result<Vec<i32>, RDKafkaErrorCode> {
+) -> Result<BTreeMap<i32, String>, RDKafkaErrorCode> {
     let op = sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECLUSTER;
     // SAFETY: the client lives through the calls. A successful event has a result with as many nodes
     // as it says.
@@ -77,7 +78,15 @@ pub(crate) fn brokers_known_to<C: rdkafka::ClientContext>(
         admin_request(client, op, wait, send, |event| {
             let result = sys::rd_kafka_event_DescribeCluster_result(event);
             let nodes = items(|count| sys::rd_kafka_DescribeCluster_result_nodes(result, count));
-            Ok(nodes.iter().map(|it| sys::rd_kafka_Node_id(*it)).collect())
+            let brokers = nodes.iter().map(|&node| {
+                let host = copy_text(sys::rd_kafka_Node_host(node));
+                let port = sys::rd_kafka_Node_port(node);
+                (
+                    sys::rd_kafka_Node_id(node),
+                    join_address(&host, port.into()),
+                )
+            });
+            Ok(brokers.collect())
         })
     }
 }

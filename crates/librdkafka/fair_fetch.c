@@ -674,7 +674,9 @@ static void drop_records(rd_kafka_toppar_t *rktp) {
                 if (rko->rko_type == RD_KAFKA_OP_FETCH &&
                     rko->rko_version == rktp->rktp_fetch_version)
                         break;
-        if (rko) {
+        /* After this error, the fetcher has stopped, and would not report it again. */
+        if (rko && TAILQ_LAST(&rkq->rkq_q, rd_kafka_op_tailq)->rko_err !=
+                       RD_KAFKA_RESP_ERR__AUTO_OFFSET_RESET) {
                 rktp->rktp_offsets.fetch_pos = RD_KAFKA_FETCH_POS(
                     rko->rko_u.fetch.rkm.rkm_offset, rko->rko_u.fetch.rkm.rkm_u.consumer.leader_epoch);
                 rktp->rktp_offsets.eof_offset = RD_KAFKA_OFFSET_INVALID;

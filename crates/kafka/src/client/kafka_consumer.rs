@@ -479,46 +479,23 @@ impl KafkaConsumer {
         Ok(self.consumer().resume(&partition_list(partitions))?)
     }
 
-    /// *Blocking.* Seeks partitions to the offsets in `targets`. `positions` has the offsets of all
-    /// assigned partitions, in case librdkafka needs a complete new assignment.
+    /// *Blocking.* Seeks partitions to the offsets in `targets`.
     ///
-    /// If the fetcher of a partition has not started, or has stopped after an error, librdkafka
-    /// cannot seek (`_STATE`). Then the partition is assigned again.
-    pub(crate) fn reposition(&self, targets: &Offsets, positions: &Offsets) -> Result<(), Error> {
+    /// It fails while librdkafka has yet to start the fetcher of a partition, and must be repeated.
+    /// Assigning the partition again is no way out: librdkafka would take that for the response to a
+    /// pending rebalance, and the group would go on before the member has committed.
+    pub(crate) fn reposition(&self, targets: &Offsets) -> Result<(), Error> {
         let list = offset_list(targets)?;
         let sought = self
             .consumer()
             .seek_partitions(list, Duration::from_secs(1))?;
-        let failed: Offsets = ffi::read_list(&sought)
-            .into_iter()
-            .filter(|listed| listed.error.is_some())
-            .filter_map(|listed| Some((listed.at.clone(), *targets.get(&listed.at)?)))
-            .collect();
-        if failed.is_empty() {
-            return Ok(());
+        match ffi::read_list(&sought)
+            .iter()
+            .find_map(|listed| listed.error)
+        {
+            Some(code) => Err(code_to_error(code)),
+            None => Ok(()),
         }
-        self.reassign(&failed, targets, positions)
-    }
-
-    fn reassign(
-        &self,
-        failed: &Offsets,
-        targets: &Offsets,
-        positions: &Offsets,
-    ) -> Result<(), Error> {
-        let consumer = self.consumer();
-        if self.is_cooperative() {
-            let list = offset_list(failed)?;
-            consumer.incremental_unassign(&list)?;
-            consumer.incremental_assign(&list)?;
-        } else {
-            let all = positions.map(|at, offset| *targets.get(at).unwrap_or(offset));
-            consumer.assign(&offset_list(&all)?)?;
-        }
-        // librdkafka does this in the background, and returns the old positions until then. It
-        // answers this seek only when the old fetcher has stopped.
-        consumer.seek_partitions(offset_list(failed)?, Duration::from_secs(1))?;
-        Ok(())
     }
 }
 

@@ -28,11 +28,10 @@ impl<U> GroupMember<U> {
         targets: Offsets,
     ) -> Option<BoxFuture<'static, MemberOpResult>> {
         let targets = self.begin_reposition(targets)?;
-        let positions = self.state.fetch_positions();
         let requested = targets.clone();
         let moving = self
             .blocking
-            .run(move || connection.consumer.reposition(&requested, &positions));
+            .run(move || connection.consumer.reposition(&requested));
         let result = moving.map(|moved| MemberOpResult::Repositioned {
             targets,
             result: moved.unwrap_or_else(|error| Err(error.into())),

@@ -2,6 +2,7 @@
 //! the commands of several threads.
 
 use std::mem::replace;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -12,8 +13,9 @@ use rdkafka::mocking::MockCluster;
 use rdkafka::{ClientConfig, ClientContext, Offset, TopicPartitionList};
 use tokio::time::Instant;
 
-use super::leaders_known_to;
-use crate::mock_broker::{MockBroker, TOPIC};
+use super::{RecordQueue, leaders_known_to};
+use crate::client::{QueueEvent, RDKafkaErrorCode};
+use crate::mock_broker::{MockBroker, TOPIC, mock_broker};
 
 const BROKERS: i32 = 30;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -247,4 +249,42 @@ fn no_command_for_a_partition_is_overtaken() {
         assert!(started.elapsed() < TIMEOUT, "a command was dropped");
         consumer.poll(Duration::from_millis(10));
     }
+}
+
+#[test]
+fn a_position_outside_the_log_is_reported_after_a_pause_and_mended_by_a_seek() {
+    let cluster = mock_broker(1);
+    let mut config = ClientConfig::new();
+    config
+        .set("bootstrap.servers", cluster.bootstrap_servers())
+        .set("enable.auto.commit", "false")
+        .set("auto.offset.reset", "error");
+    let consumer = Arc::new(consumer_with_debug_log(
+        config,
+        "topic",
+        "fetch state active -> none",
+    ));
+    let queue = RecordQueue::new(consumer.clone()).unwrap();
+    let mut list = TopicPartitionList::new();
+    (list.add_partition_offset(TOPIC, 0, Offset::Offset(99))).unwrap();
+    consumer.assign(&list).unwrap();
+    let started = Instant::now();
+    // This takes the lines of the log, but nothing from the queue of the partition.
+    while consumer.context().count() == 0 {
+        assert!(started.elapsed() < TIMEOUT, "the fetcher does not stop");
+        consumer.poll(Duration::from_millis(10));
+    }
+    let next_event = || loop {
+        match queue.poll(Duration::from_millis(10)) {
+            Some(QueueEvent::Record(record)) => return Ok(record.offset()),
+            Some(QueueEvent::Failed { error, .. }) => return Err(error),
+            _ => assert!(started.elapsed() < TIMEOUT, "the partition has stalled"),
+        }
+    };
+
+    consumer.pause(&list).unwrap();
+    consumer.resume(&list).unwrap();
+    assert_eq!(next_event(), Err(RDKafkaErrorCode::AutoOffsetReset));
+    consumer.seek(TOPIC, 0, Offset::Offset(3), TIMEOUT).unwrap();
+    assert_eq!(next_event(), Ok(3));
 }
